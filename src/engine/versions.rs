@@ -1,0 +1,281 @@
+//! The cluster version, and downgrades to the previous minor version.
+//!
+//! A downgrade is part of the replicated state, like the cluster version. Clients enable and cancel
+//! it at any member. The leader does the rest:
+//!
+//! - While a downgrade is enabled, it sets the cluster version to the target.
+//! - After a cancel, and after an update of all members, it raises the cluster version again.
+//! - When all members have the target version, the downgrade is complete, and the leader cancels it.
+//! - When a member has missed a change, it has the newest versions set again.
+//!
+//! [`crate::state::downgrade`] has the rules. They need the versions of all members, so the leader
+//! asks for them every second.
+//!
+//! A member of an earlier kvorum reports no version, and ignores changes of the versions. So a
+//! downgrade cannot be enabled while such a member answers. If it is down then, or if a member is
+//! rolled back later, it misses changes. The leader corrects this after the member's update.
+//!
+//! **Concurrent changes.** Whoever changes the versions has read them before, and may have waited for
+//! other members since. The command therefore says up to which entry the log was applied at that
+//! time. If a later entry has set the versions, the command changes nothing, and its sender decides
+//! again.
+
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::Engine;
+use crate::error::Error;
+use crate::pb::etcdserverpb::downgrade_request::DowngradeAction;
+use crate::pb::etcdserverpb::{DowngradeRequest, DowngradeResponse};
+use crate::pb::kvorumpb::command::Request;
+use crate::pb::kvorumpb::{Identity, MemberRecord, MembersRequest, MembersResponse, VersionsSet};
+use crate::state::downgrade::{Agreed, check, is_complete, next_cluster_version, to_repeat};
+use crate::state::{Access, Response, StateMachine};
+use crate::version::{ETCD_VERSION, Minor};
+
+/// Time between two checks whether the versions have to change.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// How often a client's request is decided again because the versions have changed meanwhile.
+const DECISIONS_MAX: usize = 10;
+
+/// The versions of this member; `None` if it cannot read the cluster version.
+fn own(state: &StateMachine) -> Option<Agreed> {
+    Some(Agreed {
+        cluster: Minor::parse(state.cluster_version())?,
+        target: state.downgrade_target().and_then(Minor::parse),
+        set_at: state.versions_set_at(),
+        applied: state.applied().index,
+    })
+}
+
+/// The versions of a member that answered; `None` if it runs an earlier kvorum.
+fn reported(answer: &MembersResponse) -> Option<Agreed> {
+    Some(Agreed {
+        cluster: Minor::parse(&answer.cluster_version)?,
+        target: Minor::parse(&answer.downgrade_target),
+        set_at: answer.versions_set_at,
+        applied: answer.applied_index,
+    })
+}
+
+/// Another member, and its answer if there was one.
+type Asked = (MemberRecord, Option<MembersResponse>);
+
+/// Refuses a downgrade if a member would ignore it. A member that does not answer may do so too. The
+/// leader corrects it when it has been updated.
+fn check_members(asked: &[Asked]) -> Result<(), Error> {
+    let is_earlier = |answer: &MembersResponse| answer.server_version.is_empty();
+    let earlier = asked.iter().find(|(_, answer)| answer.as_ref().is_some_and(is_earlier));
+    let Some((member, _)) = earlier else { return Ok(()) };
+    let MemberRecord { id, name, .. } = member;
+    Err(Error::MemberCannotDowngrade(format!(
+        "kvorum: member {id:x} (name {name:?}) runs an earlier kvorum, which cannot downgrade: update \
+         it, then enable the downgrade again"
+    )))
+}
+
+/// The versions of all members; `None` if one did not answer or runs an earlier kvorum.
+fn versions(asked: &[Asked]) -> Option<Vec<Minor>> {
+    let others = asked.iter().map(|(_, answer)| Minor::parse(&answer.as_ref()?.server_version));
+    others.chain([Minor::parse(ETCD_VERSION)]).collect()
+}
+
+impl Engine {
+    /// Validates, enables or cancels a downgrade to the previous minor version. The response has the
+    /// cluster version before the change.
+    ///
+    /// # Errors
+    /// [`Error::WrongDowngradeVersionFormat`], [`Error::InvalidDowngradeTargetVersion`],
+    /// [`Error::DowngradeInProcess`], [`Error::UnknownMethod`]; [`Error::MemberCannotDowngrade`] if a
+    /// member runs an earlier kvorum; [`Error::TooManyRequests`] if others change the versions all the
+    /// time; no response from the cluster.
+    pub async fn downgrade(&self, request: DowngradeRequest) -> Result<DowngradeResponse, Error> {
+        let identity = self.authorize(Access::Root)?;
+        let Ok(action) = DowngradeAction::try_from(request.action) else {
+            return Err(Error::UnknownMethod);
+        };
+        let target = match action {
+            DowngradeAction::Cancel => None,
+            DowngradeAction::Validate | DowngradeAction::Enable => {
+                let target = Minor::parse(&request.version);
+                Some(target.ok_or(Error::WrongDowngradeVersionFormat)?)
+            }
+        };
+        for _ in 0..DECISIONS_MAX {
+            self.linearizable_barrier().await?;
+            let before = own(&self.parts.shared.state.read());
+            let before = before.ok_or(Error::InvalidDowngradeTargetVersion)?;
+            if let Some(target) = target {
+                check(before.cluster, before.target.is_some(), target)?;
+            }
+            if action == DowngradeAction::Enable {
+                check_members(&self.ask_members().await)?;
+            }
+            // A cancel is committed even if this member knows of no downgrade: another may.
+            let is_done = action == DowngradeAction::Validate
+                || self
+                    .set_versions(
+                        identity.clone(),
+                        Request::DowngradeInfoSet,
+                        Agreed { target, ..before },
+                    )
+                    .await?;
+            if is_done {
+                let (header, version) = (Some(self.header()), before.cluster.to_string());
+                return Ok(DowngradeResponse { header, version });
+            }
+        }
+        Err(Error::TooManyRequests)
+    }
+
+    /// The target of the downgrade that is enabled, `X.Y.0`.
+    pub(crate) fn downgrade_target(&self) -> Option<String> {
+        self.parts.shared.state.read().downgrade_target().map(str::to_owned)
+    }
+
+    /// The version of the stored data, `X.Y.0`. It follows the cluster version, as in etcd.
+    pub fn storage_version(&self) -> String {
+        self.cluster_version()
+    }
+
+    /// What this member tells others about the cluster and its versions.
+    pub(crate) fn members_response(&self) -> MembersResponse {
+        let state = self.parts.shared.state.read();
+        MembersResponse {
+            cluster_id: self.parts.shared.identity.cluster_id,
+            members: state.members().records(),
+            server_version: self.parts.versions.server.to_owned(),
+            cluster_version: state.cluster_version().to_owned(),
+            downgrade_target: state.downgrade_target().unwrap_or_default().to_owned(),
+            versions_set_at: state.versions_set_at(),
+            applied_index: state.applied().index,
+        }
+    }
+
+    /// Keeps the cluster version up to date and equal on all members while this member is the leader.
+    /// Runs until the future is dropped.
+    pub(crate) async fn follow_versions(self) {
+        loop {
+            sleep(INTERVAL).await;
+            let Some(own) = self.own_as_leader() else { continue };
+            let asked = self.ask_members().await;
+            let answers = asked.iter().filter_map(|(_, answer)| reported(answer.as_ref()?));
+            let known: Vec<Agreed> = answers.chain([own]).collect();
+            let next = if let Some(newest) = to_repeat(&known) {
+                Agreed { applied: own.applied, ..newest }
+            } else {
+                let versions = versions(&asked).unwrap_or_default();
+                let next = next_cluster_version(own.cluster, own.target, &versions);
+                let Some(cluster) = next else { continue };
+                Agreed { cluster, ..own }
+            };
+            if let Err(error) = self.set_versions(None, Request::ClusterVersionSet, next).await {
+                tracing::warn!(
+                    %error,
+                    cluster_version = %next.cluster,
+                    "cannot change the cluster version; the leader tries again"
+                );
+            }
+        }
+    }
+
+    /// Ends a downgrade when all members have its target version, while this member is the leader.
+    /// Checks this at the interval `every`. Runs until the future is dropped.
+    pub(crate) async fn end_downgrades(self, every: Duration) {
+        loop {
+            sleep(every).await;
+            let Some(own) = self.own_as_leader() else { continue };
+            let Some(target) = own.target else { continue };
+            let versions = versions(&self.ask_members().await);
+            if !versions.is_some_and(|versions| is_complete(target, &versions)) {
+                continue;
+            }
+            let ended = Agreed { target: None, ..own };
+            match self.set_versions(None, Request::DowngradeInfoSet, ended).await {
+                Ok(true) => {
+                    tracing::info!(cluster_version = %target, "the cluster has been downgraded");
+                }
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "cannot end the downgrade; the leader tries again");
+                }
+            }
+        }
+    }
+
+    /// `None` if this member is not the leader.
+    fn own_as_leader(&self) -> Option<Agreed> {
+        let is_leader = self.parts.shared.published.role.borrow().is_leader;
+        if is_leader { own(&self.parts.shared.state.read()) } else { None }
+    }
+
+    /// Has the cluster version and the target of `next` committed, in a command of this `kind`.
+    /// Returns false if nothing was changed, because others have set them after `next.applied`.
+    async fn set_versions(
+        &self,
+        identity: Option<Identity>,
+        kind: impl Fn(VersionsSet) -> Request,
+        next: Agreed,
+    ) -> Result<bool, Error> {
+        let target = next.target.map(Minor::to_release).unwrap_or_default();
+        let request = kind(VersionsSet {
+            cluster_version: next.cluster.to_release(),
+            downgrade_target: target.clone(),
+            decided_at: next.applied,
+        });
+        if self.commit(identity, request).await? == Response::Outdated {
+            return Ok(false);
+        }
+        tracing::info!(
+            cluster_version = %next.cluster,
+            downgrade_target = target,
+            "set the cluster version and the downgrade"
+        );
+        Ok(true)
+    }
+
+    /// Asks all other members for their versions.
+    async fn ask_members(&self) -> Vec<Asked> {
+        let mut calls = JoinSet::new();
+        let members = self.member_records().into_iter();
+        for member in members.filter(|member| member.id != self.member_id()) {
+            let client = self.parts.peers.client(member.id);
+            let patience = self.request_timeout();
+            calls.spawn(async move {
+                let answer = async {
+                    let mut client = client?;
+                    let call = client.members(MembersRequest { linearizable: false });
+                    Some(timeout(patience, call).await.ok()?.ok()?.into_inner())
+                };
+                let answer = answer.await;
+                (member, answer)
+            });
+        }
+        calls.join_all().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_earlier_member_prevents_a_downgrade() {
+        let member =
+            |id, name: &str| MemberRecord { id, name: name.to_owned(), ..MemberRecord::default() };
+        let current = MembersResponse {
+            server_version: ETCD_VERSION.to_owned(),
+            ..MembersResponse::default()
+        };
+        let refusal = |asked: &[Asked]| check_members(asked).err().map(|error| error.to_string());
+        let m1 = (member(26, "m1"), Some(current));
+        assert_eq!(refusal(&[]), None);
+        assert_eq!(refusal(std::slice::from_ref(&m1)), None);
+        assert_eq!(refusal(&[m1.clone(), (member(27, "m2"), None)]), None);
+        let earlier = (member(28, "m3"), Some(MembersResponse::default()));
+        let earlier = refusal(&[earlier, m1]).unwrap();
+        assert!(earlier.contains("member 1c (name \"m3\") runs an earlier kvorum"), "{earlier}");
+    }
+}

@@ -1,0 +1,47 @@
+//! The cluster version and the downgrade in the state machine.
+//!
+//! Members of an earlier kvorum ignore the commands that set them. So the rolling hash does not cover
+//! them, and members can differ until the leader has them set again ([`super::super::downgrade`]).
+
+use super::StateMachine;
+use crate::pb::kvorumpb::VersionsSet;
+use crate::state::response::Response;
+
+/// The cluster version and the downgrade.
+#[derive(Debug, Default)]
+pub(super) struct Versions {
+    /// `X.Y.0`.
+    pub(super) cluster: String,
+    /// The target of the downgrade that is enabled, `X.Y.0`; otherwise empty.
+    pub(super) downgrade_target: String,
+    /// The index of the entry that set them; 0 if none did.
+    pub(super) set_at: u64,
+}
+
+impl StateMachine {
+    /// The cluster version, as `X.Y.Z`.
+    pub fn cluster_version(&self) -> &str {
+        &self.versions.cluster
+    }
+
+    /// The target of the downgrade that is enabled, as `X.Y.Z`.
+    pub fn downgrade_target(&self) -> Option<&str> {
+        Some(self.versions.downgrade_target.as_str()).filter(|target| !target.is_empty())
+    }
+
+    /// The index of the entry that set the cluster version and the downgrade; 0 if none did.
+    pub fn versions_set_at(&self) -> u64 {
+        self.versions.set_at
+    }
+
+    /// Sets both, unless they were set after this was decided.
+    pub(crate) fn set_versions(&mut self, index: u64, request: VersionsSet) -> Response {
+        let VersionsSet { cluster_version, downgrade_target, decided_at } = request;
+        if decided_at < self.versions.set_at {
+            return Response::Outdated;
+        }
+        self.versions = Versions { cluster: cluster_version, downgrade_target, set_at: index };
+        self.dirty.rest = true;
+        Response::Done
+    }
+}
