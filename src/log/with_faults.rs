@@ -1,0 +1,68 @@
+//! A log whose disk is slow, stalls or fails when a test says so.
+//!
+//! In contrast to [`FaultyLog`](super::faulty::FaultyLog), the faults can change at any time, while
+//! the log is in use on its thread.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use super::{AppendReceipt, Entry, HardState, LogError, LogStore, Mark, SyncStats};
+use crate::faults::Faults;
+
+/// See the module documentation.
+pub struct LogWithFaults {
+    inner: Box<dyn LogStore>,
+    faults: Faults,
+}
+
+impl LogWithFaults {
+    /// Wraps `inner`.
+    pub fn new(inner: Box<dyn LogStore>, faults: Faults) -> LogWithFaults {
+        LogWithFaults { inner, faults }
+    }
+}
+
+impl LogStore for LogWithFaults {
+    fn append(
+        &mut self,
+        entries: &[Entry],
+        hard_state: Option<HardState>,
+    ) -> Result<AppendReceipt, LogError> {
+        self.faults.gate.wait();
+        self.inner.append(entries, hard_state)
+    }
+
+    fn sync(&mut self) -> Result<SyncStats, LogError> {
+        let disk = &self.faults.disk;
+        let delay = match disk.sync_delay() {
+            Duration::ZERO => Duration::ZERO,
+            _ => self.faults.gate.sleep(|| disk.sync_delay()),
+        };
+        self.faults.gate.wait();
+        if self.faults.disk.takes_failure() {
+            let error = io::Error::other("the test cluster let the disk fail; restart the member");
+            return Err(LogError::io("sync", Path::new("wal"), error));
+        }
+        let mut stats = self.inner.sync()?;
+        stats.fsync_duration += delay;
+        Ok(stats)
+    }
+
+    fn truncate_prefix(&mut self, to: Mark) -> Result<(), LogError> {
+        self.inner.truncate_prefix(to)
+    }
+
+    fn install(&mut self, start: Mark, hard_state: HardState) -> Result<(), LogError> {
+        self.inner.install(start, hard_state)
+    }
+
+    fn attest(&mut self) -> Result<(), LogError> {
+        self.inner.attest()
+    }
+
+    fn close(&mut self) -> Result<(), LogError> {
+        // A killed process leaves no proof of an orderly end.
+        if self.faults.gate.is_closed() { Ok(()) } else { self.inner.close() }
+    }
+}

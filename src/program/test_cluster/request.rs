@@ -1,0 +1,122 @@
+//! Sends an action to the HTTP API of a test cluster, for `kvorum test-cluster kill-leader`.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::Path;
+use std::time::Duration;
+
+use kvorum::config::closest;
+use kvorum::testing::{Action, InvalidAction};
+use serde_json::Value;
+
+/// The variable with the address of the cluster.
+pub(crate) const VARIABLE: &str = "KVORUM_TEST_CLUSTER";
+/// Questions, which are no actions: their names and what they answer.
+pub(crate) const QUESTIONS: [(&str, &str); 2] = [
+    ("members", "shows the members"),
+    ("leader", "waits for a leader that a majority follows, and shows it"),
+];
+/// How long an answer may take. Actions that cannot take effect fail earlier.
+const ANSWER_MAX: Duration = Duration::from_secs(120);
+
+/// Sends an action or a question and returns the answer. `control` is the URL of the API, or the path of
+/// a file that contains it.
+///
+/// # Errors
+/// The words are not an action, the cluster cannot be reached, or the action failed.
+pub(crate) fn send(control: &str, words: &[String]) -> Result<String, String> {
+    let text = words.join(" ");
+    let question = QUESTIONS.iter().find(|(name, _)| text.trim().eq_ignore_ascii_case(name));
+    let (method, path) = match question {
+        Some((name, _)) => ("GET", (*name).to_owned()),
+        None => {
+            let action: Action = text.parse().map_err(|error| explain(&text, &error))?;
+            ("POST", action.to_string().replace(' ', "/"))
+        }
+    };
+    let address = address(control)?;
+    let (is_ok, body) = exchange(&address, method, &path).map_err(|error| {
+        format!(
+            "cannot reach the test cluster at {address}: {error}; is `kvorum test-cluster` running?"
+        )
+    })?;
+    if is_ok {
+        return Ok(body);
+    }
+    let answer: Value = serde_json::from_str(&body).unwrap_or_default();
+    Err(answer.get("error").and_then(Value::as_str).unwrap_or(&body).to_owned())
+}
+
+/// Why words are not an action, with the questions among what is possible.
+fn explain(text: &str, error: &InvalidAction) -> String {
+    let error = error.to_string();
+    if !error.contains("use one of: ") {
+        return error;
+    }
+    let names = QUESTIONS.map(|(name, _)| name);
+    match closest(text, names) {
+        Some(name) => format!("there is no action {text:?}; did you mean {name}?"),
+        None => format!("{error}, {}", names.join(", ")),
+    }
+}
+
+/// The host and port in a URL, or in a file that `--output` wrote.
+fn address(control: &str) -> Result<String, String> {
+    let control = control.trim().trim_matches(['"', '\'']);
+    if control.is_empty() {
+        return Err(format!(
+            "the address of the test cluster is missing: set {VARIABLE} or --control to the URL that \
+             `kvorum test-cluster` writes as \"control\", or to the file of its --output"
+        ));
+    }
+    if let Some(rest) = control.strip_prefix("http://") {
+        return Ok(rest.trim_end_matches('/').to_owned());
+    }
+    let content = std::fs::read_to_string(Path::new(control)).map_err(|error| {
+        format!(
+            "{control:?} is neither a URL such as http://127.0.0.1:40100 nor the file of --output: {error}"
+        )
+    })?;
+    let content: Value = serde_json::from_str(&content).unwrap_or_default();
+    let url = content.get("control").and_then(Value::as_str);
+    let address = url.and_then(|url| url.strip_prefix("http://"));
+    address.map(str::to_owned).ok_or_else(|| {
+        format!("the file {control:?} has no \"control\"; give the file of `kvorum test-cluster --output`")
+    })
+}
+
+/// Sends a request without a body. Returns whether the status is 200, and the body of the answer.
+fn exchange(address: &str, method: &str, path: &str) -> io::Result<(bool, String)> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(ANSWER_MAX))?;
+    let head = format!(
+        "{method} /{path} HTTP/1.1\r\nhost: {address}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
+    );
+    stream.write_all(head.as_bytes())?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    let (head, body) = answer.split_once("\r\n\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
+    Ok((head.starts_with("HTTP/1.1 200 "), body.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_is_a_url_or_in_a_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path().to_str().unwrap();
+        std::fs::write(path, "{\"control\":\"http://127.0.0.1:7\"}\n").unwrap();
+        for control in ["http://127.0.0.1:7", "\"http://127.0.0.1:7/\"\r\n", path] {
+            assert_eq!(address(control).as_deref(), Ok("127.0.0.1:7"), "{control}");
+        }
+        std::fs::write(path, "{}").unwrap();
+        for (control, part) in
+            [("", "set KVORUM_TEST_CLUSTER"), ("127.0.0.1:7", "neither a URL"), (path, "has no")]
+        {
+            let error = address(control).unwrap_err();
+            assert!(error.contains(part), "{error}");
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! What a [test cluster](crate::testing) does to a server that programs cannot do.
+
+use tokio::sync::oneshot;
+
+use super::Server;
+use crate::api::Restartable;
+use crate::api::connector::Wire;
+use crate::faults::{Faults, Gate};
+use crate::runtime::fault::Fault;
+use crate::runtime::messages::RaftInput;
+
+/// How a test cluster reaches into a server that it starts.
+pub(crate) struct Hooks {
+    /// Faults of the member's disk and threads.
+    pub(crate) faults: Faults,
+    /// Faults of its connections to peers.
+    pub(crate) wire: Wire,
+}
+
+impl Server {
+    /// Ends the server as the end of its process would: nothing is handed over, and connections
+    /// break. When this returns, its threads have ended and its files are closed.
+    pub(crate) async fn kill(mut self) {
+        for listener in self.take_listeners() {
+            // An error means that the task was aborted.
+            let _ = listener.await;
+        }
+        self.stop.finish().await;
+    }
+
+    /// Like [`Server::kill`], but blocks the calling thread, and needs no runtime.
+    pub(crate) fn kill_blocking(mut self) {
+        drop(self.take_listeners());
+        self.stop.finish_blocking();
+    }
+
+    /// Aborts the listeners with their connections, and closes the connections to peers.
+    fn take_listeners(&mut self) -> Vec<tokio::task::JoinHandle<()>> {
+        let listeners: Vec<_> =
+            self.listeners.drain(..).chain(self.peer_listeners.drain(..)).collect();
+        listeners.iter().for_each(tokio::task::JoinHandle::abort);
+        self.engine.disconnect();
+        listeners
+    }
+
+    /// Lets the raft thread wait while the gate is held, and returns when it does.
+    pub(crate) async fn wait_at(&self, gate: Gate) {
+        let (arrived, there) = oneshot::channel();
+        if let Some(threads) = &self.stop.threads {
+            // An error means that the thread has ended. Then there is nothing to wait for.
+            let _ = threads.raft.send(RaftInput::Wait { gate, arrived });
+            let _ = there.await;
+        }
+    }
+
+    /// Lets the channels of `clients` connect to this server.
+    pub(crate) fn serve_in_process(&self, clients: &Restartable, gate: Gate) {
+        clients.serve(self.router.clone(), gate);
+    }
+
+    /// Where a fatal error is reported.
+    pub(crate) fn fault(&self) -> &Fault {
+        &self.fault
+    }
+}

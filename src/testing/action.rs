@@ -1,0 +1,387 @@
+//! Actions on a test cluster as text: for command lines, schedules and URLs.
+//!
+//! ```text
+//! kill leader        cut m1 m2             delay-disk m1 200ms     add-member
+//! restart all        partition m1,m2 m3    advance-clock 30s       heal
+//! ```
+//!
+//! Case and extra spaces do not matter. Words may be separated by spaces, dashes or slashes, so
+//! `delay disk m1 200ms` and `delay-disk/m1/200ms` are the same.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use crate::config::{closest, parse_duration};
+
+/// Which member an action is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Target {
+    /// `leader`: the current leader. If there is none, the action waits for one, or fails at once if
+    /// there can be none.
+    Leader,
+    /// `follower`: the first running member that does not lead.
+    Follower,
+    /// `m2` or `2`: the member with this index. Indexes start from 0, names from `m1`.
+    Member(usize),
+    /// `all`: each member to which the action can apply.
+    All,
+}
+
+/// An operation of [`Cluster`](super::Cluster), see [`Cluster::apply`](super::Cluster::apply).
+///
+/// ```
+/// use kvorum::testing::{Action, Target};
+///
+/// assert_eq!("Kill  leader".parse(), Ok(Action::Kill(Target::Leader)));
+/// assert_eq!("cut m1 m2".parse::<Action>()?.to_string(), "cut m1 m2");
+/// # Ok::<(), kvorum::testing::InvalidAction>(())
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Action {
+    /// `kill leader`: [`Cluster::kill`](super::Cluster::kill).
+    Kill(Target),
+    /// `stop m1`: [`Cluster::stop`](super::Cluster::stop).
+    Stop(Target),
+    /// `restart m1`: [`Cluster::restart`](super::Cluster::restart).
+    Restart(Target),
+    /// `pause leader`: [`Cluster::pause`](super::Cluster::pause).
+    Pause(Target),
+    /// `resume all`: [`Cluster::resume`](super::Cluster::resume).
+    Resume(Target),
+    /// `cut m1 m2`: [`Cluster::cut`](super::Cluster::cut).
+    Cut {
+        /// The sender.
+        from: Target,
+        /// The receiver, which no longer gets anything from the sender.
+        to: Target,
+    },
+    /// `isolate leader`: [`Cluster::isolate`](super::Cluster::isolate).
+    Isolate(Target),
+    /// `partition m1,m2 m3`: [`Cluster::partition`](super::Cluster::partition). Members that are in
+    /// no group are one more group, so `partition m1` isolates m1.
+    Partition(Vec<Vec<Target>>),
+    /// `delay-network m1 50ms`: [`Cluster::delay_network`](super::Cluster::delay_network).
+    DelayNetwork(Target, Duration),
+    /// `heal`: [`Cluster::heal`](super::Cluster::heal).
+    Heal,
+    /// `delay-disk m1 200ms`: [`Cluster::delay_disk`](super::Cluster::delay_disk).
+    DelayDisk(Target, Duration),
+    /// `fail-disk m1`: [`Cluster::fail_disk`](super::Cluster::fail_disk).
+    FailDisk(Target),
+    /// `fill-disk m1`: [`Cluster::fill_disk`](super::Cluster::fill_disk).
+    FillDisk(Target),
+    /// `free-disk m1`: [`Cluster::free_disk`](super::Cluster::free_disk).
+    FreeDisk(Target),
+    /// `move-leader m2`: [`Cluster::move_leader`](super::Cluster::move_leader).
+    MoveLeader(Target),
+    /// `add-member`: [`Cluster::add_member`](super::Cluster::add_member).
+    AddMember,
+    /// `remove-member m3`: [`Cluster::remove_member`](super::Cluster::remove_member).
+    RemoveMember(Target),
+    /// `advance-clock 30s`: [`Cluster::advance_clock`](super::Cluster::advance_clock).
+    AdvanceClock(Duration),
+}
+
+/// Why a text is not an action.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidAction(String);
+
+/// How each action is written. The first words name it.
+const SYNTAX: &[(&str, &str)] = &[
+    ("kill", "kill MEMBER"),
+    ("stop", "stop MEMBER"),
+    ("restart", "restart MEMBER"),
+    ("pause", "pause MEMBER"),
+    ("resume", "resume MEMBER"),
+    ("cut", "cut FROM TO"),
+    ("isolate", "isolate MEMBER"),
+    ("partition", "partition MEMBER,MEMBER MEMBER"),
+    ("delay-network", "delay-network MEMBER DURATION"),
+    ("heal", "heal"),
+    ("delay-disk", "delay-disk MEMBER DURATION"),
+    ("fail-disk", "fail-disk MEMBER"),
+    ("fill-disk", "fill-disk MEMBER"),
+    ("free-disk", "free-disk MEMBER"),
+    ("move-leader", "move-leader MEMBER"),
+    ("add-member", "add-member"),
+    ("remove-member", "remove-member MEMBER"),
+    ("advance-clock", "advance-clock DURATION"),
+];
+
+impl Action {
+    /// How each action is written, for help texts: `kill MEMBER`, `cut FROM TO`, …
+    pub fn syntax() -> impl Iterator<Item = &'static str> {
+        SYNTAX.iter().map(|(_, syntax)| *syntax)
+    }
+}
+
+impl FromStr for Action {
+    type Err = InvalidAction;
+
+    fn from_str(text: &str) -> Result<Action, InvalidAction> {
+        let words = words(text);
+        let (name, syntax, arguments) = named(&words)?;
+        let wrong = || InvalidAction(format!("{text:?} is incomplete or too long; use: {syntax}"));
+        let one = || match arguments {
+            [member] => member.parse::<Target>(),
+            _ => Err(wrong()),
+        };
+        let with_duration = || match arguments {
+            [member, duration] => Ok((member.parse::<Target>()?, duration_of(duration)?)),
+            _ => Err(wrong()),
+        };
+        let alone = |action| if arguments.is_empty() { Ok(action) } else { Err(wrong()) };
+        match name {
+            "kill" => one().map(Action::Kill),
+            "stop" => one().map(Action::Stop),
+            "restart" => one().map(Action::Restart),
+            "pause" => one().map(Action::Pause),
+            "resume" => one().map(Action::Resume),
+            "cut" => match arguments {
+                [from, to] => Ok(Action::Cut { from: from.parse()?, to: to.parse()? }),
+                _ => Err(wrong()),
+            },
+            "isolate" => one().map(Action::Isolate),
+            "partition" if arguments.is_empty() => Err(wrong()),
+            "partition" => {
+                let group = |group: &String| group.split(',').map(str::parse).collect();
+                groups(arguments.iter().map(group).collect::<Result<_, _>>()?)
+            }
+            "delay-network" => with_duration().map(|(who, by)| Action::DelayNetwork(who, by)),
+            "delay-disk" => with_duration().map(|(who, by)| Action::DelayDisk(who, by)),
+            "fail-disk" => one().map(Action::FailDisk),
+            "fill-disk" => one().map(Action::FillDisk),
+            "free-disk" => one().map(Action::FreeDisk),
+            "move-leader" => one().map(Action::MoveLeader),
+            "add-member" => alone(Action::AddMember),
+            "remove-member" => one().map(Action::RemoveMember),
+            "advance-clock" => match arguments {
+                [duration] => duration_of(duration).map(Action::AdvanceClock),
+                _ => Err(wrong()),
+            },
+            _ => alone(Action::Heal),
+        }
+    }
+}
+
+/// The action that separates these groups. Nobody can be in two of them.
+fn groups(groups: Vec<Vec<Target>>) -> Result<Action, InvalidAction> {
+    for (index, group) in groups.iter().enumerate() {
+        let mut earlier = groups.iter().take(index).flatten();
+        if let Some(member) = earlier.find(|member| group.contains(member)) {
+            return Err(InvalidAction(format!(
+                "{member} is in two groups of the partition; name each member once, as in \
+                 `partition m1,m2 m3`"
+            )));
+        }
+    }
+    Ok(Action::Partition(groups))
+}
+
+/// The words of an action in lower case. A comma belongs to the words beside it.
+fn words(text: &str) -> Vec<String> {
+    let text = text.trim_matches(|char: char| {
+        char.is_whitespace() || matches!(char, '\u{feff}' | '"' | '\'' | '/')
+    });
+    let text = text.to_lowercase();
+    let text = text.split(',').map(str::trim).collect::<Vec<_>>().join(",");
+    let parts = text.split(|char: char| char.is_whitespace() || char == '/');
+    let words = parts.filter(|part| !part.is_empty()).flat_map(|part| {
+        // The dash of a negative number stays, so that the number is refused.
+        let is_number = part.starts_with('-');
+        part.split(move |char| char == '-' && !is_number).filter(|word| !word.is_empty())
+    });
+    words.map(str::to_owned).collect()
+}
+
+/// The name of the action that begins with these words, its syntax, and the remaining words.
+fn named(words: &[String]) -> Result<(&'static str, &'static str, &[String]), InvalidAction> {
+    for &(name, syntax) in SYNTAX {
+        let count = name.split('-').count();
+        if let Some((first, arguments)) = words.split_at_checked(count)
+            && name.split('-').eq(first.iter().map(String::as_str))
+        {
+            return Ok((name, syntax, arguments));
+        }
+    }
+    let names = || SYNTAX.iter().map(|(name, _)| *name);
+    let Some(first) = words.first() else {
+        let names = names().collect::<Vec<_>>().join(", ");
+        return Err(InvalidAction(format!("the action is missing; use one of: {names}")));
+    };
+    let written = words.iter().take(2).map(String::as_str).collect::<Vec<_>>().join("-");
+    let meant = closest(&written, names()).or_else(|| closest(first, names()));
+    Err(InvalidAction(match meant {
+        Some(meant) => format!("there is no action {first:?}; did you mean {meant}?"),
+        None => {
+            let names = names().collect::<Vec<_>>().join(", ");
+            format!("there is no action {first:?}; use one of: {names}")
+        }
+    }))
+}
+
+fn duration_of(text: &str) -> Result<Duration, InvalidAction> {
+    parse_duration(text).map_err(|reason| {
+        InvalidAction(format!("{text:?} is not a duration ({reason}); write it like 200ms or 30s"))
+    })
+}
+
+impl FromStr for Target {
+    type Err = InvalidAction;
+
+    fn from_str(text: &str) -> Result<Target, InvalidAction> {
+        let text = text.trim().to_lowercase();
+        match text.as_str() {
+            "leader" => return Ok(Target::Leader),
+            "follower" => return Ok(Target::Follower),
+            "all" => return Ok(Target::All),
+            _ => {}
+        }
+        let number = text.strip_prefix('m').unwrap_or(&text).parse::<usize>().ok();
+        number.and_then(|number| number.checked_sub(1)).map(Target::Member).ok_or_else(|| {
+            InvalidAction(format!(
+                "{text:?} is not a member; use m1, m2, …, leader, follower or all"
+            ))
+        })
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Target::Leader => f.write_str("leader"),
+            Target::Follower => f.write_str("follower"),
+            Target::Member(index) => write!(f, "m{}", index.saturating_add(1)),
+            Target::All => f.write_str("all"),
+        }
+    }
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Action::Kill(member) => write!(f, "kill {member}"),
+            Action::Stop(member) => write!(f, "stop {member}"),
+            Action::Restart(member) => write!(f, "restart {member}"),
+            Action::Pause(member) => write!(f, "pause {member}"),
+            Action::Resume(member) => write!(f, "resume {member}"),
+            Action::Cut { from, to } => write!(f, "cut {from} {to}"),
+            Action::Isolate(member) => write!(f, "isolate {member}"),
+            Action::Partition(groups) => {
+                f.write_str("partition")?;
+                groups.iter().try_for_each(|group| {
+                    let members = group.iter().map(Target::to_string).collect::<Vec<_>>();
+                    write!(f, " {}", members.join(","))
+                })
+            }
+            Action::DelayNetwork(member, by) => write!(f, "delay-network {member} {}", Go(*by)),
+            Action::Heal => f.write_str("heal"),
+            Action::DelayDisk(member, by) => write!(f, "delay-disk {member} {}", Go(*by)),
+            Action::FailDisk(member) => write!(f, "fail-disk {member}"),
+            Action::FillDisk(member) => write!(f, "fill-disk {member}"),
+            Action::FreeDisk(member) => write!(f, "free-disk {member}"),
+            Action::MoveLeader(member) => write!(f, "move-leader {member}"),
+            Action::AddMember => f.write_str("add-member"),
+            Action::RemoveMember(member) => write!(f, "remove-member {member}"),
+            Action::AdvanceClock(by) => write!(f, "advance-clock {}", Go(*by)),
+        }
+    }
+}
+
+/// A duration in a form that [`parse_duration`] reads.
+struct Go(Duration);
+
+impl fmt::Display for Go {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (secs, nanos) = (self.0.as_secs(), self.0.subsec_nanos());
+        match nanos {
+            0 => write!(f, "{secs}s"),
+            _ if nanos % 1_000_000 == 0 => write!(f, "{}ms", self.0.as_millis()),
+            _ if nanos % 1_000 == 0 => write!(f, "{}us", self.0.as_micros()),
+            _ => write!(f, "{}ns", self.0.as_nanos()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn written(text: &str) -> String {
+        match text.parse::<Action>() {
+            Ok(action) => action.to_string(),
+            Err(error) => format!("error: {error}"),
+        }
+    }
+
+    #[test]
+    fn each_action_is_read_as_it_is_written() {
+        for text in [
+            "kill leader",
+            "kill m2",
+            "stop m1",
+            "restart m1",
+            "restart all",
+            "pause follower",
+            "resume all",
+            "cut m1 m2",
+            "isolate leader",
+            "partition m1,m2 m3",
+            "delay-network m1 50ms",
+            "heal",
+            "delay-disk m1 1500us",
+            "fail-disk m1",
+            "fill-disk m1",
+            "free-disk m1",
+            "move-leader m2",
+            "add-member",
+            "remove-member m3",
+            "advance-clock 30s",
+        ] {
+            assert_eq!(written(text), text);
+        }
+        let names: Vec<&str> = Action::syntax().collect();
+        assert_eq!(names.len(), 18);
+    }
+
+    #[test]
+    fn spaces_case_dashes_and_quotes_do_not_matter() {
+        for (text, meant) in [
+            ("  Kill   LEADER\r\n", "kill leader"),
+            ("kill-leader", "kill leader"),
+            ("/kill-leader/", "kill leader"),
+            ("delay-disk/m1/200ms", "delay-disk m1 200ms"),
+            ("delay disk 1 0.2s", "delay-disk m1 200ms"),
+            ("\u{feff}\"restart 2\"", "restart m2"),
+            ("partition M1, 2  m3", "partition m1,m2 m3"),
+            ("add member", "add-member"),
+        ] {
+            assert_eq!(written(text), meant, "{text}");
+        }
+    }
+
+    #[test]
+    fn an_error_says_what_to_write() {
+        for (text, part) in [
+            ("", "the action is missing; use one of: kill"),
+            ("kil leader", "did you mean kill?"),
+            ("delay-dsk m1 5ms", "did you mean delay-disk?"),
+            ("kill", "use: kill MEMBER"),
+            ("kill m1 m2", "use: kill MEMBER"),
+            ("heal m1", "use: heal"),
+            ("partition", "use: partition"),
+            ("partition m1,m2 m2", "m2 is in two groups"),
+            ("partition m1 m2 m3,1", "m1 is in two groups"),
+            ("kill m0", "\"m0\" is not a member"),
+            ("kill bob", "use m1, m2"),
+            ("delay-disk m1 200", "write it like 200ms"),
+            ("advance-clock -5s", "write it like 200ms"),
+        ] {
+            let error = written(text);
+            assert!(error.starts_with("error: ") && error.contains(part), "{text}: {error}");
+        }
+    }
+}

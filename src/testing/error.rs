@@ -1,0 +1,144 @@
+//! Why an operation on a test cluster fails.
+
+use std::time::Duration;
+
+use crate::server::{Fatal, StartError};
+
+/// Why an operation on a [`Cluster`](super::Cluster) fails. Each text names the member and the next
+/// step.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The cluster would have no member, or too many.
+    #[error("a test cluster has 1 to {most} members, not {members}; choose a number between")]
+    Members {
+        /// The requested number.
+        members: usize,
+        /// The highest number.
+        most: usize,
+    },
+    /// There is no member with this index.
+    #[error("there is no member m{}: the cluster has m1 to m{count}", index.saturating_add(1))]
+    NoMember {
+        /// The index, which starts from 0.
+        index: usize,
+        /// The number of members, with those that were removed.
+        count: usize,
+    },
+    /// The member is in a state in which the operation is impossible.
+    #[error("{member} {is}; {next}")]
+    State {
+        /// The name of the member.
+        member: String,
+        /// Its state.
+        is: &'static str,
+        /// What to do first.
+        next: &'static str,
+    },
+    /// No member fits `leader`, `follower` or `all`.
+    #[error("{0}")]
+    Nobody(&'static str),
+    /// The cluster has no leader that a majority follows.
+    #[error(
+        "no leader was elected within {waited:?}: {why}. A majority of the members must run and \
+         reach each other; use restart, resume or heal"
+    )]
+    NoLeader {
+        /// How long the operation has waited.
+        waited: Duration,
+        /// The states and faults of the members.
+        why: String,
+    },
+    /// The cluster can have no leader until members are restarted or faults end.
+    #[error(
+        "there can be no leader, because no majority of the members runs and is connected: {why}; \
+         use {next}"
+    )]
+    NoMajority {
+        /// The states and faults of the members.
+        why: String,
+        /// The actions that help.
+        next: &'static str,
+    },
+    /// The operation did not take effect in time.
+    #[error("{member} did not {what} within {waited:?}; look at its log for the reason")]
+    Late {
+        /// The name of the member.
+        member: String,
+        /// What it should do.
+        what: &'static str,
+        /// How long the operation has waited.
+        waited: Duration,
+    },
+    /// The member does not start.
+    #[error("{member} does not start: {error}")]
+    Start {
+        /// The name of the member.
+        member: String,
+        /// The reason, and what to change.
+        #[source]
+        error: Box<StartError>,
+    },
+    /// The member had failed before it was stopped.
+    #[error("{member} had already failed: {error}")]
+    Failed {
+        /// The name of the member.
+        member: String,
+        /// The reason.
+        #[source]
+        error: Fatal,
+    },
+    /// The cluster refused a change of its members or its leader.
+    #[error("cannot {what} {member}: {error}")]
+    Refused {
+        /// The name of the member.
+        member: String,
+        /// The change.
+        what: &'static str,
+        /// The reason.
+        #[source]
+        error: crate::Error,
+    },
+    /// The program of [`Builder::program`](super::Builder::program) cannot be used.
+    #[error("cannot start members with the program {program}: {reason}")]
+    Program {
+        /// The program.
+        program: String,
+        /// The reason, and what to change.
+        reason: String,
+    },
+    /// The process of a member has ended by itself.
+    #[error("the process of {member} has ended by itself ({how}); its last log lines: {log}")]
+    Ended {
+        /// The name of the member.
+        member: String,
+        /// Its exit status.
+        how: String,
+        /// The end of its log.
+        log: String,
+    },
+    /// The member runs as a process of its own, so its disk and its clock are real.
+    #[error(
+        "cannot {what} of {member}, because it runs as a process of its own; {instead}, or start the \
+         test cluster without --program"
+    )]
+    NotSimulated {
+        /// The name of the member.
+        member: String,
+        /// The fault.
+        what: &'static str,
+        /// What to use instead.
+        instead: &'static str,
+    },
+    /// A directory or a port cannot be used.
+    #[error("cannot {what}: {error}; {next}")]
+    Io {
+        /// What failed.
+        what: &'static str,
+        /// The reason.
+        #[source]
+        error: std::io::Error,
+        /// What to do.
+        next: &'static str,
+    },
+}

@@ -1,0 +1,174 @@
+//! What a test cluster needs from a member, in whatever way it runs: in this process
+//! ([`super::in_process`]) or as a process of its own ([`super::process`]).
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tonic::transport::Channel;
+
+use super::error::Error;
+use crate::client::Client;
+use crate::config::Url;
+use crate::engine::RaftStatus;
+
+/// What a member does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum State {
+    /// It runs.
+    Running,
+    /// It is paused: its connections are open, and it does not answer.
+    Paused,
+    /// It was stopped or killed, or it failed.
+    Down,
+    /// It was removed from the cluster.
+    Removed,
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            State::Running => "running",
+            State::Paused => "paused",
+            State::Down => "down",
+            State::Removed => "removed",
+        })
+    }
+}
+
+/// What does not change while a member exists.
+pub(super) struct Identity {
+    pub(super) index: usize,
+    pub(super) name: String,
+    pub(super) client_url: String,
+    /// Where the other members reach it.
+    pub(super) peer_urls: Vec<Url>,
+}
+
+/// What a member knows about its cluster.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct View {
+    /// Its own member ID.
+    pub(super) id: u64,
+    /// The member ID of the leader; 0 if it knows none.
+    pub(super) leader: u64,
+    pub(super) is_leader: bool,
+    pub(super) term: u64,
+}
+
+impl View {
+    pub(super) fn new(id: u64, raft: &RaftStatus) -> View {
+        View { id, leader: raft.leader, is_leader: raft.is_leader, term: raft.term }
+    }
+}
+
+/// A change that a member is asked for through etcd's API.
+#[derive(Debug, Clone)]
+pub(super) enum Change {
+    /// Transfers leadership to the member with this ID.
+    MoveLeader(u64),
+    /// Adds a member with these peer URLs.
+    Add(Vec<String>),
+    /// Removes the member with this ID.
+    Remove(u64),
+}
+
+/// One member, which can end and start again.
+#[tonic::async_trait]
+pub(super) trait Member: Send + Sync {
+    fn identity(&self) -> &Identity;
+
+    fn index(&self) -> usize {
+        self.identity().index
+    }
+
+    fn name(&self) -> &str {
+        &self.identity().name
+    }
+
+    fn state(&self) -> State;
+
+    /// What it knows, or knew when it last answered; `None` before that.
+    fn view(&self) -> Option<View>;
+
+    /// [`Member::view`], if the member runs and is not paused.
+    fn running(&self) -> Option<View> {
+        self.view().filter(|_| self.state() == State::Running)
+    }
+
+    /// Whether it knows the client URLs of all members.
+    fn knows_client_urls(&self) -> bool;
+
+    /// Starts the member, unless it runs. It has no leader yet when this returns.
+    async fn start(self: Arc<Self>) -> Result<(), Error>;
+
+    /// Ends the member at once. This also ends an operation that waits for the member.
+    async fn kill(&self) -> Result<(), Error>;
+
+    /// [`Member::kill`], but blocks the calling thread, and does nothing if the member is down.
+    fn kill_blocking(&self);
+
+    /// Ends the member, if it runs, because it was removed from the cluster.
+    async fn remove(&self);
+
+    /// Shuts the member down in an orderly way.
+    async fn stop(&self) -> Result<(), Error>;
+
+    /// Pauses the member. Nothing happens if it is paused.
+    async fn pause(&self) -> Result<(), Error>;
+
+    /// Ends a pause. Nothing happens if the member is not paused.
+    async fn resume(&self) -> Result<(), Error>;
+
+    /// Asks the member for a change of the cluster.
+    async fn request(&self, change: Change) -> Result<(), crate::Error>;
+
+    /// A channel that reaches the member again after a restart.
+    fn channel(&self) -> Channel;
+
+    fn client(&self) -> Client;
+
+    /// Its disk and its clock, if they can be changed.
+    fn simulated(&self) -> Option<&dyn Simulated>;
+
+    /// An error that says what the member does and what to do first.
+    fn unfit(&self) -> Error {
+        unfit(self.name(), self.state())
+    }
+}
+
+/// An error that says what a member in this state does and what to do first.
+pub(super) fn unfit(member: &str, state: State) -> Error {
+    let (is, next) = match state {
+        State::Running => ("is running", "stop or kill it first"),
+        State::Paused => ("is paused", "resume it first"),
+        State::Down => ("is down", "restart it first"),
+        State::Removed => ("was removed from the cluster", "use another member"),
+    };
+    Error::State { member: member.to_owned(), is, next }
+}
+
+/// The disk and the clock of a member in this process.
+#[tonic::async_trait]
+pub(super) trait Simulated: Send + Sync {
+    /// Lets each sync of the log take longer by this time, also a sync that has begun.
+    fn set_sync_delay(&self, delay: Duration);
+
+    /// Lets the next sync of the log fail, or not.
+    fn set_fails(&self, fails: bool);
+
+    fn is_full(&self) -> bool;
+
+    /// Lets the disk be full or not, and waits until the member has noticed, if it runs.
+    async fn set_full(&self, is_full: bool) -> Result<(), Error>;
+
+    /// Whether it leads and knows when each lease expires.
+    async fn knows_deadlines(&self) -> bool;
+
+    /// Advances the clock of its leases.
+    fn advance_leases(&self, by: Duration);
+
+    /// Whether it has leases that have expired and are not revoked yet.
+    fn has_expired_leases(&self) -> bool;
+}

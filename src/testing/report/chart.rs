@@ -1,0 +1,308 @@
+//! The chart of a run as SVG: actions, outages, and the members with their states and requests, on
+//! one time axis.
+
+use std::time::Duration;
+
+use super::{action_text, escaped, length, seconds};
+use crate::testing::State;
+use crate::testing::timeline::{Disturbance, Member, MemberState, SLOW, Series, Timeline};
+
+/// The width of the chart, of the names at its left, and of the margin at its right.
+const WIDTH: f64 = 1000.0;
+const NAMES: f64 = 102.0;
+const MARGIN: f64 = 14.0;
+
+/// The height of a row, of a thin row with requests, and of the space after them.
+const ROW: f64 = 18.0;
+const THIN_ROW: f64 = 9.0;
+const SPACE: f64 = 8.0;
+
+/// The height of a line with the names of actions, and the most such lines.
+const LABELS: f64 = 19.0;
+const MAX_LABEL_LINES: usize = 4;
+
+/// The width of a character at most, for the decision whether a text has room.
+const CHARACTER: f64 = 6.0;
+
+/// Colours for light and dark. They stay distinct for people who are colour-blind.
+const STYLE: &str = "<style>\
+:root{color-scheme:light dark;--page:#fff;--text:#1d2126;--quiet:#5d6670;--line:#ccd2d8;--calm:#eef1f4;\
+--leader:#0067b0;--on-leader:#fff;--follower:#bcd9ee;--paused:#e8d36a;--down:#878e96;--on-down:#fff;\
+--failed:#d03a0a;--slow:#eb9a1c}\
+@media(prefers-color-scheme:dark){:root{--page:#15181c;--text:#e4e7ea;--quiet:#9aa3ac;--line:#3a4149;\
+--calm:#22272d;--leader:#58aef0;--on-leader:#0b1520;--follower:#29485f;--paused:#8f7c1e;--down:#59616a;\
+--failed:#ff6a3d;--slow:#d99a2b}}\
+.chart text{font:11px system-ui,sans-serif;fill:var(--text)}.chart .quiet{fill:var(--quiet)}\
+.chart .name{font-weight:600}.chart .small{font-size:9px}\
+.page{fill:var(--page)}.calm{fill:var(--calm)}.leader{fill:var(--leader)}.follower{fill:var(--follower)}\
+.paused{fill:var(--paused)}.down{fill:var(--down)}.removed{fill:none;stroke:var(--line)}\
+.failed{fill:var(--failed)}.slow{fill:var(--slow)}\
+.chart .on-leader{fill:var(--on-leader)}.chart .on-down{fill:var(--on-down)}\
+.action{stroke:var(--text);stroke-dasharray:2 3;opacity:.55}.grid{stroke:var(--line)}\
+.number{fill:var(--text)}.chart .on-number{fill:var(--page);font-size:9px;font-weight:600}\
+</style>";
+
+/// Returns a file that a browser can show, and that an HTML page can contain.
+pub(super) fn svg(timeline: &Timeline) -> String {
+    let mut chart = Chart { timeline, length: timeline.length().as_secs_f64().max(0.001), y: 6.0 };
+    let actions = chart.actions();
+    let top = chart.y;
+    let mut rows = String::new();
+    for kind in timeline.kinds() {
+        rows.push_str(&chart.outages(kind));
+    }
+    chart.y += SPACE;
+    for member in timeline.members() {
+        rows.push_str(&chart.member(member));
+    }
+    let bottom = chart.y;
+    let axis = chart.axis(top, bottom);
+    let lines = actions.lines.iter().map(|(x, y)| {
+        format!(
+            "<line class=\"action\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{y:.1}\" y2=\"{bottom:.1}\"/>"
+        )
+    });
+    let lines = lines.collect::<String>();
+    let legend = chart.legend();
+    let height = chart.y;
+    format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" class=\"chart\" viewBox=\"0 0 {WIDTH} {height:.0}\" role=\"img\" \
+         aria-label=\"Timeline of the run: actions, outages, members and requests\">{STYLE}\
+         <rect class=\"page\" width=\"{WIDTH}\" height=\"{height:.0}\"/>\n{axis}\n{rows}{lines}\n{}\n{legend}</svg>\n",
+        actions.labels
+    )
+}
+
+struct Chart<'a> {
+    timeline: &'a Timeline,
+    /// In seconds.
+    length: f64,
+    /// Where the next row begins.
+    y: f64,
+}
+
+struct Actions {
+    labels: String,
+    /// Where the line of each action begins.
+    lines: Vec<(f64, f64)>,
+}
+
+impl Chart<'_> {
+    fn x(&self, time: Duration) -> f64 {
+        let share = (time.as_secs_f64() / self.length).clamp(0.0, 1.0);
+        NAMES + share * (WIDTH - NAMES - MARGIN)
+    }
+
+    /// The numbers and names of the actions, where there is room. The table below the chart has
+    /// the same numbers.
+    fn actions(&mut self) -> Actions {
+        // The end of the last label in each line.
+        let mut ends: Vec<f64> = Vec::new();
+        let mut actions = Actions { labels: String::new(), lines: Vec::new() };
+        let top = self.y;
+        for (index, action) in self.timeline.actions().iter().enumerate() {
+            let x = self.x(action.at);
+            let name = match &action.member {
+                Some(member) => format!("{} ({member})", action.action),
+                None => action.action.clone(),
+            };
+            let width = 14.0 + CHARACTER * name.chars().count() as f64;
+            let is_at_the_right = x + width > WIDTH;
+            let (from, to) =
+                if is_at_the_right { (x - width, x + 9.0) } else { (x - 9.0, x + width) };
+            let free = ends.iter().position(|end| *end < from);
+            let line = free.unwrap_or(ends.len());
+            if line >= MAX_LABEL_LINES {
+                actions.lines.push((x, top));
+                continue;
+            }
+            if line == ends.len() {
+                ends.push(to);
+            } else if let Some(end) = ends.get_mut(line) {
+                *end = to;
+            }
+            let y = top + LABELS * line as f64 + 9.0;
+            let (text_x, anchor) =
+                if is_at_the_right { (x - 11.0, "end") } else { (x + 11.0, "start") };
+            actions.labels.push_str(&format!(
+                "<g><title>{}: {}</title><circle class=\"number\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"8\"/>\
+                 <text class=\"on-number\" x=\"{x:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{}</text>\
+                 <text x=\"{text_x:.1}\" y=\"{:.1}\" text-anchor=\"{anchor}\">{}</text></g>",
+                seconds(action.at),
+                escaped(&action_text(action)),
+                y + 3.2,
+                index + 1,
+                y + 4.0,
+                escaped(&name),
+            ));
+            actions.lines.push((x, y + 8.0));
+        }
+        self.y = top + LABELS * ends.len() as f64 + 4.0;
+        actions
+    }
+
+    /// A row that shows when no member answered.
+    fn outages(&mut self, kind: &str) -> String {
+        let has_members = |series: &Series| series.kind == kind && series.member.is_some();
+        let is_of_cluster = self.timeline.series().iter().any(has_members);
+        let name = if is_of_cluster { format!("cluster {kind}") } else { kind.to_owned() };
+        let mut row = self.name(&name, "name", ROW);
+        row.push_str(&self.bar("calm", Duration::ZERO, self.timeline.length(), ROW, ""));
+        let outages = self.timeline.outages(kind);
+        for (index, outage) in outages.iter().enumerate() {
+            let text = length(outage.length());
+            let title = format!("{kind} unavailable for {text} from {}", seconds(outage.from));
+            row.push_str(&self.bar("failed", outage.from, outage.to, ROW, &title));
+            let next = outages.get(index + 1).map_or(WIDTH, |next| self.x(next.from));
+            let x = self.x(outage.to) + 4.0;
+            if x + CHARACTER * text.len() as f64 <= next {
+                row.push_str(&format!(
+                    "<text x=\"{x:.1}\" y=\"{:.1}\">{text}</text>",
+                    self.y + 13.0
+                ));
+            }
+        }
+        self.y += ROW + 4.0;
+        row + "\n"
+    }
+
+    /// The states of a member, and below them its failed and slow requests.
+    fn member(&mut self, member: &Member) -> String {
+        let mut rows = self.name(&member.name, "name", ROW);
+        for (index, state) in member.states.iter().enumerate() {
+            let end = member.states.get(index + 1).map_or(self.timeline.length(), |next| next.at);
+            rows.push_str(&self.state(state, end));
+        }
+        self.y += ROW + 1.0;
+        let series = self.timeline.series().iter();
+        let of_member = series.filter(|series| series.member.as_ref() == Some(&member.name));
+        for series in of_member {
+            rows.push_str(&self.name(&series.kind, "quiet small", THIN_ROW));
+            rows.push_str(&self.bar("calm", Duration::ZERO, self.timeline.length(), THIN_ROW, ""));
+            // Failed requests cover slow ones of the same time.
+            let mut disturbances = series.disturbances();
+            disturbances.sort_by_key(|disturbance| disturbance.error.is_some());
+            rows.extend(disturbances.iter().map(|disturbance| self.disturbance(disturbance)));
+            self.y += THIN_ROW + 1.0;
+        }
+        self.y += SPACE;
+        rows + "\n"
+    }
+
+    fn state(&self, state: &MemberState, end: Duration) -> String {
+        let (class, text, text_class) = match state.state {
+            State::Running if state.is_leader => {
+                ("leader", format!("leader, term {}", state.term), "on-leader")
+            }
+            State::Running => ("follower", format!("follower, term {}", state.term), ""),
+            State::Down => ("down", "down".to_owned(), "on-down"),
+            State::Paused => ("paused", "paused".to_owned(), ""),
+            State::Removed => ("removed", "removed".to_owned(), "quiet"),
+        };
+        let title = format!("{text}, from {} to {}", seconds(state.at), seconds(end));
+        let mut bar = self.bar(class, state.at, end, ROW, &title);
+        let (from, to) = (self.x(state.at), self.x(end));
+        if class != "follower" && CHARACTER * text.len() as f64 + 6.0 <= to - from {
+            let (x, y) = (from + 4.0, self.y + 13.0);
+            bar.push_str(&format!(
+                "<text class=\"{text_class}\" x=\"{x:.1}\" y=\"{y:.1}\">{text}</text>"
+            ));
+        }
+        bar
+    }
+
+    fn disturbance(&self, one: &Disturbance) -> String {
+        let class = if one.error.is_some() { "failed" } else { "slow" };
+        let what = one.error.as_deref().unwrap_or("slow");
+        let title =
+            format!("{} of {}: {what}, at most {}", one.count, one.requests, length(one.slowest));
+        self.bar(class, one.from, one.to, THIN_ROW, &title)
+    }
+
+    /// A rectangle in the current row. It is wide enough to be seen.
+    fn bar(&self, class: &str, from: Duration, to: Duration, height: f64, title: &str) -> String {
+        let (x, y) = (self.x(from), self.y);
+        let width = (self.x(to) - x).max(1.5);
+        let place = format!("x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height}\"");
+        if title.is_empty() {
+            return format!("<rect class=\"{class}\" {place}/>");
+        }
+        format!("<rect class=\"{class}\" {place}><title>{}</title></rect>", escaped(title))
+    }
+
+    /// The name of the current row.
+    fn name(&self, name: &str, class: &str, height: f64) -> String {
+        let most = ((NAMES - 8.0) / CHARACTER) as usize;
+        let short: String = name.chars().take(most).collect();
+        let (x, y) = (NAMES - 6.0, self.y + height / 2.0 + if height < ROW { 3.2 } else { 4.0 });
+        let short = escaped(&short);
+        format!("<text class=\"{class}\" x=\"{x}\" y=\"{y:.1}\" text-anchor=\"end\">{short}</text>")
+    }
+
+    fn axis(&mut self, top: f64, bottom: f64) -> String {
+        let step = tick_secs(self.length);
+        let has_minutes = self.length > 180.0;
+        let mut axis = String::new();
+        let count = (self.length / step as f64 + 1e-9) as u64;
+        for tick in 0..=count {
+            let secs = tick * step;
+            let x = self.x(Duration::from_secs(secs));
+            let label = match has_minutes {
+                true => format!("{}:{:02}", secs / 60, secs % 60),
+                false => secs.to_string(),
+            };
+            axis.push_str(&format!(
+                "<line class=\"grid\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{top:.1}\" y2=\"{:.1}\"/>\
+                 <text class=\"quiet\" x=\"{x:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{label}</text>",
+                bottom + 4.0,
+                bottom + 16.0,
+            ));
+        }
+        let unit = if has_minutes { "minutes:seconds" } else { "seconds" };
+        let (x, y) = ((WIDTH + NAMES - MARGIN) / 2.0, bottom + 31.0);
+        axis.push_str(&format!(
+            "<text class=\"quiet\" x=\"{x}\" y=\"{y:.1}\" text-anchor=\"middle\">Time since the start ({unit})</text>"
+        ));
+        self.y = bottom + 44.0;
+        axis
+    }
+
+    fn legend(&mut self) -> String {
+        let slow = format!("slow (over {} ms)", SLOW.as_millis());
+        let entries = [
+            ("leader", "leader"),
+            ("follower", "follower"),
+            ("paused", "paused"),
+            ("down", "down"),
+            ("failed", "unavailable, or requests failed"),
+            ("slow", &slow),
+        ];
+        let mut legend = String::new();
+        let mut x = NAMES;
+        for (class, text) in entries {
+            legend.push_str(&format!(
+                "<rect class=\"{class}\" x=\"{x:.1}\" y=\"{:.1}\" width=\"14\" height=\"10\"/>\
+                 <text x=\"{:.1}\" y=\"{:.1}\">{text}</text>",
+                self.y,
+                x + 19.0,
+                self.y + 9.0,
+            ));
+            x += 19.0 + 5.8 * text.len() as f64 + 14.0;
+        }
+        legend.push_str(&format!(
+            "<text class=\"quiet\" x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
+            WIDTH - MARGIN,
+            self.y + 9.0,
+            escaped(self.timeline.program()),
+        ));
+        self.y += 20.0;
+        legend
+    }
+}
+
+/// The seconds between two labels of the axis, so that there are at most about 12.
+fn tick_secs(length: f64) -> u64 {
+    let steps = [1, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1200, 1800, 3600, 7200, 14_400, 43_200];
+    let fits = |step: &u64| length / *step as f64 <= 12.0;
+    steps.into_iter().find(fits).unwrap_or((length / 12.0) as u64 + 1)
+}

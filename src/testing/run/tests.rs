@@ -1,0 +1,73 @@
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::*;
+
+fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+#[test]
+fn the_requests_of_long_runs_fit_into_a_timeline() {
+    assert_eq!(interval_of(Duration::from_secs(60), 6), INTERVAL);
+    let day = Duration::from_secs(24 * 3600);
+    let requests = 14 * (day.as_nanos() / interval_of(day, 14).as_nanos());
+    assert!(requests <= MAX_REQUESTS as u128 && requests > MAX_REQUESTS as u128 / 4, "{requests}");
+}
+
+/// The leader is killed and restarted, while the program sends requests too.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_timeline_shows_what_a_leader_failure_does() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let schedule = "at 500ms: kill leader, after 1s restart all".parse().unwrap();
+    let count = AtomicUsize::new(0);
+    let own = || async {
+        let number = count.fetch_add(1, Ordering::Relaxed);
+        if number == 3 { Err("sold out") } else { Ok(()) }
+    };
+    let timeline = cluster.run(&schedule).requests("orders", own).await.unwrap();
+
+    let actions = timeline.actions();
+    assert_eq!(actions.len(), 2, "{timeline}");
+    assert_eq!((&*actions[0].action, &actions[0].error), ("kill leader", &None));
+    assert_eq!((&*actions[1].action, &actions[1].error), ("restart all", &None));
+    // The killed member was unavailable until its restart, and the others elected a leader.
+    let killed = actions[0].member.clone().unwrap();
+    for unavailable in timeline.unavailable(0).iter().take(2) {
+        let of_killed = unavailable.members.iter().find(|(member, _)| *member == killed);
+        assert!(of_killed.unwrap().1 >= ms(900), "{unavailable:?}");
+        assert!(unavailable.cluster < of_killed.unwrap().1, "{unavailable:?}");
+    }
+    let leader = timeline.leader_after(0).unwrap_or_else(|| panic!("no new leader: {timeline}"));
+    assert_ne!(leader.member, killed);
+    // The program's own requests are in the report.
+    assert!(timeline.kinds().any(|kind| kind == "orders"));
+    let errors = timeline.disturbances();
+    assert!(errors.iter().any(|one| one.error.as_deref() == Some("sold out")), "{errors:?}");
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_can_end_early() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let schedule = "at 1h: kill m1".parse().unwrap();
+    let timeline = cluster.run(&schedule).until(tokio::time::sleep(ms(50))).await.unwrap();
+    assert!(timeline.actions().is_empty() && timeline.length() < Duration::from_secs(60));
+    let unknown = "at 1s: kill m2".parse().unwrap();
+    let error = cluster.run(&unknown).await.unwrap_err();
+    assert!(error.to_string().contains("there is no m2"), "{error}");
+    cluster.shutdown().await.unwrap();
+}
+
+/// For a moment, a leader that was cut off still takes itself for the leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_timeline_names_no_other_member_than_the_one_that_was_meant() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let schedule = "at 100ms: isolate leader, then kill leader".parse().unwrap();
+    let timeline = cluster.run(&schedule).await.unwrap();
+    let [isolate, kill] = timeline.actions() else { panic!("{timeline}") };
+    let members = cluster.members();
+    let killed = members.iter().find(|member| member.state == State::Down).unwrap();
+    assert!(isolate.member.is_some() && isolate.member.as_ref() != Some(&killed.name));
+    // It has no name in the timeline if the action had to wait for an election.
+    assert!(kill.member.is_none() || kill.member.as_ref() == Some(&killed.name), "{timeline}");
+}

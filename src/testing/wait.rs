@@ -1,0 +1,23 @@
+//! Waits for conditions.
+
+use std::time::{Duration, Instant};
+
+/// Pause between two checks.
+pub(super) const PAUSE: Duration = Duration::from_millis(2);
+
+/// Repeats `check` until it returns a value; `None` if that takes longer than `patience`.
+pub(super) async fn until<T>(
+    patience: Duration,
+    mut check: impl FnMut() -> Option<T>,
+) -> Option<T> {
+    let began = Instant::now();
+    loop {
+        if let Some(found) = check() {
+            return Some(found);
+        }
+        if began.elapsed() > patience {
+            return None;
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
