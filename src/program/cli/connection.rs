@@ -1,0 +1,218 @@
+//! How a command connects to a server: etcdctl's flags for it, and what is made of them.
+//!
+//! An endpoint without a scheme is an `https` URL if a TLS flag is set, else an `http` URL. Without
+//! `--cacert`, the CAs that the system trusts verify the server's certificate.
+
+use std::error::Error as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use kvorum::api::connector::{CLIENT_PING_INTERVAL, Dial, connector_with};
+use kvorum::api::tls::client::ClientTls;
+use kvorum::api::tls::{Side, TlsSettings};
+use kvorum::pb::etcdserverpb::AuthenticateRequest;
+use kvorum::pb::etcdserverpb::auth_client::AuthClient;
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::transport::Channel;
+use tonic::{ConnectError, Status};
+
+use super::arguments::{Arguments, Flag, WRITE_OUT, duration, list, string, switch};
+use super::{Failure, password};
+
+/// The ping timeout with `--keepalive-timeout=0s`, as in etcdctl.
+const DEFAULT_PING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The flags that all commands of etcdctl have.
+pub(crate) const FLAGS: &[Flag] = &[
+    list("endpoints", "127.0.0.1:2379", "gRPC endpoints, separated by commas"),
+    string("cacert", "", "Verify the server's certificate with this CA bundle"),
+    string("cert", "", "TLS certificate file of the client"),
+    string("key", "", "TLS key file of the client"),
+    switch("insecure-skip-tls-verify", "Skip verification of the server's certificate (insecure)"),
+    string("user", "", "User name and password as name[:password]"),
+    string("password", "", "Password for --user"),
+    string("auth-jwt-token", "", "JWT token, instead of --user and --password"),
+    duration("dial-timeout", "2s", "Timeout for connecting to a server"),
+    duration(
+        "command-timeout",
+        "5s",
+        "Timeout for a command; commands that take long have none unless it is set",
+    ),
+    duration(
+        "keepalive-time",
+        "2s",
+        "Time between two pings to the server; at least 10s, as in etcdctl",
+    ),
+    duration("keepalive-timeout", "6s", "Time to wait for the response to a ping"),
+    string("discovery-srv", "", "Domain whose SRV records name the endpoints; -d for short"),
+    string("discovery-srv-name", "", "Suffix of the service name in these SRV records"),
+    Flag {
+        name: "insecure-discovery",
+        kind: "",
+        default: "true",
+        help: "Accept SRV records of endpoints without TLS",
+    },
+    Flag {
+        name: "insecure-transport",
+        kind: "",
+        default: "true",
+        help: "Connect without TLS if no TLS flag is set and the endpoint has no scheme",
+    },
+    string("max-request-bytes", "0", "Size limit for requests; 0 means 2 MiB"),
+    string("max-recv-bytes", "0", "Size limit for responses; 0 means no limit"),
+    WRITE_OUT,
+    switch("hex", "Print keys, values and IDs in hexadecimal"),
+    switch("debug", "Print the values of these flags"),
+];
+
+/// Who a command is for the server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Credentials {
+    /// `--user` and `--password`.
+    Password { name: String, password: String },
+    /// `--auth-jwt-token`.
+    Token(String),
+}
+
+/// The values of [`FLAGS`].
+#[derive(Debug, Clone)]
+pub(crate) struct Settings {
+    /// As they were written, without spaces.
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) credentials: Option<Credentials>,
+    pub(crate) dial: Dial,
+    pub(crate) command_timeout: Duration,
+    /// `--insecure-transport=false`.
+    needs_tls: bool,
+    tls: TlsSettings,
+}
+
+impl Settings {
+    /// Reads the flags. Asks for a password that is missing.
+    pub(crate) fn from(given: &Arguments) -> Result<Settings, Failure> {
+        let text = |name| Some(given.get(name)).filter(|value| !value.is_empty());
+        let path = |name| text(name).map(PathBuf::from);
+        for name in ["cert", "key", "cacert"] {
+            if given.given(name) == Some("") {
+                return Err(Failure::usage(format!("empty string is passed to --{name} option")));
+            }
+        }
+        let credentials = match (text("auth-jwt-token"), text("user"), text("password")) {
+            (Some(token), ..) => Some(Credentials::Token(token.to_owned())),
+            (None, None, _) => None,
+            (None, Some(user), password) => {
+                let (name, password) = match (password, user.split_once(':')) {
+                    (Some(password), _) => (user, password.to_owned()),
+                    (None, Some((name, password))) => (name, password.to_owned()),
+                    (None, None) => (user, password::ask()?),
+                };
+                Some(Credentials::Password { name: name.to_owned(), password })
+            }
+        };
+        let endpoints = given.get("endpoints").split(',').map(|url| url.trim().to_owned());
+        let discovered = text("discovery-srv").filter(|_| !given.is_set("insecure-discovery"));
+        Ok(Settings {
+            endpoints: endpoints.filter(|url| !url.is_empty()).collect(),
+            credentials,
+            dial: Dial {
+                timeout: given.duration("dial-timeout")?,
+                ping_interval: given.duration("keepalive-time")?.max(CLIENT_PING_INTERVAL),
+                ping_timeout: Some(given.duration("keepalive-timeout")?)
+                    .filter(|timeout| !timeout.is_zero())
+                    .unwrap_or(DEFAULT_PING_TIMEOUT),
+                ..Dial::default()
+            },
+            command_timeout: given.duration("command-timeout")?,
+            needs_tls: given.given("insecure-transport") == Some("false"),
+            tls: TlsSettings {
+                side: Side::Command,
+                cert_file: path("cert"),
+                key_file: path("key"),
+                trusted_ca_file: path("cacert"),
+                skip_verify: given.is_set("insecure-skip-tls-verify"),
+                server_name: discovered.map(str::to_owned),
+                ..TlsSettings::default()
+            },
+        })
+    }
+
+    /// Returns an endpoint with a scheme.
+    pub(crate) fn url(&self, endpoint: &str) -> String {
+        let tls = &self.tls;
+        let is_secure = self.needs_tls
+            || tls.trusted_ca_file.is_some()
+            || tls.cert_file.is_some()
+            || tls.skip_verify;
+        match endpoint.contains("://") {
+            true => endpoint.to_owned(),
+            false if is_secure => format!("https://{endpoint}"),
+            false => format!("http://{endpoint}"),
+        }
+    }
+
+    /// Returns a channel that connects when it is used. Call it within a tokio runtime.
+    pub(crate) fn channel(&self, url: &str) -> Result<Channel, String> {
+        let tls = match url.starts_with("https:") || url.starts_with("unixs:") {
+            true => Some(ClientTls::load(self.tls.clone()).map_err(|error| error.to_string())?),
+            false => None,
+        };
+        connector_with(self.dial, tls)(url).map_err(|error| error.to_string())
+    }
+
+    /// Returns the token for requests. It is `None` without credentials, and if the server has
+    /// authentication disabled, as in etcdctl.
+    pub(crate) async fn token(
+        &self,
+        channel: Channel,
+    ) -> Result<Option<MetadataValue<Ascii>>, Status> {
+        let token = match self.credentials.clone() {
+            None => return Ok(None),
+            Some(Credentials::Token(token)) => token,
+            Some(Credentials::Password { name, password }) => {
+                let login = AuthenticateRequest { name, password };
+                match AuthClient::new(channel).authenticate(login).await {
+                    Ok(answer) => answer.into_inner().token,
+                    Err(status) if status.message().ends_with("authentication is not enabled") => {
+                        return Ok(None);
+                    }
+                    Err(status) => return Err(status),
+                }
+            }
+        };
+        let token = token.parse();
+        token.map(Some).map_err(|_| Status::internal("the authentication token is invalid"))
+    }
+}
+
+/// Returns whether a request was not sent, because there was no connection.
+pub(crate) fn is_unsent(status: &Status) -> bool {
+    let mut cause = status.source();
+    while let Some(error) = cause {
+        if error.is::<ConnectError>() {
+            return true;
+        }
+        cause = error.source();
+    }
+    false
+}
+
+/// Explains a failed connection. Returns `None` if the server itself returned the error.
+pub(crate) fn transport_error(url: &str, status: &Status) -> Option<String> {
+    let mut cause = status.source()?;
+    while let Some(below) = cause.source() {
+        cause = below;
+    }
+    Some(format!("cannot reach {url}: {cause}; check {}", flags_to_check(&cause.to_string())))
+}
+
+/// The flags that may be wrong if a connection fails for this reason.
+fn flags_to_check(cause: &str) -> &'static str {
+    if cause.contains("alert") {
+        // The server refused the client.
+        "--cert and --key"
+    } else if cause.contains("certificate") {
+        "--cacert"
+    } else {
+        "--endpoints"
+    }
+}

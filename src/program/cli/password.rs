@@ -1,0 +1,126 @@
+//! Asks for a password on the terminal, without showing it, like etcdctl.
+//!
+//! The terminal passes each key on, also Ctrl-C, so that this module can restore the terminal before
+//! the command ends.
+
+use std::io::{self, BufRead, IsTerminal as _, Write as _};
+
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
+
+use super::Failure;
+
+const CTRL_C: u8 = 3;
+const CTRL_D: u8 = 4;
+const CTRL_U: u8 = 21;
+const BACKSPACE: [u8; 2] = [8, 127];
+
+/// Asks for the password of `--user`. Standard input must be a terminal.
+pub(super) fn ask() -> Result<String, Failure> {
+    if !io::stdin().is_terminal() {
+        let message = "--user has no password: use --user name:password, add --password or set \
+                       ETCDCTL_PASSWORD";
+        return Err(Failure::new(message));
+    }
+    answer_to("Password: ")
+}
+
+/// Asks for the new password of a user, and again to detect typing errors. Standard input must be a
+/// terminal.
+pub(crate) fn ask_twice(user: &str) -> Result<String, Failure> {
+    if !io::stdin().is_terminal() {
+        return Err(Failure::usage(format!(
+            "cannot ask for the password of {user:?}, because standard input is not a terminal: \
+             add --interactive=false to read the password from standard input"
+        )));
+    }
+    let password = answer_to(&format!("Password of {user}: "))?;
+    if password.is_empty() {
+        return Err(Failure::usage("empty password"));
+    }
+    if answer_to(&format!("Type password of {user} again for confirmation: "))? != password {
+        return Err(Failure::usage("given passwords are different"));
+    }
+    Ok(password)
+}
+
+/// Asks on standard error, and reads a line from the terminal.
+fn answer_to(question: &str) -> Result<String, Failure> {
+    let unreadable = |error| Failure::new(format!("cannot read the password: {error}"));
+    let raw = Raw::begin().map_err(unreadable)?;
+    // Without the question, the terminal still waits for the password.
+    let _ = write!(io::stderr(), "{question}");
+    let read = read_line(io::stdin().lock());
+    drop(raw);
+    let _ = writeln!(io::stderr());
+    read.map_err(unreadable)
+}
+
+/// Reads the keys up to Enter.
+fn read_line(keys: impl BufRead) -> io::Result<String> {
+    let mut line = Vec::new();
+    for key in keys.bytes() {
+        match key? {
+            b'\r' | b'\n' => {
+                return String::from_utf8(line).map_err(|_| {
+                    io::Error::new(io::ErrorKind::InvalidData, "it is not valid UTF-8")
+                });
+            }
+            CTRL_C => return Err(io::Error::new(io::ErrorKind::Interrupted, "interrupted")),
+            CTRL_D => break,
+            CTRL_U => line.clear(),
+            key if BACKSPACE.contains(&key) => {
+                // Removes a whole character.
+                while line.pop().is_some_and(|byte| (0x80..0xc0).contains(&byte)) {}
+            }
+            key => line.push(key),
+        }
+    }
+    Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the input ended before Enter"))
+}
+
+/// While this exists, the terminal passes on each key and shows none.
+struct Raw {
+    before: Termios,
+}
+
+impl Raw {
+    fn begin() -> io::Result<Raw> {
+        let before = tcgetattr(io::stdin())?;
+        let mut raw = before.clone();
+        raw.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
+        tcsetattr(io::stdin(), OptionalActions::Flush, &raw)?;
+        Ok(Raw { before })
+    }
+}
+
+impl Drop for Raw {
+    fn drop(&mut self) {
+        // Nothing else can be done if the terminal is gone.
+        let _ = tcsetattr(io::stdin(), OptionalActions::Flush, &self.before);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_edit_the_password() {
+        for (keys, password) in [
+            ("secret\n", "secret"),
+            ("\r", ""),
+            ("wrong\u{15}right\r", "right"),
+            ("pässé\u{7f}\u{8}\u{8}x\n", "päx"),
+            ("\u{7f}a\n", "a"),
+        ] {
+            assert_eq!(read_line(keys.as_bytes()).unwrap(), password);
+        }
+        for (keys, error) in [
+            ("sec\u{3}ret\n", io::ErrorKind::Interrupted),
+            ("sec\u{4}", io::ErrorKind::UnexpectedEof),
+            ("sec", io::ErrorKind::UnexpectedEof),
+        ] {
+            assert_eq!(read_line(keys.as_bytes()).unwrap_err().kind(), error);
+        }
+    }
+}

@@ -1,0 +1,380 @@
+//! `get`, `put`, `del` and `compaction`.
+
+use std::ffi::OsString;
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::thread::sleep;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvorum::client::prefix_range;
+use kvorum::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
+use kvorum::pb::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse,
+};
+use kvorum::pb::mvccpb::KeyValue;
+use prost::Message as _;
+
+use super::json::Json;
+use super::notation::{int, quote};
+use super::output::{Format, Reply, Text, unsupported, write};
+use super::{Arguments, Call, Client, Command, Failure, Flag, bad_arguments, fields, simple};
+use crate::program::cli::arguments::{string, switch};
+
+/// Time to interrupt a `del` of a range without `--range`.
+const DELETE_PAUSE: Duration = Duration::from_secs(2);
+
+/// A range end that means no upper limit.
+const NO_END: Bytes = Bytes::from_static(b"\0");
+
+pub(super) const GET_FLAGS: &[Flag] = &[
+    string("consistency", "l", "Linearizable (l) or serializable (s) read"),
+    string("order", "", "Order of the results: ASCEND (default) or DESCEND"),
+    string("sort-by", "", "Sort by CREATE, KEY, MODIFY, VALUE or VERSION"),
+    string("limit", "0", "Maximum number of results; 0 means no limit"),
+    switch("prefix", "Get the keys that begin with the key"),
+    switch("from-key", "Get the keys that are greater than or equal to the key"),
+    string("rev", "0", "Revision to read; 0 means the latest"),
+    switch("keys-only", "Get only the keys"),
+    switch("count-only", "Get only the number of keys; needs -w fields"),
+    switch("print-value-only", "Print only the values; needs -w simple"),
+    string("min-create-rev", "0", "Minimum create revision"),
+    string("max-create-rev", "0", "Maximum create revision"),
+    string("min-mod-rev", "0", "Minimum modification revision"),
+    string("max-mod-rev", "0", "Maximum modification revision"),
+    switch("stream", "Use the RangeStream method"),
+];
+
+pub(super) const PUT_FLAGS: &[Flag] = &[
+    string("lease", "0", "ID of the lease to attach to the key, in hexadecimal"),
+    switch("prev-kv", "Print the previous value"),
+    switch("ignore-value", "Keep the current value"),
+    switch("ignore-lease", "Keep the current lease"),
+];
+
+pub(super) const DEL_FLAGS: &[Flag] = &[
+    switch("prefix", "Delete the keys that begin with the key"),
+    switch("prev-kv", "Print the deleted keys and values"),
+    switch("from-key", "Delete the keys that are greater than or equal to the key"),
+    switch("range", "Delete the range of keys without a delay"),
+];
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command {
+        words: "get",
+        arguments: "[options] <key> [range_end]",
+        help: "Gets the key or a range of keys",
+        flags: GET_FLAGS,
+        run: get,
+    },
+    Command {
+        words: "put",
+        arguments: "[options] <key> <value> (<value> can also be given from stdin)",
+        help: "Puts the given key into the store",
+        flags: PUT_FLAGS,
+        run: put,
+    },
+    Command {
+        words: "del",
+        arguments: "[options] <key> [range_end]",
+        help: "Removes the specified key or range of keys [key, range_end)",
+        flags: DEL_FLAGS,
+        run: del,
+    },
+    Command {
+        words: "compaction",
+        arguments: "[options] <revision>",
+        help: "Compacts the event history in etcd",
+        flags: &[switch("physical", "Wait until the old revisions are removed from the disk")],
+        run: compaction,
+    },
+];
+
+fn get(call: &Call) -> Result<(), Failure> {
+    let arguments = &call.arguments;
+    let request = get_request(arguments)?;
+    let client = call.connect()?;
+    let response = match arguments.is_set("stream") {
+        true => client.block_on(get_stream(&client, request))?,
+        false => client.call("/etcdserverpb.KV/Range", request)?,
+    };
+    if arguments.is_set("count-only") && call.output.format != Format::Fields {
+        return Err(bad_arguments("--count-only is only for `--write-out=fields`"));
+    }
+    if arguments.is_set("print-value-only") && call.output.format != Format::Simple {
+        return Err(bad_arguments("print-value-only is only for `--write-out=simple`"));
+    }
+    call.print(&response)
+}
+
+/// Collects the parts of a response.
+async fn get_stream(client: &Client, request: RangeRequest) -> Result<RangeResponse, Failure> {
+    let method = "/etcdserverpb.KV/RangeStream";
+    let mut parts = client.download::<_, RangeStreamResponse>(method, request).await?;
+    let mut whole = RangeResponse::default();
+    let failed = |status| Failure::new(super::client::message("the server", &status));
+    while let Some(part) = parts.message().await.map_err(failed)? {
+        if let Some(part) = part.range_response {
+            whole.merge(part.encode_to_vec().as_slice()).map_err(Failure::new)?;
+        }
+    }
+    Ok(whole)
+}
+
+/// Returns the request of a `get` with these arguments.
+pub(super) fn get_request(arguments: &Arguments) -> Result<RangeRequest, Failure> {
+    let (keys_only, count_only) = (arguments.is_set("keys-only"), arguments.is_set("count-only"));
+    let (key, range_end) = match arguments.positional.as_slice() {
+        [] => {
+            return Err(bad_arguments(
+                "get command needs one argument as key and an optional argument as range_end",
+            ));
+        }
+        [key, rest @ ..] => selected(arguments, key, rest.first())?,
+    };
+    if keys_only && count_only {
+        return Err(bad_arguments(
+            "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
+        ));
+    }
+    let consistency = arguments.get("consistency");
+    if !["l", "s"].contains(&consistency) {
+        return Err(unsupported(&format!("unknown consistency flag {consistency:?}")));
+    }
+    let order = match arguments.get("order").to_uppercase().as_str() {
+        "" => SortOrder::None,
+        "ASCEND" => SortOrder::Ascend,
+        "DESCEND" => SortOrder::Descend,
+        _ => return Err(unsupported(&format!("bad sort order {}", arguments.get("order")))),
+    };
+    let target = match arguments.get("sort-by").to_uppercase().as_str() {
+        "" | "KEY" => SortTarget::Key,
+        "CREATE" => SortTarget::Create,
+        "MODIFY" => SortTarget::Mod,
+        "VALUE" => SortTarget::Value,
+        "VERSION" => SortTarget::Version,
+        _ => return Err(unsupported(&format!("bad sort target {}", arguments.get("sort-by")))),
+    };
+    // Keys are sorted anyway. With an order the server would read all before it applies the limit.
+    let is_sorted = target == SortTarget::Key && order == SortOrder::Ascend;
+    let order = if is_sorted { SortOrder::None } else { order };
+    let revision = |name: &str| arguments.int(name).map(|revision| revision.max(0));
+    let between = |least: &str, most: &str, names: [&str; 2]| {
+        let (least, most) = (revision(least)?, revision(most)?);
+        if most > 0 && least > most {
+            let [least_name, most_name] = names;
+            return Err(unsupported(&format!("{least_name}(={least}) > {most_name}(={most})")));
+        }
+        Ok((least, most))
+    };
+    let (min_create_revision, max_create_revision) =
+        between("min-create-rev", "max-create-rev", ["getMinCreateRev", "getMaxCreateRev"])?;
+    let (min_mod_revision, max_mod_revision) =
+        between("min-mod-rev", "max-mod-rev", ["getMinModRev", "getMaxModRev"])?;
+    Ok(RangeRequest {
+        key,
+        range_end,
+        limit: arguments.int("limit")?,
+        revision: revision("rev")?,
+        sort_order: order.into(),
+        sort_target: target.into(),
+        serializable: consistency == "s",
+        keys_only,
+        count_only,
+        min_mod_revision,
+        max_mod_revision,
+        min_create_revision,
+        max_create_revision,
+    })
+}
+
+/// Returns the key and the range end that the arguments and `--prefix` or `--from-key` select.
+fn selected(
+    arguments: &Arguments,
+    key: &OsString,
+    range_end: Option<&OsString>,
+) -> Result<(Bytes, Bytes), Failure> {
+    let (prefix, from_key) = (arguments.is_set("prefix"), arguments.is_set("from-key"));
+    if prefix && from_key {
+        return Err(bad_arguments(
+            "`--prefix` and `--from-key` cannot be set at the same time, choose one",
+        ));
+    }
+    let key = bytes(key);
+    Ok(match range_end {
+        Some(_) if prefix || from_key => {
+            return Err(bad_arguments(
+                "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
+            ));
+        }
+        Some(range_end) => (key, bytes(range_end)),
+        None if prefix => prefix_range(key),
+        None if from_key && key.is_empty() => (NO_END, NO_END),
+        None if from_key => (key, NO_END),
+        None => (key, Bytes::new()),
+    })
+}
+
+/// Returns an argument as it was written.
+pub(super) fn bytes(argument: &OsString) -> Bytes {
+    Bytes::copy_from_slice(argument.as_bytes())
+}
+
+fn put(call: &Call) -> Result<(), Failure> {
+    let request = put_request(&call.arguments, || {
+        let mut value = Vec::new();
+        // A value that could not be read completely must not be stored.
+        io::stdin().lock().read_to_end(&mut value).ok().filter(|len| *len > 0)?;
+        Some(value)
+    })?;
+    let response: PutResponse = call.connect()?.call("/etcdserverpb.KV/Put", request)?;
+    call.print(&response)
+}
+
+/// Returns the request of a `put` with these arguments. `read` reads a value that is not among them.
+pub(super) fn put_request(
+    arguments: &Arguments,
+    read: impl FnOnce() -> Option<Vec<u8>>,
+) -> Result<PutRequest, Failure> {
+    let missing =
+        || bad_arguments("put command needs 1 argument and input from stdin or 2 arguments");
+    let ignore_value = arguments.is_set("ignore-value");
+    let (key, value) = match arguments.positional.as_slice() {
+        [] => return Err(missing()),
+        [_, _, ..] if ignore_value => {
+            return Err(bad_arguments(
+                "put command needs only 1 argument when 'ignore-value' is set",
+            ));
+        }
+        [key] if ignore_value => (key, Bytes::new()),
+        [key] => (key, read().ok_or_else(missing)?.into()),
+        [key, value, ..] => (key, bytes(value)),
+    };
+    let lease = int(arguments.get("lease"), 16);
+    let lease = lease
+        .map_err(|error| bad_arguments(format!("bad lease ID ({error}), expecting ID in Hex")))?;
+    Ok(PutRequest {
+        key: bytes(key),
+        value,
+        lease,
+        prev_kv: arguments.is_set("prev-kv"),
+        ignore_value,
+        ignore_lease: arguments.is_set("ignore-lease"),
+    })
+}
+
+fn del(call: &Call) -> Result<(), Failure> {
+    let request = del_request(&call.arguments)?;
+    let client = call.connect()?;
+    let response: DeleteRangeResponse = client.call("/etcdserverpb.KV/DeleteRange", request)?;
+    call.print(&response)
+}
+
+/// Returns the request of a `del` with these arguments. Waits if it deletes a range, so that the
+/// user can interrupt it.
+pub(super) fn del_request(arguments: &Arguments) -> Result<DeleteRangeRequest, Failure> {
+    let (key, range_end) = match arguments.positional.as_slice() {
+        [key] => selected(arguments, key, None)?,
+        [key, range_end] => selected(arguments, key, Some(range_end))?,
+        _ => {
+            return Err(bad_arguments(
+                "del command needs one argument as key and an optional argument as range_end",
+            ));
+        }
+    };
+    if arguments.positional.len() == 2 && !arguments.is_set("range") {
+        let _ = writeln!(
+            io::stderr(),
+            "Warning: Keys between {} and {} will be deleted. Please interrupt the command within \
+             next 2 seconds to cancel. You can provide `--range` flag to avoid the delay.",
+            quote(&key),
+            quote(&range_end)
+        );
+        sleep(DELETE_PAUSE);
+    }
+    Ok(DeleteRangeRequest { key, range_end, prev_kv: arguments.is_set("prev-kv") })
+}
+
+fn compaction(call: &Call) -> Result<(), Failure> {
+    let [revision] = call.arguments.positional.as_slice() else {
+        return Err(bad_arguments("compaction command needs 1 argument"));
+    };
+    let revision = int(&revision.to_string_lossy(), 10).map_err(Failure::new)?;
+    let physical = call.arguments.is_set("physical");
+    let request = CompactionRequest { revision, physical };
+    let _: CompactionResponse = call.connect()?.call("/etcdserverpb.KV/Compact", request)?;
+    write(format!("compacted revision {revision}\n").as_bytes());
+    Ok(())
+}
+
+/// Decodes a key with its value, as responses contain it. Empty bytes mean that there is none.
+pub(super) fn key_value(record: &Bytes) -> Option<KeyValue> {
+    if record.is_empty() { None } else { KeyValue::decode(record.clone()).ok() }
+}
+
+impl Reply for RangeResponse {
+    fn simple(&self, text: &mut Text) {
+        self.kvs.iter().filter_map(key_value).for_each(|kv| simple::key_value(text, &kv));
+    }
+
+    fn fields(&self, text: &mut Text) -> Option<()> {
+        fields::header(text, self.header.as_ref());
+        self.kvs.iter().filter_map(key_value).for_each(|kv| fields::key_value(text, "", &kv));
+        fields::field(text, "More", self.more);
+        fields::field(text, "Count", self.count);
+        Some(())
+    }
+
+    fn json(&self, json: &Json) -> String {
+        json.message("RangeResponse", self)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.encode_to_vec())
+    }
+}
+
+impl Reply for PutResponse {
+    fn simple(&self, text: &mut Text) {
+        text.line("OK");
+        key_value(&self.prev_kv).iter().for_each(|kv| simple::key_value(text, kv));
+    }
+
+    fn fields(&self, text: &mut Text) -> Option<()> {
+        fields::header(text, self.header.as_ref());
+        key_value(&self.prev_kv).iter().for_each(|kv| fields::key_value(text, "Prev", kv));
+        Some(())
+    }
+
+    fn json(&self, json: &Json) -> String {
+        json.message("PutResponse", self)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.encode_to_vec())
+    }
+}
+
+impl Reply for DeleteRangeResponse {
+    fn simple(&self, text: &mut Text) {
+        text.line(self.deleted.to_string());
+        self.prev_kvs.iter().filter_map(key_value).for_each(|kv| simple::key_value(text, &kv));
+    }
+
+    fn fields(&self, text: &mut Text) -> Option<()> {
+        fields::header(text, self.header.as_ref());
+        fields::field(text, "Deleted", self.deleted);
+        let deleted = self.prev_kvs.iter().filter_map(key_value);
+        deleted.for_each(|kv| fields::key_value(text, "Prev", &kv));
+        Some(())
+    }
+
+    fn json(&self, json: &Json) -> String {
+        json.message("DeleteRangeResponse", self)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.encode_to_vec())
+    }
+}

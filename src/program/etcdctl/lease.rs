@@ -1,0 +1,337 @@
+//! `lease grant`, `keep-alive`, `list`, `revoke` and `timetolive`.
+//!
+//! In JSON, the header's fields are beside the others, as in etcdctl.
+
+use std::time::Duration;
+
+use kvorum::pb::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
+};
+use prost::Message as _;
+use tokio::time::{sleep, timeout};
+
+use super::client::{Stream, message};
+use super::json::{self, Json};
+use super::notation::{int, quote};
+use super::output::{Done, Format, Reply, Text, write};
+use super::{Call, Client, Command, EXIT_BAD_CONNECTION, Failure, bad_arguments, fields};
+use crate::program::cli::EXIT_ERROR;
+use crate::program::cli::arguments::switch;
+
+const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+
+/// Pause before a lease is renewed on a new stream.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command {
+        words: "lease grant",
+        arguments: "<ttl>",
+        help: "Creates leases",
+        flags: &[],
+        run: grant,
+    },
+    Command {
+        words: "lease keep-alive",
+        arguments: "[options] <leaseID>",
+        help: "Keeps leases alive (renew)",
+        flags: &[switch("once", "Renew the lease once and exit")],
+        run: keep_alive,
+    },
+    Command {
+        words: "lease list",
+        arguments: "",
+        help: "List all active leases",
+        flags: &[],
+        run: list,
+    },
+    Command {
+        words: "lease revoke",
+        arguments: "<leaseID>",
+        help: "Revokes leases",
+        flags: &[],
+        run: revoke,
+    },
+    Command {
+        words: "lease timetolive",
+        arguments: "<leaseID> [options]",
+        help: "Get lease information",
+        flags: &[switch("keys", "Get keys attached to this lease")],
+        run: time_to_live,
+    },
+];
+
+/// Reads the ID of a lease.
+fn lease_id(text: &str) -> Result<i64, Failure> {
+    let id = int(text.trim(), 16);
+    id.map_err(|why| bad_arguments(format!("bad lease ID arg ({why}), expecting ID in Hex")))
+}
+
+/// Says in an error of the server what failed.
+fn explain(what: &str, failure: Failure) -> Failure {
+    match failure.exit_code {
+        EXIT_ERROR => Failure::new(format!("{what} ({})", failure.message)),
+        _ => failure,
+    }
+}
+
+/// etcdctl's exit code for an error of the server in the commands that only read or renew a lease.
+fn no_connection(failure: Failure) -> Failure {
+    Failure { exit_code: EXIT_BAD_CONNECTION, ..failure }
+}
+
+fn grant(call: &Call) -> Result<(), Failure> {
+    let [ttl] = call.exactly("lease grant command needs TTL argument")?;
+    let ttl = int(ttl.trim(), 10).map_err(|why| bad_arguments(format!("bad TTL ({why})")))?;
+    let granted = grant_lease(&call.connect()?, ttl);
+    call.print(&granted.map_err(|failure| explain("failed to grant lease", failure))?)
+}
+
+/// Creates a lease.
+pub(super) fn grant_lease(client: &Client, ttl: i64) -> Result<LeaseGrantResponse, Failure> {
+    client.call("/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest { ttl, id: 0 })
+}
+
+fn revoke(call: &Call) -> Result<(), Failure> {
+    let [id] = call.exactly("lease revoke command needs 1 argument")?;
+    let id = lease_id(id)?;
+    let client = call.connect()?;
+    let revoked = client.block_on(revoke_lease(&client, id));
+    let response = revoked.map_err(|failure| explain("failed to revoke lease", failure))?;
+    call.print(&Done {
+        name: "LeaseRevokeResponse",
+        response: &response,
+        header: response.header,
+        sentence: format!("lease {id:016x} revoked"),
+    })
+}
+
+/// Ends a lease. The server deletes its keys.
+pub(super) async fn revoke_lease(client: &Client, id: i64) -> Result<LeaseRevokeResponse, Failure> {
+    client.send("/etcdserverpb.Lease/LeaseRevoke", LeaseRevokeRequest { id }).await
+}
+
+fn time_to_live(call: &Call) -> Result<(), Failure> {
+    let [id] = call.exactly("lease timetolive command needs lease ID as argument")?;
+    let (id, keys) = (lease_id(id)?, call.arguments.is_set("keys"));
+    let request = LeaseTimeToLiveRequest { id, keys };
+    let response = call.connect()?.call("/etcdserverpb.Lease/LeaseTimeToLive", request);
+    call.print(&TimeToLive { response: response.map_err(no_connection)?, keys })
+}
+
+fn list(call: &Call) -> Result<(), Failure> {
+    let request = LeaseLeasesRequest {};
+    let response = call.connect()?.call("/etcdserverpb.Lease/LeaseLeases", request);
+    let response: LeaseLeasesResponse = response.map_err(no_connection)?;
+    call.print(&response)
+}
+
+fn keep_alive(call: &Call) -> Result<(), Failure> {
+    let [id] = call.exactly("lease keep-alive command needs lease ID as argument")?;
+    let id = lease_id(id)?;
+    let client = call.connect()?;
+    if call.arguments.is_set("once") {
+        let renewed = client.block_on(renew_once(&client, id));
+        return call.print(&renewed.map_err(no_connection)?);
+    }
+    client.block_on(renew(&client, id, |response| call.print(response)))?;
+    if call.output.format == Format::Simple {
+        write(format!("lease {id:016x} expired or revoked.\n").as_bytes());
+    }
+    Ok(())
+}
+
+async fn renew_once(client: &Client, id: i64) -> Result<LeaseKeepAliveResponse, Failure> {
+    let (_requests, mut answers) = client.open(KEEP_ALIVE, &[LeaseKeepAliveRequest { id }]).await?;
+    let answer: Option<LeaseKeepAliveResponse> =
+        answers.message().await.map_err(|status| Failure::new(message("the server", &status)))?;
+    match answer {
+        Some(answer) if answer.ttl > 0 => Ok(answer),
+        _ => Err(Failure::new("etcdserver: requested lease not found")),
+    }
+}
+
+/// Renews a lease until it ends, or until the server could not be reached for as long as the lease
+/// lives. `renewed` gets each response.
+pub(super) async fn renew(
+    client: &Client,
+    id: i64,
+    renewed: impl Fn(&LeaseKeepAliveResponse) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    // The TTL is not known yet. etcdctl waits as long.
+    let mut limit = client.settings.dial.timeout + Duration::from_secs(1);
+    let mut stream = None;
+    loop {
+        let Ok(answer) = timeout(limit, next_answer(client, id, &mut stream)).await else {
+            return Ok(());
+        };
+        let answer = answer?;
+        let Some(ttl) = u64::try_from(answer.ttl).ok().filter(|ttl| *ttl > 0) else {
+            return Ok(());
+        };
+        renewed(&answer)?;
+        let pause = Duration::from_secs(ttl) / 3;
+        limit = pause * 2;
+        sleep(pause).await;
+    }
+}
+
+/// Renews a lease on a stream, or on a new one if that breaks.
+async fn next_answer(
+    client: &Client,
+    id: i64,
+    stream: &mut Option<Stream<LeaseKeepAliveRequest, LeaseKeepAliveResponse>>,
+) -> Result<LeaseKeepAliveResponse, Failure> {
+    let request = LeaseKeepAliveRequest { id };
+    loop {
+        let (requests, mut answers) = match stream.take() {
+            Some((requests, answers)) if requests.send(request).await.is_ok() => {
+                (requests, answers)
+            }
+            _ => client.open(KEEP_ALIVE, &[request]).await?,
+        };
+        if let Ok(Some(answer)) = answers.message().await {
+            *stream = Some((requests, answers));
+            return Ok(answer);
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Returns an object with the header's fields and others.
+fn object(header: Option<&ResponseHeader>, fields: Vec<(&'static str, String)>) -> String {
+    let header = header.copied().unwrap_or_default();
+    let header = [
+        ("cluster_id", header.cluster_id.to_string()),
+        ("member_id", header.member_id.to_string()),
+        ("revision", header.revision.to_string()),
+        ("raft_term", header.raft_term.to_string()),
+    ];
+    let header = header.into_iter().filter(|(_, value)| value != "0");
+    json::object(&header.chain(fields).collect::<Vec<_>>())
+}
+
+/// Adds the ID and the TTL after the header.
+fn id_and_ttl(text: &mut Text, header: Option<&ResponseHeader>, id: i64, ttl: i64) {
+    fields::header(text, header);
+    fields::lease(text, "ID", id);
+    fields::field(text, "TTL", ttl);
+}
+
+impl Reply for LeaseGrantResponse {
+    fn simple(&self, text: &mut Text) {
+        text.line(format!("lease {:016x} granted with TTL({}s)", self.id, self.ttl));
+    }
+
+    fn fields(&self, text: &mut Text) -> Option<()> {
+        id_and_ttl(text, self.header.as_ref(), self.id, self.ttl);
+        Some(())
+    }
+
+    fn json(&self, _: &Json) -> String {
+        let fields = vec![
+            ("ID", self.id.to_string()),
+            ("TTL", self.ttl.to_string()),
+            ("Error", json::string(&self.error)),
+        ];
+        object(self.header.as_ref(), fields)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.encode_to_vec())
+    }
+}
+
+impl Reply for LeaseKeepAliveResponse {
+    fn simple(&self, text: &mut Text) {
+        text.line(format!("lease {:016x} keepalived with TTL({})", self.id, self.ttl));
+    }
+
+    fn fields(&self, text: &mut Text) -> Option<()> {
+        id_and_ttl(text, self.header.as_ref(), self.id, self.ttl);
+        Some(())
+    }
+
+    fn json(&self, _: &Json) -> String {
+        let fields = vec![("ID", self.id.to_string()), ("TTL", self.ttl.to_string())];
+        object(self.header.as_ref(), fields)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.encode_to_vec())
+    }
+}
+
+impl Reply for LeaseLeasesResponse {
+    fn simple(&self, text: &mut Text) {
+        text.line(format!("found {} leases", self.leases.len()));
+        self.leases.iter().for_each(|lease| text.line(format!("{:016x}", lease.id)));
+    }
+
+    fn fields(&self, text: &mut Text) -> Option<()> {
+        fields::header(text, self.header.as_ref());
+        self.leases.iter().for_each(|lease| fields::lease(text, "ID", lease.id));
+        Some(())
+    }
+
+    fn json(&self, _: &Json) -> String {
+        let leases = self.leases.iter().map(|lease| json::object(&[("id", lease.id.to_string())]));
+        object(self.header.as_ref(), vec![("leases", json::array(leases))])
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.encode_to_vec())
+    }
+}
+
+struct TimeToLive {
+    response: LeaseTimeToLiveResponse,
+    /// Whether the keys were requested.
+    keys: bool,
+}
+
+impl Reply for TimeToLive {
+    fn simple(&self, text: &mut Text) {
+        let LeaseTimeToLiveResponse { id, ttl, granted_ttl, keys, .. } = &self.response;
+        if *granted_ttl == 0 && *ttl == -1 {
+            text.line(format!("lease {id:016x} already expired"));
+            return;
+        }
+        let line = format!("lease {id:016x} granted with TTL({granted_ttl}s), remaining({ttl}s)");
+        let mut line = line.into_bytes();
+        if self.keys {
+            let keys = keys.iter().map(AsRef::as_ref).collect::<Vec<&[u8]>>().join(&b' ');
+            line.extend([b", attached keys([", keys.as_slice(), b"])"].concat());
+        }
+        text.line(line);
+    }
+
+    fn fields(&self, text: &mut Text) -> Option<()> {
+        let LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys } = &self.response;
+        id_and_ttl(text, header.as_ref(), *id, *ttl);
+        fields::field(text, "GrantedTTL", granted_ttl);
+        keys.iter().for_each(|key| fields::field(text, "Key", quote(key)));
+        Some(())
+    }
+
+    fn json(&self, _: &Json) -> String {
+        let LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys } = &self.response;
+        let keys = match keys.is_empty() {
+            true => "null".to_owned(),
+            false => json::array(keys.iter().map(|key| json::bytes(key))),
+        };
+        let fields = vec![
+            ("id", id.to_string()),
+            ("ttl", ttl.to_string()),
+            ("granted-ttl", granted_ttl.to_string()),
+            ("keys", keys),
+        ];
+        object(header.as_ref(), fields)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.response.encode_to_vec())
+    }
+}

@@ -1,0 +1,236 @@
+//! `lock` and `elect`.
+//!
+//! Both hold a key that belongs to a lease. The server's Lock and Election services create it. The
+//! lease is renewed until the command ends, and is then revoked, which deletes the key.
+
+use std::ffi::OsString;
+use std::io::{self, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::pin::pin;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse};
+use kvorum::pb::v3electionpb::{CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse};
+use kvorum::pb::v3lockpb::{LockRequest, LockResponse};
+use prost::Message as _;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::client::message;
+use super::kv::bytes;
+use super::lease::{grant_lease, renew, revoke_lease};
+use super::{Call, Client, Command, Failure, bad_arguments};
+use crate::program::cli::arguments::{string, switch};
+use crate::program::signals::Signals;
+
+/// The TTL of a candidate's lease, as in etcdctl.
+const ELECTION_TTL_SECS: i64 = 60;
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command {
+        words: "elect",
+        arguments: "<election-name> [proposal]",
+        help: "Observes and participates in leader election",
+        flags: &[switch("listen", "Observe the election; -l for short")],
+        run: elect,
+    },
+    Command {
+        words: "lock",
+        arguments: "<lockname> [exec-command arg1 arg2 ...]",
+        help: "Acquires a named lock",
+        flags: &[string("ttl", "10", "Seconds until the lock is released if this process dies")],
+        run: lock,
+    },
+];
+
+/// A lease that lives as long as a command.
+struct Session {
+    client: Client,
+    lease: i64,
+    /// Time limit for requests that do not wait for others.
+    limit: Duration,
+}
+
+impl Session {
+    fn begin(call: &Call, ttl_secs: i64) -> Result<Session, Failure> {
+        let mut client = call.connect()?;
+        let lease = grant_lease(&client, ttl_secs)?.id;
+        let limit = client.settings.command_timeout;
+        // The lock may be free after any time.
+        client.settings.command_timeout = Duration::MAX;
+        Ok(Session { client, lease, limit })
+    }
+
+    /// Returns when the lease has ended, which ends the lock.
+    async fn lost(&self) {
+        // Without a renewal the lease ends too.
+        let _ = renew(&self.client, self.lease, |_| Ok(())).await;
+    }
+
+    /// Gives the key up.
+    async fn end(&self) -> Result<(), Failure> {
+        match timeout(self.limit, revoke_lease(&self.client, self.lease)).await {
+            Err(_) => Err(Failure::new("context deadline exceeded")),
+            Ok(Err(failure)) if failure.message != "etcdserver: requested lease not found" => {
+                Err(failure)
+            }
+            Ok(_) => Ok(()),
+        }
+    }
+
+    /// Prints a key with its value.
+    async fn print(&self, call: &Call, key: Bytes) -> Result<(), Failure> {
+        let request = RangeRequest { key, ..RangeRequest::default() };
+        let found: RangeResponse = self.client.send("/etcdserverpb.KV/Range", request).await?;
+        if found.kvs.is_empty() {
+            return Err(Failure::new("lock lost on init"));
+        }
+        call.print(&found)
+    }
+}
+
+fn signals() -> Result<Signals, Failure> {
+    Signals::listen().map_err(|error| Failure::new(format!("cannot receive signals: {error}")))
+}
+
+fn lock(call: &Call) -> Result<(), Failure> {
+    let [name, command @ ..] = call.arguments.positional.as_slice() else {
+        let message = "lock takes a lock name argument and an optional command to execute";
+        return Err(bad_arguments(message));
+    };
+    let session = Session::begin(call, call.arguments.int("ttl")?)?;
+    session.client.block_on(async {
+        let mut signals = signals()?;
+        let mut lost = pin!(session.lost());
+        let request = LockRequest { name: bytes(name), lease: session.lease };
+        let held = async {
+            let locked = tokio::select! {
+                locked = session.client.send("/v3lockpb.Lock/Lock", request) => locked,
+                () = &mut lost => Err(Failure::new("mutex: session is expired")),
+                _ = signals.next() => Err(Failure::new("context canceled")),
+            };
+            let locked: LockResponse = locked?;
+            if let [program, arguments @ ..] = command {
+                // The program also gets the signals of the terminal. The lock is held until it ends.
+                let mut running = pin!(execute(program, arguments, &locked));
+                return tokio::select! {
+                    ended = &mut running => ended,
+                    () = &mut lost => {
+                        let _ = writeln!(
+                            io::stderr(),
+                            "Warning: the lock was lost, because its lease ended; {program:?} \
+                             still runs"
+                        );
+                        running.await
+                    }
+                };
+            }
+            session.print(call, locked.key).await?;
+            tokio::select! {
+                _ = signals.next() => Ok(()),
+                () = &mut lost => Err(Failure::new("session expired")),
+            }
+        };
+        let result = held.await;
+        result.and(session.end().await)
+    })
+}
+
+/// Runs a program. Its exit code is that of this one.
+async fn execute(
+    program: &OsString,
+    arguments: &[OsString],
+    locked: &LockResponse,
+) -> Result<(), Failure> {
+    let revision = locked.header.unwrap_or_default().revision;
+    let mut command = std::process::Command::new(program);
+    command
+        .args(arguments)
+        .env("ETCD_LOCK_KEY", std::ffi::OsStr::from_bytes(&locked.key))
+        .env("ETCD_LOCK_REV", revision.to_string())
+        .stdin(Stdio::null());
+    let ended = spawn_blocking(move || command.status()).await;
+    let ended = ended.map_err(|error| Failure::new(format!("exec: {program:?}: {error}")))?;
+    match ended {
+        Ok(status) => outcome(status),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(Failure::new(format!("exec: {program:?}: executable file not found in $PATH")))
+        }
+        Err(error) => Err(Failure::new(format!("exec: {program:?}: {error}"))),
+    }
+}
+
+fn outcome(status: ExitStatus) -> Result<(), Failure> {
+    let (message, exit_code) = match (status.code(), status.signal()) {
+        (Some(0), _) => return Ok(()),
+        (Some(code), _) => (format!("exit status {code}"), u8::try_from(code).unwrap_or(u8::MAX)),
+        (None, signal) => (format!("signal: {}", signal.unwrap_or_default()), u8::MAX),
+    };
+    Err(Failure { message, exit_code })
+}
+
+fn elect(call: &Call) -> Result<(), Failure> {
+    match (call.arguments.positional.as_slice(), call.arguments.is_set("listen")) {
+        ([_], false) => Err(bad_arguments("no proposal argument but -l not set")),
+        ([_, _], true) => Err(bad_arguments("proposal given but -l is set")),
+        ([name], true) => observe(call, bytes(name)),
+        ([name, proposal], false) => campaign(call, bytes(name), bytes(proposal)),
+        _ => Err(bad_arguments(
+            "elect takes one election name argument and an optional proposal argument",
+        )),
+    }
+}
+
+fn campaign(call: &Call, name: Bytes, value: Bytes) -> Result<(), Failure> {
+    let session = Session::begin(call, ELECTION_TTL_SECS)?;
+    session.client.block_on(async {
+        let mut signals = signals()?;
+        let mut lost = pin!(session.lost());
+        let request = CampaignRequest { name, lease: session.lease, value };
+        let led = async {
+            let won = tokio::select! {
+                won = session.client.send("/v3electionpb.Election/Campaign", request) => won,
+                () = &mut lost => Err(Failure::new("elect: session expired")),
+                _ = signals.next() => Err(Failure::new("context canceled")),
+            };
+            let won: CampaignResponse = won?;
+            session.print(call, won.leader.unwrap_or_default().key).await?;
+            tokio::select! {
+                _ = signals.next() => Ok(()),
+                () = &mut lost => Err(Failure::new("elect: session expired")),
+            }
+        };
+        let result = led.await;
+        result.and(session.end().await)
+    })
+}
+
+/// Prints each leader until a signal.
+fn observe(call: &Call, name: Bytes) -> Result<(), Failure> {
+    let mut client = call.connect()?;
+    // There may be no leader for any time.
+    client.settings.command_timeout = Duration::MAX;
+    client.block_on(async {
+        let mut signals = signals()?;
+        let leaders = async {
+            let request = LeaderRequest { name };
+            let method = "/v3electionpb.Election/Observe";
+            let mut leaders = client.download::<_, LeaderResponse>(method, request).await?;
+            let failed = |status| Failure::new(message("the server", &status));
+            while let Some(LeaderResponse { header, kv }) =
+                leaders.message().await.map_err(failed)?
+            {
+                let kvs = kv.iter().map(|kv| kv.encode_to_vec().into()).collect();
+                call.print(&RangeResponse { header, kvs, ..RangeResponse::default() })?;
+            }
+            Err(Failure::new("elect: observer lost"))
+        };
+        tokio::select! {
+            ended = leaders => ended,
+            _ = signals.next() => Ok(()),
+        }
+    })
+}

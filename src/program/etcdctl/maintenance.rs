@@ -1,0 +1,232 @@
+//! `alarm`, `defrag`, `downgrade`, `move-leader` and `snapshot save`.
+
+use std::io::{self, Write as _};
+use std::time::Instant;
+
+use kvorum::pb::etcdserverpb::alarm_request::AlarmAction;
+use kvorum::pb::etcdserverpb::downgrade_request::DowngradeAction;
+use kvorum::pb::etcdserverpb::{
+    AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeRequest,
+    DowngradeResponse, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
+};
+use prost::Message as _;
+
+use super::endpoint::{CLUSTER, each, took};
+use super::json::Json;
+use super::notation::uint;
+use super::output::{Done, Reply, Text, write};
+use super::{Call, Client, Command, Failure, bad_arguments, fields, with_etcdctls_code};
+use crate::program::cli::{EXIT_ERROR, save};
+
+const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command {
+        words: "alarm disarm",
+        arguments: "",
+        help: "Disarms all alarms",
+        flags: &[],
+        run: alarm_disarm,
+    },
+    Command {
+        words: "alarm list",
+        arguments: "",
+        help: "Lists all alarms",
+        flags: &[],
+        run: alarm_list,
+    },
+    Command {
+        words: "defrag",
+        arguments: "",
+        help: "Defragments the storage of the etcd members with given endpoints",
+        flags: &[CLUSTER],
+        run: defrag,
+    },
+    Command {
+        words: "downgrade cancel",
+        arguments: "",
+        help: "Cancel the ongoing downgrade action to cluster",
+        flags: &[],
+        run: |call| downgrade(call, DowngradeAction::Cancel),
+    },
+    Command {
+        words: "downgrade enable",
+        arguments: "<TARGET_VERSION>",
+        help: "Start a downgrade action to cluster",
+        flags: &[],
+        run: |call| downgrade(call, DowngradeAction::Enable),
+    },
+    Command {
+        words: "downgrade validate",
+        arguments: "<TARGET_VERSION>",
+        help: "Validate downgrade capability before starting downgrade",
+        flags: &[],
+        run: |call| downgrade(call, DowngradeAction::Validate),
+    },
+    Command {
+        words: "move-leader",
+        arguments: "<transferee-member-id>",
+        help: "Transfers leadership to another etcd cluster member.",
+        flags: &[],
+        run: move_leader,
+    },
+    Command {
+        words: "snapshot save",
+        arguments: "<filename>",
+        help: "Stores an etcd node backend snapshot to a given file",
+        flags: &[],
+        run: snapshot_save,
+    },
+];
+
+fn alarms(client: &Client) -> Result<AlarmResponse, Failure> {
+    client.call(ALARM, AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() })
+}
+
+fn alarm_list(call: &Call) -> Result<(), Failure> {
+    let [] = call.exactly("alarm list command accepts no arguments")?;
+    call.print(&alarms(&call.connect()?)?)
+}
+
+fn alarm_disarm(call: &Call) -> Result<(), Failure> {
+    let [] = call.exactly("alarm disarm command accepts no arguments")?;
+    let client = call.connect()?;
+    // The response has no header, as in etcdctl.
+    let mut disarmed = AlarmResponse::default();
+    for alarm in alarms(&client)?.alarms {
+        let (action, member_id) = (AlarmAction::Deactivate.into(), alarm.member_id);
+        let request = AlarmRequest { action, member_id, alarm: alarm.alarm };
+        let response: AlarmResponse = client.call(ALARM, request)?;
+        disarmed.alarms.extend(response.alarms);
+    }
+    call.print(&disarmed)
+}
+
+impl Reply for AlarmResponse {
+    fn simple(&self, text: &mut Text) {
+        for alarm in &self.alarms {
+            let name = alarm.alarm().as_str_name();
+            text.line(format!("memberID:{} alarm:{name}", alarm.member_id));
+        }
+    }
+
+    fn fields(&self, text: &mut Text) -> Option<()> {
+        fields::header(text, self.header.as_ref());
+        for alarm in &self.alarms {
+            fields::id(text, "MemberID", alarm.member_id);
+            fields::field(text, "AlarmType", alarm.alarm().as_str_name());
+            text.line("");
+        }
+        Some(())
+    }
+
+    fn json(&self, json: &Json) -> String {
+        json.message("AlarmResponse", self)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.encode_to_vec())
+    }
+}
+
+/// Defragments one member after the other.
+fn defrag(call: &Call) -> Result<(), Failure> {
+    let client = call.connect()?;
+    let mut has_failed = false;
+    for (endpoint, client) in each(call, &client)? {
+        let start = Instant::now();
+        let method = "/etcdserverpb.Maintenance/Defragment";
+        match client.call::<_, DefragmentResponse>(method, DefragmentRequest {}) {
+            Ok(_) => {
+                let took = took(start);
+                let line = format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n");
+                write(line.as_bytes());
+            }
+            Err(Failure { message, exit_code: EXIT_ERROR }) => {
+                has_failed = true;
+                let took = took(start);
+                let _ = writeln!(
+                    io::stderr(),
+                    "Failed to defragment etcd member[{endpoint}]. took {took}. ({message})"
+                );
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    // The reason was already reported.
+    if has_failed { Err(Failure::new("")) } else { Ok(()) }
+}
+
+/// A response for which etcdctl refuses `-w fields`.
+struct WithoutFields<R>(R);
+
+impl<R: Reply> Reply for WithoutFields<R> {
+    fn simple(&self, text: &mut Text) {
+        self.0.simple(text);
+    }
+
+    fn fields(&self, _: &mut Text) -> Option<()> {
+        None
+    }
+
+    fn json(&self, json: &Json) -> String {
+        self.0.json(json)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        self.0.protobuf()
+    }
+}
+
+fn downgrade(call: &Call, action: DowngradeAction) -> Result<(), Failure> {
+    let words = call.words()?;
+    let (name, version) = match (action, words.as_slice()) {
+        (DowngradeAction::Cancel, _) => ("cancel", ""),
+        (_, []) => return Err(bad_arguments("TARGET_VERSION not provided")),
+        (_, [""]) => return Err(bad_arguments("target version not provided")),
+        (DowngradeAction::Enable, [version]) => ("enable", *version),
+        (DowngradeAction::Validate, [version]) => ("validate", *version),
+        _ => return Err(bad_arguments("too many arguments")),
+    };
+    let request = DowngradeRequest { action: action.into(), version: version.trim().to_owned() };
+    let response: DowngradeResponse =
+        call.connect()?.call("/etcdserverpb.Maintenance/Downgrade", request)?;
+    call.print(&WithoutFields(Done {
+        name: "DowngradeResponse",
+        response: &response,
+        header: response.header,
+        sentence: format!("Downgrade {name} success, cluster version {}", response.version),
+    }))
+}
+
+fn move_leader(call: &Call) -> Result<(), Failure> {
+    let [id] = call.exactly("move-leader command needs 1 argument")?;
+    let target_id = uint(id.trim(), 16).map_err(bad_arguments)?;
+    let client = call.connect()?;
+    let endpoints = &client.settings.endpoints;
+    for endpoint in endpoints {
+        let client = client.only(endpoint)?;
+        let method = "/etcdserverpb.Maintenance/Status";
+        let status: StatusResponse = client.call(method, StatusRequest {})?;
+        let leader = status.leader;
+        if leader != status.header.unwrap_or_default().member_id {
+            continue;
+        }
+        let request = MoveLeaderRequest { target_id };
+        let response: MoveLeaderResponse =
+            client.call("/etcdserverpb.Maintenance/MoveLeader", request)?;
+        return call.print(&WithoutFields(Done {
+            name: "MoveLeaderResponse",
+            response: &response,
+            header: response.header,
+            sentence: format!("Leadership transferred from {leader:x} to {target_id:x}"),
+        }));
+    }
+    Err(bad_arguments(format!("no leader endpoint given at [{}]", endpoints.join(" "))))
+}
+
+fn snapshot_save(call: &Call) -> Result<(), Failure> {
+    let saved = save::run(&call.arguments).map_err(with_etcdctls_code)?;
+    write(saved.as_bytes());
+    Ok(())
+}

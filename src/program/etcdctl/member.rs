@@ -1,0 +1,290 @@
+//! `member add`, `list`, `promote`, `remove` and `update`.
+
+use kvorum::config::Url;
+use kvorum::pb::etcdserverpb::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
+    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
+};
+use prost::Message;
+
+use super::json::{self, Json};
+use super::notation::quote;
+use super::output::{Reply, Text, unsupported};
+use super::words::member_id;
+use super::{Call, Command, Failure, Flag, bad_arguments, fields};
+use crate::program::cli::arguments::{string, switch};
+use crate::program::cli::table::table;
+
+const PEER_URLS: Flag = string("peer-urls", "", "Peer URLs of the member, separated by commas");
+
+const NO_ID: &str = "member ID is not provided";
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command {
+        words: "member add",
+        arguments: "<memberName> [options]",
+        help: "Adds a member into the cluster",
+        flags: &[PEER_URLS, switch("learner", "Add it as a learner, which does not vote")],
+        run: add,
+    },
+    Command {
+        words: "member list",
+        arguments: "",
+        help: "Lists all members in the cluster",
+        flags: &[string("consistency", "l", "Linearizable (l) or serializable (s) read")],
+        run: list,
+    },
+    Command {
+        words: "member promote",
+        arguments: "<memberID>",
+        help: "Promotes a non-voting member in the cluster",
+        flags: &[],
+        run: promote,
+    },
+    Command {
+        words: "member remove",
+        arguments: "<memberID>",
+        help: "Removes a member from the cluster",
+        flags: &[],
+        run: remove,
+    },
+    Command {
+        words: "member update",
+        arguments: "<memberID> [options]",
+        help: "Updates a member in the cluster",
+        flags: &[PEER_URLS],
+        run: update,
+    },
+];
+
+fn add(call: &Call) -> Result<(), Failure> {
+    let words = call.words()?;
+    let name = match words.as_slice() {
+        [] => return Err(bad_arguments("member name not provided")),
+        [name] => *name,
+        words => {
+            let urls = words.iter().filter(|word| word.to_lowercase().starts_with("http"));
+            let meant = urls.map(|url| format!(", did you mean --peer-urls={url}"));
+            return Err(bad_arguments(format!("too many arguments{}", meant.collect::<String>())));
+        }
+    };
+    let peer_ur_ls = peer_urls(call)?;
+    let request = MemberAddRequest { peer_ur_ls, is_learner: call.arguments.is_set("learner") };
+    let response: MemberAddResponse =
+        call.connect()?.call("/etcdserverpb.Cluster/MemberAdd", request)?;
+    let added = response.member.clone().unwrap_or_default();
+    let members = response.members.iter().flat_map(|member| {
+        let name = if member.id == added.id { name } else { &member.name };
+        member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
+    });
+    let sentence = format!(
+        "Member {:16x} added {}to cluster {:16x}\n\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\n\
+         ETCD_INITIAL_ADVERTISE_PEER_URLS={}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"",
+        added.id,
+        if added.is_learner { "as learner " } else { "" },
+        cluster(response.header),
+        quote(name.as_bytes()),
+        quote(members.collect::<Vec<_>>().join(",").as_bytes()),
+        quote(call.arguments.get("peer-urls").as_bytes()),
+    );
+    call.print(&Members {
+        message: "MemberAddResponse",
+        response: &response,
+        header: response.header,
+        added: response.member.as_ref(),
+        members: &response.members,
+        sentence: Some(sentence),
+    })
+}
+
+/// Reads `--peer-urls`.
+fn peer_urls(call: &Call) -> Result<Vec<String>, Failure> {
+    let written = call.arguments.get("peer-urls");
+    if written.is_empty() {
+        return Err(bad_arguments("member peer urls not provided"));
+    }
+    let urls = written.split(',').map(str::trim).map(|url| {
+        let checked: Result<Url, _> = url.parse();
+        checked.map(|_| url.to_owned()).map_err(Failure::new)
+    });
+    urls.collect()
+}
+
+fn cluster(header: Option<ResponseHeader>) -> u64 {
+    header.unwrap_or_default().cluster_id
+}
+
+fn list(call: &Call) -> Result<(), Failure> {
+    let linearizable = match call.arguments.get("consistency") {
+        "l" => true,
+        "s" => false,
+        other => return Err(unsupported(&format!("unknown consistency flag {other:?}"))),
+    };
+    let request = MemberListRequest { linearizable };
+    let response: MemberListResponse =
+        call.connect()?.call("/etcdserverpb.Cluster/MemberList", request)?;
+    call.print(&Members {
+        message: "MemberListResponse",
+        response: &response,
+        header: response.header,
+        added: None,
+        members: &response.members,
+        sentence: None,
+    })
+}
+
+fn promote(call: &Call) -> Result<(), Failure> {
+    let [id] = call.exactly(NO_ID)?;
+    let request = MemberPromoteRequest { id: member_id(id)? };
+    let response: MemberPromoteResponse =
+        call.connect()?.call("/etcdserverpb.Cluster/MemberPromote", request)?;
+    let cluster = cluster(response.header);
+    call.print(&Members {
+        message: "MemberPromoteResponse",
+        response: &response,
+        header: response.header,
+        added: None,
+        members: &response.members,
+        sentence: Some(format!("Member {:16x} promoted in cluster {cluster:16x}", request.id)),
+    })
+}
+
+fn remove(call: &Call) -> Result<(), Failure> {
+    let [id] = call.exactly(NO_ID)?;
+    let request = MemberRemoveRequest { id: member_id(id)? };
+    let response: MemberRemoveResponse =
+        call.connect()?.call("/etcdserverpb.Cluster/MemberRemove", request)?;
+    let cluster = cluster(response.header);
+    call.print(&Members {
+        message: "MemberRemoveResponse",
+        response: &response,
+        header: response.header,
+        added: None,
+        members: &response.members,
+        sentence: Some(format!("Member {:16x} removed from cluster {cluster:16x}", request.id)),
+    })
+}
+
+fn update(call: &Call) -> Result<(), Failure> {
+    let [id] = call.exactly(NO_ID)?;
+    let id = member_id(id)?;
+    let request = MemberUpdateRequest { id, peer_ur_ls: peer_urls(call)? };
+    let response: MemberUpdateResponse =
+        call.connect()?.call("/etcdserverpb.Cluster/MemberUpdate", request)?;
+    let cluster = cluster(response.header);
+    call.print(&Members {
+        message: "MemberUpdateResponse",
+        response: &response,
+        header: response.header,
+        added: None,
+        members: &response.members,
+        sentence: Some(format!("Member {id:16x} updated in cluster {cluster:16x}")),
+    })
+}
+
+/// A response that contains the members.
+struct Members<'a, M> {
+    /// The name of the message.
+    message: &'static str,
+    response: &'a M,
+    header: Option<ResponseHeader>,
+    /// The new member.
+    added: Option<&'a Member>,
+    members: &'a [Member],
+    /// What `-w simple` prints instead of the members. etcdctl prints their fields or a table only
+    /// without it.
+    sentence: Option<String>,
+}
+
+fn row(member: &Member) -> Vec<String> {
+    let status = if member.name.is_empty() { "unstarted" } else { "started" };
+    vec![
+        format!("{:x}", member.id),
+        status.to_owned(),
+        member.name.clone(),
+        member.peer_ur_ls.join(","),
+        member.client_ur_ls.join(","),
+        member.is_learner.to_string(),
+    ]
+}
+
+impl<M: Message> Reply for Members<'_, M> {
+    fn simple(&self, text: &mut Text) {
+        match &self.sentence {
+            Some(sentence) => text.line(sentence),
+            None => self.members.iter().for_each(|member| text.line(row(member).join(", "))),
+        }
+    }
+
+    fn fields(&self, text: &mut Text) -> Option<()> {
+        if self.sentence.is_some() {
+            return None;
+        }
+        fields::header(text, self.header.as_ref());
+        for member in self.members {
+            fields::id(text, "ID", member.id);
+            fields::field(text, "Name", quote(member.name.as_bytes()));
+            for (name, urls) in
+                [("PeerURL", &member.peer_ur_ls), ("ClientURL", &member.client_ur_ls)]
+            {
+                urls.iter().for_each(|url| fields::field(text, name, quote(url.as_bytes())));
+            }
+            fields::field(text, "IsLearner", member.is_learner);
+            text.line("");
+        }
+        Some(())
+    }
+
+    fn json(&self, json: &Json) -> String {
+        if !json.is_hex {
+            return json.message(self.message, self.response);
+        }
+        let mut fields = vec![("header", hex_header(self.header.unwrap_or_default()))];
+        fields.extend(self.added.map(|member| ("member", hex_member(member))));
+        fields.push(("members", json::array(self.members.iter().map(hex_member))));
+        json::object(&fields)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.response.encode_to_vec())
+    }
+
+    fn table(&self) -> Option<String> {
+        if self.sentence.is_some() {
+            return None;
+        }
+        let titles = ["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
+        Some(table(&titles, &self.members.iter().map(row).collect::<Vec<_>>()))
+    }
+}
+
+fn hex_header(header: ResponseHeader) -> String {
+    let mut fields = vec![
+        ("cluster_id", format!("\"{:x}\"", header.cluster_id)),
+        ("member_id", format!("\"{:x}\"", header.member_id)),
+    ];
+    if header.revision != 0 {
+        fields.push(("revision", header.revision.to_string()));
+    }
+    if header.raft_term != 0 {
+        fields.push(("raft_term", header.raft_term.to_string()));
+    }
+    json::object(&fields)
+}
+
+fn hex_member(member: &Member) -> String {
+    let mut fields = vec![("ID", format!("\"{:x}\"", member.id))];
+    if !member.name.is_empty() {
+        fields.push(("name", json::string(&member.name)));
+    }
+    for (name, urls) in [("peerURLs", &member.peer_ur_ls), ("clientURLs", &member.client_ur_ls)] {
+        if !urls.is_empty() {
+            fields.push((name, json::array(urls.iter().map(|url| json::string(url)))));
+        }
+    }
+    if member.is_learner {
+        fields.push(("isLearner", "true".to_owned()));
+    }
+    json::object(&fields)
+}

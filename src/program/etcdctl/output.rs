@@ -1,0 +1,150 @@
+//! The output formats of `--write-out`.
+
+use std::io::{self, Write as _};
+
+use kvorum::pb::etcdserverpb::ResponseHeader;
+use prost::Message;
+
+use super::json::Json;
+use super::{Arguments, Failure, fields};
+use crate::program::cli::EXIT_BAD_FEATURE;
+
+/// A value of `--write-out`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    Simple,
+    Fields,
+    Json,
+    Protobuf,
+    Table,
+}
+
+const FORMATS: [(&str, Format); 5] = [
+    ("simple", Format::Simple),
+    ("fields", Format::Fields),
+    ("json", Format::Json),
+    ("protobuf", Format::Protobuf),
+    ("table", Format::Table),
+];
+
+/// Text that is being written.
+#[derive(Debug, Default)]
+pub(super) struct Text {
+    pub(super) bytes: Vec<u8>,
+    /// `--hex`.
+    pub(super) is_hex: bool,
+    /// `--print-value-only`.
+    pub(super) is_value_only: bool,
+}
+
+impl Text {
+    /// Adds a line.
+    pub(super) fn line(&mut self, line: impl AsRef<[u8]>) {
+        self.bytes.extend_from_slice(line.as_ref());
+        self.bytes.push(b'\n');
+    }
+}
+
+/// A response that can be printed. etcdctl refuses some formats for some responses.
+pub(super) trait Reply {
+    /// `-w simple`.
+    fn simple(&self, text: &mut Text);
+
+    /// `-w fields`. Returns `None` if the format is refused.
+    fn fields(&self, text: &mut Text) -> Option<()>;
+
+    /// `-w json`: one line, without the line end.
+    fn json(&self, json: &Json) -> String;
+
+    /// `-w protobuf`. Returns `None` if the format is refused.
+    fn protobuf(&self) -> Option<Vec<u8>>;
+
+    /// `-w table`, see [`crate::program::cli::table`]. Returns `None` if the format is refused.
+    fn table(&self) -> Option<String> {
+        None
+    }
+}
+
+/// A response that is one sentence in the simple format, and only its header in fields.
+pub(super) struct Done<'a, M> {
+    /// The name of the message, such as `AuthRoleAddResponse`.
+    pub(super) name: &'static str,
+    pub(super) response: &'a M,
+    pub(super) header: Option<ResponseHeader>,
+    pub(super) sentence: String,
+}
+
+impl<M: Message> Reply for Done<'_, M> {
+    fn simple(&self, text: &mut Text) {
+        text.line(&self.sentence);
+    }
+
+    fn fields(&self, text: &mut Text) -> Option<()> {
+        fields::header(text, self.header.as_ref());
+        Some(())
+    }
+
+    fn json(&self, json: &Json) -> String {
+        json.message(self.name, self.response)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.response.encode_to_vec())
+    }
+}
+
+/// The format of all that a command prints.
+pub(super) struct Output {
+    pub(super) format: Format,
+    is_hex: bool,
+    is_value_only: bool,
+    json: Json,
+}
+
+impl Output {
+    /// Reads `--write-out`, `--hex` and `--print-value-only`.
+    pub(super) fn new(arguments: &Arguments) -> Result<Output, Failure> {
+        let written = arguments.get("write-out");
+        let format = FORMATS.into_iter().find(|(name, _)| *name == written);
+        let (_, format) = format.ok_or_else(|| unsupported("unsupported output format"))?;
+        let is_hex = arguments.is_set("hex");
+        let is_value_only = arguments.is_set("print-value-only");
+        Ok(Output { format, is_hex, is_value_only, json: Json::new(is_hex) })
+    }
+
+    /// Prints a response.
+    pub(super) fn print(&self, reply: &impl Reply) -> Result<(), Failure> {
+        let Output { is_hex, is_value_only, .. } = *self;
+        let mut text = Text { bytes: Vec::new(), is_hex, is_value_only };
+        let shown = match self.format {
+            Format::Simple => {
+                reply.simple(&mut text);
+                Some(())
+            }
+            Format::Fields => reply.fields(&mut text),
+            Format::Json => {
+                text.line(reply.json(&self.json));
+                Some(())
+            }
+            Format::Protobuf => reply.protobuf().map(|bytes| text.bytes = bytes),
+            Format::Table => reply.table().map(|table| text.bytes = table.into_bytes()),
+        };
+        let name = FORMATS.iter().find(|(_, format)| *format == self.format);
+        let name = name.map_or("", |(name, _)| name);
+        shown.ok_or_else(|| unsupported(&format!("{name} not supported as output format")))?;
+        write(&text.bytes);
+        Ok(())
+    }
+}
+
+/// A flag has a value that is not supported.
+pub(super) fn unsupported(message: &str) -> Failure {
+    Failure { message: message.to_owned(), exit_code: EXIT_BAD_FEATURE }
+}
+
+/// Writes to standard output at once.
+pub(super) fn write(bytes: &[u8]) {
+    let mut stdout = io::stdout().lock();
+    // Standard output may be a closed pipe. Then nobody waits for the text.
+    let _ = stdout.write_all(bytes).and_then(|()| stdout.flush());
+}

@@ -1,0 +1,273 @@
+//! `role add`, `delete`, `get`, `grant-permission`, `list` and `revoke-permission`.
+
+use std::ffi::OsString;
+
+use bytes::Bytes;
+use kvorum::client::prefix_range;
+use kvorum::pb::authpb::Permission;
+use kvorum::pb::authpb::permission::Type;
+use kvorum::pb::etcdserverpb::{
+    AuthRoleAddRequest, AuthRoleAddResponse, AuthRoleDeleteRequest, AuthRoleDeleteResponse,
+    AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest,
+    AuthRoleGrantPermissionResponse, AuthRoleListRequest, AuthRoleListResponse,
+    AuthRoleRevokePermissionRequest, AuthRoleRevokePermissionResponse,
+};
+use prost::Message as _;
+
+use super::json::Json;
+use super::kv::bytes;
+use super::notation::quote;
+use super::output::{Done, Reply, Text};
+use super::words::word;
+use super::{Arguments, Call, Client, Command, Failure, Flag, bad_arguments, fields};
+use crate::program::cli::arguments::switch;
+
+/// A range end that means no upper limit.
+const NO_END: &[u8] = b"\0";
+
+const GRANT_NEEDS: &str =
+    "role grant command requires role name, permission type, and key [endkey] as its argument";
+
+const RANGE: &[Flag] = &[
+    switch("prefix", "The permission is for the keys that begin with the key"),
+    switch("from-key", "The permission is for the keys that are greater than or equal to the key"),
+];
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command {
+        words: "role add",
+        arguments: "<role name>",
+        help: "Adds a new role",
+        flags: &[],
+        run: add,
+    },
+    Command {
+        words: "role delete",
+        arguments: "<role name>",
+        help: "Deletes a role",
+        flags: &[],
+        run: delete,
+    },
+    Command {
+        words: "role get",
+        arguments: "<role name>",
+        help: "Gets detailed information of a role",
+        flags: &[],
+        run: get,
+    },
+    Command {
+        words: "role grant-permission",
+        arguments: "[options] <role name> <permission type> <key> [endkey]",
+        help: "Grants a key to a role",
+        flags: RANGE,
+        run: grant_permission,
+    },
+    Command { words: "role list", arguments: "", help: "Lists all roles", flags: &[], run: list },
+    Command {
+        words: "role revoke-permission",
+        arguments: "<role name> <key> [endkey]",
+        help: "Revokes a key from a role",
+        flags: RANGE,
+        run: revoke_permission,
+    },
+];
+
+fn add(call: &Call) -> Result<(), Failure> {
+    let [role] = call.exactly("role add command requires role name as its argument")?;
+    let request = AuthRoleAddRequest { name: role.to_owned() };
+    let response: AuthRoleAddResponse =
+        call.connect()?.call("/etcdserverpb.Auth/RoleAdd", request)?;
+    call.print(&Done {
+        name: "AuthRoleAddResponse",
+        response: &response,
+        header: response.header,
+        sentence: format!("Role {role} created"),
+    })
+}
+
+fn delete(call: &Call) -> Result<(), Failure> {
+    let [role] = call.exactly("role delete command requires role name as its argument")?;
+    let request = AuthRoleDeleteRequest { role: role.to_owned() };
+    let response: AuthRoleDeleteResponse =
+        call.connect()?.call("/etcdserverpb.Auth/RoleDelete", request)?;
+    call.print(&Done {
+        name: "AuthRoleDeleteResponse",
+        response: &response,
+        header: response.header,
+        sentence: format!("Role {role} deleted"),
+    })
+}
+
+fn get(call: &Call) -> Result<(), Failure> {
+    let [role] = call.exactly("role get command requires role name as its argument")?;
+    call.print(&Role::get(&call.connect()?, role)?)
+}
+
+fn list(call: &Call) -> Result<(), Failure> {
+    let [] = call.exactly("role list command requires no arguments")?;
+    let request = AuthRoleListRequest {};
+    let response: AuthRoleListResponse =
+        call.connect()?.call("/etcdserverpb.Auth/RoleList", request)?;
+    call.print(&response)
+}
+
+fn grant_permission(call: &Call) -> Result<(), Failure> {
+    let [role, kind, range @ ..] = call.arguments.positional.as_slice() else {
+        return Err(bad_arguments(GRANT_NEEDS));
+    };
+    let (role, kind) = (word(role)?, word(kind)?);
+    let [key, range_end @ ..] = range else { return Err(bad_arguments(GRANT_NEEDS)) };
+    let perm_type = Type::from_str_name(&kind.to_uppercase())
+        .ok_or_else(|| bad_arguments(format!("invalid permission type: {kind}")))?;
+    let (key, range_end) = selected(&call.arguments, key, range_end)?;
+    let perm = Some(Permission { perm_type: perm_type.into(), key, range_end });
+    let request = AuthRoleGrantPermissionRequest { name: role.to_owned(), perm };
+    let response: AuthRoleGrantPermissionResponse =
+        call.connect()?.call("/etcdserverpb.Auth/RoleGrantPermission", request)?;
+    call.print(&Done {
+        name: "AuthRoleGrantPermissionResponse",
+        response: &response,
+        header: response.header,
+        sentence: format!("Role {role} updated"),
+    })
+}
+
+fn revoke_permission(call: &Call) -> Result<(), Failure> {
+    let [role, written, range_end @ ..] = call.arguments.positional.as_slice() else {
+        return Err(bad_arguments(
+            "role revoke-permission command requires role name and key [endkey] as its argument",
+        ));
+    };
+    let role = word(role)?;
+    let (key, range_end) = selected(&call.arguments, written, range_end)?;
+    let written = written.to_string_lossy();
+    let what = match range_end.as_ref() {
+        b"" => format!("key {written}"),
+        NO_END => format!("range [{written}, <open ended>"),
+        end => format!("range [{written}, {})", String::from_utf8_lossy(end)),
+    };
+    let request = AuthRoleRevokePermissionRequest { role: role.to_owned(), key, range_end };
+    let response: AuthRoleRevokePermissionResponse =
+        call.connect()?.call("/etcdserverpb.Auth/RoleRevokePermission", request)?;
+    call.print(&Done {
+        name: "AuthRoleRevokePermissionResponse",
+        response: &response,
+        header: response.header,
+        sentence: format!("Permission of {what} is revoked from role {role}"),
+    })
+}
+
+/// Returns the key and the range end of a permission. An empty range end means only the key.
+fn selected(
+    arguments: &Arguments,
+    key: &OsString,
+    range_end: &[OsString],
+) -> Result<(Bytes, Bytes), Failure> {
+    let (prefix, from_key) = (arguments.is_set("prefix"), arguments.is_set("from-key"));
+    if prefix && from_key {
+        return Err(bad_arguments("--from-key and --prefix flags are mutually exclusive"));
+    }
+    let key = bytes(key);
+    Ok(match range_end.first() {
+        // As in etcdctl, an empty key is the first key, and its range end does not count.
+        _ if key.is_empty() && !prefix && !from_key => (Bytes::from_static(NO_END), Bytes::new()),
+        _ if key.is_empty() => (Bytes::from_static(NO_END), Bytes::from_static(NO_END)),
+        Some(_) if prefix => {
+            return Err(bad_arguments("unexpected endkey argument with --prefix flag"));
+        }
+        Some(_) if from_key => {
+            return Err(bad_arguments("unexpected endkey argument with --from-key flag"));
+        }
+        Some(range_end) => (key, bytes(range_end)),
+        None if prefix => prefix_range(key),
+        None if from_key => (key, Bytes::from_static(NO_END)),
+        None => (key, Bytes::new()),
+    })
+}
+
+/// A role with its name, which the response does not contain.
+pub(super) struct Role {
+    name: String,
+    response: AuthRoleGetResponse,
+}
+
+impl Role {
+    pub(super) fn get(client: &Client, role: &str) -> Result<Role, Failure> {
+        let name = role.to_owned();
+        let request = AuthRoleGetRequest { role: name.clone() };
+        Ok(Role { name, response: client.call("/etcdserverpb.Auth/RoleGet", request)? })
+    }
+}
+
+/// Returns the line for a permission.
+fn range(permission: &Permission) -> Vec<u8> {
+    let Permission { key, range_end, .. } = permission;
+    let end: &[&[u8]] = match range_end.as_ref() {
+        b"" => return [b"\t", key.as_ref()].concat(),
+        NO_END => &[b"<open ended>"],
+        end => &[end, b")"],
+    };
+    let mut line = [b"\t[", key.as_ref(), b", ", &end.concat()].concat();
+    if !key.is_empty() && prefix_range(key.clone()).1 == *range_end {
+        line.extend_from_slice(&[b" (prefix ", key.as_ref(), b")"].concat());
+    }
+    line
+}
+
+impl Reply for Role {
+    fn simple(&self, text: &mut Text) {
+        let permissions = &self.response.perm;
+        // The role root has all permissions without a list of them.
+        let is_root = self.name == "root" && permissions.is_empty();
+        text.line(format!("Role {}", self.name));
+        for (title, other) in [("KV Read:", Type::Write), ("KV Write:", Type::Read)] {
+            text.line(title);
+            if is_root {
+                text.line("\t[, <open ended>");
+            }
+            let permissions = permissions.iter().filter(|found| found.perm_type() != other);
+            permissions.for_each(|permission| text.line(range(permission)));
+        }
+    }
+
+    fn fields(&self, text: &mut Text) -> Option<()> {
+        fields::header(text, self.response.header.as_ref());
+        for permission in &self.response.perm {
+            // etcdctl writes two spaces here.
+            let kind = permission.perm_type().as_str_name();
+            fields::field(text, "PermType", format!(" {kind}"));
+            fields::field(text, "Key", quote(&permission.key));
+            fields::field(text, "RangeEnd", quote(&permission.range_end));
+        }
+        Some(())
+    }
+
+    fn json(&self, json: &Json) -> String {
+        json.message("AuthRoleGetResponse", &self.response)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.response.encode_to_vec())
+    }
+}
+
+impl Reply for AuthRoleListResponse {
+    fn simple(&self, text: &mut Text) {
+        self.roles.iter().for_each(|role| text.line(role));
+    }
+
+    fn fields(&self, text: &mut Text) -> Option<()> {
+        fields::header(text, self.header.as_ref());
+        let roles = self.roles.iter().map(|role| format!(" {}", quote(role.as_bytes())));
+        text.line(format!("\"Roles\" :{}", roles.collect::<String>()));
+        Some(())
+    }
+
+    fn json(&self, json: &Json) -> String {
+        json.message("AuthRoleListResponse", self)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.encode_to_vec())
+    }
+}

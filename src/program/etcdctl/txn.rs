@@ -1,0 +1,218 @@
+//! `txn`: reads comparisons and requests from standard input, and sends them as one transaction.
+//!
+//! An empty line ends each of the three parts: the comparisons, the requests if all of them hold,
+//! and the requests if not.
+
+use std::ffi::OsString;
+use std::io::{self, BufRead, StdinLock};
+use std::os::unix::ffi::OsStringExt as _;
+
+use kvorum::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use kvorum::pb::etcdserverpb::request_op::Request;
+use kvorum::pb::etcdserverpb::response_op::Response;
+use kvorum::pb::etcdserverpb::{Compare, RequestOp, ResponseOp, TxnRequest, TxnResponse};
+use prost::Message as _;
+
+use super::json::Json;
+use super::notation::{int, quote, split, unquote};
+use super::output::{Reply, Text, write};
+use super::{Call, Command, EXIT_INVALID_INPUT, Failure, arguments, bad_arguments, fields, kv};
+use crate::program::cli::arguments::switch;
+
+pub(super) const COMMANDS: &[Command] = &[Command {
+    words: "txn",
+    arguments: "[options]",
+    help: "Txn processes all the requests in one transaction",
+    flags: &[switch("interactive", "Print what to enter next; -i for short")],
+    run: txn,
+}];
+
+/// The input is invalid.
+fn invalid(message: impl ToString) -> Failure {
+    Failure { message: message.to_string(), exit_code: EXIT_INVALID_INPUT }
+}
+
+fn txn(call: &Call) -> Result<(), Failure> {
+    if !call.arguments.positional.is_empty() {
+        return Err(bad_arguments("txn command does not accept argument"));
+    }
+    let ask = |what: &str| {
+        if call.arguments.is_set("interactive") {
+            write(format!("{what}\n").as_bytes());
+        }
+    };
+    let client = call.connect()?;
+    let mut input = io::stdin().lock();
+    ask("compares:");
+    let compare = lines(&mut input, compare)?;
+    ask("success requests (get, put, del):");
+    let success = lines(&mut input, request)?;
+    ask("failure requests (get, put, del):");
+    let failure = lines(&mut input, request)?;
+    let request = TxnRequest { compare, success, failure };
+    let response: TxnResponse = client.call("/etcdserverpb.KV/Txn", request)?;
+    call.print(&response)
+}
+
+/// Reads lines up to an empty one.
+fn lines<T>(
+    input: &mut StdinLock<'_>,
+    parse: fn(&str) -> Result<T, Failure>,
+) -> Result<Vec<T>, Failure> {
+    let mut parsed = Vec::new();
+    loop {
+        let mut line = String::new();
+        input.read_line(&mut line).map_err(invalid)?;
+        // An input that was cut off must not run in part.
+        let line = line.strip_suffix('\n').ok_or_else(|| invalid("EOF"))?;
+        match line.trim_start_matches('\u{feff}').trim() {
+            "" => return Ok(parsed),
+            line => parsed.push(parse(line)?),
+        }
+    }
+}
+
+/// Parses a comparison such as `mod("key") > "0"`.
+fn compare(line: &str) -> Result<Compare, Failure> {
+    let malformed = || invalid(format!("malformed comparison: {line}"));
+    let (target, rest) = line.split_once('(').ok_or_else(malformed)?;
+    let (key, rest) = unquote(rest.trim_start()).ok_or_else(|| scanned(line, target, "", ""))?;
+    let key_text = String::from_utf8_lossy(&key).into_owned();
+    let rest = rest.strip_prefix(')').ok_or_else(|| scanned(line, target, &key_text, ""))?;
+    let rest = rest.trim_start();
+    let end = rest.find(|symbol| !"!=<>".contains(symbol)).unwrap_or(rest.len());
+    let (written, rest) = rest.split_at(end);
+    let value = unquote(rest.trim_start());
+    let (value, _) = value.ok_or_else(|| scanned(line, target, &key_text, written))?;
+    let result = match written {
+        "=" => CompareResult::Equal,
+        "!=" => CompareResult::NotEqual,
+        ">" => CompareResult::Greater,
+        "<" => CompareResult::Less,
+        _ => return Err(invalid(format!("malformed comparison: {line} (use =, !=, < or >)"))),
+    };
+    let number = || {
+        let value = int(&String::from_utf8_lossy(&value), 10);
+        value.map_err(|_| invalid(format!("invalid txn compare request: {line}")))
+    };
+    let (target, union) = match target {
+        "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
+        "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number()?)),
+        "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
+        "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.into())),
+        "lease" => (CompareTarget::Lease, TargetUnion::Lease(number()?)),
+        _ => {
+            let why = format!("unknown target {target}");
+            return Err(invalid(format!("malformed comparison: {line} ({why})")));
+        }
+    };
+    Ok(Compare {
+        key: key.into(),
+        range_end: Default::default(),
+        result: result.into(),
+        target: target.into(),
+        target_union: Some(union),
+    })
+}
+
+/// The comparison ends early. The text shows what was read of it, as in etcdctl.
+fn scanned(line: &str, target: &str, key: &str, result: &str) -> Failure {
+    let key = quote(key.as_bytes());
+    invalid(format!("malformed comparison: {line}; got {target}({key}) {result} \"\""))
+}
+
+/// Parses a request such as `put key value`.
+fn request(line: &str) -> Result<RequestOp, Failure> {
+    let unknown = || invalid(format!("invalid txn request: {line}"));
+    let mut words = split(line).ok_or_else(unknown)?.into_iter();
+    let name = words.next().unwrap_or_default();
+    if words.len() == 0 {
+        return Err(invalid(format!("invalid txn compare request: {line}")));
+    }
+    let parse = |flags| {
+        let words = words.map(OsString::from_vec);
+        let parsed = arguments::parse(&[(flags, "")], &String::new, words, &|_| None);
+        parsed.ok().flatten().ok_or_else(unknown)
+    };
+    let request = match name.as_slice() {
+        b"get" => Request::RequestRange(kv::get_request(&parse(kv::GET_FLAGS)?)?),
+        b"put" => Request::RequestPut(kv::put_request(&parse(kv::PUT_FLAGS)?, || None)?),
+        b"del" => Request::RequestDeleteRange(kv::del_request(&parse(kv::DEL_FLAGS)?)?),
+        _ => return Err(unknown()),
+    };
+    Ok(RequestOp { request: Some(request) })
+}
+
+impl Reply for TxnResponse {
+    fn simple(&self, text: &mut Text) {
+        text.line(if self.succeeded { "SUCCESS" } else { "FAILURE" });
+        for ResponseOp { response } in &self.responses {
+            text.line("");
+            match response {
+                Some(Response::ResponseRange(range)) => range.simple(text),
+                Some(Response::ResponsePut(put)) => put.simple(text),
+                Some(Response::ResponseDeleteRange(delete)) => delete.simple(text),
+                // The requests have no nested transactions.
+                Some(Response::ResponseTxn(_)) | None => {}
+            }
+        }
+    }
+
+    fn fields(&self, text: &mut Text) -> Option<()> {
+        fields::header(text, self.header.as_ref());
+        fields::field(text, "Succeeded", self.succeeded);
+        self.responses.iter().try_for_each(|ResponseOp { response }| match response {
+            Some(Response::ResponseRange(range)) => range.fields(text),
+            Some(Response::ResponsePut(put)) => put.fields(text),
+            Some(Response::ResponseDeleteRange(delete)) => delete.fields(text),
+            Some(Response::ResponseTxn(_)) | None => Some(()),
+        })
+    }
+
+    fn json(&self, json: &Json) -> String {
+        json.message("TxnResponse", self)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.encode_to_vec())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn comparisons_are_those_of_etcdctl() {
+        let parsed = compare(r#"val("a b") != "x""#).unwrap();
+        assert_eq!((&parsed.key[..], parsed.result()), (&b"a b"[..], CompareResult::NotEqual));
+        assert_eq!(parsed.target_union, Some(TargetUnion::Value("x".into())));
+        let lease = compare(r#"lease("a") = "12""#).unwrap();
+        assert_eq!(lease.target_union, Some(TargetUnion::Lease(12)));
+        for (line, error) in [
+            ("nonsense", "malformed comparison: nonsense"),
+            (r#"mod("a") > 0"#, r#"malformed comparison: mod("a") > 0; got mod("a") > """#),
+            (r#"mod("a") > "x""#, r#"invalid txn compare request: mod("a") > "x""#),
+            (r#"x("a") > "1""#, r#"malformed comparison: x("a") > "1" (unknown target x)"#),
+        ] {
+            let failure = compare(line).unwrap_err();
+            assert_eq!((failure.message.as_str(), failure.exit_code), (error, EXIT_INVALID_INPUT));
+        }
+    }
+
+    #[test]
+    fn requests_have_the_flags_of_their_commands() {
+        let Some(Request::RequestRange(get)) = request("get a --prefix --rev=3").unwrap().request
+        else {
+            panic!("it is a get");
+        };
+        assert_eq!((&get.range_end[..], get.revision), (&b"b"[..], 3));
+        let Some(Request::RequestPut(put)) = request(r#"put a "\xff 1""#).unwrap().request else {
+            panic!("it is a put");
+        };
+        assert_eq!(&put.value[..], b"\xff 1");
+        for line in ["put", "watch a", "get a --bogus", r#"put a "\q""#] {
+            assert_eq!(request(line).unwrap_err().exit_code, EXIT_INVALID_INPUT, "{line}");
+        }
+    }
+}

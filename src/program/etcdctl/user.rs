@@ -1,0 +1,331 @@
+//! `user add`, `delete`, `get`, `grant-role`, `list`, `passwd` and `revoke-role`, and `auth`.
+
+use std::io;
+
+use kvorum::pb::authpb::UserAddOptions;
+use kvorum::pb::etcdserverpb::{
+    AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
+    AuthRoleAddRequest, AuthRoleAddResponse, AuthStatusRequest, AuthStatusResponse,
+    AuthUserAddRequest, AuthUserAddResponse, AuthUserChangePasswordRequest,
+    AuthUserChangePasswordResponse, AuthUserDeleteRequest, AuthUserDeleteResponse,
+    AuthUserGetRequest, AuthUserGetResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse,
+    AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
+    AuthUserRevokeRoleResponse,
+};
+use prost::Message as _;
+
+use super::json::Json;
+use super::output::{Done, Reply, Text, write};
+use super::role::Role;
+use super::{Call, Command, Failure, Flag, bad_arguments, with_etcdctls_code};
+use crate::program::cli::arguments::{string, switch};
+use crate::program::cli::password;
+
+const GRANT_ROLE: &str = "/etcdserverpb.Auth/UserGrantRole";
+
+const INTERACTIVE: Flag = Flag {
+    name: "interactive",
+    kind: "",
+    default: "true",
+    help: "Ask for the password on the terminal; with =false it is read from standard input",
+};
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command {
+        words: "auth disable",
+        arguments: "",
+        help: "Disables authentication",
+        flags: &[],
+        run: auth_disable,
+    },
+    Command {
+        words: "auth enable",
+        arguments: "",
+        help: "Enables authentication",
+        flags: &[],
+        run: auth_enable,
+    },
+    Command {
+        words: "auth status",
+        arguments: "",
+        help: "Returns authentication status",
+        flags: &[],
+        run: auth_status,
+    },
+    Command {
+        words: "user add",
+        arguments: "<user name or user:password> [options]",
+        help: "Adds a new user",
+        flags: &[
+            INTERACTIVE,
+            string("new-user-password", "", "The password of the new user"),
+            switch("no-password", "Add a user without password, who needs a client certificate"),
+        ],
+        run: add,
+    },
+    Command {
+        words: "user delete",
+        arguments: "<user name>",
+        help: "Deletes a user",
+        flags: &[],
+        run: delete,
+    },
+    Command {
+        words: "user get",
+        arguments: "<user name> [options]",
+        help: "Gets detailed information of a user",
+        flags: &[switch("detail", "Show the permissions of the user's roles")],
+        run: get,
+    },
+    Command {
+        words: "user grant-role",
+        arguments: "<user name> <role name>",
+        help: "Grants a role to a user",
+        flags: &[],
+        run: grant_role,
+    },
+    Command { words: "user list", arguments: "", help: "Lists all users", flags: &[], run: list },
+    Command {
+        words: "user passwd",
+        arguments: "<user name> [options]",
+        help: "Changes password of user",
+        flags: &[INTERACTIVE],
+        run: passwd,
+    },
+    Command {
+        words: "user revoke-role",
+        arguments: "<user name> <role name>",
+        help: "Revokes a role from a user",
+        flags: &[],
+        run: revoke_role,
+    },
+];
+
+fn add(call: &Call) -> Result<(), Failure> {
+    let [written] = call.exactly("user add command requires user name as its argument")?;
+    let no_password = call.arguments.is_set("no-password");
+    let (user, password) = match (call.arguments.get("new-user-password"), written.split_once(':'))
+    {
+        _ if no_password => (written, String::new()),
+        ("", Some(("", _))) => return Err(bad_arguments("empty user name is not allowed")),
+        ("", Some((user, password))) => (user, password.to_owned()),
+        ("", None) => (written, new_password(call, written)?),
+        (password, _) => (written, password.to_owned()),
+    };
+    let request = AuthUserAddRequest {
+        name: user.to_owned(),
+        password,
+        options: Some(UserAddOptions { no_password }),
+        hashed_password: String::new(),
+    };
+    let response: AuthUserAddResponse =
+        call.connect()?.call("/etcdserverpb.Auth/UserAdd", request)?;
+    call.print(&Done {
+        name: "AuthUserAddResponse",
+        response: &response,
+        header: response.header,
+        sentence: format!("User {user} created"),
+    })
+}
+
+/// Reads the new password of a user.
+fn new_password(call: &Call, user: &str) -> Result<String, Failure> {
+    if call.arguments.is_set("interactive") {
+        return password::ask_twice(user).map_err(with_etcdctls_code);
+    }
+    let mut line = String::new();
+    let read = io::stdin().read_line(&mut line);
+    read.map_err(|error| Failure::new(format!("cannot read the password: {error}")))?;
+    match line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
+        // Otherwise, a failed command before a pipe would set an empty password.
+        "" => Err(bad_arguments("empty password: write the password to standard input")),
+        password => Ok(password.to_owned()),
+    }
+}
+
+fn delete(call: &Call) -> Result<(), Failure> {
+    let [user] = call.exactly("user delete command requires user name as its argument")?;
+    let request = AuthUserDeleteRequest { name: user.to_owned() };
+    let response: AuthUserDeleteResponse =
+        call.connect()?.call("/etcdserverpb.Auth/UserDelete", request)?;
+    call.print(&Done {
+        name: "AuthUserDeleteResponse",
+        response: &response,
+        header: response.header,
+        sentence: format!("User {user} deleted"),
+    })
+}
+
+/// A user with its name, which the response does not contain.
+struct User<'a> {
+    name: &'a str,
+    response: AuthUserGetResponse,
+}
+
+fn get(call: &Call) -> Result<(), Failure> {
+    let [name] = call.exactly("user get command requires user name as its argument")?;
+    let client = call.connect()?;
+    let request = AuthUserGetRequest { name: name.to_owned() };
+    let response: AuthUserGetResponse = client.call("/etcdserverpb.Auth/UserGet", request)?;
+    if !call.arguments.is_set("detail") {
+        return call.print(&User { name, response });
+    }
+    write(format!("User: {name}\n").as_bytes());
+    for role in &response.roles {
+        write(b"\n");
+        call.print(&Role::get(&client, role)?)?;
+    }
+    Ok(())
+}
+
+impl Reply for User<'_> {
+    fn simple(&self, text: &mut Text) {
+        text.line(format!("User: {}", self.name));
+        let roles = self.response.roles.iter().map(|role| format!(" {role}"));
+        text.line(format!("Roles:{}", roles.collect::<String>()));
+    }
+
+    fn fields(&self, _: &mut Text) -> Option<()> {
+        None
+    }
+
+    fn json(&self, json: &Json) -> String {
+        json.message("AuthUserGetResponse", &self.response)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.response.encode_to_vec())
+    }
+}
+
+fn grant_role(call: &Call) -> Result<(), Failure> {
+    let [user, role] =
+        call.exactly("user grant command requires user name and role name as its argument")?;
+    let request = AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
+    let response: AuthUserGrantRoleResponse = call.connect()?.call(GRANT_ROLE, request)?;
+    call.print(&Done {
+        name: "AuthUserGrantRoleResponse",
+        response: &response,
+        header: response.header,
+        sentence: format!("Role {role} is granted to user {user}"),
+    })
+}
+
+fn list(call: &Call) -> Result<(), Failure> {
+    let [] = call.exactly("user list command requires no arguments")?;
+    let request = AuthUserListRequest {};
+    let response: AuthUserListResponse =
+        call.connect()?.call("/etcdserverpb.Auth/UserList", request)?;
+    call.print(&response)
+}
+
+impl Reply for AuthUserListResponse {
+    fn simple(&self, text: &mut Text) {
+        self.users.iter().for_each(|user| text.line(user));
+    }
+
+    fn fields(&self, _: &mut Text) -> Option<()> {
+        None
+    }
+
+    fn json(&self, json: &Json) -> String {
+        json.message("AuthUserListResponse", self)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.encode_to_vec())
+    }
+}
+
+fn passwd(call: &Call) -> Result<(), Failure> {
+    let [user] = call.exactly("user passwd command requires user name as its argument")?;
+    let request = AuthUserChangePasswordRequest {
+        name: user.to_owned(),
+        password: new_password(call, user)?,
+        hashed_password: String::new(),
+    };
+    let response: AuthUserChangePasswordResponse =
+        call.connect()?.call("/etcdserverpb.Auth/UserChangePassword", request)?;
+    call.print(&Done {
+        name: "AuthUserChangePasswordResponse",
+        response: &response,
+        header: response.header,
+        sentence: "Password updated".to_owned(),
+    })
+}
+
+fn revoke_role(call: &Call) -> Result<(), Failure> {
+    let [user, role] =
+        call.exactly("user revoke-role requires user name and role name as its argument")?;
+    let request = AuthUserRevokeRoleRequest { name: user.to_owned(), role: role.to_owned() };
+    let response: AuthUserRevokeRoleResponse =
+        call.connect()?.call("/etcdserverpb.Auth/UserRevokeRole", request)?;
+    call.print(&Done {
+        name: "AuthUserRevokeRoleResponse",
+        response: &response,
+        header: response.header,
+        sentence: format!("Role {role} is revoked from user {user}"),
+    })
+}
+
+/// Enables authentication. Gives the user `root` its role if that is missing.
+fn auth_enable(call: &Call) -> Result<(), Failure> {
+    let [] = call.exactly("auth enable command does not accept any arguments")?;
+    let client = call.connect()?;
+    let enable = || -> Result<AuthEnableResponse, Failure> {
+        client.call("/etcdserverpb.Auth/AuthEnable", AuthEnableRequest {})
+    };
+    match enable() {
+        Err(failure) if failure.message == "etcdserver: root user does not have root role" => {
+            let request = AuthRoleAddRequest { name: "root".to_owned() };
+            match client.call::<_, AuthRoleAddResponse>("/etcdserverpb.Auth/RoleAdd", request) {
+                Err(failure) if failure.message != "etcdserver: role name already exists" => {
+                    return Err(failure);
+                }
+                _ => {}
+            }
+            let (user, role) = ("root".to_owned(), "root".to_owned());
+            let request = AuthUserGrantRoleRequest { user, role };
+            let _: AuthUserGrantRoleResponse = client.call(GRANT_ROLE, request)?;
+            enable()?;
+        }
+        enabled => drop(enabled?),
+    }
+    write(b"Authentication Enabled\n");
+    Ok(())
+}
+
+fn auth_disable(call: &Call) -> Result<(), Failure> {
+    let [] = call.exactly("auth disable command does not accept any arguments")?;
+    let request = AuthDisableRequest {};
+    let _: AuthDisableResponse = call.connect()?.call("/etcdserverpb.Auth/AuthDisable", request)?;
+    write(b"Authentication Disabled\n");
+    Ok(())
+}
+
+fn auth_status(call: &Call) -> Result<(), Failure> {
+    let [] = call.exactly("auth status command does not accept any arguments")?;
+    let request = AuthStatusRequest {};
+    let response: AuthStatusResponse =
+        call.connect()?.call("/etcdserverpb.Auth/AuthStatus", request)?;
+    call.print(&response)
+}
+
+impl Reply for AuthStatusResponse {
+    fn simple(&self, text: &mut Text) {
+        text.line(format!("Authentication Status: {}", self.enabled));
+        text.line(format!("AuthRevision: {}", self.auth_revision));
+    }
+
+    fn fields(&self, _: &mut Text) -> Option<()> {
+        None
+    }
+
+    fn json(&self, json: &Json) -> String {
+        json.message("AuthStatusResponse", self)
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        Some(self.encode_to_vec())
+    }
+}

@@ -1,0 +1,60 @@
+//! `version` and `completion`.
+
+use kvorum::version::{ETCD_VERSION, Minor};
+
+use super::{Call, Command, Failure, commands, output, with_etcdctls_code};
+use crate::program::cli::completion::{Context, script_of};
+use crate::program::cli::connection;
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command {
+        words: "version",
+        arguments: "",
+        help: "Prints the version of etcdctl",
+        flags: &[],
+        run: version,
+    },
+    Command {
+        words: "completion",
+        arguments: "bash|fish|zsh",
+        help: "Prints a script for shell completion of commands and flags",
+        flags: &[],
+        run: completion,
+    },
+];
+
+fn version(_: &Call) -> Result<(), Failure> {
+    let api = Minor::parse(ETCD_VERSION);
+    let api = api.map_or_else(String::new, |Minor { major, minor }| format!("{major}.{minor}"));
+    output::write(format!("etcdctl version: {ETCD_VERSION}\nAPI version: {api}\n").as_bytes());
+    Ok(())
+}
+
+fn completion(call: &Call) -> Result<(), Failure> {
+    let shell = call.arguments.only("completion command needs 1 argument: bash, fish or zsh");
+    let shell = shell.map_err(with_etcdctls_code)?.to_string_lossy();
+    // Some first words, such as `member`, have several commands.
+    let mut first: Vec<(&str, &str)> = Vec::new();
+    let mut contexts = Vec::new();
+    for command in commands() {
+        let (word, second) = command.words.split_once(' ').unwrap_or((command.words, ""));
+        let flags = command.flags.iter().chain(connection::FLAGS);
+        contexts.push(Context::new(command.words, Vec::new(), flags));
+        if first.iter().any(|(known, _)| *known == word) {
+            continue;
+        }
+        if second.is_empty() {
+            first.push((word, command.help));
+            continue;
+        }
+        first.push((word, "Has several commands"));
+        let below = commands().filter_map(|command| {
+            let (above, below) = command.words.split_once(' ')?;
+            (above == word).then_some((below, command.help))
+        });
+        contexts.push(Context::new(word, below.collect(), connection::FLAGS.iter()));
+    }
+    contexts.push(Context::new("", first, connection::FLAGS.iter()));
+    output::write(script_of("etcdctl", &shell, &contexts)?.as_bytes());
+    Ok(())
+}

@@ -1,0 +1,428 @@
+//! `watch`: prints events as they happen, and runs a command for each one if there is one.
+//!
+//! All watches of `watch -i` share one stream. If it breaks, a new one continues after the last event
+//! that was printed.
+
+use std::ffi::OsString;
+use std::io::{self, BufRead as _, Write as _};
+use std::os::unix::ffi::OsStringExt as _;
+use std::process::Command as Process;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvorum::client::prefix_range;
+use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
+use kvorum::pb::etcdserverpb::{
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
+use kvorum::pb::mvccpb::Event;
+use prost::Message as _;
+use tokio::sync::mpsc;
+use tonic::Code;
+
+use super::client::{Client, message};
+use super::json::{Json, array, object, string as json_string};
+use super::notation::{quote, split};
+use super::output::{Reply, Text, write};
+use super::{
+    Arguments, Call, Command, EXIT_INTERRUPTED, EXIT_INVALID_INPUT, Failure, Flag, arguments,
+    bad_arguments, fields, kv, simple,
+};
+use crate::program::cli::arguments::{string, switch};
+
+/// Lines of standard input that wait to be read.
+const LINES_MAX: usize = 16;
+/// Pause before a broken stream is opened again.
+const REOPEN_PAUSE: Duration = Duration::from_millis(50);
+/// The ID of a response that is for all watches.
+const ALL_WATCHES: i64 = -1;
+
+const BAD_NUMBER: &str = "bad number of arguments";
+
+const FLAGS: &[Flag] = &[
+    switch("interactive", "Read watches from standard input; -i for short"),
+    switch("prefix", "Watch the keys that begin with the key"),
+    string("rev", "0", "Revision at which to start; 0 means now"),
+    switch("prev-kv", "Print the previous value too"),
+    switch("progress-notify", "Print the revision from time to time if there is no event"),
+];
+
+pub(super) const COMMANDS: &[Command] = &[Command {
+    words: "watch",
+    arguments: "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
+    help: "Watches events stream on keys or prefixes",
+    flags: FLAGS,
+    run: watch,
+}];
+
+/// A watch that was asked for.
+struct Watch {
+    /// What to send to create it. Its start revision is that of the next event.
+    request: WatchCreateRequest,
+    /// The command to run for each event. Empty if there is none.
+    command: Vec<OsString>,
+    /// Whether the server has confirmed it on the current stream.
+    is_created: bool,
+    is_ended: bool,
+}
+
+impl Watch {
+    fn to_request(&self) -> WatchRequest {
+        let create = RequestUnion::CreateRequest(self.request.clone());
+        WatchRequest { request_union: Some(create) }
+    }
+}
+
+/// Reads the arguments of a watch. `variable` has the key and the range end if they are not among
+/// the arguments.
+fn parse(arguments: &Arguments, variables: &[OsString]) -> Result<Watch, Failure> {
+    let before = arguments.before_dashes.unwrap_or(arguments.positional.len());
+    let (range, command) = arguments.positional.split_at_checked(before).unwrap_or_default();
+    if arguments.before_dashes.is_some() && command.is_empty() {
+        let message = format!("{BAD_NUMBER} (found separator --, but no commands)");
+        return Err(bad_arguments(message));
+    }
+    let range = match (range, variables) {
+        ([_, ..], [_, ..]) => {
+            let message = format!("{BAD_NUMBER} (found conflicting environment key)");
+            return Err(bad_arguments(message));
+        }
+        ([], variables) => variables,
+        (range, []) => range,
+    };
+    let is_prefix = arguments.is_set("prefix");
+    let (key, range_end) = match range {
+        [key] if is_prefix => prefix_range(kv::bytes(key)),
+        [key] => (kv::bytes(key), Bytes::new()),
+        [_, _] if is_prefix => {
+            return Err(bad_arguments("`range_end` and `--prefix` are mutually exclusive"));
+        }
+        [key, range_end] => (kv::bytes(key), kv::bytes(range_end)),
+        _ => return Err(bad_arguments(BAD_NUMBER)),
+    };
+    let request = WatchCreateRequest {
+        key,
+        range_end,
+        start_revision: arguments.int("rev")?,
+        progress_notify: arguments.is_set("progress-notify"),
+        prev_kv: arguments.is_set("prev-kv"),
+        ..WatchCreateRequest::default()
+    };
+    Ok(Watch { request, command: command.to_vec(), is_created: false, is_ended: false })
+}
+
+/// The key and the range end from the environment.
+fn variables() -> Result<Vec<OsString>, Failure> {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    match (variable("ETCDCTL_WATCH_KEY"), variable("ETCDCTL_WATCH_RANGE_END")) {
+        (None, Some(end)) => Err(bad_arguments(format!(
+            "ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={end:?}"
+        ))),
+        (key, end) => Ok(key.into_iter().chain(end).collect()),
+    }
+}
+
+fn watch(call: &Call) -> Result<(), Failure> {
+    let variables = variables()?;
+    let is_interactive = call.arguments.is_set("interactive");
+    let watches = match is_interactive {
+        true => Vec::new(),
+        false => vec![parse(&call.arguments, &variables)?],
+    };
+    let client = call.connect()?;
+    let lines = is_interactive.then(read_lines);
+    let mut session = Session { call, client: &client, variables, watches, lines };
+    client.block_on(session.run())
+}
+
+/// Reads standard input in a thread of its own, because a read cannot be cancelled. The channel
+/// closes at the end of the input.
+fn read_lines() -> mpsc::Receiver<String> {
+    let (sender, lines) = mpsc::channel(LINES_MAX);
+    std::thread::spawn(move || {
+        for line in io::stdin().lock().lines().map_while(Result::ok) {
+            if sender.blocking_send(line).is_err() {
+                return;
+            }
+        }
+    });
+    lines
+}
+
+struct Session<'a> {
+    call: &'a Call,
+    client: &'a Client,
+    variables: Vec<OsString>,
+    /// The ID of a watch is its position here, from 1.
+    watches: Vec<Watch>,
+    /// `None` if the command is not interactive.
+    lines: Option<mpsc::Receiver<String>>,
+}
+
+impl Session<'_> {
+    async fn run(&mut self) -> Result<(), Failure> {
+        loop {
+            while self.watches.iter().all(|watch| watch.is_ended) {
+                let line = next_line(&mut self.lines).await?;
+                self.execute(&line, None).await?;
+            }
+            self.watches.iter_mut().for_each(|watch| watch.is_created = false);
+            let first: Vec<WatchRequest> = self
+                .watches
+                .iter()
+                .filter(|watch| !watch.is_ended)
+                .map(Watch::to_request)
+                .collect();
+            let (requests, mut responses) =
+                self.client.open::<_, WatchResponse>("/etcdserverpb.Watch/Watch", &first).await?;
+            loop {
+                tokio::select! {
+                    response = responses.message() => match response {
+                        Ok(Some(response)) => self.receive(response).await?,
+                        Err(status) if is_final(&status) => {
+                            let reason = message("the server", &status);
+                            for at in 0..self.watches.len() {
+                                self.end(at, &reason)?;
+                            }
+                            break;
+                        }
+                        Ok(None) | Err(_) => break,
+                    },
+                    line = next_line(&mut self.lines) => {
+                        let line = line?;
+                        self.execute(&line, Some(&requests)).await?;
+                    }
+                }
+            }
+            tokio::time::sleep(REOPEN_PAUSE).await;
+        }
+    }
+
+    /// Executes a line of standard input.
+    async fn execute(
+        &mut self,
+        line: &str,
+        requests: Option<&mpsc::Sender<WatchRequest>>,
+    ) -> Result<(), Failure> {
+        let complain = |why: String| drop(writeln!(io::stderr(), "Invalid command{why}"));
+        let line = line.trim_end_matches('\r');
+        let invalid = || Failure { message: line.to_owned(), exit_code: EXIT_INVALID_INPUT };
+        let words = split(line).ok_or_else(invalid)?;
+        let request = match words.split_first() {
+            None => {
+                complain(format!(": {line} (watch and progress supported)"));
+                return Ok(());
+            }
+            Some((name, [])) if name == b"watch" && self.variables.is_empty() => {
+                complain(format!(" {line} (command type or key is not provided)"));
+                return Ok(());
+            }
+            Some((name, words)) if name == b"watch" => {
+                let words = words.iter().cloned().map(OsString::from_vec);
+                let parsed = arguments::parse(&[(FLAGS, "")], &String::new, words, &|_| None);
+                let parsed = parsed.map_err(|failure| bad_arguments(failure.message.trim_end()))?;
+                let mut watch = match parse(&parsed.unwrap_or_default(), &self.variables) {
+                    Ok(watch) => watch,
+                    Err(failure) if failure.message.starts_with(BAD_NUMBER) => return Err(failure),
+                    Err(failure) => {
+                        complain(format!(" {line} ({})", failure.message));
+                        return Ok(());
+                    }
+                };
+                watch.request.watch_id = self.watches.len() as i64 + 1;
+                watch.request.progress_notify |= self.call.arguments.is_set("progress-notify");
+                let request = watch.to_request();
+                self.watches.push(watch);
+                request
+            }
+            Some((name, _)) if name == b"progress" => {
+                let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
+                WatchRequest { request_union: Some(progress) }
+            }
+            Some(_) => {
+                complain(format!(" {line} (only support watch)"));
+                return Ok(());
+            }
+        };
+        if let Some(requests) = requests {
+            // If the stream is broken, the next one has the request.
+            let _ = requests.send(request).await;
+        }
+        Ok(())
+    }
+
+    async fn receive(&mut self, response: WatchResponse) -> Result<(), Failure> {
+        if response.watch_id == ALL_WATCHES && !response.canceled {
+            for at in 0..self.watches.len() {
+                self.show(at, &response).await?;
+            }
+            return Ok(());
+        }
+        let is_waiting = |watch: &Watch| !watch.is_created && !watch.is_ended;
+        let at = match self.lines {
+            // The server chose the ID of the only watch.
+            None => Some(0),
+            // A watch that is refused has no ID.
+            Some(_) if response.watch_id == ALL_WATCHES => self.watches.iter().position(is_waiting),
+            Some(_) => usize::try_from(response.watch_id - 1).ok(),
+        };
+        self.show(at.unwrap_or(usize::MAX), &response).await
+    }
+
+    /// Prints a response for a watch.
+    async fn show(&mut self, at: usize, response: &WatchResponse) -> Result<(), Failure> {
+        let Some(watch) = self.watches.get_mut(at).filter(|watch| !watch.is_ended) else {
+            return Ok(());
+        };
+        let revision = response.header.map_or(0, |header| header.revision);
+        if response.canceled {
+            if response.compact_revision != 0 {
+                let reason = "etcdserver: mvcc: required revision has been compacted";
+                let _ = writeln!(io::stderr(), "watch was canceled ({reason})");
+                self.call.print(response)?;
+                return self.end(at, "");
+            }
+            let reason = response.cancel_reason.clone();
+            return self.end(at, &reason);
+        }
+        if response.created {
+            watch.is_created = true;
+            if watch.request.start_revision == 0 {
+                // A watch that starts now must not miss an event if the stream breaks.
+                watch.request.start_revision = revision + 1;
+            }
+            return Ok(());
+        }
+        let events: Vec<Event> = events(response).collect();
+        let last = events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
+        watch.request.start_revision = last.unwrap_or(revision) + 1;
+        let command = watch.command.clone();
+        if events.is_empty() {
+            write(format!("progress notify: {revision}\n").as_bytes());
+        }
+        self.call.print(response)?;
+        match command.as_slice() {
+            [] => Ok(()),
+            command => execute_for(command, revision, events).await,
+        }
+    }
+
+    /// Ends a watch that the server cancelled.
+    fn end(&mut self, at: usize, reason: &str) -> Result<(), Failure> {
+        let Some(watch) = self.watches.get_mut(at).filter(|watch| !watch.is_ended) else {
+            return Ok(());
+        };
+        watch.is_ended = true;
+        if !reason.is_empty() {
+            let _ = writeln!(io::stderr(), "watch was canceled ({reason})");
+            let canceled = WatchResponse { canceled: true, ..WatchResponse::default() };
+            self.call.print(&canceled)?;
+        }
+        match self.lines {
+            Some(_) => Ok(()),
+            None => Err(Failure {
+                message: "watch is canceled by the server".to_owned(),
+                exit_code: EXIT_INTERRUPTED,
+            }),
+        }
+    }
+}
+
+/// Returns whether a new stream would fail in the same way.
+fn is_final(status: &tonic::Status) -> bool {
+    let is_lost = std::error::Error::source(status).is_some()
+        || [Code::Unavailable, Code::Internal, Code::Cancelled].contains(&status.code());
+    !is_lost || status.message() == "etcdserver: no leader"
+}
+
+/// Waits for a line of standard input, or forever if the command is not interactive.
+async fn next_line(lines: &mut Option<mpsc::Receiver<String>>) -> Result<String, Failure> {
+    let Some(lines) = lines else { return std::future::pending().await };
+    lines.recv().await.ok_or_else(|| Failure {
+        message: "error reading watch request line: EOF".to_owned(),
+        exit_code: EXIT_INVALID_INPUT,
+    })
+}
+
+/// Runs a command once for each event.
+async fn execute_for(
+    command: &[OsString],
+    revision: i64,
+    events: Vec<Event>,
+) -> Result<(), Failure> {
+    let Some((program, arguments)) = command.split_first() else { return Ok(()) };
+    for event in events {
+        let kind = event.r#type().as_str_name();
+        let kv = event.kv.unwrap_or_default();
+        let mut process = Process::new(program);
+        process
+            .args(arguments)
+            .env("ETCD_WATCH_REVISION", revision.to_string())
+            .env("ETCD_WATCH_EVENT_TYPE", quote(kind.as_bytes()))
+            .env("ETCD_WATCH_KEY", quote(&kv.key))
+            .env("ETCD_WATCH_VALUE", quote(&kv.value));
+        // The connection must answer pings meanwhile.
+        let ended = tokio::task::spawn_blocking(move || process.status()).await;
+        let problem = match ended {
+            Ok(Ok(status)) if status.success() => continue,
+            Ok(Ok(status)) => status.to_string().replace("exit status: ", "exit status "),
+            Ok(Err(error)) => error.to_string(),
+            Err(error) => error.to_string(),
+        };
+        let words = command.iter().map(|word| quote(&kv::bytes(word)));
+        let words = words.collect::<Vec<_>>().join(" ");
+        let _ = writeln!(io::stderr(), "command [{words}] error ({problem})");
+        return Err(Failure::new(""));
+    }
+    Ok(())
+}
+
+fn events(response: &WatchResponse) -> impl Iterator<Item = Event> {
+    response.events.iter().filter_map(|event| Event::decode(event.clone()).ok())
+}
+
+impl Reply for WatchResponse {
+    fn simple(&self, text: &mut Text) {
+        for event in events(self) {
+            text.line(event.r#type().as_str_name());
+            event.prev_kv.iter().for_each(|kv| simple::key_value(text, kv));
+            simple::key_value(text, &event.kv.unwrap_or_default());
+        }
+    }
+
+    fn fields(&self, text: &mut Text) -> Option<()> {
+        fields::header(text, self.header.as_ref());
+        for event in events(self) {
+            fields::field(text, "Type", event.r#type().as_str_name());
+            event.prev_kv.iter().for_each(|kv| fields::key_value(text, "Prev", kv));
+            fields::key_value(text, "", &event.kv.unwrap_or_default());
+        }
+        Some(())
+    }
+
+    /// Go's client has its own type for this response, whose fields have no JSON names.
+    fn json(&self, json: &Json) -> String {
+        let events = match self.events.as_slice() {
+            [] => "null".to_owned(),
+            events => array(events.iter().map(|event| json.encoded("mvccpb.Event", event))),
+        };
+        object(&[
+            ("Header", json.message("ResponseHeader", &self.header.unwrap_or_default())),
+            ("Events", events),
+            ("CompactRevision", self.compact_revision.to_string()),
+            ("Canceled", self.canceled.to_string()),
+            ("Created", self.created.to_string()),
+            ("CancelReason", json_string(&self.cancel_reason)),
+        ])
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        let shown = WatchResponse {
+            watch_id: 0,
+            cancel_reason: String::new(),
+            fragment: false,
+            ..self.clone()
+        };
+        Some(shown.encode_to_vec())
+    }
+}
