@@ -1,0 +1,192 @@
+//! Where a version is in a file, and how it is read from there.
+//!
+//! A version in a block that is not compressed is read alone, and has its own checksum. For one in a
+//! compressed block, the whole block is read and checked.
+
+use std::sync::Arc;
+
+use bytes::{Buf as _, Bytes};
+
+use super::block;
+use super::file::{KvFile, ReadError};
+
+/// Neighbours in a file are read at once if at most this many bytes are between them. Copying these
+/// costs about as much as another system call.
+const GAP_BYTES_MAX: u64 = 4096;
+/// Maximum size of such a read, in bytes.
+const READ_BYTES_MAX: u64 = 256 << 10;
+
+/// Where an encoded `mvccpb.KeyValue` is in its file. The store has one for each version, so it is
+/// small.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Location {
+    /// The upper 48 bits are the offset of the bytes to read. If these are a compressed block, the lower
+    /// 16 bits are the offset in its content, which is never 0.
+    position: u64,
+    len: u32,
+    /// The size of the compressed block, or the CRC-32C of bytes that are not compressed.
+    check: u32,
+}
+
+impl Location {
+    /// Size of [`Location::encode`].
+    pub(crate) const BYTES: usize = 16;
+
+    /// Of `kv`, which was written at `offset` as it is.
+    pub fn plain(offset: u64, kv: &[u8]) -> Location {
+        Location { position: offset << 16, len: len_of(kv), check: crc32c::crc32c(kv) }
+    }
+
+    /// Of `kv`, which begins at `within` in the content of the compressed block at `offset`.
+    pub(crate) fn compressed(offset: u64, block_bytes: u32, within: u16, kv: &[u8]) -> Location {
+        Location { position: offset << 16 | u64::from(within), len: len_of(kv), check: block_bytes }
+    }
+
+    /// The three numbers, little-endian. This is part of the disk format.
+    pub(crate) fn encode(self) -> [u8; Location::BYTES] {
+        let Location { position, len, check } = self;
+        (u128::from(position) | u128::from(len) << 64 | u128::from(check) << 96).to_le_bytes()
+    }
+
+    pub(crate) fn decode(encoded: &[u8; Location::BYTES]) -> Location {
+        let mut rest = &encoded[..];
+        Location { position: rest.get_u64_le(), len: rest.get_u32_le(), check: rest.get_u32_le() }
+    }
+
+    /// The offset after the last byte to read.
+    pub(crate) fn end(self) -> u64 {
+        self.offset() + self.stored_len() as u64
+    }
+
+    fn offset(self) -> u64 {
+        self.position >> 16
+    }
+
+    fn within(self) -> Option<usize> {
+        Some(usize::from(self.position as u16)).filter(|within| *within > 0)
+    }
+
+    fn stored_len(self) -> usize {
+        (if self.within().is_some() { self.check } else { self.len }) as usize
+    }
+
+    /// Checks and decompresses the bytes that were read.
+    fn unpack(self, stored: Bytes) -> Option<Bytes> {
+        match self.within() {
+            Some(_) => block::decode(self.offset(), &stored),
+            None => (crc32c::crc32c(&stored) == self.check).then_some(stored),
+        }
+    }
+
+    /// Takes the version from the result of [`Location::unpack`].
+    fn cut(self, unpacked: Bytes) -> Option<Bytes> {
+        let Some(within) = self.within() else { return Some(unpacked) };
+        // A slice would keep the whole block in memory.
+        unpacked.get(within..)?.get(..self.len as usize).map(Bytes::copy_from_slice)
+    }
+}
+
+fn len_of(kv: &[u8]) -> u32 {
+    u32::try_from(kv.len()).unwrap_or(u32::MAX)
+}
+
+/// A file, and where an encoded `mvccpb.KeyValue` is in it.
+#[derive(Debug, Clone)]
+pub struct Place {
+    pub(super) file: Arc<KvFile>,
+    pub(super) location: Location,
+}
+
+impl Place {
+    /// This location in this file.
+    pub fn new(file: &Arc<KvFile>, location: Location) -> Place {
+        Place { file: Arc::clone(file), location }
+    }
+
+    /// The place of `kv` in a simulated file that has nothing else.
+    #[cfg(test)]
+    pub(crate) fn simulated(kv: Bytes) -> Place {
+        Place { location: Location::plain(0, &kv), file: Arc::new(KvFile::simulated(kv)) }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.location.len as usize
+    }
+
+    /// Reads the version. Blocks.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is damaged.
+    pub fn read(&self) -> Result<Bytes, ReadError> {
+        let at = self.location;
+        let stored = self.file.read(at.offset(), at.stored_len())?;
+        at.unpack(stored).and_then(|unpacked| at.cut(unpacked)).ok_or_else(|| self.damaged())
+    }
+
+    /// Reads the version if it is in the page cache. After an error too, the caller reads it again in
+    /// the usual way.
+    pub fn read_now(&self) -> Option<Bytes> {
+        let at = self.location;
+        at.cut(at.unpack(self.file.read_now(at.offset(), at.stored_len())?)?)
+    }
+
+    fn damaged(&self) -> ReadError {
+        self.file.failed(self.location.offset(), "wrong checksum")
+    }
+}
+
+/// Places are equal if they are the same part of the same file.
+impl PartialEq for Place {
+    fn eq(&self, other: &Place) -> bool {
+        Arc::ptr_eq(&self.file, &other.file) && self.location == other.location
+    }
+}
+
+impl Eq for Place {}
+
+/// A place, and the position in the result at which its version belongs.
+type Wanted = (usize, Place);
+
+/// Reads versions into their positions in `found`.
+pub(super) fn read_many(mut places: Vec<Wanted>, found: &mut [Bytes]) -> Result<(), ReadError> {
+    places.sort_unstable_by_key(|(_, place)| (Arc::as_ptr(&place.file), place.location.position));
+    let is_neighbour = |(_, place): &Wanted, (_, next): &Wanted| {
+        Arc::ptr_eq(&place.file, &next.file)
+            && next.location.offset() <= place.location.end() + GAP_BYTES_MAX
+    };
+    for mut run in places.chunk_by(is_neighbour) {
+        while let Some((_, first)) = run.first() {
+            let end_max = first.location.offset() + READ_BYTES_MAX;
+            let fitting = run.partition_point(|(_, place)| place.location.end() <= end_max);
+            let (together, rest) = run.split_at(fitting.max(1));
+            read_neighbours(together, found)?;
+            run = rest;
+        }
+    }
+    Ok(())
+}
+
+/// Reads places that follow each other in a file with one system call, and decompresses each block once.
+fn read_neighbours(places: &[Wanted], found: &mut [Bytes]) -> Result<(), ReadError> {
+    let Some((_, first)) = places.first() else { return Ok(()) };
+    let start = first.location.offset();
+    let end = places.iter().map(|(_, place)| place.location.end()).fold(start, u64::max);
+    let buffer = first.file.read(start, (end - start) as usize)?;
+    // Slices keep the whole buffer in memory, so they are copied if most of it is gaps.
+    let is_sparse = places.iter().map(|(_, place)| place.len()).sum::<usize>() < buffer.len() / 2;
+    let is_same =
+        |(_, one): &Wanted, (_, next): &Wanted| one.location.offset() == next.location.offset();
+    for block in places.chunk_by(is_same) {
+        let Some((_, first)) = block.first() else { continue };
+        let at = first.location;
+        let stored = buffer.slice((at.offset() - start) as usize..(at.end() - start) as usize);
+        let stored = if is_sparse { Bytes::copy_from_slice(&stored) } else { stored };
+        let unpacked = at.unpack(stored).ok_or_else(|| first.damaged())?;
+        for (position, place) in block {
+            if let Some(found) = found.get_mut(*position) {
+                *found = place.location.cut(unpacked.clone()).ok_or_else(|| place.damaged())?;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,224 @@
+//! Limits the memory for versions that are also on disk.
+//!
+//! A new version is in memory until the checkpoint has it. After that it may stay there, because recent
+//! versions are read most: by clients, and by watchers that are behind. When such versions take more
+//! than the limit, the oldest are freed, and read from disk from then on.
+//!
+//! ```text
+//! checkpoint thread ── versions that are on disk ──▶ the queue ── over the limit ──▶ freed
+//! ```
+//!
+//! After a rewrite of the checkpoint, its versions are at other places. The checkpoint thread passes
+//! the new places in revision order, so the queue is filled again in this order.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::RwLock;
+
+use crate::kv::Place;
+use crate::mvcc::{Revision, key_of};
+use crate::snapshot::records::Written;
+use crate::state::StateMachine;
+
+/// Versions that are freed, compacted or get a new place per hold of the state's lock: well under a
+/// millisecond.
+pub(super) const VERSIONS_PER_STEP: usize = 128;
+/// The memory that a version needs beside its bytes, approximately.
+const OVERHEAD_BYTES: usize = 128;
+
+/// The versions that are in memory and on disk. See the module documentation.
+#[derive(Debug)]
+pub struct Resident {
+    /// Oldest first.
+    versions: VecDeque<Written>,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+/// New places of versions, after a rewrite of the checkpoint.
+#[derive(Debug)]
+pub struct Moved {
+    /// The key, the revision and the new place of each version, in revision order.
+    pub(super) versions: Vec<(Box<[u8]>, Revision, Place)>,
+    /// Whether these are the first versions of the checkpoint.
+    pub(super) is_first: bool,
+    /// Counts the messages that the apply thread has yet to handle.
+    pub(super) waiting: Waiting,
+}
+
+/// One of the counted messages.
+#[derive(Debug)]
+pub(super) struct Waiting(Arc<AtomicUsize>);
+
+impl Waiting {
+    pub(super) fn new(count: &Arc<AtomicUsize>) -> Waiting {
+        count.fetch_add(1, Ordering::AcqRel);
+        Waiting(Arc::clone(count))
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+impl Resident {
+    /// Keeps up to `bytes_max` bytes of versions in memory.
+    pub fn new(bytes_max: usize) -> Resident {
+        Resident { versions: VecDeque::new(), bytes: 0, bytes_max }
+    }
+
+    /// Whether versions must be freed.
+    pub(super) fn is_over(&self) -> bool {
+        self.bytes > self.bytes_max
+    }
+
+    /// The memory that the versions take.
+    pub(super) fn size_bytes(&self) -> i64 {
+        i64::try_from(self.bytes).unwrap_or(i64::MAX)
+    }
+
+    /// Adds versions that the checkpoint has now.
+    pub(super) fn add(&mut self, written: Vec<Written>) {
+        self.bytes += written.iter().map(size_bytes).sum::<usize>();
+        self.versions.extend(written);
+    }
+
+    /// Forgets all versions: the state was replaced.
+    pub(super) fn clear(&mut self) {
+        *self = Resident::new(self.bytes_max);
+    }
+
+    /// Frees the oldest versions while there are too many, up to `budget`.
+    pub(super) fn free_some(&mut self, state: &RwLock<StateMachine>, budget: usize) {
+        if !self.is_over() {
+            return;
+        }
+        let mut freed = Vec::new();
+        while self.is_over()
+            && freed.len() < budget
+            && let Some(version) = self.versions.pop_front()
+        {
+            self.bytes -= size_bytes(&version);
+            freed.push(version);
+        }
+        let mut state = state.write();
+        state.move_to(
+            freed
+                .iter()
+                .map(|Written { revision, kv, place }| (key_of(kv), *revision, place.clone())),
+        );
+        drop(state);
+        if self.versions.len() < self.versions.capacity() / 4 {
+            self.versions.shrink_to(self.versions.len() * 2);
+        }
+    }
+
+    /// Sets the new places of versions.
+    pub(super) fn relocate(&mut self, moved: Moved, state: &RwLock<StateMachine>) {
+        if moved.is_first {
+            self.clear();
+        }
+        let mut in_memory = Vec::new();
+        let mut state = state.write();
+        for (key, revision, place) in moved.versions {
+            if let Some(kv) = state.relocate(&key, revision, &place) {
+                in_memory.push(Written { revision, kv, place });
+            }
+        }
+        drop(state);
+        self.add(in_memory);
+        drop(moved.waiting);
+    }
+}
+
+fn size_bytes(version: &Written) -> usize {
+    version.kv.len() + OVERHEAD_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::mvcc::Store;
+
+    fn place(kv: &Bytes) -> Place {
+        Place::simulated(kv.clone())
+    }
+
+    /// Whether each version of `k` is in memory, by revision.
+    fn in_memory(state: &RwLock<StateMachine>) -> Vec<bool> {
+        let state = state.read();
+        let revisions = 2..=state.store().revision();
+        let version = |at| state.store().get(b"k", at).unwrap().kv.in_memory().is_some();
+        revisions.map(version).collect()
+    }
+
+    /// A state with five versions of `k`, and these versions.
+    fn written() -> (RwLock<StateMachine>, Vec<Written>) {
+        let mut state = StateMachine::of_new_member();
+        for _ in 0..5 {
+            let mut write = state.store_mut().write();
+            write.put("k".into(), vec![7; 1000].into(), 0);
+            write.commit();
+        }
+        let versions: Vec<_> = (2..=6)
+            .map(|at| {
+                let version = state.store().get(b"k", at).unwrap();
+                let kv = version.kv.read().unwrap();
+                let place = place(&kv);
+                Written { revision: version.revision, kv, place }
+            })
+            .collect();
+        (RwLock::new(state), versions)
+    }
+
+    #[test]
+    fn the_oldest_versions_are_freed_and_can_still_be_read() {
+        let (state, versions) = written();
+        let hash = state.read().store().hash_kv(6).unwrap();
+        let mut resident = Resident::new(2500);
+        resident.add(versions);
+        assert_eq!(in_memory(&state), [true; 5]);
+        while resident.is_over() {
+            resident.free_some(&state, VERSIONS_PER_STEP);
+        }
+        assert_eq!(in_memory(&state), [false, false, false, true, true]);
+        assert_eq!(state.read().store().hash_kv(6).unwrap(), hash);
+        // What was compacted meanwhile is ignored.
+        let mut store = Store::new();
+        std::mem::swap(&mut store, state.write().store_mut());
+        resident.bytes_max = 0;
+        resident.free_some(&state, VERSIONS_PER_STEP);
+        assert_eq!((resident.bytes, resident.versions.len()), (0, 0));
+    }
+
+    #[test]
+    fn a_rewritten_checkpoint_has_the_versions_at_other_places() {
+        let (state, versions) = written();
+        let count = Arc::new(AtomicUsize::new(0));
+        let mut resident = Resident::new(2500);
+        let moved: Vec<_> = versions
+            .iter()
+            .map(|version| (Box::from(&b"k"[..]), version.revision, place(&version.kv)))
+            .collect();
+        resident.add(versions);
+        resident.free_some(&state, VERSIONS_PER_STEP);
+        let old = state.read().store().get(b"k", 2).unwrap().kv.clone();
+        let waiting = Waiting::new(&count);
+        resident.relocate(Moved { versions: moved.clone(), is_first: true, waiting }, &state);
+        assert_eq!(count.load(Ordering::Acquire), 0);
+        assert_eq!(in_memory(&state), [false, false, false, true, true]);
+        let new = state.read().store().get(b"k", 2).unwrap().kv.clone();
+        assert!(new != old && new.read().unwrap() == old.read().unwrap());
+        // The others are freed to their new places.
+        resident.bytes_max = 0;
+        resident.free_some(&state, VERSIONS_PER_STEP);
+        let last = state.read().store().get(b"k", 6).unwrap().kv.clone();
+        assert_eq!(last, crate::kv::Kv::Disk(moved[4].2.clone()));
+    }
+}

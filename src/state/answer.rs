@@ -1,0 +1,163 @@
+//! Responses whose records may still be on disk.
+//!
+//! Applying a command, and reading the state under its lock, must not wait for the disk. So the
+//! responses refer to records ([`Kv`]). The member that sends a response to a client reads them first
+//! ([`Answer::response`]). Other members that apply the same command do not.
+
+use super::by_value::ByValue;
+use crate::kv::{Kv, ReadError, read_all};
+use crate::pb::etcdserverpb::response_op::Response;
+use crate::pb::etcdserverpb::{
+    DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse,
+};
+
+/// A response whose records may still be on disk.
+pub trait Answer {
+    /// The message for the client.
+    type Response;
+
+    /// Visits all records of the response.
+    fn visit(&mut self, visit: &mut dyn FnMut(&mut Kv));
+
+    /// The message for the client. Blocks if records are on disk.
+    ///
+    /// # Errors
+    /// A record cannot be read.
+    fn response(self) -> Result<Self::Response, ReadError>;
+}
+
+/// The answer to a range request.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct RangeAnswer {
+    /// The header.
+    pub header: Option<ResponseHeader>,
+    /// The keys that were found.
+    pub kvs: Vec<Kv>,
+    /// Whether there are more keys than the limit.
+    pub more: bool,
+    /// The number of keys in the range.
+    pub count: i64,
+    /// Set if `kvs` are yet to be sorted by their values and cut to the limit.
+    pub by_value: Option<Box<ByValue>>,
+}
+
+/// The answer to a put.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PutAnswer {
+    /// The header.
+    pub header: Option<ResponseHeader>,
+    /// The version that was replaced, if the client asked for it.
+    pub prev_kv: Option<Kv>,
+}
+
+/// The answer to a delete.
+#[derive(Debug, Clone, PartialEq)]
+pub struct DeleteAnswer {
+    /// The header.
+    pub header: Option<ResponseHeader>,
+    /// The number of deleted keys.
+    pub deleted: i64,
+    /// The versions that were deleted, if the client asked for them.
+    pub prev_kvs: Vec<Kv>,
+}
+
+/// The answer to a transaction.
+#[derive(Debug, Clone, PartialEq)]
+pub struct TxnAnswer {
+    /// The header.
+    pub header: Option<ResponseHeader>,
+    /// Whether all comparisons were true.
+    pub succeeded: bool,
+    /// The answers to the operations.
+    pub operations: Vec<OpAnswer>,
+}
+
+/// The answer to an operation of a transaction.
+#[derive(Debug, Clone, PartialEq)]
+pub enum OpAnswer {
+    /// To a range.
+    Range(RangeAnswer),
+    /// To a put.
+    Put(PutAnswer),
+    /// To a delete.
+    Delete(DeleteAnswer),
+    /// To a nested transaction.
+    Txn(TxnAnswer),
+    /// To an operation without content.
+    Nothing,
+}
+
+impl Answer for RangeAnswer {
+    type Response = RangeResponse;
+
+    fn visit(&mut self, visit: &mut dyn FnMut(&mut Kv)) {
+        let versions = self.by_value.iter_mut().flat_map(|order| &mut order.versions);
+        self.kvs.iter_mut().chain(versions).for_each(visit);
+    }
+
+    fn response(self) -> Result<RangeResponse, ReadError> {
+        let RangeAnswer { header, kvs, more, count, by_value } = self;
+        let kvs = match by_value {
+            Some(order) => order.sort(kvs)?,
+            None => kvs,
+        };
+        Ok(RangeResponse { header, kvs: read_all(kvs)?, more, count })
+    }
+}
+
+impl Answer for PutAnswer {
+    type Response = PutResponse;
+
+    fn visit(&mut self, visit: &mut dyn FnMut(&mut Kv)) {
+        self.prev_kv.iter_mut().for_each(visit);
+    }
+
+    fn response(self) -> Result<PutResponse, ReadError> {
+        let prev_kv = self.prev_kv.map(Kv::into_bytes).transpose()?.unwrap_or_default();
+        Ok(PutResponse { header: self.header, prev_kv })
+    }
+}
+
+impl Answer for DeleteAnswer {
+    type Response = DeleteRangeResponse;
+
+    fn visit(&mut self, visit: &mut dyn FnMut(&mut Kv)) {
+        self.prev_kvs.iter_mut().for_each(visit);
+    }
+
+    fn response(self) -> Result<DeleteRangeResponse, ReadError> {
+        let DeleteAnswer { header, deleted, prev_kvs } = self;
+        Ok(DeleteRangeResponse { header, deleted, prev_kvs: read_all(prev_kvs)? })
+    }
+}
+
+impl Answer for TxnAnswer {
+    type Response = TxnResponse;
+
+    fn visit(&mut self, visit: &mut dyn FnMut(&mut Kv)) {
+        for operation in &mut self.operations {
+            match operation {
+                OpAnswer::Range(range) => range.visit(visit),
+                OpAnswer::Put(put) => put.visit(visit),
+                OpAnswer::Delete(delete) => delete.visit(visit),
+                OpAnswer::Txn(txn) => txn.visit(visit),
+                OpAnswer::Nothing => {}
+            }
+        }
+    }
+
+    fn response(self) -> Result<TxnResponse, ReadError> {
+        let responses = self.operations.into_iter().map(|operation| {
+            let response = match operation {
+                OpAnswer::Range(range) => Some(Response::ResponseRange(range.response()?)),
+                OpAnswer::Put(put) => Some(Response::ResponsePut(put.response()?)),
+                OpAnswer::Delete(delete) => Some(Response::ResponseDeleteRange(delete.response()?)),
+                OpAnswer::Txn(txn) => Some(Response::ResponseTxn(txn.response()?)),
+                OpAnswer::Nothing => None,
+            };
+            Ok(ResponseOp { response })
+        });
+        let (header, succeeded) = (self.header, self.succeeded);
+        Ok(TxnResponse { header, succeeded, responses: responses.collect::<Result<_, _>>()? })
+    }
+}

@@ -1,0 +1,45 @@
+//! Sorts the rows of a range by their values. Values may be on disk, so this happens after the state's
+//! lock was released.
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::kv::{Kv, ReadError, read_all};
+use crate::pb::mvccpb::KeyValue;
+
+/// Number of values that are read before the rows beyond the limit are dropped.
+const ROWS_PER_STEP: usize = 256;
+
+/// How to sort rows that are in key order.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ByValue {
+    /// The version of each row, with its value.
+    pub(super) versions: Vec<Kv>,
+    pub(super) descending: bool,
+    /// The maximum number of rows in the result.
+    pub(super) limit: usize,
+}
+
+impl ByValue {
+    /// Returns the first rows. Those with equal values stay in key order. Blocks if values are on disk.
+    pub(super) fn sort(&self, rows: Vec<Kv>) -> Result<Vec<Kv>, ReadError> {
+        let (mut rows, mut ranked) = (rows.into_iter(), Vec::new());
+        for versions in self.versions.chunks(ROWS_PER_STEP) {
+            // The store encoded them, or checked them when it read them.
+            let value = |kv| KeyValue::decode(kv).unwrap_or_default().value;
+            ranked.extend(read_all(versions.to_vec())?.into_iter().map(value).zip(&mut rows));
+            if ranked.len() / 2 >= self.limit {
+                self.cut(&mut ranked);
+            }
+        }
+        self.cut(&mut ranked);
+        Ok(ranked.into_iter().map(|(_, row)| row).collect())
+    }
+
+    fn cut(&self, ranked: &mut Vec<(Bytes, Kv)>) {
+        ranked.sort_by(
+            |(left, _), (right, _)| if self.descending { right.cmp(left) } else { left.cmp(right) },
+        );
+        ranked.truncate(self.limit);
+    }
+}

@@ -1,0 +1,61 @@
+//! Finds the values that a request reads while it holds the state's lock: those that it compares, and
+//! those that a put keeps.
+//!
+//! The caller reads them before it takes the lock. They are then in the page cache, so that nobody
+//! waits for the disk under the lock. The result of the request does not depend on this.
+
+use super::store::Reads;
+use crate::kv::Kv;
+use crate::mvcc::KeyRange;
+use crate::pb::etcdserverpb::compare::CompareTarget;
+use crate::pb::etcdserverpb::request_op::Request;
+use crate::pb::etcdserverpb::{PutRequest, TxnRequest};
+
+/// Maximum keys of one compared range whose values are read in advance.
+const PREFETCHED_KEYS_MAX: usize = 256;
+
+/// The keys whose values requests may need.
+#[derive(Debug, Default)]
+pub struct NeededValues(Vec<KeyRange>);
+
+impl NeededValues {
+    /// Adds what a put needs.
+    pub fn add_put(&mut self, put: &PutRequest) {
+        if put.ignore_value {
+            self.0.push(KeyRange::single(put.key.clone()));
+        }
+    }
+
+    /// Adds what any branch of a transaction needs.
+    pub fn add_txn(&mut self, txn: &TxnRequest) {
+        let compares = txn.compare.iter().filter(|one| one.target == CompareTarget::Value as i32);
+        self.0.extend(
+            compares.map(|one| KeyRange::from_wire(one.key.clone(), one.range_end.clone())),
+        );
+        for op in txn.success.iter().chain(&txn.failure) {
+            match &op.request {
+                Some(Request::RequestPut(put)) => self.add_put(put),
+                Some(Request::RequestTxn(nested)) => self.add_txn(nested),
+                _ => {}
+            }
+        }
+    }
+
+    /// Whether no value is needed.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The needed versions that are on disk.
+    pub fn on_disk(&self, store: &impl Reads) -> Vec<Kv> {
+        let (mut found, max) = (Vec::new(), PREFETCHED_KEYS_MAX);
+        for range in &self.0 {
+            store.scan(range, store.revision(), max, max, &mut |_, version| {
+                if version.kv.in_memory().is_none() {
+                    found.push(version.kv.clone());
+                }
+            });
+        }
+        found
+    }
+}

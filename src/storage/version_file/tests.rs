@@ -1,0 +1,107 @@
+use std::os::unix::fs::FileExt as _;
+
+use prost::Message as _;
+use tempfile::TempDir;
+
+use super::*;
+use crate::kv::{Kv, read_all};
+use crate::pb::mvccpb::KeyValue;
+
+/// Version `number`. Runs of 100 values are alternately text and noise.
+fn version(number: u32, len: usize) -> KeyValue {
+    let noise = (0..len as u64).map(|at| {
+        let mixed = (at << 32 | u64::from(number)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        ((mixed ^ mixed >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 56) as u8
+    });
+    let value = if number % 200 < 100 { vec![b'v'; len].into() } else { noise.collect() };
+    KeyValue { key: format!("key {number}").into(), value, lease: 7, ..KeyValue::default() }
+}
+
+/// Writes the versions. Returns the file and the places that it reported.
+fn write(dir: &Path, versions: &[KeyValue], is_plain: bool) -> (VersionFile, Vec<Place>) {
+    let mut file = VersionFile::create(dir, is_plain).unwrap();
+    let mut records = (0_u32..).zip(versions).map(|(number, kv)| {
+        (Bytes::copy_from_slice(&number.to_be_bytes()), [vec![0], kv.encode_to_vec()].concat())
+    });
+    let mut places = Vec::new();
+    assert!(file.extend(&mut records, &mut |place| places.push(place)).is_ok());
+    (file, places)
+}
+
+fn reopen(dir: &Path, file: &VersionFile) -> VersionFile {
+    let [of_data, of_index] = file.encode();
+    VersionFile::open(dir, &of_data, Some(&of_index)).unwrap()
+}
+
+/// What a start sees.
+fn scan(file: &VersionFile) -> io::Result<(Vec<KeyValue>, Vec<Place>)> {
+    let mut found = Vec::new();
+    let _ = file.scan_places(&mut |_, value, place| {
+        found.push((KeyValue::decode(&value[1..]).unwrap(), place.unwrap()));
+        ControlFlow::Continue(())
+    })?;
+    Ok(found.into_iter().unzip())
+}
+
+fn assert_hold(places: &[Place], versions: &[KeyValue]) {
+    let expected: Vec<Bytes> = versions.iter().map(|kv| kv.encode_to_vec().into()).collect();
+    assert!(read_all(places.iter().cloned().map(Kv::Disk).collect()).unwrap() == expected);
+    for (place, expected) in places.iter().zip(expected).step_by(17) {
+        assert!(place.read().unwrap() == expected);
+    }
+}
+
+fn flip(file: &RecordFile, at: u64) {
+    let mut byte = [0];
+    file.file.read_exact_at(&mut byte, at).unwrap();
+    file.file.write_all_at(&[byte[0] ^ 1], at).unwrap();
+}
+
+#[test]
+fn values_of_any_size_are_read_from_compressed_and_plain_blocks() {
+    let len = |number: u32| if number % 100 == 50 { 300_000 } else { number as usize * 3 };
+    let versions: Vec<_> = (0..600).map(|number| version(number, len(number))).collect();
+    let [plain, compressed] = [true, false].map(|is_plain| {
+        let dir = TempDir::new().unwrap();
+        let (file, places) = write(dir.path(), &versions, is_plain);
+        assert_hold(&places, &versions);
+        let file = reopen(dir.path(), &file);
+        assert_hold(&scan(&file).unwrap().1, &versions);
+        file
+    });
+    assert!(!plain.has_index() && compressed.has_index());
+    assert!(compressed.data.len < plain.data.len * 6 / 10);
+    assert_eq!(compressed.data.len + compressed.saved_bytes(), plain.data.len);
+}
+
+#[test]
+fn a_start_reads_no_values_of_a_large_file_until_damage_was_found() {
+    let versions: Vec<_> = (0..20).map(|number| version(number, 1 << 20)).collect();
+    for is_found_by_a_read in [false, true] {
+        let dir = TempDir::new().unwrap();
+        let mut file = reopen(dir.path(), &write(dir.path(), &versions, false).0);
+        flip(&file.data, file.data.len - 9);
+        let (found, places) = scan(&file).unwrap();
+        let expected = versions.iter().map(|kv| KeyValue { value: Bytes::new(), ..kv.clone() });
+        assert_eq!(found, expected.collect::<Vec<_>>());
+        let error = match is_found_by_a_read {
+            true => places[19].read().err(),
+            false => (0..20).find_map(|_| file.verify_some().err()),
+        };
+        assert!(error.unwrap().to_string().contains("start the member again"));
+        let error = scan(&reopen(dir.path(), &file)).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
+    }
+}
+
+#[test]
+fn a_damaged_index_loses_nothing() {
+    let versions: Vec<_> = (0..3000).map(|number| version(number, 20)).collect();
+    for percent in [0, 1, 50, 99] {
+        let dir = TempDir::new().unwrap();
+        let (file, _) = write(dir.path(), &versions, false);
+        flip(file.index.as_ref().unwrap(), file.index_bytes() * percent / 100);
+        assert_hold(&scan(&reopen(dir.path(), &file)).unwrap().1, &versions);
+        assert!(!reopen(dir.path(), &file).has_index(), "the checkpoint is rewritten");
+    }
+}
