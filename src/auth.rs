@@ -4,4 +4,5 @@
 //! share: hashes and secrets are handed in.
 
 pub mod passwords;
+pub mod sha256;
 pub mod tokens;

@@ -30,6 +30,8 @@ pub mod marker;
 pub mod status;
 pub mod wal;
 
+use crate::auth::sha256::{HASH_BYTES, Sha256};
+
 /// A bucket of etcd's database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Bucket {
@@ -119,10 +121,10 @@ pub mod cluster {
 /// The value of each row in the bucket `members_removed`.
 pub const REMOVED: &str = "removed";
 /// The length of the SHA-256 after the database, in bytes.
-pub const TRAILER_BYTES: usize = 32;
+pub const TRAILER_BYTES: usize = HASH_BYTES;
 
 /// Computes the SHA-256 of a database from successive pieces.
-pub struct Digest(aws_lc_rs::digest::Context);
+pub struct Digest(Sha256);
 
 impl Default for Digest {
     fn default() -> Digest {
@@ -139,7 +141,7 @@ impl std::fmt::Debug for Digest {
 impl Digest {
     /// Starts with no data.
     pub fn new() -> Digest {
-        Digest(aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256))
+        Digest(Sha256::default())
     }
 
     /// Adds the next bytes of the database.
@@ -149,8 +151,7 @@ impl Digest {
 
     /// Returns the hash that follows the database in a snapshot file.
     pub fn finish(self) -> [u8; TRAILER_BYTES] {
-        // SHA-256 always has this length.
-        self.0.finish().as_ref().try_into().unwrap_or([0; TRAILER_BYTES])
+        self.0.finish()
     }
 }
 

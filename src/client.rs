@@ -71,7 +71,7 @@ macro_rules! request {
         #[derive(Debug, Clone)]
         #[must_use = "a request does nothing until it is awaited"]
         pub struct $name {
-            pub(super) engine: $crate::engine::Engine,
+            pub(super) connection: $crate::client::connection::Connection,
             pub(super) request: $message,
         }
 
@@ -86,6 +86,7 @@ macro_rules! request {
     };
 }
 
+mod connection;
 mod kv;
 mod lease;
 #[cfg(test)]
@@ -94,7 +95,10 @@ mod txn;
 mod watch;
 
 use bytes::Bytes;
+use tonic::transport::Channel;
 
+use self::connection::Connection;
+pub(crate) use self::connection::error_of;
 pub use self::kv::{Delete, DeleteResponse, Get, GetPrefix, GetResponse, Put, PutResponse};
 pub use self::lease::{Lease, LeaseTimeToLive};
 pub use self::txn::{Compare, Comparison, Op, OpResponse, Txn, TxnResponse};
@@ -110,24 +114,42 @@ use crate::pb::etcdserverpb::{
 /// client can outlive the server; its calls then fail with [`Error::Stopped`].
 #[derive(Debug, Clone)]
 pub struct Client {
-    engine: Engine,
+    connection: Connection,
 }
 
 impl Client {
     /// Creates a client of the server behind `engine`.
     pub fn new(engine: Engine) -> Client {
-        Client { engine }
+        Client { connection: Connection::Engine(engine) }
+    }
+
+    /// Creates a client of a server in another process.
+    pub(crate) fn remote(channel: Channel) -> Client {
+        Client { connection: Connection::Channel(channel) }
     }
 
     /// The engine, which takes and returns etcd's messages.
+    ///
+    /// # Panics
+    /// If this is a client of a test cluster whose members are processes of their own
+    /// ([`Builder::program`](crate::testing::Builder::program)). Use
+    /// [`Cluster::channel`](crate::testing::Cluster::channel) there.
+    #[expect(clippy::panic, reason = "documented, and only in tests with such a cluster")]
     pub fn engine(&self) -> &Engine {
-        &self.engine
+        match &self.connection {
+            Connection::Engine(engine) => engine,
+            Connection::Channel(_) => {
+                panic!(
+                    "the server is not in this process, so it has no engine here; use Cluster::channel"
+                )
+            }
+        }
     }
 
     /// Reads a key. Returns `None` if the key does not exist.
     pub fn get(&self, key: impl Into<Bytes>) -> Get {
         let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
-        Get { engine: self.engine.clone(), request }
+        Get { connection: self.connection.clone(), request }
     }
 
     /// Reads all keys that begin with `prefix`, in order and at one revision. An empty prefix reads
@@ -135,19 +157,19 @@ impl Client {
     pub fn get_prefix(&self, prefix: impl Into<Bytes>) -> GetPrefix {
         let (key, range_end) = prefix_range(prefix.into());
         let request = RangeRequest { key, range_end, ..RangeRequest::default() };
-        GetPrefix { engine: self.engine.clone(), request }
+        GetPrefix { connection: self.connection.clone(), request }
     }
 
     /// Writes a key.
     pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put {
         let request = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
-        Put { engine: self.engine.clone(), request }
+        Put { connection: self.connection.clone(), request }
     }
 
     /// Deletes a key if it exists.
     pub fn delete(&self, key: impl Into<Bytes>) -> Delete {
         let request = DeleteRangeRequest { key: key.into(), ..DeleteRangeRequest::default() };
-        Delete { engine: self.engine.clone(), request }
+        Delete { connection: self.connection.clone(), request }
     }
 
     /// Deletes all keys that begin with `prefix`, in one revision. An empty prefix deletes all
@@ -155,25 +177,25 @@ impl Client {
     pub fn delete_prefix(&self, prefix: impl Into<Bytes>) -> Delete {
         let (key, range_end) = prefix_range(prefix.into());
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
-        Delete { engine: self.engine.clone(), request }
+        Delete { connection: self.connection.clone(), request }
     }
 
     /// Checks conditions and executes one of two lists of requests, all in one revision.
     pub fn txn(&self) -> Txn {
-        Txn { engine: self.engine.clone(), request: TxnRequest::default() }
+        Txn { connection: self.connection.clone(), request: TxnRequest::default() }
     }
 
     /// Watches a key.
     pub fn watch(&self, key: impl Into<Bytes>) -> Watch {
         let request = WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() };
-        Watch { engine: self.engine.clone(), request }
+        Watch { connection: self.connection.clone(), request }
     }
 
     /// Watches all keys that begin with `prefix`. An empty prefix watches all keys.
     pub fn watch_prefix(&self, prefix: impl Into<Bytes>) -> Watch {
         let (key, range_end) = prefix_range(prefix.into());
         let request = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
-        Watch { engine: self.engine.clone(), request }
+        Watch { connection: self.connection.clone(), request }
     }
 
     /// Compacts the history before `revision`: it can no longer be read or watched. Keys keep their
@@ -183,7 +205,7 @@ impl Client {
     /// [`Error::Compacted`] if this revision is already compacted, [`Error::FutureRevision`].
     pub async fn compact(&self, revision: i64) -> Result<(), Error> {
         let request = CompactionRequest { revision, physical: false };
-        self.engine.compact(request).await.map(drop)
+        self.connection.compact(request).await.map(drop)
     }
 
     /// Grants a lease of `ttl_secs` seconds. The server raises a TTL that is shorter than one and a
@@ -193,8 +215,8 @@ impl Client {
     /// [`Error::LeaseTtlTooLarge`], [`Error::NoSpace`].
     pub async fn lease_grant(&self, ttl_secs: i64) -> Result<Lease, Error> {
         let request = LeaseGrantRequest { ttl: ttl_secs, id: 0 };
-        let granted = self.engine.lease_grant(request).await?;
-        Ok(Lease { engine: self.engine.clone(), id: granted.id, ttl_secs: granted.ttl })
+        let granted = self.connection.lease_grant(request).await?;
+        Ok(Lease { connection: self.connection.clone(), id: granted.id, ttl_secs: granted.ttl })
     }
 
     /// Creates a snapshot file, from which etcd and kvorum can be restored. It is a consistent view
@@ -222,18 +244,18 @@ impl Client {
     /// # Errors
     /// [`Error::TooManyRequests`] if several other snapshots are in progress.
     pub fn snapshot(&self) -> Result<Snapshot, Error> {
-        self.engine.snapshot()
+        self.connection.snapshot()
     }
 
     /// A handle to a lease that was granted before. This does not check whether the lease still
     /// exists.
     pub fn lease(&self, id: i64) -> Lease {
-        Lease { engine: self.engine.clone(), id, ttl_secs: 0 }
+        Lease { connection: self.connection.clone(), id, ttl_secs: 0 }
     }
 }
 
 /// Returns the key and the range end that select all keys that begin with `prefix`, as in etcd.
-fn prefix_range(prefix: Bytes) -> (Bytes, Bytes) {
+pub fn prefix_range(prefix: Bytes) -> (Bytes, Bytes) {
     // In the protocol an empty key means no key, and a range end of "\0" means no upper limit.
     const ZERO: Bytes = Bytes::from_static(b"\0");
     let mut end = prefix.to_vec();

@@ -22,6 +22,7 @@
 //! This module opens no listener, creates no directory and reads no certificate. The server does
 //! that, so addresses in use and unreadable files are reported only then.
 
+mod arguments;
 mod builder;
 mod closest;
 mod command_line;
@@ -60,6 +61,7 @@ pub use duration::parse as parse_duration;
 pub use effective::AutoCompaction;
 pub use features::{FeatureGates, Gate, Stage};
 pub use flag::Config;
+pub use go_number::parse_int;
 #[doc(hidden)]
 pub use help::{FlagHelp, Values, flags};
 pub use log_rotation::LogRotation;

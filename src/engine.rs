@@ -31,13 +31,15 @@ mod maintenance;
 mod members;
 mod range_stream;
 mod snapshot;
+mod versions;
 
 // What the requests share: `space` checks the space for a write, `commit` has it committed, `read`
-// waits until a read may run, and `leader` sends a request to the leader.
+// waits until a read may run, `leader` sends a request to the leader, and `spans` traces requests.
 mod commit;
 mod leader;
 mod read;
 mod space;
+mod spans;
 
 // Whom the requests are for, and what they may do.
 mod audit;
@@ -57,6 +59,7 @@ use tokio::sync::{Semaphore, watch};
 use crate::auth::passwords::Passwords;
 use crate::auth::tokens::Tokens;
 use crate::error::Error;
+use crate::kv::ReadCache;
 use crate::metrics::Metrics;
 use crate::net::Peers;
 use crate::pb::etcdserverpb::ResponseHeader;
@@ -66,6 +69,7 @@ use crate::runtime::proposer::Proposer;
 use crate::runtime::shared::Shared;
 use crate::snapshot::hashes::CompactionHashes;
 use crate::state::Access;
+use crate::trace::{Trace, Tracer};
 use crate::watch_hub::{Check, HubHandle};
 pub use crate::watch_hub::{Requests, Responses, StreamEnded, WatchStream};
 pub(crate) use audit::Audit;
@@ -100,11 +104,13 @@ pub struct Limits {
 
 impl Limits {
     /// The election timeout in heartbeat intervals, the unit that raft counts in.
+    #[doc(hidden)]
     pub fn election_ticks(&self) -> u32 {
         self.ticks(self.election_timeout).max(1)
     }
 
     /// The number of whole heartbeat intervals in `time`.
+    #[doc(hidden)]
     pub fn ticks(&self, time: Duration) -> u32 {
         let ticks = time.as_millis() / self.heartbeat.as_millis().max(1);
         u32::try_from(ticks).unwrap_or(u32::MAX)
@@ -116,7 +122,8 @@ impl Limits {
 pub struct Versions {
     /// The etcd version that this server is compatible with, `X.Y.Z`.
     pub server: &'static str,
-    /// The storage version, `X.Y.0`.
+    /// The newest storage version that this server supports, `X.Y.0`. [`Engine::storage_version`]
+    /// is the current one.
     pub storage: &'static str,
 }
 
@@ -141,6 +148,7 @@ pub(crate) struct Parts {
     pub(crate) proposer: Arc<Proposer>,
     /// A semaphore with `SAVES_MAX` permits.
     pub(crate) saves: Arc<Semaphore>,
+    pub(crate) read_cache: Arc<ReadCache>,
     pub(crate) peers: Peers,
     pub(crate) hub: HubHandle,
     pub(crate) hashes: Arc<CompactionHashes>,
@@ -153,6 +161,8 @@ pub(crate) struct Parts {
     /// `--client-cert-auth`: whether a client's certificate proves its user name.
     pub(crate) client_cert_auth: bool,
     pub(crate) audit: Audit,
+    /// `None` unless distributed tracing is enabled.
+    pub(crate) tracer: Option<Tracer>,
     /// True when the server is stopping and accepts no new work.
     pub(crate) stopping: watch::Receiver<bool>,
     pub(crate) limits: Limits,
@@ -165,6 +175,8 @@ pub struct Engine {
     parts: Arc<Parts>,
     /// The client for which the engine acts; `None` for the program and the member itself.
     client: Option<Arc<Credentials>>,
+    /// The call that the engine acts for, if it is sampled.
+    trace: Option<Trace>,
 }
 
 impl std::fmt::Debug for Engine {
@@ -175,13 +187,23 @@ impl std::fmt::Debug for Engine {
 
 impl Engine {
     pub(crate) fn new(parts: Parts) -> Engine {
-        Engine { parts: Arc::new(parts), client: None }
+        Engine { parts: Arc::new(parts), client: None, trace: None }
     }
 
     /// The state, for tests that modify it directly.
     #[cfg(test)]
     pub(crate) fn state(&self) -> &parking_lot::RwLock<crate::state::StateMachine> {
         &self.parts.shared.state
+    }
+
+    /// The member's shared data, for tests that cause faults.
+    pub(crate) fn shared(&self) -> &Shared {
+        &self.parts.shared
+    }
+
+    /// Closes the connections to the other members. Handles of a stopped server would keep them.
+    pub(crate) fn disconnect(&self) {
+        self.parts.peers.close();
     }
 
     /// Opens a watch stream. It ends when its responses are dropped or the server stops.
@@ -264,11 +286,13 @@ impl Engine {
     }
 
     /// The metrics of this server. Call [`Engine::refresh_metrics`] before rendering them.
+    #[doc(hidden)]
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.parts.shared.metrics
     }
 
     /// Updates the metrics that are computed on demand: sizes, revisions, watchers, alarms.
+    #[doc(hidden)]
     pub fn refresh_metrics(&self) {
         self.parts.gauges.refresh();
     }

@@ -72,6 +72,10 @@ pub enum Error {
     /// once the disk has space.
     #[error("etcdserver: mvcc: database space exceeded: {0}")]
     DiskFull(String),
+    /// A value that the request needs cannot be read from this member's disk. The member stops. The
+    /// text names the file and the next step.
+    #[error("{0}")]
+    Unreadable(String),
     /// The CORRUPT alarm is raised.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
@@ -127,6 +131,12 @@ pub enum Error {
     /// The target is not one minor version below the cluster's.
     #[error("etcdserver: invalid downgrade target version")]
     InvalidDowngradeTargetVersion,
+    /// A downgrade is already enabled. Cancel it first.
+    #[error("etcdserver: cluster has a downgrade job in progress")]
+    DowngradeInProcess,
+    /// A member cannot downgrade. The text names the member and the next step.
+    #[error("{0}")]
+    MemberCannotDowngrade(String),
     /// Unknown downgrade action.
     #[error("etcdserver: unknown method")]
     UnknownMethod,
@@ -229,6 +239,10 @@ pub enum Error {
     /// This version does not support the feature.
     #[error("{0}")]
     Unimplemented(&'static str),
+    /// A server in another process returned an error that is not in this list. The text is the
+    /// server's. Only clients of a test cluster get this error.
+    #[error("{0}")]
+    Other(String),
 }
 
 impl Error {
@@ -241,6 +255,8 @@ impl Error {
                 | Error::TimeoutConnectionLost
                 | Error::MemberRemoved
                 | Error::Stopped
+                | Error::Unreadable(_)
+                | Error::Other(_)
         )
     }
 }

@@ -69,7 +69,8 @@ pub(crate) fn empty(file: &File) -> io::Result<()> {
     empty_while(file, || true)
 }
 
-fn empty_while(file: &File, may_take_time: impl Fn() -> bool) -> io::Result<()> {
+/// Like [`empty`], but ends early when `may_take_time` returns `false`.
+pub(crate) fn empty_while(file: &File, may_take_time: impl Fn() -> bool) -> io::Result<()> {
     let mut len = file.metadata()?.len();
     while len > 0 && may_take_time() {
         len = len.saturating_sub(SHRINK_STEP_BYTES);

@@ -81,6 +81,32 @@
 //! - Panics must unwind (do not set `panic = "abort"`): sled panics on a damaged file, and the
 //!   server catches these panics and returns errors.
 //!
+//! # Features
+//!
+//! All features are enabled by default. A program that needs few of them compiles faster without the
+//! others:
+//!
+//! ```toml
+//! kvorum = { version = "0.1", default-features = false, features = ["tls"] }
+//! ```
+//!
+//! | Feature | Gives |
+//! |---|---|
+//! | `tls` | `https` and `unixs` URLs, and JSON Web Tokens (`auth_token: "jwt,…"`). It needs a C compiler. |
+//! | `gateway` | The JSON gateway, `/v3/…`. |
+//! | `discovery` | Members that find each other in DNS (`discovery_srv`). |
+//! | `distributed-tracing` | Spans for an OpenTelemetry collector (`enable_distributed_tracing`). |
+//! | `program` | The program `kvorum`. The library does not use it. |
+//!
+//! gRPC, `/health`, `/metrics` and clusters are always included. [`Server::start`] refuses settings that
+//! need a missing feature, and its error names the feature. Without `gateway`, requests to `/v3/…` get
+//! the status 404.
+//!
+//! # Tests with a cluster
+//!
+//! [`testing::Cluster`] runs several members in your test's process, and causes faults on demand: it
+//! kills or pauses the leader, cuts the network, fills a disk, or lets leases expire.
+//!
 //! # Supported features
 //!
 //! | etcd feature | kvorum |
@@ -91,7 +117,7 @@
 //! | Maintenance: status, alarms, hashes, defragment, snapshots | yes |
 //! | JSON gateway, health, metrics, TLS | yes |
 //! | Clusters: membership changes, learners, snapshots to members that fell behind | yes |
-//! | Users and roles | not yet |
+//! | Users, roles, tokens, client certificates | yes |
 //!
 //! `docs/compatibility.md` in the repository has the details.
 //!
@@ -115,6 +141,7 @@ pub mod engine;
 pub mod error;
 pub mod pb;
 pub mod server;
+pub mod testing;
 pub mod version;
 
 // Public only for this repository's binary, tests and tools, which use single modules. Programs
@@ -129,13 +156,19 @@ pub mod backup;
 #[doc(hidden)]
 pub mod bolt;
 mod disk_space;
+#[doc(hidden)]
+pub mod faults;
 mod file_lock;
 mod files;
+#[doc(hidden)]
+pub mod kv;
 mod large_file;
 #[doc(hidden)]
 pub mod lease;
+mod localhost;
 #[doc(hidden)]
 pub mod log;
+mod memory;
 #[doc(hidden)]
 pub mod metrics;
 #[doc(hidden)]
@@ -156,6 +189,8 @@ pub mod startup;
 pub mod state;
 #[doc(hidden)]
 pub mod storage;
+#[doc(hidden)]
+pub mod trace;
 #[doc(hidden)]
 pub mod watch_hub;
 

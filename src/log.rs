@@ -106,6 +106,7 @@ mod replay;
 mod spares;
 #[cfg(test)]
 mod tests;
+mod with_faults;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -119,6 +120,7 @@ pub use disk::Log;
 #[cfg(test)]
 pub use faulty::{Fault, FaultyLog};
 pub use memory::{MemoryDisk, MemoryLog};
+pub use with_faults::LogWithFaults;
 
 /// Default for [`Options::segment_bytes`].
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;

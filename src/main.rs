@@ -1,6 +1,6 @@
 //! The kvorum binary: parses flags into a [`Config`], starts a [`Server`], waits for a signal and
 //! shuts the server down. Commands that do not start a server (`kvorum help`, `kvorum snapshot …`)
-//! are in `program::cli`.
+//! are in `program::cli`. Called as `etcdctl` or `etcdutl`, the program is that tool.
 //!
 //! Exit codes: 0 after a signal (see `program::signals`), or when the member was removed from its
 //! cluster; 1 if the configuration is invalid or the server failed; 2 if the command line cannot be
@@ -8,11 +8,13 @@
 
 mod program;
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
+use std::path::Path;
 use std::process::ExitCode;
 
 use kvorum::config::{Config, Outcome};
+use kvorum::server::OpenSockets;
 use kvorum::{Fatal, Server, StartError, config};
 use tracing::{error, info, warn};
 
@@ -20,12 +22,23 @@ use tracing::{error, info, warn};
 use crate::program::memory;
 #[cfg(target_os = "linux")]
 use crate::program::memory_lock;
-use crate::program::{cli, logging, open_files, signals, systemd};
+use crate::program::ready_file::ReadyFile;
+use crate::program::{
+    cli, etcdctl, logging, open_files, parent, signals, socket_activation, systemd,
+};
+
+/// The static binary does not use musl's allocator, which has one lock for all threads.
+#[cfg(target_env = "musl")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Limits the speed of sending a snapshot to a member that fell behind. etcd has no flag for this.
 const SNAPSHOT_LIMIT: &str = "KVORUM_SNAPSHOT_SEND_BYTES_PER_SEC";
 
 fn main() -> ExitCode {
+    if let Some(exit_code) = other_program(std::env::args_os()) {
+        return exit_code;
+    }
     if let Some(exit_code) = cli::run(std::env::args_os().skip(1)) {
         return exit_code;
     }
@@ -56,6 +69,21 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
+/// Runs one of etcd's tools if the program is called by its name, as in `/usr/bin/etcdctl`, or with
+/// the name as the first argument. The name may have a suffix, as in `etcdctl-3.7`.
+fn other_program(mut arguments: impl Iterator<Item = OsString>) -> Option<ExitCode> {
+    let path = arguments.next()?;
+    let name = Path::new(&path).file_name()?.to_string_lossy().into_owned();
+    let mut arguments = arguments.peekable();
+    let called = ["etcdctl", "etcdutl"].into_iter().find(|tool| name.starts_with(tool));
+    let named = || arguments.next_if(|first| first == "etcdctl" || first == "etcdutl");
+    let tool = called.map(OsString::from).or_else(named)?;
+    Some(match tool == "etcdctl" {
+        true => etcdctl::run(arguments),
+        false => cli::etcdutl(arguments),
+    })
+}
+
 fn fail(message: &str, exit_code: u8) -> ExitCode {
     logging::write_to_stderr(message);
     ExitCode::from(exit_code)
@@ -71,7 +99,11 @@ fn bytes_per_sec(value: &OsStr) -> Result<u64, String> {
     })
 }
 
-fn run(config: Config) -> Result<(), Box<dyn std::error::Error>> {
+fn run(mut config: Config) -> Result<(), Box<dyn std::error::Error>> {
+    if config.exit_with_parent {
+        parent::exit_with_it()?;
+    }
+    let sockets = socket_activation::take_sockets(&mut config)?;
     #[cfg(target_os = "linux")]
     if config.memory_mlock {
         memory_lock::lock_all().map_err(|error| {
@@ -90,23 +122,28 @@ fn run(config: Config) -> Result<(), Box<dyn std::error::Error>> {
     // Tokio workers (one per processor, or TOKIO_WORKER_THREADS) serve the client requests. Raft,
     // log, apply and checkpoint have their own threads.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let ended = runtime.block_on(serve(config));
+    let ended = runtime.block_on(serve(config, sockets));
     // After an orderly shutdown no task is left. After a second signal the process must end at
     // once.
     runtime.shutdown_background();
     ended
 }
 
-async fn serve(config: Config) -> Result<(), Box<dyn std::error::Error>> {
+async fn serve(config: Config, sockets: OpenSockets) -> Result<(), Box<dyn std::error::Error>> {
     let mut signals = signals::Signals::listen()?;
+    let urls_file = config.listen_urls_file.as_deref().map(ReadyFile::prepare).transpose();
+    let mut urls_file = urls_file.map_err(|error| format!("--listen-urls-file: {error}"))?;
     let server = tokio::select! {
-        server = Server::start(config) => server?,
+        server = Server::start_on(sockets, config) => server?,
         name = signals.next() => {
             info!(signal = name, "received signal before the server was ready");
             return Ok(());
         }
     };
     logging::count_in(server.engine().metrics());
+    if let Some(file) = &mut urls_file {
+        file.write(&listen_urls(&server))?;
+    }
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET") {
         systemd::notify(&socket, "READY=1")
             .unwrap_or_else(|error| warn!(%error, "failed to notify systemd that the server is ready; check NOTIFY_SOCKET"));
@@ -123,6 +160,22 @@ async fn serve(config: Config) -> Result<(), Box<dyn std::error::Error>> {
         name = signals.next() => warn!(signal = name, "received a second signal; exiting before the shutdown is complete"),
     }
     failure.map_or(Ok(()), |failure| Err(failure.into()))
+}
+
+/// Returns the content of `--listen-urls-file`.
+fn listen_urls(server: &Server) -> String {
+    let texts = |urls: &[url::Url]| {
+        let urls = urls.iter().map(|url| url.as_str().trim_end_matches('/'));
+        urls.map(str::to_owned).collect::<Vec<_>>()
+    };
+    let urls = serde_json::json!({
+        "pid": std::process::id(),
+        "client_urls": texts(server.client_urls()),
+        "client_http_urls": texts(server.client_http_urls()),
+        "metrics_urls": texts(server.metrics_urls()),
+        "peer_urls": texts(server.peer_urls()),
+    });
+    urls.to_string()
 }
 
 /// Returns whether the server stopped because the member was removed from its cluster. That is not

@@ -35,6 +35,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use prometheus::core::Collector as _;
 use prometheus::{
     Gauge, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
     TextEncoder,
@@ -64,10 +65,15 @@ macro_rules! metrics {
             fn build(extensive: bool) -> Result<Metrics, prometheus::Error> {
                 let registry = Registry::new();
                 let r = &registry;
+                // With variables, all `?` share the code that drops the earlier metrics. Within one
+                // expression each has its own, which took 440 KB and minutes to compile.
+                $( let $field = $make(r, $name, concat!($($help),+).trim() $(, $arg)*)?; )+
+                let grpc = Grpc::new(r, extensive)?;
+                let client_requests = ClientRequests::new(r)?;
                 let metrics = Metrics {
-                    $( $field: $make(r, $name, concat!($($help),+).trim() $(, $arg)*)?, )+
-                    grpc: Grpc::new(r, extensive)?,
-                    client_requests: ClientRequests::new(r)?,
+                    $( $field, )+
+                    grpc,
+                    client_requests,
                     registry,
                 };
                 metrics.prepare()?;
@@ -285,6 +291,10 @@ metrics! {
     kvorum_server_snapshot_catchup_entries: IntGauge = gauge("kvorum_server_snapshot_catchup_entries");
     /// Index of the oldest entry in the raft log.
     kvorum_raft_log_first_index: IntGauge = gauge("kvorum_raft_log_first_index");
+    /// Memory for values that are often read from disk, in bytes: see `--value-cache-bytes`.
+    kvorum_read_cache_bytes: IntGauge = gauge("kvorum_read_cache_bytes");
+    /// Memory for recent values that are also on disk, in bytes: see `--value-cache-bytes`.
+    kvorum_value_cache_bytes: IntGauge = gauge("kvorum_value_cache_bytes");
     /// Number of times the start of the raft log was truncated because a snapshot contains it.
     kvorum_raft_log_truncations_total: IntCounter = counter("kvorum_raft_log_truncations_total");
 
@@ -368,16 +378,28 @@ impl Metrics {
     }
 
     /// Sets the metrics with this server's versions and member id. Pass an empty `cluster_version`
-    /// while it is not decided; a later call replaces it. Its label is `X.Y`, as in etcd.
+    /// while it is not decided.
     pub fn identify(&self, server_version: &str, cluster_version: &str, member_id: u64) {
         self.server_version.with_label_values(&[server_version]).set(1);
         self.server_id.with_label_values(&[format!("{member_id:x}")]).set(1);
-        self.cluster_version.reset();
         if !cluster_version.is_empty() {
-            let minor = cluster_version.match_indices('.').nth(1).map(|(at, _)| at);
-            let minor = minor.and_then(|at| cluster_version.get(..at)).unwrap_or(cluster_version);
-            self.cluster_version.with_label_values(&[minor]).set(1);
+            self.set_cluster_version(cluster_version);
         }
+    }
+
+    /// Sets the metric of the cluster version. As in etcd, its label is `X.Y`, and the series of an
+    /// earlier version gets the value 0.
+    pub fn set_cluster_version(&self, cluster_version: &str) {
+        let minor = cluster_version.match_indices('.').nth(1).map(|(at, _)| at);
+        let minor = minor.and_then(|at| cluster_version.get(..at)).unwrap_or(cluster_version);
+        let families = self.cluster_version.collect();
+        let series = families.iter().flat_map(|family| family.get_metric());
+        for label in series.flat_map(|series| series.get_label()) {
+            if label.value() != minor {
+                self.cluster_version.with_label_values(&[label.value()]).set(0);
+            }
+        }
+        self.cluster_version.with_label_values(&[minor]).set(1);
     }
 
     /// Counts a call in `etcd_server_client_requests_total`. `client_api_version` is the value of

@@ -74,6 +74,9 @@ pub const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 pub const PEER_MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// Pause between two attempts to connect to a peer.
 pub const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+/// Pause after the first attempt. It doubles up to [`RECONNECT_PAUSE`] until the first connection. The
+/// members of a new cluster start at about the same time, and wait for the last one.
+pub const FIRST_RECONNECT_PAUSE: Duration = Duration::from_millis(5);
 /// Pause after the peer refused the connection. It will refuse again until an operator changes
 /// something.
 pub const REFUSED_PAUSE: Duration = Duration::from_secs(1);
@@ -101,6 +104,8 @@ pub struct BadUrl {
 /// handler, so it must not block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerEvent {
+    /// From now on, messages reach this peer.
+    Connected(u64),
     /// The connection to this peer broke, and the queued messages are lost.
     Broken(u64),
     /// An attempt to connect to this peer failed. Reported for each attempt.

@@ -23,10 +23,12 @@ pub mod etcdserverpb {
 
     pub use super::txn::{TxnRequest, TxnResponse};
 }
+#[doc(hidden)]
 /// The raft log command and kvorum's own records.
 pub mod kvorumpb {
     include!("pb/kvorumpb.rs");
 }
+#[doc(hidden)]
 /// Leases, as stored in checkpoints and snapshot files.
 pub mod leasepb {
     include!("pb/leasepb.rs");

@@ -24,14 +24,24 @@
 
 #[cfg(test)]
 mod corruption_tests;
+#[doc(hidden)]
 pub mod discover;
 mod first_start;
+mod hooks;
 mod member;
+mod open_sockets;
+#[doc(hidden)]
 pub mod own_urls;
 mod peer_service;
+mod registry;
+#[doc(hidden)]
 pub mod repair;
 mod sockets;
+#[cfg(feature = "discovery")]
+mod srv;
 mod stop;
+#[cfg(test)]
+mod version_tests;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -40,18 +50,17 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::first_start::{PeerListeners, Traces};
+pub(crate) use self::hooks::Hooks;
 use self::member::Member;
 use self::peer_service::PeerService;
-use self::sockets::{
-    Bound, advertised, grpc_serve_options, peer_connector, peer_serve_options, serve_options,
-};
+use self::sockets::{Bound, advertised, grpc_serve_options, peer_serve_options, serve_options};
+#[cfg(feature = "discovery")]
+#[doc(hidden)]
+pub use self::srv::client_urls;
 use self::stop::Stop;
 use crate::api;
-use crate::api::gateway;
 use crate::api::http::{self, AccessControl, HealthSource};
 use crate::api::listener::{self, Listener, ServeOptions};
-use crate::api::tls::TlsError;
-use crate::auth::tokens::TokenOptionError;
 use crate::client::Client;
 use crate::config::{Config, ConfigErrors, Gate};
 use crate::engine::{Engine, Inconsistent};
@@ -59,6 +68,18 @@ use crate::error::Error;
 use crate::runtime::fault::Fault;
 use crate::startup::error::OpenError;
 
+#[doc(inline)]
+pub use self::discover::NobodyAnswered;
+pub use self::open_sockets::OpenSockets;
+#[doc(inline)]
+pub use self::own_urls::NotAdvertised;
+#[doc(inline)]
+pub use self::repair::NotHealed;
+#[doc(inline)]
+pub use crate::api::tls::TlsError;
+#[doc(inline)]
+pub use crate::auth::tokens::TokenOptionError;
+#[doc(inline)]
 pub use crate::runtime::fault::Fatal;
 /// An older name of this module, which programs may use.
 #[doc(hidden)]
@@ -70,21 +91,22 @@ pub enum StartError {
     /// The configuration is invalid. The error lists every mistake.
     #[error(transparent)]
     Config(#[from] ConfigErrors),
-    /// The data cannot be opened.
+    /// The data cannot be opened. The text says what to do; the variants of the error may change.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// A certificate or key cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// A new member advertises other peer URLs than `--initial-cluster` has for it.
+    /// A new member advertises other peer URLs than `--initial-cluster` has for it, or DNS or the
+    /// discovery service does not name it and the other members.
     #[error(transparent)]
-    NotAdvertised(#[from] own_urls::NotAdvertised),
+    NotAdvertised(#[from] NotAdvertised),
     /// No peer told a joining member who the cluster's members are.
     #[error(transparent)]
-    Discover(#[from] discover::NobodyAnswered),
+    Discover(#[from] NobodyAnswered),
     /// The checkpoint is damaged, and no peer sent a usable copy of its state.
     #[error(transparent)]
-    NotHealed(#[from] repair::NotHealed),
+    NotHealed(#[from] NotHealed),
     /// The snapshot directory cannot be used.
     #[error("cannot use the snapshot directory member/snap in --data-dir: {0}")]
     Snapshots(std::io::Error),
@@ -104,7 +126,8 @@ pub enum StartError {
     #[error("cannot register the metrics: {0}; please report this bug")]
     Metrics(#[from] prometheus::Error),
     /// The descriptors of the JSON gateway are invalid.
-    #[error(transparent)]
+    #[error("cannot read the descriptors of the JSON gateway: {0}; please report this bug")]
+    #[cfg(feature = "gateway")]
     Gateway(#[from] prost_reflect::DescriptorError),
     /// The operating system returned no random numbers.
     #[error("cannot get random numbers from the operating system: {0}")]
@@ -123,6 +146,8 @@ pub struct Server {
     engine: Engine,
     client_urls: Vec<url::Url>,
     metrics_urls: Vec<url::Url>,
+    http_urls: Vec<url::Url>,
+    peer_urls: Vec<url::Url>,
     router: axum::Router,
     fault: Fault,
     stop: Stop,
@@ -144,15 +169,35 @@ impl Server {
     /// Returns a [`StartError`]; nothing is left running. If a first start fails because of the
     /// configuration, a certificate or a listener, it leaves nothing in the data directory.
     pub async fn start(config: Config) -> Result<Server, StartError> {
+        Server::start_with(config, OpenSockets::default(), None).await
+    }
+
+    /// Like [`Server::start`], on sockets that already listen. Clients that connect before the server
+    /// is ready wait instead of being refused.
+    ///
+    /// # Errors
+    /// The same as [`Server::start`].
+    pub async fn start_on(sockets: OpenSockets, config: Config) -> Result<Server, StartError> {
+        Server::start_with(config, sockets, None).await
+    }
+
+    /// Starts a server, and lets a test cluster cause faults in it. With `hooks`, the server accepts
+    /// connections before it has a leader, and this method does not wait for one.
+    pub(crate) async fn start_with(
+        config: Config,
+        sockets: OpenSockets,
+        hooks: Option<Hooks>,
+    ) -> Result<Server, StartError> {
         let began = Instant::now();
         for notice in config.validate()? {
             notice.log();
         }
         let traces = Traces::begin(&config);
-        let Bound { clients, http_only, metrics, client_urls, metrics_urls } =
-            Bound::bind(&config)?;
-        let mut peers = PeerListeners::new(&config);
-        let member = Member::start(&config, peer_connector(&config)?, &mut peers).await?;
+        let Bound { clients, http_only, metrics, client_urls, metrics_urls, http_urls } =
+            Bound::bind(&config, sockets.clients)?;
+        let mut peers = PeerListeners::new(&config).on(sockets.peers);
+        let gate = hooks.as_ref().map(|hooks| hooks.faults.gate.clone());
+        let member = Member::start(&config, &mut peers, hooks).await?;
         traces.keep();
         let engine = member.engine.clone();
         if config.feature_gates.enabled(Gate::InitialCorruptCheck)
@@ -169,6 +214,7 @@ impl Server {
             }
         };
         let peers_stop = watch::Sender::new(false);
+        let peer_urls = peers.iter().map(|listener| listener.local_url().clone()).collect();
         let mut peer_listeners = Vec::new();
         let router = peer_router(&engine, Arc::clone(&member.peer_service), peers_stop.subscribe());
         for listener in peers {
@@ -183,21 +229,42 @@ impl Server {
             peer_listeners.push(listener::serve(listener, router, options, stopped));
         }
         let mut listeners = Vec::new();
-        let mut serve = |served: Vec<Listener>,
-                         router: &axum::Router,
-                         whom: &str,
-                         options: ServeOptions| {
-            for listener in served {
-                let url = listener.local_url().to_string();
-                tracing::info!(url, "serving {whom}");
-                let (router, options) = (router.clone(), options.clone());
-                listeners.push(listener::serve(listener, router, options, member.stop.stopped()));
-            }
-        };
+        let mut serve =
+            |served: Vec<Listener>, routes: listener::Routes, whom: &str, options: ServeOptions| {
+                for listener in served {
+                    let url = listener.local_url().to_string();
+                    tracing::info!(url, "serving {whom}");
+                    let options = ServeOptions { gate: gate.clone(), ..options.clone() };
+                    listeners.push(listener::serve(
+                        listener,
+                        routes.clone(),
+                        options,
+                        member.stop.stopped(),
+                    ));
+                }
+            };
         // Serve the metrics before there is a leader: they help to find out why there is none.
-        serve(metrics, &monitoring_router(&engine), "metrics", serve_options(&config));
-        let ready = member.ready(&config, advertised(&config, &client_urls)).await;
-        let routers = match ready.and_then(|()| Routers::new(&engine, &config)) {
+        serve(metrics, monitoring_router(&engine).into(), "metrics", serve_options(&config));
+        let advertised = advertised(&config, &client_urls);
+        let mut waiting = None;
+        let ready = if gate.is_none() {
+            member.ready(&config, advertised).await
+        } else {
+            let (readiness, config) = (member.readiness(), config.clone());
+            // An error is a fatal one, which the test cluster sees too.
+            let reached = async move { drop(readiness.reached(&config, advertised).await) };
+            waiting = Some(tokio::spawn(reached));
+            Ok(())
+        };
+        let routers = match ready {
+            Ok(()) => {
+                let (engine, config) = (engine.clone(), config.clone());
+                let routers = repair::blocking(move || Routers::new(&engine, &config)).await;
+                routers.unwrap_or_else(|fatal| Err(fatal.into()))
+            }
+            Err(error) => Err(error),
+        };
+        let routers = match routers {
             Ok(routers) => routers,
             Err(error) => {
                 member.stop.finish().await;
@@ -205,15 +272,23 @@ impl Server {
             }
         };
         let Routers { all, grpc, http } = routers;
-        let router = if http_only.is_empty() { &all } else { &grpc };
-        serve(clients, router, "client traffic", grpc_serve_options(&config));
-        serve(http_only, &http, "client traffic", serve_options(&config));
+        let router = if http_only.is_empty() { all.clone() } else { grpc.router };
+        serve(
+            clients,
+            listener::Routes { router, ..grpc },
+            "client traffic",
+            grpc_serve_options(&config),
+        );
+        serve(http_only, http.into(), "client traffic", serve_options(&config));
         tracing::info!(took = ?began.elapsed(), "ready to serve client requests");
-        let Member { fault, stop, .. } = member;
+        let Member { fault, mut stop, .. } = member;
+        stop.tasks.extend(waiting);
         Ok(Server {
             engine,
             client_urls,
             metrics_urls,
+            http_urls,
+            peer_urls,
             router: all,
             fault,
             stop,
@@ -242,6 +317,16 @@ impl Server {
     /// actual port.
     pub fn metrics_urls(&self) -> &[url::Url] {
         &self.metrics_urls
+    }
+
+    /// The URLs of `--listen-client-http-urls` that the server listens on, in the same way.
+    pub fn client_http_urls(&self) -> &[url::Url] {
+        &self.http_urls
+    }
+
+    /// The URLs of `--listen-peer-urls` that the server listens on, in the same way.
+    pub fn peer_urls(&self) -> &[url::Url] {
+        &self.peer_urls
     }
 
     /// A gRPC channel to this server that uses no socket, for any etcd client crate built on tonic.
@@ -288,6 +373,7 @@ impl Server {
             let _ = listener.await;
         }
         self.stop.finish().await;
+        self.engine.disconnect();
         match self.fault.get() {
             Some(fatal) => Err(fatal),
             None => Ok(()),
@@ -319,7 +405,7 @@ fn monitoring_router(engine: &Engine) -> axum::Router {
 struct Routers {
     /// gRPC and HTTP on one port.
     all: axum::Router,
-    grpc: axum::Router,
+    grpc: listener::Routes,
     http: axum::Router,
 }
 
@@ -332,22 +418,36 @@ impl Routers {
             cors: config.cors.iter().cloned().collect(),
             host_whitelist: config.host_whitelist.iter().cloned().collect(),
         };
-        let grpc = api::grpc_router(engine.clone(), Arc::clone(metrics));
-        let mut http = http::client_router(source, Arc::clone(metrics), timeout);
-        if config.enable_grpc_gateway {
-            let max_message_bytes = api::max_message_bytes(engine.limits());
-            let mut gateway = gateway::router(grpc.clone(), max_message_bytes)?;
-            if config.client_cert_auth {
-                let engine = engine.clone();
-                let is_enabled = move || engine.auth_status().enabled;
-                gateway = gateway::without_certificates(gateway, is_enabled);
-            }
-            http = http.merge(gateway);
-        }
+        let routes = api::grpc_routes(engine.clone(), Arc::clone(metrics));
+        let grpc = routes.router;
+        let http = http::client_router(source, Arc::clone(metrics), timeout);
+        #[cfg(feature = "gateway")]
+        let http = match config.enable_grpc_gateway {
+            true => http.merge(json_gateway(engine, config, grpc.clone())?),
+            false => http,
+        };
         Ok(Routers {
             all: http::one_port(grpc.clone(), http.clone(), access.clone()),
-            grpc: http::grpc_only(grpc),
+            grpc: listener::Routes { router: http::grpc_only(grpc), ..routes },
             http: http::guarded(http, access),
         })
     }
+}
+
+/// The routes of the JSON gateway, which calls `grpc`.
+#[cfg(feature = "gateway")]
+fn json_gateway(
+    engine: &Engine,
+    config: &Config,
+    grpc: axum::Router,
+) -> Result<axum::Router, StartError> {
+    use crate::api::gateway::{router, without_certificates};
+
+    let max_message_bytes = api::max_message_bytes(engine.limits());
+    let gateway = router(grpc, max_message_bytes)?;
+    if !config.client_cert_auth {
+        return Ok(gateway);
+    }
+    let engine = engine.clone();
+    Ok(without_certificates(gateway, move || engine.auth_status().enabled))
 }

@@ -26,6 +26,7 @@ mod mark;
 mod memory;
 pub mod received_snapshot;
 mod record;
+mod record_file;
 mod sled_storage;
 pub mod snapshot_stream;
 mod version_file;
@@ -35,8 +36,11 @@ use std::collections::btree_map::Entry;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
+
+use crate::kv::{KvFile, Place, ReadError};
 
 #[cfg(test)]
 pub(crate) use faulty::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS};
@@ -53,6 +57,8 @@ pub const BATCH_MAX_CHANGES: usize = 200;
 pub const BATCH_MAX_BYTES: usize = 1 << 20;
 /// Maximum length of a key in bytes.
 pub const KEY_MAX_BYTES: usize = 4096;
+/// The number of bytes before the `KeyValue` in a value of [`Table::Mvcc`].
+const VERSION_FLAGS_BYTES: usize = 1;
 
 /// The type of a record. The numbers are part of the disk format: never change or reuse one. (The
 /// storage itself uses 0 and 255.)
@@ -153,6 +159,13 @@ impl Batch {
 /// Receives the records of a scan. `Break` ends the scan.
 pub type Visit<'a> = dyn FnMut(&[u8], Bytes) -> ControlFlow<()> + 'a;
 
+/// Receives the records of [`Storage::scan_versions`]: the key, the value, and the place of its
+/// `KeyValue` if that is in a file. With a place, the `KeyValue` may lack the field `value`, and may be a
+/// slice of a larger buffer. `Break` ends the scan.
+pub type VisitVersion<'a> = dyn FnMut(&[u8], Bytes, Option<Place>) -> ControlFlow<()> + 'a;
+/// Receives the place of each `KeyValue` that [`Storage::append_versions_at`] writes.
+pub type Placed<'a> = dyn FnMut(Place) + 'a;
+
 /// Stores records. See the module documentation.
 ///
 /// After a failed write or sync, the state of the written data is unknown and every further call
@@ -176,7 +189,33 @@ pub trait Storage: Send {
     fn append_versions(
         &mut self,
         records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+    ) -> Result<(), StorageError> {
+        self.append_versions_at(records, &mut drop)
+    }
+
+    /// Like [`Storage::append_versions`]. Calls `placed` for each record, in order, if the storage
+    /// keeps versions in a file.
+    ///
+    /// # Errors
+    /// As for [`Storage::append_versions`].
+    fn append_versions_at(
+        &mut self,
+        records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        placed: &mut Placed<'_>,
     ) -> Result<(), StorageError>;
+
+    /// Visits all records of [`Table::Mvcc`] in key order.
+    ///
+    /// # Errors
+    /// As for [`Storage::scan`].
+    fn scan_versions(&self, visit: &mut VisitVersion<'_>) -> Result<(), StorageError> {
+        self.scan(Table::Mvcc, b"", b"", &mut |key, value| visit(key, value, None))
+    }
+
+    /// The file from which the values of versions are read, if there is one.
+    fn kv_file(&self) -> Option<Arc<KvFile>> {
+        None
+    }
 
     /// The last key in [`Table::Mvcc`] that cannot be changed or removed.
     fn last_version(&self) -> Option<Bytes>;
@@ -215,6 +254,25 @@ pub trait Storage: Send {
 
     /// The size of the checkpoint on disk in bytes.
     fn size_on_disk(&self) -> Result<u64, StorageError>;
+
+    /// The size that the checkpoint would have without compression and without the index. It can be
+    /// compared with the size of the records, and with the quota.
+    fn size_uncompressed(&self) -> Result<u64, StorageError> {
+        self.size_on_disk()
+    }
+
+    /// Whether the checkpoint should be rewritten, because it has an earlier format or no index.
+    fn is_outdated(&self) -> bool {
+        false
+    }
+
+    /// Checks some of the versions that the start did not read. Returns whether more are left.
+    ///
+    /// # Errors
+    /// They are damaged, or another reader has found damage. The next start finds that too.
+    fn verify_some(&mut self) -> Result<bool, ReadError> {
+        Ok(false)
+    }
 }
 
 impl StorageError {
@@ -318,6 +376,9 @@ pub enum StorageError {
         /// The checkpoint's directory.
         dir: PathBuf,
     },
+    /// A version that a new checkpoint needs cannot be read from the current one.
+    #[error(transparent)]
+    Read(#[from] ReadError),
     /// A version was changed, or not added in the order of revisions.
     #[error("versions in the checkpoint must be added in order, and cannot be changed")]
     VersionOrder,

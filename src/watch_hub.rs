@@ -606,7 +606,7 @@ impl<H: History + Send> WatchHub<H> {
                 through = message.revision;
                 changes += message.changes.len();
                 bytes += message.changes.iter().map(change_bytes).sum::<usize>();
-                batch.push(message);
+                batch.push(self.loaded(message));
             }
         };
         if !batch.is_empty() {
@@ -618,6 +618,19 @@ impl<H: History + Send> WatchHub<H> {
         }
         let latest = self.shared.latest.load(Ordering::SeqCst);
         self.watchers.position() < latest && self.watchers.advance(&self.history)
+    }
+
+    /// Reads replaced versions into memory, if a watcher may want them. Watchers that do not get them
+    /// here read the history.
+    fn loaded(&self, message: Published) -> Published {
+        let is_on_disk =
+            |change: &Change| change.prev.as_ref().is_some_and(|prev| prev.in_memory().is_none());
+        if !self.watchers.want_prev() || !message.changes.iter().any(is_on_disk) {
+            return message;
+        }
+        let mut changes = message.changes.to_vec();
+        self.watchers.load_for_live(&mut changes, &self.history);
+        Published { changes: changes.into(), ..message }
     }
 
     /// Sends the due periodic progress notifications.

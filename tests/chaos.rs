@@ -22,7 +22,7 @@ fn the_harness_finds_what_is_wrong_and_nothing_wrong_with_etcd() {
 #[test]
 fn kvorum_keeps_its_promises() {
     let Some(mut command) = apart::cargo("run", "chaos") else { return };
-    command.args(["--", "--server", env!("CARGO_BIN_EXE_kvorum")]);
+    command.args(["--example", "kvorum-chaos", "--", "--server", env!("CARGO_BIN_EXE_kvorum")]);
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("chaos-{}", std::process::id()));
     command.arg("--dir").arg(dir);
     let seconds = env::var("KVORUM_CHAOS_SECONDS").unwrap_or_else(|_| "20".to_owned());

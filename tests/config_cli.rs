@@ -34,7 +34,7 @@ fn version_has_etcds_four_lines() {
     assert_eq!(output.status.code(), Some(0));
     let stdout = text(&output.stdout);
     let lines: Vec<&str> = stdout.lines().collect();
-    assert_eq!(lines[0], "etcd Version: 3.7.1");
+    assert_eq!(lines[0], "etcd Version: 3.7.4");
     let keys: Vec<&str> = lines.iter().map(|line| line.split_once(": ").unwrap().0).collect();
     assert_eq!(keys, ["etcd Version", "Git SHA", "Go Version", "Go OS/Arch"]);
     assert!(lines[3].ends_with("/amd64") || lines[3].ends_with("/arm64"), "{}", lines[3]);
@@ -63,7 +63,7 @@ fn exit_codes_tell_the_mistake() {
         (&["stray"], 1, "\"stray\" is not a valid flag"),
         (&["grpc-proxy", "start"], 1, "\"grpc-proxy\" is not available"),
         (
-            &["--listen-client-urls=http://127.0.0.1:0"],
+            &["--listen-client-urls=http://127.0.0.1:2379"],
             1,
             "--advertise-client-urls is required when --listen-client-urls is set explicitly",
         ),
@@ -305,10 +305,26 @@ fn the_static_pods_command_is_read() {
 }
 
 #[test]
-fn the_unit_starts_a_sample_that_exists() {
+fn the_unit_starts_a_server_with_the_defaults_file() {
     let unit = std::fs::read_to_string(sample("kvorum.service")).unwrap();
-    let start = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap();
-    let file = start.split_once("--config-file=").unwrap().1.rsplit('/').next().unwrap();
-    assert!(sample(file).exists(), "{file}");
-    assert!(unit.contains("Type=notify"));
+    let value = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
+    assert_eq!(value("Type"), Some("notify"));
+    assert_eq!(value("ExecStart"), Some("/usr/bin/kvorum"));
+    assert_eq!(value("EnvironmentFile"), Some("-/etc/default/kvorum"));
+    let defaults = std::fs::read_to_string(sample("kvorum.env")).unwrap();
+    // The settings that are commented out must be valid too, except for the configuration file.
+    let settings = defaults.lines().map(|line| line.strip_prefix('#').unwrap_or(line));
+    let settings = settings.filter(|line| line.starts_with("ETCD_"));
+    let settings = settings.filter(|line| !line.starts_with("ETCD_CONFIG_FILE="));
+    let variables = settings.chain(value("Environment")).map(|line| line.split_once('=').unwrap());
+    let variables = variables.map(|(name, value)| (name.into(), value.into()));
+    match config::parse([""; 0], variables) {
+        Outcome::Run { config, notices } => {
+            assert_eq!(config.data_dir, Path::new("/var/lib/kvorum"));
+            assert_eq!(config.listen_client_urls[0].as_str(), "http://0.0.0.0:2379");
+            let is_expected = |notice: &Notice| matches!(notice, Notice::EnvironmentUsed { .. });
+            assert!(notices.iter().all(is_expected), "{notices:?}");
+        }
+        other => panic!("{other:?}"),
+    }
 }

@@ -11,14 +11,17 @@
 #[allow(dead_code, reason = "every test binary uses a part of this")]
 mod wait;
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use kvorum::client::{Changes, Compare, Event, OpResponse};
+use kvorum::config::Url;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::watch_client::WatchClient;
@@ -29,6 +32,7 @@ use kvorum::pb::etcdserverpb::{
 };
 use kvorum::pb::health::HealthCheckRequest;
 use kvorum::pb::health::health_client::HealthClient;
+use kvorum::server::OpenSockets;
 use kvorum::{Client, Config, Error, Server, StartError};
 use tokio_stream::StreamExt as _;
 use tonic::Code;
@@ -724,5 +728,42 @@ fn handles_may_outlive_their_server() {
         assert_stopped(&client).await;
         let status = channel.put(put_request("k", "v")).await.unwrap_err();
         assert_eq!(status.code(), Code::Unavailable, "{status:?}");
+    });
+}
+
+/// The fastest of some rounds counts, because the machine may be busy.
+#[test]
+fn members_of_a_new_cluster_do_not_wait_for_each_other_at_open_sockets() {
+    // Each member asks the others whether there is a cluster, and waits this long for an answer.
+    const ANSWER_MAX: Duration = Duration::from_secs(1);
+    alone(|| async {
+        let mut rounds = Vec::new();
+        while rounds.len() < 5 && rounds.iter().all(|took| *took >= ANSWER_MAX) {
+            let sockets = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+            let url = |socket: &TcpListener| -> Url {
+                format!("http://{}", socket.local_addr().unwrap()).parse().unwrap()
+            };
+            let name = |index: usize| format!("m{index}");
+            let cluster = sockets.iter().enumerate();
+            let cluster: BTreeMap<String, Vec<Url>> =
+                cluster.map(|(index, socket)| (name(index), vec![url(socket)])).collect();
+            let began = Instant::now();
+            let starts = sockets.into_iter().enumerate().map(|(index, socket)| {
+                let config = Config {
+                    name: name(index),
+                    initial_advertise_peer_urls: vec![url(&socket)],
+                    initial_cluster: cluster.clone(),
+                    heartbeat_interval: 10,
+                    election_timeout: 100,
+                    ..Config::in_memory()
+                };
+                let open = OpenSockets { peers: vec![socket.into()], ..OpenSockets::default() };
+                Server::start_on(open, config)
+            });
+            let servers = soon("the cluster to start", join_all(starts)).await;
+            rounds.push(began.elapsed());
+            join_all(servers.into_iter().map(|server| stop(server.unwrap()))).await;
+        }
+        assert!(rounds.iter().any(|took| *took < ANSWER_MAX), "{rounds:?}");
     });
 }

@@ -1,5 +1,6 @@
 //! Runs etcdctl against kvorum and against etcd: the same commands must give the same output, error
-//! text and exit code.
+//! text and exit code. The same steps then compare kvorum's etcdctl with the original, both against
+//! kvorum.
 //!
 //! Two versions of etcdctl run the same table of [`STEPS`]: the judge's (3.7) and, if it is
 //! installed, the 3.4 of Linux distributions. The steps run in order, each on both servers. Values
@@ -16,7 +17,7 @@ mod common;
 mod users;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Instant;
@@ -233,17 +234,20 @@ struct Output {
     errors: Vec<String>,
 }
 
-/// A server and what is its own.
+/// A server, its client, and what is its own.
 struct Side {
+    etcdctl: PathBuf,
     server: TestServer,
     identity: Identity,
     /// Texts and the names they get, longest first.
     own: Vec<(String, &'static str)>,
     lease: String,
+    /// Whether errors show the usage of the command, whose text is each client's own.
+    has_usage: bool,
 }
 
 impl Side {
-    fn start(program: &Path) -> Side {
+    fn start(etcdctl: &Path, program: &Path) -> Side {
         let flags = ["--heartbeat-interval=10", "--election-timeout=100", "--bcrypt-cost=4"];
         let server = TestServer::start(program, &flags);
         let status = http::request(
@@ -271,13 +275,14 @@ impl Side {
             own.push(((id as i64).to_string(), name));
         }
         own.sort_by_key(|(text, _)| std::cmp::Reverse(text.len()));
-        Side { server, identity, own, lease: "0".to_owned() }
+        let etcdctl = etcdctl.to_owned();
+        Side { etcdctl, server, identity, own, lease: "0".to_owned(), has_usage: true }
     }
 
-    /// Carries out `step` with `etcdctl`.
-    fn execute(&mut self, etcdctl: &Path, step: &Step) -> Output {
+    /// Carries out `step`.
+    fn execute(&mut self, step: &Step) -> Output {
         let line = step.line.replace("{lease}", &self.lease);
-        let mut child = Command::new(etcdctl)
+        let mut child = Command::new(&self.etcdctl)
             .env("ETCDCTL_API", "3")
             .arg(format!("--endpoints={}", self.server.client_address()))
             .args(line.split(' '))
@@ -346,7 +351,10 @@ impl Side {
         {
             lines.truncate(*enough);
         }
-        let errors = errors.join().expect("standard error was read");
+        let mut errors = errors.join().expect("standard error was read");
+        if !self.has_usage && errors.contains("Usage:") {
+            errors.truncate(errors.find('\n').unwrap_or(errors.len()));
+        }
         Output {
             code: if stop { None } else { status.code() },
             lines: lines.iter().filter_map(|line| self.mask(line)).collect(),
@@ -447,14 +455,29 @@ fn mask_ids(line: &str) -> String {
     masked
 }
 
+/// Runs the steps with one client on etcd and on kvorum.
 fn compare(etcdctl: &Path, etcd: &Path, old: bool, steps: &[Step]) {
-    let mut sides = [Side::start(etcd), Side::start(&server::kvorum())];
+    let sides = [Side::start(etcdctl, etcd), Side::start(etcdctl, &server::kvorum())];
+    compare_sides(["etcd", "kvorum"], sides, old, steps);
+}
+
+/// Runs the steps with the original etcdctl and with kvorum's, each on a kvorum of its own.
+fn compare_clients(original: &Path, steps: &[Step]) {
+    let sides = [original, &judge::own_etcdctl()].map(|etcdctl| {
+        let mut side = Side::start(etcdctl, &server::kvorum());
+        side.has_usage = false;
+        side
+    });
+    compare_sides(["original", "kvorum's"], sides, false, steps);
+}
+
+fn compare_sides(names: [&str; 2], mut sides: [Side; 2], old: bool, steps: &[Step]) {
     let mut differences = 0;
     for step in steps {
         if old && step.new {
             continue;
         }
-        let [left, right] = sides.each_mut().map(|side| side.execute(etcdctl, step));
+        let [left, right] = sides.each_mut().map(|side| side.execute(step));
         let equal = match step.compared {
             Compared::All => left == right,
             Compared::Fields => {
@@ -469,7 +492,8 @@ fn compare(etcdctl: &Path, etcd: &Path, old: bool, steps: &[Step]) {
         }
         if !equal {
             differences += 1;
-            eprintln!("etcdctl {}\n  etcd:   {left:?}\n  kvorum: {right:?}", step.line);
+            let [one, other] = names;
+            eprintln!("etcdctl {}\n  {one}: {left:?}\n  {other}: {right:?}", step.line);
         }
     }
     assert_eq!(differences, 0, "of {} commands", steps.len());
@@ -479,6 +503,21 @@ fn compare(etcdctl: &Path, etcd: &Path, old: bool, steps: &[Step]) {
 fn etcdctl_sees_no_difference() {
     let Some(judges) = judge::find("etcdctl") else { return };
     compare(&judges.etcdctl, &judges.etcd, false, STEPS);
+}
+
+#[test]
+fn kvorums_etcdctl_is_like_the_original() {
+    let Some(judges) = judge::find("kvorum's etcdctl") else { return };
+    compare_clients(&judges.original_etcdctl, STEPS);
+}
+
+#[test]
+fn kvorums_etcdctl_is_like_the_original_for_users_and_roles() {
+    let Some(judges) = judge::find("kvorum's etcdctl with users") else { return };
+    // The original leaves the leases of `lock` and `elect` until they expire. kvorum's revokes them.
+    let mut steps = users::steps();
+    steps.retain(|step| !step.line.ends_with("lease list"));
+    compare_clients(&judges.original_etcdctl, &steps);
 }
 
 #[test]

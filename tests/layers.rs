@@ -16,6 +16,7 @@ use sources::{Source, library};
 const LEVELS: &[&[&str]] = &[
     &["main"],
     &["program"],
+    &["testing"],
     &["server", "simulation"],
     &["api", "client"],
     &["engine", "startup"],
@@ -25,7 +26,21 @@ const LEVELS: &[&[&str]] = &[
     &["net", "raft", "state", "watch_hub"],
     &["mvcc", "lease"],
     &["auth", "bolt", "config", "metrics", "log", "storage"],
-    &["advice", "disk_space", "error", "file_lock", "files", "large_file", "pb", "version"],
+    &[
+        "advice",
+        "disk_space",
+        "error",
+        "faults",
+        "file_lock",
+        "files",
+        "kv",
+        "large_file",
+        "localhost",
+        "memory",
+        "pb",
+        "trace",
+        "version",
+    ],
 ];
 
 /// A module, modules it never names though they lie below it, and why.
@@ -60,13 +75,17 @@ const HOMES: &[(&str, &[&str])] = &[
     ("serde", &["api", "config"]),
     ("prometheus", &["metrics", "server"]),
     ("saphyr_parser", &["config"]),
-    ("tonic", &["api", "program", "server", "metrics", "net", "pb"]),
-    ("axum", &["api", "server"]),
+    ("tonic", &["api", "client", "program", "server", "testing", "metrics", "net", "pb"]),
+    ("axum", &["api", "program", "server"]),
     ("hyper", &["api"]),
     ("tokio_rustls", &["api"]),
+    ("hickory_resolver", &["api"]),
     ("rustls_native_certs", &["api"]),
     ("rcgen", &["api"]),
     ("tracing_subscriber", &["program"]),
+    ("opentelemetry", &["trace"]),
+    ("opentelemetry_otlp", &["trace"]),
+    ("opentelemetry_sdk", &["trace"]),
 ];
 
 fn level(module: &str) -> Option<usize> {

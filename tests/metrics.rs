@@ -63,6 +63,12 @@ const MIXIN_LABELS: &[(&str, &[&str])] = &[
 /// Names of etcd's that are not here, and why.
 const NOT_HERE: &[(&str, &str)] = &[("go_", "there is no Go runtime to describe")];
 
+/// Series that etcd 3.7 does not have, and why.
+const NOT_THERE: &[(&str, &str)] = &[
+    (r#"etcd_server_feature_enabled{name="NonBlockingDefrag""#, "the gate is from etcd 3.8"),
+    (r#"etcd_server_feature_enabled{name="RaftAsyncStorageWrites""#, "the gate is from etcd 3.8"),
+];
+
 fn key(key: &str) -> bytes::Bytes {
     key.to_owned().into()
 }
@@ -280,8 +286,9 @@ async fn every_metric_of_etcd_is_here_with_its_type_and_labels() {
         }
     }
     for (series, value) in &ours.series {
-        if fixed(series) && !theirs.series.contains_key(series) {
-            differences.push(format!("{series}: {value}, not there at all"));
+        let is_known = NOT_THERE.iter().any(|(start, _)| series.starts_with(start));
+        if fixed(series) && theirs.series.contains_key(series) == is_known {
+            differences.push(format!("{series}: {value}, there {:?}", theirs.series.get(series)));
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));

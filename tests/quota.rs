@@ -257,7 +257,7 @@ async fn what_compaction_freed_goes_back_to_the_disk() {
     let mut clients = Clients::new(&server);
     let mut revision = 0;
     for _ in 0..WRITTEN / (256 << 10) {
-        revision = clients.put("big", vec![7; 256 << 10]).await.unwrap();
+        revision = clients.put("big", common::rng::Rng::new(7).noise(256 << 10)).await.unwrap();
     }
     let size = async |server: &TestServer| {
         let status = MaintenanceClient::new(server.channel()).status(StatusRequest {}).await;

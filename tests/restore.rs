@@ -320,7 +320,7 @@ async fn what_etcd_saved_is_served_with_every_revision_and_lease() {
 /// What all members of a cluster have in common.
 fn in_common(data_dir: &Path) -> (u64, Mark, u64, u32) {
     let state = recover::open(&disk(data_dir), &Bootstrap::default()).unwrap().state;
-    (state.members().cluster_id(), state.applied(), state.rolling_hash(), state.hash())
+    (state.members().cluster_id(), state.applied(), state.rolling_hash(), state.hash().unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -386,7 +386,8 @@ async fn the_corrupt_alarm_is_not_restored() {
     until_blocking("an answer", || http::get(&address, "/livez").ok());
     let endpoints = format!("--endpoints={address}");
     let alarms = stage.succeeds(&stage.judges.etcdctl, &[&endpoints, "alarm", "list"]);
-    assert_eq!(alarms, "memberID:7  alarm:NOSPACE\n");
+    // Go writes one space or two, depending on the build.
+    assert_eq!(alarms.split_whitespace().collect::<Vec<_>>(), ["memberID:7", "alarm:NOSPACE"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -865,7 +866,8 @@ async fn mutated_files_are_refused_or_can_be_served() {
     let original = fs::read(stage.path("saved")).unwrap();
     let (file, data_dir) = (stage.path("mutated"), stage.path("data"));
     restore(&as_default(&stage.path("saved"), &data_dir, false), &mut |_, _| {}).unwrap();
-    let whole = recover::open(&disk(&data_dir), &Bootstrap::default()).unwrap().state.hash();
+    let whole =
+        recover::open(&disk(&data_dir), &Bootstrap::default()).unwrap().state.hash().unwrap();
     fs::remove_dir_all(&data_dir).unwrap();
     let (mut refused, mut equal) = (0, 0);
     for number in 0..MUTATIONS {
@@ -892,7 +894,7 @@ async fn mutated_files_are_refused_or_can_be_served() {
                 // one that can be served, and the same in pages that do not matter.
                 let recovered = recover::open(&disk(&data_dir), &Bootstrap::default());
                 let state = recovered.unwrap_or_else(|error| panic!("{what}: {error}")).state;
-                equal += u64::from(state.hash() == whole);
+                equal += u64::from(state.hash().unwrap() == whole);
                 drop(state);
                 fs::remove_dir_all(&data_dir).unwrap();
             }

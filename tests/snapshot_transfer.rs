@@ -113,7 +113,7 @@ async fn a_state_arrives_as_it_was_though_interrupted_twice() {
         apply(&state, put(key, 1));
     }
     let pins: Arc<Pins> = Arc::default();
-    let (hash, revision) = (state.read().hash(), state.read().store().revision());
+    let (hash, revision) = (state.read().hash().unwrap(), state.read().store().revision());
     let source = Source::new(1, &state, &pins);
 
     let stop = Arc::new(AtomicBool::new(false));
@@ -161,7 +161,7 @@ async fn a_state_arrives_as_it_was_though_interrupted_twice() {
     stop.store(true, Ordering::Relaxed);
     assert!(writer.join().unwrap() > 0, "writes went on");
 
-    assert_eq!((filled.hash(), filled.store().revision()), (hash, revision));
+    assert_eq!((filled.hash().unwrap(), filled.store().revision()), (hash, revision));
     assert_eq!(filled.member_id(), 7);
     assert_eq!(pins.readers(), 0);
 }

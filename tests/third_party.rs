@@ -7,7 +7,9 @@ mod apart;
 
 #[test]
 fn a_third_party_client_works_without_a_socket() {
-    if let Some(command) = apart::cargo("test", "third-party") {
+    if let Some(mut command) = apart::cargo("test", "third-party") {
+        // tests/examples/rust.rs runs the example.
+        command.arg("--lib");
         apart::succeeds(command);
     }
 }

@@ -165,7 +165,13 @@ fn dead_commands(name: &str, text: &str, sources: &[Source], recipes: &str) -> V
             ["cargo", "test" | "run", ..] => {
                 if let Some(example) = after("--example") {
                     let path = format!("examples/{example}.rs");
-                    if !sources.iter().any(|source| source.path == path) {
+                    let is_declared = |manifest| {
+                        let manifest = fs::read_to_string(root().join(manifest));
+                        manifest.is_ok_and(|text| text.contains(&format!("name = \"{example}\"")))
+                    };
+                    if !sources.iter().any(|source| source.path == path)
+                        && !after("--manifest-path").is_some_and(is_declared)
+                    {
                         complain(format!("there is no {path}"));
                     }
                 }

@@ -171,8 +171,11 @@ fn snapshots_are_saved_under_mutual_tls() {
         assert!(text(&saved).starts_with("Snapshot saved at db\n"), "{saved:?}");
     }
     for (files, reason) in [
-        (&["--cacert=ca.pem"][..], "--endpoints"),
-        (&["--cacert=ca.pem", "--cert=stranger.pem", "--key=stranger.key"], "--endpoints"),
+        (&["--cacert=ca.pem"][..], "check --cert and --key"),
+        (
+            &["--cacert=ca.pem", "--cert=stranger.pem", "--key=stranger.key"],
+            "check --cert and --key",
+        ),
         (&["--cacert=stranger-ca.pem", "--cert=client.pem", "--key=client.key"], "certificate"),
         (&["--cacert=ca.pem", "--cert=client.pem"], "--key"),
         (&["--cacert=missing.pem"], "--cacert"),

@@ -7,11 +7,12 @@ use tonic::Request;
 
 use super::listener::Connection;
 use crate::engine::{Credentials, Engine};
+use crate::trace::Trace;
 
 /// The metadata keys with a token, in the order in which etcd looks for them. Its clients use the
 /// first one, and HTTP clients the second one.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
-/// The gateway passes a client's `Accept` header in this key.
+/// etcd's JSON gateway passes a client's `Accept` header in this key. It can be in front of this server.
 const GATEWAY_KEY: &str = "grpcgateway-accept";
 
 /// An engine that acts for the client that sent the request.
@@ -23,7 +24,8 @@ pub(super) async fn acting_for<T>(engine: &Engine, request: &Request<T>) -> Engi
         token.strip_prefix("Bearer ").unwrap_or(token).to_owned()
     });
     let connection = extensions.get::<Arc<Connection>>();
-    // The certificate of a request to the gateway names the HTTP client's proxy, not its user.
+    // The certificate is then the one of etcd's gateway, not of the client. The gateway of this server
+    // (`super::gateway`) removes the certificate itself.
     let is_direct = metadata.get(GATEWAY_KEY).is_none();
     let credentials = Credentials {
         token,
@@ -34,5 +36,7 @@ pub(super) async fn acting_for<T>(engine: &Engine, request: &Request<T>) -> Engi
         remote: connection.and_then(|connection| connection.remote),
         method: extensions.get::<PathAndQuery>().cloned(),
     };
-    engine.for_client(credentials).await
+    // `intercept` adds the call's span. Looking for it takes time on every call.
+    let trace = engine.tracer().and_then(|_| extensions.get::<Trace>().cloned());
+    engine.for_client(credentials, trace).await
 }

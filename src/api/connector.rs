@@ -13,7 +13,8 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
@@ -24,6 +25,7 @@ use url::{Host, Url};
 
 use super::listener::{Io, unix_path};
 use super::tls::client::ClientTls;
+use crate::localhost;
 use crate::net::{BadUrl, Connector};
 
 /// Time limit for setting up a connection: name resolution, TCP and TLS.
@@ -38,6 +40,13 @@ pub const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The host name that the certificate of a Unix socket's server must contain.
 const LOCALHOST: &str = "localhost";
+
+/// A connection that is being set up.
+pub type Connecting = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Send>>;
+
+/// Takes the URL of a peer and a new connection to it, and returns the connection to use. A test can
+/// thus break, delay or hold connections between members.
+pub type Wire = Arc<dyn Fn(&str, Connecting) -> Connecting + Send + Sync>;
 
 /// The target of a peer URL.
 #[derive(Clone)]
@@ -87,27 +96,29 @@ pub(crate) fn connector(tls: Option<ClientTls>) -> Connector {
 /// Returns a function that creates channels to peer URLs. `https` and `unixs` need `tls`. Create
 /// channels within a tokio runtime, which runs their tasks.
 pub fn connector_with(dial: Dial, tls: Option<ClientTls>) -> Connector {
-    std::sync::Arc::new(move |url| channel_to(url, dial, || tls.clone()))
+    Arc::new(move |url| channel_to(url, dial, None, || tls.clone()))
 }
 
 /// Like [`connector_with`], but `tls` is called only when the first URL needs it. Use it if no flag
-/// configures TLS.
+/// configures TLS. Connections pass through `wire`, if there is one.
 pub fn lazy_connector(
     dial: Dial,
+    wire: Option<Wire>,
     tls: impl Fn() -> Option<ClientTls> + Send + Sync + 'static,
 ) -> Connector {
     let made = OnceLock::new();
-    std::sync::Arc::new(move |url| channel_to(url, dial, || made.get_or_init(&tls).clone()))
+    Arc::new(move |url| channel_to(url, dial, wire.clone(), || made.get_or_init(&tls).clone()))
 }
 
 fn channel_to(
     url: &str,
     dial: Dial,
+    wire: Option<Wire>,
     tls: impl FnOnce() -> Option<ClientTls>,
 ) -> Result<Channel, BadUrl> {
     let target = target(url, tls)
         .map_err(|reason| BadUrl { url: url.to_owned(), reason: reason.to_owned() })?;
-    Ok(channel(target, dial))
+    Ok(channel(target, dial, wire.map(|wire| (wire, url.to_owned()))))
 }
 
 /// `tls` is called only if the URL needs it.
@@ -132,10 +143,20 @@ fn target(url: &str, tls: impl FnOnce() -> Option<ClientTls>) -> Result<Target, 
     Ok(Target { place: Place::Tcp { host: host.clone(), port }, host, tls })
 }
 
-fn channel(target: Target, dial: Dial) -> Channel {
+/// `wire` comes with the URL of the target.
+fn channel(target: Target, dial: Dial, wire: Option<(Wire, String)>) -> Channel {
     let connect = tower::service_fn(move |_: Uri| {
         let target = target.clone();
-        async move { target.connect(dial).await.map(TokioIo::new) }
+        let wire = wire.clone();
+        async move {
+            let connected = match wire {
+                None => target.connect(dial).await,
+                Some((wire, url)) => {
+                    wire(&url, Box::pin(async move { target.connect(dial).await })).await
+                }
+            };
+            connected.map(TokioIo::new)
+        }
     });
     // This name is never resolved, because the connector ignores it.
     Endpoint::from_static("http://peer.kvorum.invalid")
@@ -160,6 +181,8 @@ impl Target {
 }
 
 async fn connect_tcp(dial: Dial, host: &str, port: u16) -> io::Result<TcpStream> {
+    let address = localhost::address(host).map(|address| address.to_string());
+    let host = address.as_deref().unwrap_or(host);
     let stream = match dial.from {
         None => TcpStream::connect((host, port)).await?,
         Some(from) => connect_from(from, host, port).await?,

@@ -64,8 +64,8 @@ pub use certificates::without_certificates;
 use stream::{Deframer, JsonObjects, Lines, Requests};
 use unique::Unique;
 
-/// Larger responses are converted to JSON on a blocking thread, so that they do not delay other
-/// requests.
+/// Larger messages are converted from and to JSON on a blocking thread, so that they do not delay
+/// other requests.
 const OFFLOAD_BYTES: usize = 256 * 1024;
 
 /// How long the rest of a refused request is waited for.
@@ -313,7 +313,14 @@ async fn first_message(
     let Some(object) = std::future::poll_fn(|cx| objects.poll_object(cx)).await else {
         return Ok(Bytes::new());
     };
-    let message = object.and_then(|object| to_proto(input, &object));
+    let message = match object {
+        Ok(object) if object.len() > OFFLOAD_BYTES => {
+            let input = input.clone();
+            let decoding = tokio::task::spawn_blocking(move || to_proto(&input, &object));
+            decoding.await.unwrap_or_else(|error| Err(broken(error)))
+        }
+        object => object.and_then(|object| to_proto(input, &object)),
+    };
     // Read and ignore the rest of the body, also after an error: some clients read the response
     // only after they have sent the whole request.
     objects.discard().await;

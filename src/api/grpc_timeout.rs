@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 /// The largest number that gRPC allows: eight digits.
+#[cfg(feature = "gateway")]
 const NUMBER_MAX: u128 = 99_999_999;
 
 /// The units and their nanoseconds, the smallest first.
@@ -25,6 +26,7 @@ pub(super) fn parse(text: &str) -> Option<Duration> {
 }
 
 /// Rounds up to a number that gRPC allows, as grpc-go does.
+#[cfg(feature = "gateway")]
 pub(super) fn format(limit: Duration) -> String {
     let numbers = UNITS.map(|(unit, nanos)| (limit.as_nanos().div_ceil(nanos.into()), unit));
     let fits = numbers.into_iter().find(|(number, _)| *number <= NUMBER_MAX);

@@ -31,17 +31,19 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use http::header::{ALLOW, CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue};
-use http::{HeaderMap, Method, StatusCode, Version};
+use http::{HeaderMap, Method, StatusCode};
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::Semaphore;
 use tower::Service as _;
 
 use super::clean_path::cleaned;
 use super::gzip;
+use super::listener::is_grpc;
 use crate::error::Error;
 use crate::metrics::Metrics;
 use crate::pb::etcdserverpb::AlarmMember;
 
+#[cfg(feature = "gateway")]
 pub(super) use access::is_websocket;
 pub use access::{AccessControl, guarded};
 
@@ -161,11 +163,8 @@ pub fn grpc_only(grpc: Router) -> Router {
 /// Passes gRPC requests to `grpc` and all others to `http`.
 fn split(mut grpc: Router, mut http: Router) -> Router {
     let service = tower::service_fn(move |request: Request| {
-        let kind = request.headers().get(CONTENT_TYPE);
-        let is_grpc = request.version() == Version::HTTP_2
-            && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
         // A router is always ready.
-        if is_grpc { grpc.call(request) } else { http.call(request) }
+        if is_grpc(&request) { grpc.call(request) } else { http.call(request) }
     });
     Router::new().fallback_service(service)
 }

@@ -23,10 +23,12 @@
 
 mod call;
 mod messages;
+mod span;
 mod stops;
 #[cfg(test)]
 mod tests;
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -44,8 +46,9 @@ use self::stops::{Stops, deadline, watch_leader};
 use super::status::status;
 use crate::error::Error;
 use crate::metrics::Metrics;
+use crate::trace::Tracer;
 
-pub(super) use messages::RequestBody;
+pub(super) use messages::{PREFIX_BYTES, RequestBody};
 
 /// Methods that a learner answers. For `Range` this applies only to serializable reads, which the
 /// KV service checks.
@@ -80,6 +83,8 @@ pub(super) struct Settings {
     pub(super) slow_unary: Duration,
     /// Whether this member knows a leader.
     pub(super) has_leader: Box<dyn Fn() -> bool + Send + Sync>,
+    /// The tracer, if distributed tracing is enabled.
+    pub(super) tracer: Option<Tracer>,
     /// Whether this member is a learner.
     pub(super) is_learner: Box<dyn Fn() -> bool + Send + Sync>,
 }
@@ -117,12 +122,15 @@ impl<D: Dispatch> Intercept<D> {
     }
 
     /// Starts a call.
-    fn begin(&self, request: http::Request<axum::body::Body>) -> Call {
+    pub(super) fn begin(&self, mut request: http::Request<axum::body::Body>) -> Call {
         let path = request.uri().path();
         let Some(method) = self.shared.metrics.grpc.method(path).cloned() else {
             return Call::refused(&self.unknown(path), None);
         };
         method.started.inc();
+        let tracer = self.shared.settings.tracer.as_ref();
+        let span = tracer.and_then(|tracer| span::begin(tracer, &mut request));
+        let path = request.uri().path();
         let streaming = method.streaming;
         let accounting = Accounting {
             shared: self.shared.clone(),
@@ -132,6 +140,7 @@ impl<D: Dispatch> Intercept<D> {
             started: Instant::now(),
             sent_bytes: 0,
             handled: false,
+            span,
         };
         let (deadline, needs_leader) = match self.check(path, request.headers(), streaming) {
             Ok(wishes) => wishes,
@@ -142,8 +151,9 @@ impl<D: Dispatch> Intercept<D> {
             leader_lost: (needs_leader && streaming).then(|| watch_leader(&self.shared)),
         };
         let shared = self.shared.clone();
-        let messages = Messages::default();
-        let mut request = request.map(|body| RequestBody { body, messages, shared, method });
+        let (messages, peeked) = (Messages::default(), VecDeque::new());
+        let mut request =
+            request.map(|body| RequestBody { body, messages, shared, method, peeked });
         if let Some(path) = request.uri().path_and_query().cloned() {
             // For the audit log. The services do not see the path.
             request.extensions_mut().insert(path);

@@ -1,16 +1,22 @@
 //! The KV service. It passes requests to the [`Engine`] and returns its responses unchanged. The
 //! engine does all checks and sets the headers.
 
+use std::convert::Infallible;
+use std::sync::Arc;
+
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::codegen::BoxStream;
+use tonic::codegen::{BoxFuture, BoxStream, Service as _};
 use tonic::{Request, Response, Status};
 
 use super::caller::acting_for;
 use super::forward::forward;
+use super::intercept::{self, RequestBody};
 use super::status::status;
+use super::unary;
 use crate::engine::Engine;
 use crate::error::Error;
+use crate::pb::etcdserverpb::kv_server::{Kv as _, KvServer};
 use crate::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
@@ -19,6 +25,28 @@ use crate::pb::etcdserverpb::{
 
 pub(super) struct Kv {
     pub(super) engine: Engine,
+}
+
+impl Kv {
+    /// Answers a call of this service. The frequent methods take a shorter way than `generated`.
+    pub(super) fn answer(
+        self: Arc<Kv>,
+        call: http::Request<RequestBody>,
+        mut generated: KvServer<Kv>,
+    ) -> BoxFuture<intercept::Response, Infallible> {
+        match call.uri().path() {
+            "/etcdserverpb.KV/Put" => {
+                unary::answer(call, generated, |put| async move { self.put(put).await })
+            }
+            "/etcdserverpb.KV/Range" => {
+                unary::answer(call, generated, |range| async move { self.range(range).await })
+            }
+            "/etcdserverpb.KV/Txn" => {
+                unary::answer(call, generated, |txn| async move { self.txn(txn).await })
+            }
+            _ => generated.call(call),
+        }
+    }
 }
 
 #[tonic::async_trait]
@@ -40,7 +68,9 @@ impl kv_server::Kv for Kv {
         if self.engine.is_learner() && !request.serializable {
             return Err(status(Error::LearnerUnsupported));
         }
-        engine.range(request).await.map(Response::new).map_err(status)
+        let is_one_key = request.range_end.is_empty();
+        let range = async move { engine.range(request).await.map(Response::new).map_err(status) };
+        if is_one_key { range.await } else { Box::pin(unary::apart(range)).await }
     }
 
     type RangeStreamStream = BoxStream<RangeStreamResponse>;

@@ -19,31 +19,38 @@
 //!
 //! This module does not depend on the services. They are in the router.
 
+mod calls;
 mod connection;
 mod next_protocol;
+mod rejections;
+mod routes;
 mod sniffed;
 mod socket;
 #[cfg(test)]
 mod tests;
 
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::Router;
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use self::connection::Shared;
+use self::socket::Addresses;
+use crate::faults::{Gate, Gated};
 
-pub(super) use connection::HEADER_LIST_BYTES_MAX;
+pub(super) use connection::{HEADER_LIST_BYTES_MAX, MAX_ERROR_RESETS};
 pub(super) use next_protocol::NextProtocol;
-pub(super) use socket::{Io, unix_path};
-pub use socket::{Listener, SocketOptions};
+pub(super) use routes::is_grpc;
+pub use routes::{Grpc, Routes};
+pub(super) use socket::unix_path;
+pub use socket::{Io, Listener, SocketOptions};
 
 /// File descriptors that client connections cannot use. They are reserved for the raft log, the
 /// checkpoint and peers.
@@ -82,6 +89,8 @@ pub struct ServeOptions {
     pub handshake_timeout: Duration,
     /// Time limit for active requests during a shutdown.
     pub drain_timeout: Duration,
+    /// What connections pass, for members with faults.
+    pub gate: Option<Gate>,
 }
 
 impl Default for ServeOptions {
@@ -100,6 +109,7 @@ impl Default for ServeOptions {
             header_read_timeout: Duration::from_secs(5 * 60),
             handshake_timeout: Duration::from_secs(10),
             drain_timeout: Duration::from_secs(5),
+            gate: None,
         }
     }
 }
@@ -109,6 +119,8 @@ impl Default for ServeOptions {
 pub struct Connection {
     /// The client's address; `None` for a Unix socket.
     pub remote: Option<SocketAddr>,
+    /// The address to which the client connected; `None` for a Unix socket.
+    pub local: Option<SocketAddr>,
     /// Whether the connection uses TLS.
     pub tls: bool,
     /// The common name in the client's verified certificate. It is etcd's user name if clients
@@ -116,28 +128,28 @@ pub struct Connection {
     pub peer_common_name: Option<String>,
 }
 
-/// Serves `router` on `listener`. When `shutdown` completes, the task stops accepting, waits for
+/// Serves `routes` on `listener`. When `shutdown` completes, the task stops accepting, waits for
 /// active requests, closes the socket and ends.
 ///
 /// Call this function within a tokio runtime. Aborting the task drops all connections.
 pub fn serve(
     listener: Listener,
-    router: Router,
+    routes: impl Into<Routes>,
     options: ServeOptions,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> JoinHandle<()> {
-    tokio::spawn(run(listener, router, options, shutdown))
+    tokio::spawn(run(listener, routes.into(), options, shutdown))
 }
 
 async fn run(
     listener: Listener,
-    router: Router,
+    routes: Routes,
     options: ServeOptions,
     shutdown: impl Future<Output = ()> + Send,
 ) {
     let url = listener.local_url().clone();
     let (stop, stopped) = watch::channel(false);
-    let shared = Arc::new(Shared::new(router, options, stopped));
+    let shared = Arc::new(Shared::new(routes, options, stopped));
     let slots = Arc::new(Semaphore::new(shared.options.max_connections));
     let mut connections = JoinSet::new();
     let (mut limit_warnings, mut accept_warnings) = (Warnings::default(), Warnings::default());
@@ -153,7 +165,7 @@ async fn run(
             accepted = accept(&listener, &slots) => accepted,
         };
         match accepted {
-            Ok((stream, remote, slot)) => {
+            Ok((stream, addresses, slot)) => {
                 if slots.available_permits() == 0 && limit_warnings.due() {
                     tracing::warn!(
                         %url,
@@ -162,9 +174,13 @@ async fn run(
                          open files (ulimit -n)"
                     );
                 }
+                let stream: Box<dyn Io> = match &shared.options.gate {
+                    None => stream,
+                    Some(gate) => Box::new(Gated::new(stream, gate)),
+                };
                 let (shared, security) = (Arc::clone(&shared), listener.security.clone());
                 connections.spawn(async move {
-                    shared.connection(stream, remote, security).await;
+                    shared.connection(stream, addresses, security).await;
                     drop(slot);
                 });
             }
@@ -205,14 +221,23 @@ async fn run(
     }
 }
 
+/// Closes each connection at once, as if nobody listened. Never returns.
+pub async fn refuse(listener: &Listener) -> Infallible {
+    loop {
+        if listener.accept().await.is_err() {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+        }
+    }
+}
+
 /// Waits for a free slot and accepts a connection. Cancel-safe.
 async fn accept(
     listener: &Listener,
     slots: &Arc<Semaphore>,
-) -> io::Result<(Box<dyn Io>, Option<SocketAddr>, OwnedSemaphorePermit)> {
+) -> io::Result<(Box<dyn Io>, Addresses, OwnedSemaphorePermit)> {
     let slot = Arc::clone(slots).acquire_owned().await.map_err(io::Error::other)?;
-    let (stream, remote) = listener.accept().await?;
-    Ok((stream, remote, slot))
+    let (stream, addresses) = listener.accept().await?;
+    Ok((stream, addresses, slot))
 }
 
 /// Whether `accept` failed because of the connection that it would have returned.

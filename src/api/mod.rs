@@ -23,6 +23,7 @@ pub mod connector;
 mod election;
 mod forward;
 mod frames;
+#[cfg(feature = "gateway")]
 pub mod gateway;
 mod gather;
 mod grpc_timeout;
@@ -31,6 +32,7 @@ mod half_closed;
 mod health;
 mod hpack;
 pub mod http;
+mod in_process;
 mod intercept;
 mod kv;
 mod lease;
@@ -40,8 +42,15 @@ mod maintenance;
 pub mod peer;
 mod pings;
 mod probe;
+#[cfg(any(feature = "discovery", feature = "tls"))]
+pub mod resolver;
 pub mod status;
+#[cfg(feature = "tls")]
 pub mod tls;
+#[cfg(not(feature = "tls"))]
+#[path = "tls/absent.rs"]
+pub mod tls;
+mod unary;
 mod until_stopped;
 mod watch;
 mod writes_pass;
@@ -49,13 +58,12 @@ mod writes_pass;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::service::TowerToHyperService;
+use futures_util::TryFutureExt as _;
 use tonic::codec::CompressionEncoding;
 use tonic::codegen::{BoxFuture, Service as _};
 use tonic::server::NamedService;
-use tonic::transport::{Channel, Endpoint, Uri};
 
+pub use self::in_process::{Restartable, in_process_channel};
 use self::intercept::{Dispatch, Intercept, RequestBody, Response, Settings};
 use crate::engine::{Engine, Limits};
 use crate::metrics::Metrics;
@@ -79,6 +87,7 @@ macro_rules! services {
     ($($field:ident: $server:ident<$service:ty> = $make:expr;)+) => {
         struct Services {
             $($field: $server<$service>,)+
+            direct_kv: Arc<kv::Kv>,
         }
 
         impl Services {
@@ -93,6 +102,7 @@ macro_rules! services {
                             // compressed, which would cost more than it saves.
                             .accept_compressed(CompressionEncoding::Gzip)
                     },)+
+                    direct_kv: Arc::new(kv::Kv { engine: engine.for_anyone() }),
                 }
             }
         }
@@ -103,6 +113,9 @@ macro_rules! services {
                 request: ::http::Request<RequestBody>,
             ) -> Option<BoxFuture<Response, Infallible>> {
                 let (service, _method) = request.uri().path().strip_prefix('/')?.split_once('/')?;
+                if service == KvServer::<kv::Kv>::NAME {
+                    return Some(Arc::clone(&self.direct_kv).answer(request, self.kv.clone()));
+                }
                 match service {
                     // Cloning a server only increments a reference count.
                     $(<$server<$service>>::NAME => Some(self.$field.clone().call(request)),)+
@@ -135,18 +148,19 @@ pub fn max_message_bytes(limits: &Limits) -> usize {
     limits.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES)
 }
 
-/// A router with all gRPC services of `engine`. It also answers unknown services, with a gRPC
+/// The routes of all gRPC services of `engine`. They also answer unknown services, with a gRPC
 /// error.
 ///
-/// Serve it over HTTP/2 only. It answers requests as long as the engine runs. Streams end when the
+/// Serve them over HTTP/2 only. They answer requests as long as the engine runs. Streams end when the
 /// engine stops or their connection closes.
-pub fn grpc_router(engine: Engine, metrics: Arc<Metrics>) -> axum::Router {
+pub fn grpc_routes(engine: Engine, metrics: Arc<Metrics>) -> listener::Routes {
     let limits = engine.limits();
     let max_message_bytes = max_message_bytes(limits);
     let settings = Settings {
         max_message_bytes: u32::try_from(max_message_bytes).unwrap_or(u32::MAX),
         election_timeout: limits.election_timeout,
         slow_unary: limits.warning_unary_request_duration,
+        tracer: engine.tracer().cloned(),
         has_leader: {
             let engine = engine.clone();
             Box::new(move || engine.has_leader())
@@ -157,35 +171,10 @@ pub fn grpc_router(engine: Engine, metrics: Arc<Metrics>) -> axum::Router {
         },
     };
     let services = Services::new(&engine, max_message_bytes);
-    axum::Router::new().fallback_service(Intercept::new(services, settings, metrics))
-}
-
-/// Buffer size of an in-process connection in each direction, in bytes.
-const IN_PROCESS_BUFFER_BYTES: usize = 256 * 1024;
-
-/// Limit of cancelled streams per connection that the server has not processed yet. With the
-/// default of 20, the server closes the connection of a client that cancels many watches at once.
-const PENDING_RESETS: usize = 10_000;
-
-/// A channel to the services of [`grpc_router`] without a network, for any etcd client that uses
-/// tonic in the same process.
-///
-/// It connects with the first call and must be used inside a tokio runtime. The connection uses
-/// HTTP/2, so calls behave as over TCP. It closes when the last clone of the channel is dropped.
-pub fn in_process_channel(router: axum::Router) -> Channel {
-    let connector = tower::service_fn(move |_: Uri| {
-        let (client, server) = tokio::io::duplex(IN_PROCESS_BUFFER_BYTES);
-        let service = TowerToHyperService::new(router.clone());
-        let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
-            .max_concurrent_streams(None)
-            .max_pending_accept_reset_streams(PENDING_RESETS)
-            .max_local_error_reset_streams(None)
-            .max_header_list_size(listener::HEADER_LIST_BYTES_MAX)
-            .serve_connection(TokioIo::new(server), service);
-        // The connection ends when the client disconnects. An error is not relevant to the server.
-        tokio::spawn(async move { connection.await.ok() });
-        std::future::ready(Ok::<_, Infallible>(TokioIo::new(client)))
+    let intercept = Intercept::new(services, settings, metrics);
+    let router = axum::Router::new().fallback_service(intercept.clone());
+    let grpc: listener::Grpc = Arc::new(move |request| {
+        Box::pin(intercept.begin(request).map_ok(|response| response.map(axum::body::Body::new)))
     });
-    // This name is never resolved, because the connector ignores it.
-    Endpoint::from_static("http://in-process.kvorum.invalid").connect_with_connector_lazy(connector)
+    listener::Routes { router, grpc: Some(grpc) }
 }

@@ -1,8 +1,8 @@
-//! The peer port: the gRPC service for other members, and two HTTP endpoints for tools.
+//! The peer port: the gRPC service for other members, and HTTP endpoints for tools.
 //!
 //! ```text
 //! gRPC kvorumpb.Peer ─▶ check the cluster ID and the member IDs ─▶ net::Receiver
-//! GET /version, /members
+//! GET /version, /members, /downgrade/enabled
 //! ```
 //!
 //! All calls except `Members` and the HTTP endpoints are refused if the caller belongs to another
@@ -73,7 +73,8 @@ pub fn peer_router(
     let versions: Arc<dyn Fn() -> Versions + Send + Sync> = Arc::new(versions);
     Router::new()
         .route_service(&format!("/{}/{{method}}", PeerServer::<Peer>::NAME), grpc)
-        .route("/members", any(members).with_state(receiver))
+        .route("/members", any(members).with_state(Arc::clone(&receiver)))
+        .route("/downgrade/enabled", any(downgrade_enabled).with_state(receiver))
         .route("/version", any(version).with_state(versions))
         .fallback(not_found)
 }
@@ -93,7 +94,7 @@ async fn members(State(receiver): State<Arc<dyn Receiver>>, request: HttpRequest
     if request.method() != Method::GET {
         return method_not_allowed();
     }
-    let MembersResponse { cluster_id, mut members } = match receiver.members(false).await {
+    let MembersResponse { cluster_id, mut members, .. } = match receiver.members(false).await {
         Ok(members) => members,
         Err(error) => return (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response(),
     };
@@ -119,6 +120,26 @@ async fn members(State(receiver): State<Arc<dyn Receiver>>, request: HttpRequest
         .collect();
     let cluster_id = [(CLUSTER_ID, format!("{cluster_id:x}"))];
     (cluster_id, [(CONTENT_TYPE, JSON)], format!("{list}\n")).into_response()
+}
+
+/// Returns `true` or `false`, as etcd's peer port does.
+async fn downgrade_enabled(
+    State(receiver): State<Arc<dyn Receiver>>,
+    request: HttpRequest,
+) -> HttpResponse {
+    if request.method() != Method::GET {
+        return method_not_allowed();
+    }
+    let cluster_id = [(CLUSTER_ID, format!("{:x}", receiver.identity().cluster_id))];
+    match receiver.downgrade_enabled().await {
+        Ok(is_enabled) => {
+            (cluster_id, [(CONTENT_TYPE, "text/plain")], is_enabled.to_string()).into_response()
+        }
+        Err(error) => {
+            let text = format!("failed linearized read: {error}\n");
+            (StatusCode::INTERNAL_SERVER_ERROR, cluster_id, text).into_response()
+        }
+    }
 }
 
 struct Peer {

@@ -28,11 +28,10 @@ impl HealthSource for Engine {
     }
 
     fn versions(&self) -> Versions {
-        let versions = Engine::versions(self);
         Versions {
-            server: versions.server.to_owned(),
+            server: Engine::versions(self).server.to_owned(),
             cluster: Some(self.cluster_version()),
-            storage: Some(versions.storage.to_owned()),
+            storage: Some(self.storage_version()),
         }
     }
 

@@ -53,6 +53,8 @@ pub fn code(error: &Error) -> Code {
         | Error::LearnerUnsupported
         | Error::BadLeaderTransferee
         | Error::NotLeader
+        | Error::DowngradeInProcess
+        | Error::MemberCannotDowngrade(_)
         | Error::AuthNotEnabled
         | Error::RootUserNotExist
         | Error::RootRoleNotExist
@@ -72,6 +74,7 @@ pub fn code(error: &Error) -> Code {
         Error::Corrupt => Code::DataLoss,
 
         Error::NoLeader
+        | Error::Unreadable(_)
         | Error::LeaderChanged
         | Error::Timeout
         | Error::TimeoutLeaderFail
@@ -89,7 +92,8 @@ pub fn code(error: &Error) -> Code {
         | Error::MemberRemoved
         | Error::NoPasswordUser
         | Error::PasswordTooLong
-        | Error::VerifyOnlyKey => Code::Unknown,
+        | Error::VerifyOnlyKey
+        | Error::Other(_) => Code::Unknown,
 
         Error::StreamSortUnsupported | Error::StreamFilterUnsupported | Error::Unimplemented(_) => {
             Code::Unimplemented
@@ -163,6 +167,11 @@ mod tests {
                 ResourceExhausted,
                 "etcdserver: mvcc: database space exceeded: the disk of /data is almost full",
             ),
+            (
+                Error::Unreadable("/data: wrong checksum".to_owned()),
+                Unavailable,
+                "/data: wrong checksum",
+            ),
             (Error::Corrupt, DataLoss, "etcdserver: corrupt cluster"),
             (Error::TooManyRequests, Unknown, "etcdserver: too many requests"),
             (Error::MemberNotFound, NotFound, "etcdserver: member not found"),
@@ -211,6 +220,11 @@ mod tests {
                 Error::InvalidDowngradeTargetVersion,
                 InvalidArgument,
                 "etcdserver: invalid downgrade target version",
+            ),
+            (
+                Error::DowngradeInProcess,
+                FailedPrecondition,
+                "etcdserver: cluster has a downgrade job in progress",
             ),
             (Error::UnknownMethod, Unknown, "etcdserver: unknown method"),
             (
@@ -284,6 +298,8 @@ mod tests {
             (Error::Stopped, Unavailable, "etcdserver: server stopped"),
             (Error::SnapshotGivenUp("slow".to_owned()), Aborted, "slow"),
             (Error::Unimplemented("not here"), Unimplemented, "not here"),
+            (Error::MemberCannotDowngrade("not m1".to_owned()), FailedPrecondition, "not m1"),
+            (Error::Other("new".to_owned()), Unknown, "new"),
         ]
     }
 
@@ -309,6 +325,7 @@ mod tests {
             | Error::LeaseTtlTooLarge
             | Error::NoSpace
             | Error::DiskFull(_)
+            | Error::Unreadable(_)
             | Error::Corrupt
             | Error::TooManyRequests
             | Error::MemberNotFound
@@ -326,6 +343,7 @@ mod tests {
             | Error::NotLeader
             | Error::WrongDowngradeVersionFormat
             | Error::InvalidDowngradeTargetVersion
+            | Error::DowngradeInProcess
             | Error::UnknownMethod
             | Error::AuthNotEnabled
             | Error::RootUserNotExist
@@ -357,10 +375,12 @@ mod tests {
             | Error::TimeoutWaitAppliedIndex
             | Error::Stopped
             | Error::SnapshotGivenUp(_)
-            | Error::Unimplemented(_) => (),
+            | Error::Unimplemented(_)
+            | Error::MemberCannotDowngrade(_)
+            | Error::Other(_) => (),
         }
     }
-    const VARIANTS: usize = 67;
+    const VARIANTS: usize = 71;
 
     #[test]
     fn every_error_has_etcds_code_and_text() {

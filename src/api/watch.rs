@@ -11,14 +11,17 @@
 //! - A request that cannot be decoded ends the stream with an error.
 //! - If a client reads slowly, the engine's queue fills up, and the engine handles that.
 
+mod spans;
+
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
+use self::spans::Spans;
 use super::caller::acting_for;
 use super::status::status;
 use crate::engine::{self, Engine, WatchStream};
@@ -39,7 +42,8 @@ impl watch_server::Watch for Watch {
     ) -> Result<Response<Responses>, Status> {
         let engine = acting_for(&self.engine, &request).await;
         let stream = engine.watch().map_err(status)?;
-        Ok(Response::new(Responses::new(request.into_inner(), stream)))
+        let spans = engine.trace().cloned().map(Spans::new);
+        Ok(Response::new(Responses::new(request.into_inner(), stream, spans)))
     }
 }
 
@@ -49,17 +53,19 @@ pub(super) struct Responses {
     /// The error of a request that could not be read; `None` after the last request.
     failure: Option<oneshot::Receiver<Status>>,
     pump: JoinHandle<()>,
+    /// `None` unless the stream is sampled.
+    spans: Option<Spans>,
 }
 
 impl Responses {
-    fn new<S>(inbound: S, stream: WatchStream) -> Responses
+    fn new<S>(inbound: S, stream: WatchStream, spans: Option<Spans>) -> Responses
     where
         S: Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static,
     {
         let WatchStream { requests, responses } = stream;
         let (failed, failure) = oneshot::channel();
-        let pump = tokio::spawn(pump(inbound, requests, failed));
-        Responses { responses, failure: Some(failure), pump }
+        let pump = tokio::spawn(pump(inbound, requests, failed, spans.clone()));
+        Responses { responses, failure: Some(failure), pump, spans }
     }
 }
 
@@ -83,15 +89,21 @@ impl Stream for Responses {
         }
         // The engine ends a stream only when it stops. With `Unavailable`, etcd's clients resume
         // the watch on another member. With any other code, the watch would end.
-        self.responses
-            .poll_recv(cx)
-            .map(|response| Some(response.ok_or_else(|| status(Error::Stopped))))
+        let response = ready!(self.responses.poll_recv(cx));
+        if let (Some(spans), Some(response)) = (&self.spans, &response) {
+            spans.answered(response);
+        }
+        Poll::Ready(Some(response.ok_or_else(|| status(Error::Stopped))))
     }
 }
 
 /// Passes the client's requests to the engine until there are no more.
-async fn pump<S>(mut inbound: S, requests: engine::Requests, failed: oneshot::Sender<Status>)
-where
+async fn pump<S>(
+    mut inbound: S,
+    requests: engine::Requests,
+    failed: oneshot::Sender<Status>,
+    spans: Option<Spans>,
+) where
     S: Stream<Item = Result<WatchRequest, Status>> + Unpin,
 {
     while let Some(request) = inbound.next().await {
@@ -99,6 +111,9 @@ where
             // A request type that this version does not know. etcd ignores it too.
             Ok(WatchRequest { request_union: None }) => {}
             Ok(request) => {
+                if let Some(spans) = &spans {
+                    spans.requested(&request);
+                }
                 if requests.send(request).await.is_err() {
                     return;
                 }
@@ -157,7 +172,7 @@ mod tests {
         let (task, hub, feed) = WatchHub::new(Empty, Arc::new(header), config);
         tokio::spawn(task.run());
         let (client, inbound) = mpsc::channel(4);
-        let stream = Responses::new(ReceiverStream::new(inbound), hub.open_stream(None));
+        let stream = Responses::new(ReceiverStream::new(inbound), hub.open_stream(None), None);
         Rig { client: Some(client), hub, stream, _feed: feed }
     }
 
@@ -197,7 +212,7 @@ mod tests {
         let Rig { stream, hub, client, _feed } = rig;
         drop(stream);
         let (_, inbound) = mpsc::channel(1);
-        let other = Responses::new(ReceiverStream::new(inbound), hub.open_stream(None));
+        let other = Responses::new(ReceiverStream::new(inbound), hub.open_stream(None), None);
         Rig { client, hub, stream: other, _feed }.streams(1).await;
     }
 

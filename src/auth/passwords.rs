@@ -3,18 +3,21 @@
 //! bcrypt is slow on purpose: 50 ms of CPU at the default cost. So it runs on threads of its own, and
 //! passwords that were correct are remembered: thousands of clients that log in as one user cost one
 //! computation. Neither passwords nor hashes stay in memory for that, only a keyed digest of both.
+//!
+//! Users take turns: wrong passwords for one user delay only the logins of this user.
 
 mod pool;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
-use aws_lc_rs::hmac;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::auth::sha256::{Hash as Digest, Key};
 use crate::error::Error;
 use pool::Pool;
 
@@ -22,8 +25,12 @@ use pool::Pool;
 const PASSWORD_BYTES_MAX: usize = 72;
 /// How many correct passwords are remembered. The oldest is forgotten first.
 const REMEMBERED_MAX: usize = 10_000;
-/// How many passwords may wait for a thread. Each takes about 200 bytes.
+/// How many passwords may wait for a thread. Each takes about 200 bytes. When there are more, one of
+/// the user with the most is refused.
 const WAITING_MAX: usize = 4096;
+
+/// Whose turn it is when the server hashes a new password. No user has this name.
+const NOBODY: &str = "";
 
 const MIN_COST: u64 = 4;
 const MAX_COST: u64 = 31;
@@ -63,14 +70,15 @@ impl Passwords {
             return Err(Error::PasswordTooLong);
         }
         let cost = self.cost;
-        let hash = self.pool.run(move || bcrypt::hash_with_result(password, cost)).await?;
+        let hash = self.pool.run(NOBODY, move || bcrypt::hash_with_result(password, cost)).await?;
         // It fails only if the system has no random numbers.
         let hash = hash.map_err(|_| Error::Stopped)?;
         Ok(hash.format_for_version(bcrypt::Version::TwoA))
     }
 
-    /// Whether `stored` is a hash of the password. No password matches an empty or malformed hash.
-    pub async fn verify(&self, password: String, stored: Bytes) -> Result<bool, Error> {
+    /// Whether `stored`, the hash of a user's password, is one of this password. No password matches
+    /// an empty or malformed hash.
+    pub async fn verify(&self, user: &str, password: String, stored: Bytes) -> Result<bool, Error> {
         let mut password = password.into_bytes();
         password.truncate(PASSWORD_BYTES_MAX);
         password.shrink_to_fit();
@@ -91,40 +99,30 @@ impl Passwords {
             }
             is_correct
         };
-        self.pool.run(check).await
+        self.pool.run(user, check).await
     }
 }
-
-type Digest = [u8; 32];
 
 /// Digests of passwords that were correct, each together with the hash that it was compared with. A
 /// changed password has another hash, so nothing must be removed then.
 struct Remembered {
     /// Known to this value only.
-    key: hmac::Key,
+    key: Key,
     max: usize,
     digests: Mutex<(HashSet<Digest>, VecDeque<Digest>)>,
 }
 
 impl Remembered {
     fn new(max: usize) -> Remembered {
-        let random = aws_lc_rs::rand::SystemRandom::new();
+        // The first random number of aws-lc takes 50 ms, at the start of each server.
+        let mut key = Digest::default();
         // Without random numbers, nothing is remembered: a digest must not reveal a password.
-        let (key, max) = match hmac::Key::generate(hmac::HMAC_SHA256, &random) {
-            Ok(key) => (key, max),
-            Err(_) => (hmac::Key::new(hmac::HMAC_SHA256, &[]), 0),
-        };
-        Remembered { key, max, digests: Mutex::default() }
+        let max = getrandom::fill(&mut key).map_or(0, |()| max);
+        Remembered { key: Key::new(&key), max, digests: Mutex::default() }
     }
 
     fn digest(&self, password: &[u8], stored: &[u8]) -> Digest {
-        let mut context = hmac::Context::with_key(&self.key);
-        context.update(&password.len().to_be_bytes());
-        context.update(password);
-        context.update(stored);
-        let mut digest = Digest::default();
-        digest.copy_from_slice(context.sign().as_ref());
-        digest
+        self.key.sign(&[&password.len().to_be_bytes(), password, stored])
     }
 
     fn contains(&self, digest: &Digest) -> bool {

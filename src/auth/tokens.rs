@@ -1,16 +1,20 @@
 //! Tokens that clients get for their password: `--auth-token` and `--auth-token-ttl`.
 
+#[cfg(feature = "tls")]
+mod jwt;
+#[cfg(not(feature = "tls"))]
+#[path = "tokens/jwt/absent.rs"]
 mod jwt;
 mod options;
 mod simple;
 #[cfg(test)]
 mod tests;
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use aws_lc_rs::digest::{SHA256, digest};
 use base64::engine::general_purpose::{GeneralPurpose, URL_SAFE_NO_PAD};
 
+use crate::auth::sha256::sha256;
 use crate::error::Error;
 pub use jwt::JwtTokens;
 use options::Options;
@@ -24,7 +28,7 @@ const SIMPLE_TTL_DEFAULT: Duration = Duration::from_secs(300);
 /// Refuses all that it would not write itself, so that a changed token is never valid.
 const BASE64: GeneralPurpose = URL_SAFE_NO_PAD;
 
-/// The time since 1970. Tests have a clock of their own.
+/// The time since 1970, or since another moment. Tests have a clock of their own.
 type Clock = Box<dyn Fn() -> Duration + Send + Sync>;
 
 /// The kind of tokens that `--auth-token` selects.
@@ -42,6 +46,21 @@ pub enum Tokens {
 #[error("--auth-token: {0}")]
 pub struct TokenOptionError(String);
 
+impl TokenOptionError {
+    /// Adds the names of options that may be misspelled.
+    fn with_unknown(self, unknown: &[&str]) -> TokenOptionError {
+        match unknown {
+            [] => self,
+            names => TokenOptionError(format!(
+                "{}. Unknown options: {}; the options are {}",
+                self.0,
+                names.join(", "),
+                jwt::OPTIONS.join(", ")
+            )),
+        }
+    }
+}
+
 impl Tokens {
     /// Reads `--auth-token` and the key files that it names. `parse_duration` parses Go's durations.
     pub fn load(
@@ -55,10 +74,21 @@ impl Tokens {
         let tokens = match options.kind {
             "simple" => {
                 let ttl = if simple_ttl.is_zero() { SIMPLE_TTL_DEFAULT } else { simple_ttl };
-                Tokens::Simple(SimpleTokens::new(ttl, clock))
+                let began = Instant::now();
+                Tokens::Simple(SimpleTokens::new(ttl, clock, Box::new(move || began.elapsed())))
             }
-            "jwt" => Tokens::Jwt(JwtTokens::load(&mut options, parse_duration, clock)?),
-            "" => Tokens::None,
+            "jwt" => {
+                let unknown = options.unknown(jwt::OPTIONS);
+                let loaded = JwtTokens::load(&mut options, parse_duration, clock);
+                Tokens::Jwt(loaded.map_err(|error| error.with_unknown(&unknown))?)
+            }
+            "" => {
+                tracing::warn!(
+                    "--auth-token is empty, so users cannot log in with a password; set it to \
+                     simple, or use client certificates"
+                );
+                Tokens::None
+            }
             kind => {
                 let text = format!("the type {kind:?} is unknown; use simple or jwt");
                 return Err(TokenOptionError(text));
@@ -71,8 +101,7 @@ impl Tokens {
 
 /// Identifies a token in logs without revealing it, as in etcd.
 pub fn fingerprint(token: &str) -> String {
-    let digest = digest(&SHA256, token.as_bytes());
-    digest.as_ref().iter().take(6).map(|byte| format!("{byte:02x}")).collect()
+    sha256(token.as_bytes()).iter().take(6).map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Refuses a token that [`TOKEN_BYTES_MAX`] makes useless: the user's name is too long.

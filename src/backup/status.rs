@@ -1,6 +1,7 @@
 //! The values that `snapshot status` prints, identical to those of `etcdutl snapshot status`.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use super::decode::{DecodeError, bad_row, record_key};
 use super::{Bucket, meta};
@@ -34,7 +35,7 @@ pub fn status(database: &Database) -> Result<Status, DecodeError> {
         total_size: database.size_bytes(),
         version: String::new(),
     };
-    let mut keys: HashSet<Box<[u8]>> = HashSet::new();
+    let mut keys: HashSet<Arc<[u8]>> = HashSet::new();
     let mut scan = database.scan()?;
     let buckets = scan.buckets()?;
     if !buckets.iter().any(|bucket| bucket.name == Bucket::Meta.name()) {

@@ -30,7 +30,7 @@ impl Get {
     }
 
     async fn run(self) -> Result<Option<KeyValue>, Error> {
-        Ok(GetResponse::decode(self.engine.range(self.request).await?)?.kvs.pop())
+        Ok(GetResponse::decode(self.connection.range(self.request).await?)?.kvs.pop())
     }
 }
 
@@ -77,7 +77,7 @@ impl GetPrefix {
     }
 
     async fn run(self) -> Result<GetResponse, Error> {
-        GetResponse::decode(self.engine.range(self.request).await?)
+        GetResponse::decode(self.connection.range(self.request).await?)
     }
 }
 
@@ -128,7 +128,7 @@ impl Put {
     }
 
     async fn run(self) -> Result<PutResponse, Error> {
-        PutResponse::decode(self.engine.put(self.request).await?)
+        PutResponse::decode(self.connection.put(self.request).await?)
     }
 }
 
@@ -165,7 +165,7 @@ impl Delete {
     }
 
     async fn run(self) -> Result<DeleteResponse, Error> {
-        DeleteResponse::decode(self.engine.delete_range(self.request).await?)
+        DeleteResponse::decode(self.connection.delete_range(self.request).await?)
     }
 }
 

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
+use super::connection::Connection;
 use super::revision;
-use crate::engine::Engine;
 use crate::error::Error;
 use crate::pb::etcdserverpb::{LeaseRevokeRequest, LeaseTimeToLiveRequest};
 
@@ -14,7 +14,7 @@ use crate::pb::etcdserverpb::{LeaseRevokeRequest, LeaseTimeToLiveRequest};
 /// it.
 #[derive(Debug, Clone)]
 pub struct Lease {
-    pub(super) engine: Engine,
+    pub(super) connection: Connection,
     pub(super) id: i64,
     pub(super) ttl_secs: i64,
 }
@@ -48,7 +48,7 @@ impl Lease {
     /// # Errors
     /// [`Error::LeaseNotFound`] if the lease has ended, [`Error::NoLeader`].
     pub async fn keep_alive(&self) -> Result<i64, Error> {
-        match self.engine.lease_keep_alive(self.id).await?.ttl {
+        match self.connection.lease_keep_alive(self.id).await?.ttl {
             0 => Err(Error::LeaseNotFound),
             ttl => Ok(ttl),
         }
@@ -60,7 +60,7 @@ impl Lease {
     /// [`Error::LeaseNotFound`] if the lease has ended, [`Error::LeaderChanged`].
     pub async fn time_to_live(&self) -> Result<LeaseTimeToLive, Error> {
         let request = LeaseTimeToLiveRequest { id: self.id, keys: true };
-        let response = self.engine.lease_time_to_live(request).await?;
+        let response = self.connection.lease_time_to_live(request).await?;
         if response.ttl < 0 {
             return Err(Error::LeaseNotFound);
         }
@@ -78,6 +78,6 @@ impl Lease {
     /// [`Error::LeaseNotFound`] if the lease has ended.
     pub async fn revoke(&self) -> Result<i64, Error> {
         let request = LeaseRevokeRequest { id: self.id };
-        Ok(revision(self.engine.lease_revoke(request).await?.header))
+        Ok(revision(self.connection.lease_revoke(request).await?.header))
     }
 }

@@ -42,7 +42,7 @@ impl Txn {
     }
 
     async fn run(self) -> Result<TxnResponse, Error> {
-        TxnResponse::decode(self.engine.txn(self.request).await?)
+        TxnResponse::decode(self.connection.txn(self.request).await?)
     }
 }
 

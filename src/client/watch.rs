@@ -9,8 +9,8 @@ use bytes::Bytes;
 use prost::Message as _;
 use tokio_stream::Stream;
 
+use super::connection::Responses;
 use super::revision;
-use crate::engine::WatchStream;
 use crate::error::Error;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -45,13 +45,13 @@ impl Watch {
     }
 
     async fn run(self) -> Result<Watcher, Error> {
-        let mut stream = self.engine.watch()?;
         let create =
             WatchRequest { request_union: Some(RequestUnion::CreateRequest(self.request)) };
-        stream.requests.send(create).await.map_err(|_| Error::Stopped)?;
-        let created = stream.responses.recv().await.ok_or(Error::Stopped)?;
+        let mut responses = self.connection.watch(create).await?;
+        let created =
+            poll_fn(|context| responses.poll_next(context)).await.ok_or(Error::Stopped)?;
         let revision = revision(created.header);
-        Ok(Watcher { stream, revision, ready: VecDeque::new(), end: None, is_told: false })
+        Ok(Watcher { responses, revision, ready: VecDeque::new(), end: None, is_told: false })
     }
 }
 
@@ -61,7 +61,7 @@ impl Watch {
 /// on the server; events that do not fit are read from the history later.
 #[derive(Debug)]
 pub struct Watcher {
-    stream: WatchStream,
+    responses: Responses,
     revision: i64,
     ready: VecDeque<Changes>,
     end: Option<Error>,
@@ -145,7 +145,7 @@ impl Watcher {
             if let Some(end) = &self.end {
                 return Poll::Ready(Err(end.clone()));
             }
-            let response = ready!(self.stream.responses.poll_recv(context));
+            let response = ready!(self.responses.poll_next(context));
             if let Err(end) = self.take(response) {
                 self.end = Some(end);
             }

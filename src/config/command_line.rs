@@ -14,7 +14,7 @@ use super::tidy::{is_blank, is_typographic_dash, parse_bool, strip};
 use super::value::{Invalid, Kind};
 
 /// The commands that do not start a server.
-const COMMANDS: [&str; 4] = ["completion", "help", "snapshot", "version"];
+const COMMANDS: [&str; 5] = ["completion", "help", "snapshot", "test-cluster", "version"];
 
 /// A flag with its value.
 pub(super) struct Setting {

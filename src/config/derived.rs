@@ -20,7 +20,9 @@ impl Builder {
         let is_detected = self.advertise_this_machine(&defaults, default_host);
         if self.config.data_dir.as_os_str().is_empty() || !self.origins.contains_key("data-dir") {
             let data_dir = format!("{}.etcd", self.config.name);
-            self.advise("data-dir", format!("'data-dir' was empty; using default {data_dir}"));
+            if !self.config.in_memory {
+                self.advise("data-dir", format!("'data-dir' was empty; using default {data_dir}"));
+            }
             self.config.data_dir = PathBuf::from(data_dir);
         }
         let config = &mut self.config;

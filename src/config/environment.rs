@@ -9,6 +9,7 @@ use super::command_line::Setting;
 use super::deprecated::{DEPRECATED, IGNORED};
 use super::known::Known;
 use super::report::{Notice, Origin, Problem};
+use super::url::Url;
 use super::{flag, tidy};
 
 /// The environment variables of the server.
@@ -132,11 +133,15 @@ impl Builder {
             }
         }
         // Like etcd, require the advertised URLs if the listen URLs are set: the default advertised
-        // URLs would send clients to a wrong address.
+        // URLs would send clients to a wrong address. Only with port 0, which etcd cannot advertise, the
+        // listen URLs are right: the server replaces the port.
         if let Some(origin) = self.origins.get("listen-client-urls").cloned()
             && !self.origins.contains_key("advertise-client-urls")
         {
-            self.config.advertise_client_urls = Vec::new();
+            let listened = &self.config.listen_client_urls;
+            let is_right = listened.iter().all(Url::lacks_only_port);
+            self.config.advertise_client_urls =
+                if is_right { listened.clone() } else { Vec::new() };
             self.origins.insert("advertise-client-urls", origin);
         }
     }

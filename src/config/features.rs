@@ -30,7 +30,7 @@ impl Stage {
 
 macro_rules! gates {
     ($($(#[doc = $doc:literal])+ $gate:ident $stage:ident $default:literal;)*) => {
-        /// A gate of the etcd release named in [`crate::version`].
+        /// A gate of the etcd release named in [`crate::version`], or of a newer one.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Gate { $($(#[doc = $doc])+ $gate,)* }
 
@@ -71,8 +71,12 @@ gates! {
     LeaseCheckpoint Alpha false;
     /// Stores the remaining TTL of leases. Requires `LeaseCheckpoint`.
     LeaseCheckpointPersist Alpha false;
+    /// A defragmentation blocks requests only at its end.
+    NonBlockingDefrag Beta true;
     /// Some requests have priority under overload.
     PriorityRequest Alpha false;
+    /// Raft continues while the log is written.
+    RaftAsyncStorageWrites Alpha false;
     /// Connects to peers from the advertised address.
     SetMemberLocalAddr Alpha false;
     /// Refuses client requests during defragmentation.
@@ -87,9 +91,23 @@ impl Gate {
         match self {
             Gate::AllAlpha | Gate::AllBeta => None,
             Gate::CompactHashCheck | Gate::InitialCorruptCheck | Gate::SetMemberLocalAddr => None,
+            Gate::NonBlockingDefrag => {
+                Some("a defragmentation never blocks requests in this server")
+            }
+            Gate::RaftAsyncStorageWrites => {
+                Some("raft never waits for the log to be written in this server")
+            }
             _ => Some(
                 "the feature of this gate is always enabled in this server, or does not exist in it",
             ),
+        }
+    }
+
+    /// Returns the release of etcd that the gate comes from, if it is newer than [`crate::version`].
+    pub(super) fn newer_release(self) -> Option<&'static str> {
+        match self {
+            Gate::NonBlockingDefrag | Gate::RaftAsyncStorageWrites => Some("3.8"),
+            _ => None,
         }
     }
 

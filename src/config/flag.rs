@@ -32,8 +32,6 @@ pub(crate) enum Effect {
     Works,
     /// None, for this reason. Logged if the value is not the default.
     Nothing(&'static str),
-    /// Any value but the default prevents the start, for this reason.
-    Refused(&'static str),
 }
 
 pub(crate) struct Flag {
@@ -129,16 +127,13 @@ macro_rules! flags {
     ($($group:literal {
         $($(#[doc = $help:literal])+ $name:literal $field:ident: $kind:ty = $default:expr, $yaml:expr, $effect:expr;)*
     })*) => {
-        /// The configuration of a server, with one field for each of etcd's flags.
+        /// The configuration of a server, with one field for each of etcd's flags and of kvorum's own.
         ///
         /// Start from [`Config::default`] (etcd's defaults), [`Config::in_memory`] or
         /// [`Config::for_test`], and change the fields that you need.
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub struct Config {
             $($($(#[doc = $help])+ pub $field: $kind,)*)*
-            /// Keep everything in memory and use no files, for tests and for programs that embed
-            /// the server. All data is lost when the server stops. There is no flag for this.
-            pub in_memory: bool,
             /// Speed limit for sending a snapshot to one member that fell behind, in bytes per
             /// second. 0 means no limit. etcd has no such flag, so the binary reads it from the
             /// environment variable `KVORUM_SNAPSHOT_SEND_BYTES_PER_SEC`.
@@ -148,7 +143,7 @@ macro_rules! flags {
         impl Default for Config {
             /// Returns etcd's defaults.
             fn default() -> Config {
-                Config { $($($field: $default,)*)* in_memory: false, snapshot_send_bytes_per_sec: 0 }
+                Config { $($($field: $default,)*)* snapshot_send_bytes_per_sec: 0 }
             }
         }
 
@@ -164,13 +159,16 @@ macro_rules! flags {
     };
 }
 
-use Effect::{Nothing, Refused, Works};
+use Effect::{Nothing, Works};
 use YamlKey::{Absent, At, Same};
 
 fn urls(text: &str) -> Vec<Url> {
     text.parse().into_iter().collect()
 }
 
+/// The heading of kvorum's own flags.
+#[cfg(test)]
+pub(super) const OWN_GROUP: &str = "Not in etcd";
 pub(super) const DEFAULT_NAME: &str = "default";
 const PEER_URL: &str = "http://localhost:2380";
 const CLIENT_URL: &str = "http://localhost:2379";
@@ -179,9 +177,6 @@ const ROTATION: &str =
 
 const PINGED: &str = "a peer that reads nothing answers no pings either, and --raft-read-timeout closes its connection";
 const NO_BBOLT: &str = "there is no bbolt database";
-const NO_DISCOVERY: &str =
-    "neither discovery services nor DNS are asked for members; name them in --initial-cluster";
-const NO_TRACING: &str = "distributed tracing is not available in this version";
 
 flags! {
     "Member" {
@@ -203,9 +198,8 @@ flags! {
         /// Time without a leader after which an election begins, in milliseconds: at least five
         /// heartbeats, at most 50000.
         "election-timeout" election_timeout: u64 = 1_000, Same, Works;
-        /// Fast-forward the first election on boot.
-        "initial-election-tick-advance" initial_election_tick_advance: bool = true, Same,
-            Nothing("the first election takes as long as any other; a member that is alone elects itself at once");
+        /// Elect the first leader after a start without waiting for the election timeout.
+        "initial-election-tick-advance" initial_election_tick_advance: bool = true, Same, Works;
         /// URLs to listen on for peers.
         "listen-peer-urls" listen_peer_urls: Vec<Url> = urls(PEER_URL), Same, Works;
         /// URLs to listen on for clients: gRPC, and HTTP unless `--listen-client-http-urls` is set.
@@ -269,8 +263,8 @@ flags! {
         /// Distinguishes clusters made from the same `--initial-cluster`: their ids differ.
         "initial-cluster-token" initial_cluster_token: String = "etcd-cluster".to_owned(), Same, Works;
         /// This member's client URLs, as published to clients. Required when
-        /// `--listen-client-urls` is set; with 0.0.0.0 there, the machine's address takes the place
-        /// of the default.
+        /// `--listen-client-urls` is set, except with port 0; with 0.0.0.0 there, the machine's
+        /// address takes the place of the default.
         "advertise-client-urls" advertise_client_urls: Vec<Url> = urls(CLIENT_URL), Same, Works;
         /// Refuse changes of membership that would lose the quorum.
         "strict-reconfig-check" strict_reconfig_check: bool = true, Same, Works;
@@ -283,49 +277,50 @@ flags! {
         /// hours), 'revision' as a number of revisions such as 10000.
         "auto-compaction-mode" auto_compaction_mode: AutoCompactionMode = AutoCompactionMode::Periodic, Same, Works;
         /// DNS domain whose SRV records name the members.
-        "discovery-srv" discovery_srv: String = String::new(), Same, Refused(NO_DISCOVERY);
-        /// Suffix of the SRV service names.
-        "discovery-srv-name" discovery_srv_name: String = String::new(), Same, Refused(NO_DISCOVERY);
+        "discovery-srv" discovery_srv: String = String::new(), Same, Works;
+        /// Suffix of the service names in DNS: 'x' looks up etcd-server-x and etcd-server-ssl-x.
+        "discovery-srv-name" discovery_srv_name: String = String::new(), Same, Works;
         /// What to do when discovery fails: 'exit'.
-        "discovery-fallback" discovery_fallback: String = "exit".to_owned(), Absent, Refused(NO_DISCOVERY);
-        /// Endpoints of the discovery service.
+        "discovery-fallback" discovery_fallback: String = "exit".to_owned(), Absent, Works;
+        /// Endpoints of the discovery service, an etcd or kvorum.
         "discovery-endpoints" discovery_endpoints: Vec<String> = Vec::new(), At("discovery-config.client.endpoints"),
-            Refused(NO_DISCOVERY);
-        /// Token of the cluster at the discovery service.
-        "discovery-token" discovery_token: String = String::new(), At("discovery-config.token"), Refused(NO_DISCOVERY);
-        /// Dial timeout of discovery.
+            Works;
+        /// Token of the cluster at the discovery service. It replaces --initial-cluster-token.
+        "discovery-token" discovery_token: String = String::new(), At("discovery-config.token"), Works;
+        /// Time limit for connecting to a discovery service.
         "discovery-dial-timeout" discovery_dial_timeout: Duration = Duration::from_secs(2), At("discovery-config.client.dial-timeout"),
-            Refused(NO_DISCOVERY);
-        /// Request timeout of discovery.
+            Works;
+        /// Time limit for a request to a discovery service, after connecting.
         "discovery-request-timeout" discovery_request_timeout: Duration = Duration::from_secs(5),
-            At("discovery-config.client.request-timeout"), Refused(NO_DISCOVERY);
-        /// Interval of discovery's pings.
+            At("discovery-config.client.request-timeout"), Works;
+        /// Time between two pings to a discovery service; at least 10s.
         "discovery-keepalive-time" discovery_keepalive_time: Duration = Duration::from_secs(2),
-            At("discovery-config.client.keepalive-time"), Refused(NO_DISCOVERY);
-        /// Timeout of discovery's pings.
+            At("discovery-config.client.keepalive-time"), Works;
+        /// Time limit for the answer to such a ping.
         "discovery-keepalive-timeout" discovery_keepalive_timeout: Duration = Duration::from_secs(6),
-            At("discovery-config.client.keepalive-timeout"), Refused(NO_DISCOVERY);
-        /// Do without TLS in discovery.
+            At("discovery-config.client.keepalive-timeout"), Works;
+        /// Connect without TLS to endpoints without http:// or https://, unless another of these
+        /// flags configures TLS.
         "discovery-insecure-transport" discovery_insecure_transport: bool = true,
-            At("discovery-config.client.secure.insecure-transport"), Refused(NO_DISCOVERY);
+            At("discovery-config.client.secure.insecure-transport"), Works;
         /// Do not verify the certificate of the discovery service.
         "discovery-insecure-skip-tls-verify" discovery_insecure_skip_tls_verify: bool = false,
-            At("discovery-config.client.secure.insecure-skip-tls-verify"), Refused(NO_DISCOVERY);
+            At("discovery-config.client.secure.insecure-skip-tls-verify"), Works;
         /// Client certificate for discovery.
         "discovery-cert" discovery_cert: Option<PathBuf> = None, At("discovery-config.client.secure.cert"),
-            Refused(NO_DISCOVERY);
+            Works;
         /// Key of the client certificate for discovery.
         "discovery-key" discovery_key: Option<PathBuf> = None, At("discovery-config.client.secure.key"),
-            Refused(NO_DISCOVERY);
+            Works;
         /// CA bundle for discovery.
         "discovery-cacert" discovery_cacert: Option<PathBuf> = None, At("discovery-config.client.secure.cacert"),
-            Refused(NO_DISCOVERY);
+            Works;
         /// User for discovery, as name or name:password.
         "discovery-user" discovery_user: String = String::new(), At("discovery-config.client.auth.username"),
-            Refused(NO_DISCOVERY);
+            Works;
         /// Password for discovery.
         "discovery-password" discovery_password: String = String::new(), At("discovery-config.client.auth.password"),
-            Refused(NO_DISCOVERY);
+            Works;
     }
 
     "Security" {
@@ -342,7 +337,7 @@ flags! {
         "client-key-file" client_key_file: Option<PathBuf> = None, At("client-transport-security.client-key-file"),
             Nothing("the server makes no connection to itself");
         /// Path to a revocation list for clients' certificates, in DER or PEM.
-        "client-crl-file" client_crl_file: Option<PathBuf> = None, Absent, Works;
+        "client-crl-file" client_crl_file: Option<PathBuf> = None, Same, Works;
         /// Host names. A client's certificate must contain one of these names.
         "client-cert-allowed-hostname" client_cert_allowed_hostname: Vec<String> = Vec::new(),
             At("client-transport-security.allowed-hostname"), Works;
@@ -378,11 +373,11 @@ flags! {
         /// Years for which `--auto-tls` certificates are valid.
         "self-signed-cert-validity" self_signed_cert_validity: u64 = 1, Same, Works;
         /// Path to a revocation list for peers' certificates, in DER or PEM.
-        "peer-crl-file" peer_crl_file: Option<PathBuf> = None, Absent, Works;
-        /// Do not compare a peer's address with the names in its certificate.
+        "peer-crl-file" peer_crl_file: Option<PathBuf> = None, Same, Works;
+        /// Accept a peer whose address does not match the names in its certificate.
         "peer-skip-client-san-verification" peer_skip_client_san_verification: bool = false,
             At("peer-transport-security.skip-client-san-verification"),
-            Nothing("a peer's certificate is checked against the CA; its address is never compared with the names in it");
+            Works;
         /// Cipher suites of TLS 1.2 to offer, by Go's names; empty means all there are. Those of
         /// TLS 1.3 are always offered.
         "cipher-suites" cipher_suites: Vec<String> = Vec::new(), Same, Works;
@@ -435,19 +430,19 @@ flags! {
     }
 
     "Distributed tracing" {
-        /// Send spans to a collector.
-        "enable-distributed-tracing" enable_distributed_tracing: bool = false, Same, Nothing(NO_TRACING);
-        /// Address of the collector.
+        /// Send the spans of requests to an OpenTelemetry collector.
+        "enable-distributed-tracing" enable_distributed_tracing: bool = false, Same, Works;
+        /// Address of the collector, for OTLP over gRPC.
         "distributed-tracing-address" distributed_tracing_address: String = "localhost:4317".to_owned(), Same,
-            Nothing(NO_TRACING);
+            Works;
         /// Name of the service, the same for all members.
         "distributed-tracing-service-name" distributed_tracing_service_name: String = "etcd".to_owned(), Same,
-            Nothing(NO_TRACING);
+            Works;
         /// Name of this member, different for each.
         "distributed-tracing-instance-id" distributed_tracing_instance_id: String = String::new(), Same,
-            Nothing(NO_TRACING);
-        /// Samples to collect per million spans.
-        "distributed-tracing-sampling-rate" distributed_tracing_sampling_rate: u64 = 0, Same, Nothing(NO_TRACING);
+            Works;
+        /// How many of a million requests to sample, if their callers do not decide it.
+        "distributed-tracing-sampling-rate" distributed_tracing_sampling_rate: u64 = 0, Same, Works;
     }
 
     "Features" {
@@ -469,31 +464,46 @@ flags! {
         "bootstrap-defrag-threshold-megabytes" bootstrap_defrag_threshold_megabytes: u64 = 0, Same, Nothing(NO_BBOLT);
         /// Number of learners the cluster may have.
         "max-learners" max_learners: u64 = 1, Same, Works;
-        /// Time between two looks at whether the cluster is being downgraded.
-        "downgrade-check-time" downgrade_check_time: Duration = Duration::from_secs(5), Same,
-            Nothing("there is no earlier release to go back to");
+        /// Time between two checks whether all members have been downgraded; 0 means never.
+        "downgrade-check-time" downgrade_check_time: Duration = Duration::from_secs(5), Same, Works;
     }
 
     "Unsafe feature" {
         /// Make a cluster of one out of the data of a larger one, when its majority is lost. All
         /// other members are removed; start without it afterwards.
         "force-new-cluster" force_new_cluster: bool = false, Same, Works;
+        /// Do not wait for the disk: faster, and a power cut loses data. For tests.
+        "unsafe-no-fsync" unsafe_no_fsync: bool = false, Same, Works;
+    }
+
+    "Not in etcd" {
+        /// Keep all data in memory, for tests. It is lost when the server stops. Only --auto-tls
+        /// and --peer-auto-tls write to --data-dir.
+        "in-memory" in_memory: bool = false, Same, Works;
+        /// Memory for values that are also on disk, in bytes: half for the newest ones, half for those
+        /// that are read most often. The others are read when they are needed. 0 means a part of the machine's or container's memory.
+        "value-cache-bytes" value_cache_bytes: u64 = 0, Same, Works;
+        /// Write the URLs that the server listens on to this file, as JSON, when it is ready. Port 0
+        /// is replaced by the actual port. The file is removed when the server stops.
+        "listen-urls-file" listen_urls_file: Option<PathBuf> = None, Same, Works;
+        /// Stop when the process that started the server ends, in whatever way.
+        "exit-with-parent" exit_with_parent: bool = false, Same, Works;
         /// Accepted, and not needed: the data directory of a stopped etcd is opened without it.
         "import-etcd-data" import_etcd_data: bool = false, Same,
             Nothing("the data directory of a stopped etcd is opened without it");
-        /// Do not wait for the disk: faster, and a power cut loses data. For tests.
-        "unsafe-no-fsync" unsafe_no_fsync: bool = false, Same, Works;
     }
 }
 
 /// Returns the feature gates as listed in `--help` under `--feature-gates`.
 pub(super) fn gate_lines() -> Vec<String> {
     let line = |gate: &Gate| {
+        let release = gate.newer_release().map(|release| format!(", from etcd {release}"));
         format!(
-            "{}=true|false ({} - default={})",
+            "{}=true|false ({} - default={}{})",
             gate.name(),
             gate.stage().as_str(),
-            gate.default_state()
+            gate.default_state(),
+            release.unwrap_or_default()
         )
     };
     Gate::ALL.iter().map(line).collect()

@@ -69,3 +69,13 @@ pub(super) fn signed(text: &str) -> Result<i64, NumberError> {
         }
     }
 }
+
+/// Parses a number as Go's command-line flags do. The error is that of Go.
+///
+/// # Errors
+///
+/// If the text is not a number, or does not fit.
+pub fn parse_int(text: &str) -> Result<i64, String> {
+    signed(text)
+        .map_err(|error| format!("strconv.ParseInt: parsing {text:?}: {}", error.strconv_text()))
+}

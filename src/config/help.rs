@@ -47,6 +47,9 @@ pub(super) const USAGE: &str = "Usage:
   kvorum snapshot save|status|restore
     Save, inspect or restore a snapshot, like etcdctl and etcdutl.
 
+  kvorum test-cluster [--members 3] | ACTION
+    Start a cluster for tests, with faults on demand, or apply an action to it.
+
   kvorum version | --version
     Show the version of kvorum, and of etcd whose behaviour it implements.
 
@@ -87,9 +90,6 @@ pub(super) fn flags_by_group() -> String {
             flag::Effect::Works => {}
             flag::Effect::Nothing(why) => {
                 text.push_str(&format!("    Has no effect here: {why}.\n"))
-            }
-            flag::Effect::Refused(why) => {
-                text.push_str(&format!("    Refused unless it is the default: {why}.\n"))
             }
         }
     }

@@ -110,7 +110,7 @@ pub(super) fn parse_with(
         builder.apply_environment(&line.settings, env);
     }
     builder.derive(&exists, default_host);
-    let is_new = !exists(&builder.config.member_dir());
+    let is_new = builder.config.in_memory || !exists(&builder.config.member_dir());
     conclude(builder, is_new)
 }
 

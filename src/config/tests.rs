@@ -83,7 +83,7 @@ fn from_yaml(text: &str) -> Config {
     accepted(run_with(&["--config-file=x.yml"], &[], Some(text))).0
 }
 
-/// The flags of etcd 3.7.1, without deprecated ones.
+/// The flags of etcd 3.7.4, without deprecated ones.
 const ETCD_FLAGS: &str = "
 advertise-client-urls auth-token auth-token-ttl auto-compaction-mode auto-compaction-retention auto-tls
 backend-batch-interval backend-batch-limit backend-bbolt-freelist-type bcrypt-cost
@@ -108,7 +108,8 @@ socket-reuse-port strict-reconfig-check tls-max-version tls-min-version trusted-
 version wal-dir warning-apply-duration warning-unary-request-duration watch-progress-notify-interval";
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 1] = ["import-etcd-data"];
+const OWN_FLAGS: [&str; 5] =
+    ["in-memory", "value-cache-bytes", "listen-urls-file", "exit-with-parent", "import-etcd-data"];
 
 #[test]
 fn the_table_has_every_flag_of_etcd_once() {
@@ -119,6 +120,8 @@ fn the_table_has_every_flag_of_etcd_once() {
     etcd.extend(OWN_FLAGS);
     etcd.sort_unstable();
     assert_eq!(table, etcd);
+    let own = flag::all().filter(|flag| flag.group == flag::OWN_GROUP).map(|flag| flag.name);
+    assert_eq!(own.collect::<Vec<_>>(), OWN_FLAGS);
 }
 
 #[test]
@@ -131,7 +134,7 @@ fn a_flags_name_is_its_fields_name() {
         .filter_map(|line| line.trim().split_once(": ").map(|(field, _)| field))
         .collect();
     let names: Vec<String> = FLAGS.iter().map(|flag| flag.name.replace('-', "_")).collect();
-    let own = ["in_memory", "snapshot_send_bytes_per_sec"];
+    let own = ["snapshot_send_bytes_per_sec"];
     let names: Vec<&str> = names.iter().map(String::as_str).chain(own).collect();
     assert_eq!(fields, names);
 }
@@ -335,11 +338,9 @@ fn the_environment_is_used_unless_a_flag_conflicts() {
             assert!(message.contains(expected), "{message}");
         }
     }
-    let (message, _) = refused(run_with(&[], &[("ETCD_DISCOVERY_PASSWORD", "geheim")], None));
-    assert!(
-        message.contains("--discovery-password=(hidden)") && !message.contains("geheim"),
-        "{message}"
-    );
+    let (_, notices) = accepted(run_with(&[], &[("ETCD_DISCOVERY_PASSWORD", "geheim")], None));
+    let notices = format!("{notices:?}");
+    assert!(notices.contains("(hidden)") && !notices.contains("geheim"), "{notices}");
 }
 
 #[cfg(unix)]
@@ -399,7 +400,7 @@ experimental-initial-corrupt-check: true
 experimental-warning-apply-duration: 7000000
 max-snapshots: 3
 unheard-of: 1
-client-crl-file: /not/a/key
+client-crl-file: /revoked.pem
 ";
     let (got, notices) = accepted(run_with(
         &["--config-file", "x.yml", "--name=ignored", "--snapshot-count=9"],
@@ -425,12 +426,9 @@ client-crl-file: /not/a/key
             "{what}: {notices:?}"
         );
     }
-    for key in ["unheard-of", "client-crl-file"] {
-        assert!(
-            notices.contains(&Notice::FileKeyUnknown { key: key.into() }),
-            "{key}: {notices:?}"
-        );
-    }
+    // etcd has no key for it, and admits clients whose certificates were revoked.
+    assert_eq!(got.client_crl_file, Some(PathBuf::from("/revoked.pem")));
+    assert!(notices.contains(&Notice::FileKeyUnknown { key: "unheard-of".into() }), "{notices:?}");
     let old: Vec<&str> = notices
         .iter()
         .filter_map(|notice| match notice {
@@ -466,7 +464,10 @@ fn mistakes_in_a_file_name_the_file_and_the_key() {
         ("grpc-keepalive-interval: 1.5", "not a whole number of nanoseconds"),
         ("name: [a, b]", "not a single value"),
         ("peer-transport-security: yes", "invalid peer-transport-security"),
-        ("peer-transport-security:\n  allowed-cn: [a]", "key peer-transport-security.allowed-cn"),
+        (
+            "listen-peer-urls: https://127.0.0.1:1\npeer-transport-security:\n  allowed-cn: [a]",
+            "key peer-transport-security.allowed-cn",
+        ),
         ("initial-cluster-state: old", "invalid value \"old\" for initial-cluster-state"),
         (
             "heartbeat-interval: 1000",
@@ -684,7 +685,7 @@ fn help_version_and_commands() {
     let Outcome::Print(version) = run_with(&["--version"], &[("ETCD_NAME", "x")], None) else {
         panic!("no version")
     };
-    assert_eq!(version.lines().next(), Some("etcd Version: 3.7.1"));
+    assert_eq!(version.lines().next(), Some("etcd Version: 3.7.4"));
     assert_eq!(version.lines().count(), 4);
     accepted(run_with(&["--version", "--version=false"], &[], None));
     for command in ["gateway", "grpc-proxy"] {
@@ -699,12 +700,6 @@ fn promises_that_cannot_be_kept_prevent_the_start() {
     for (args, expected) in [
         (&["--client-crl-file=/x"][..], "--client-crl-file requires --trusted-ca-file"),
         (&["--peer-crl-file=/x"], "--peer-crl-file requires --peer-trusted-ca-file"),
-        (
-            &["--discovery-srv=example.com"],
-            "--discovery-srv is refused: neither discovery services nor DNS are asked for members; \
-             name them in --initial-cluster",
-        ),
-        (&["--discovery-endpoints=a", "--discovery-token=b"], "--discovery-endpoints is refused"),
         (&["--discovery-token=b"], "both --discovery-token and --discovery-endpoints must be set"),
         (
             &["--discovery-fallback=proxy"],
@@ -720,6 +715,23 @@ fn promises_that_cannot_be_kept_prevent_the_start() {
         assert_eq!(exit_code, 1);
     }
     accepted(run_with(&["--force-new-cluster"], &[], None));
+}
+
+#[test]
+fn discovery_replaces_the_initial_cluster() {
+    for args in [
+        &["--discovery-srv=example.com"][..],
+        &[
+            "--discovery-srv=example.com",
+            "--discovery-srv-name=x",
+            "--initial-cluster-state=existing",
+        ],
+        &["--discovery-endpoints=a,b", "--discovery-token=t", "--discovery-user=root:geheim"],
+    ] {
+        let (config, notices) = accepted(run_with(args, &[], None));
+        assert!(config.initial_cluster.is_empty(), "{args:?}");
+        assert!(!format!("{notices:?}").contains("geheim"), "{notices:?}");
+    }
 }
 
 #[test]
@@ -789,6 +801,11 @@ fn checks_have_etcds_texts() {
             &["--listen-client-urls=http://127.0.0.1:1"],
             "--advertise-client-urls is required when --listen-client-urls is set explicitly",
         ),
+        // No client can connect to 0.0.0.0.
+        (
+            &["--listen-client-urls=http://0.0.0.0:0"],
+            "--advertise-client-urls is required when --listen-client-urls is set explicitly",
+        ),
         (
             &["--listen-peer-urls=http://example.com:1"],
             "expected IP in URL for binding (http://example.com:1)",
@@ -822,6 +839,10 @@ fn checks_have_etcds_texts() {
             "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint",
         ),
         (
+            &["--enable-distributed-tracing", "--distributed-tracing-sampling-rate=1000001"],
+            "distributed tracing configurition is not valid: (tracing sampling rate must be less than 1000000)",
+        ),
+        (
             &["--tls-min-version=TLS1.1"],
             "unexpected TLS version \"TLS1.1\" (must be one of: TLS1.2, TLS1.3)",
         ),
@@ -838,8 +859,6 @@ fn checks_have_etcds_texts() {
             &["--cipher-suites=TLS_RSA_WITH_AES_128_GCM_SHA256"],
             "this server supports none of the cipher suites",
         ),
-        (&["--cert-file=/c"], "KeyFile and CertFile must both be present[key: , cert: /c]"),
-        (&["--peer-key-file=/k"], "KeyFile and CertFile must both be present[key: /k, cert: ]"),
         (
             &[
                 "--listen-client-urls=https://127.0.0.1:1",
@@ -848,8 +867,6 @@ fn checks_have_etcds_texts() {
             "TLS key/cert (--cert-file, --key-file) must be provided for client url https://127.0.0.1:1 with HTTPS scheme",
         ),
         (&["--listen-metrics-urls=https://127.0.0.1:1"], "must be provided for metrics secure url"),
-        (&["--client-cert-auth"], "--client-cert-auth requires --trusted-ca-file"),
-        (&["--peer-client-cert-auth"], "--peer-client-cert-auth requires --peer-trusted-ca-file"),
         (
             &[
                 "--peer-trusted-ca-file=/ca",
@@ -861,15 +878,6 @@ fn checks_have_etcds_texts() {
         (
             &["--peer-auto-tls", "--peer-trusted-ca-file=/ca"],
             "--peer-auto-tls and --peer-trusted-ca-file are mutually exclusive",
-        ),
-        (
-            &["--client-cert-allowed-hostname=a"],
-            "--client-cert-allowed-hostname requires --trusted-ca-file",
-        ),
-        (&["--peer-cert-allowed-cn=a"], "--peer-cert-allowed-cn requires --peer-trusted-ca-file"),
-        (
-            &["--peer-cert-allowed-hostname=a"],
-            "--peer-cert-allowed-hostname requires --peer-trusted-ca-file",
         ),
         (
             &["--listen-peer-urls=https://127.0.0.1:1"],
@@ -910,10 +918,49 @@ fn checks_have_etcds_texts() {
             "--advertise-client-urls=https://a:0",
             "--auto-tls",
         ],
+        // The server advertises the actual ports.
+        &["--listen-client-urls=http://127.0.0.1:0,http://[::1]:0"],
         &["--listen-client-http-urls=http://localhost:0"],
         &["--tls-min-version="],
     ] {
         accepted(run_with(args, &[], None));
+    }
+}
+
+#[test]
+fn mistakes_in_tls_settings_prevent_the_start_only_if_tls_is_used() {
+    let secure = [
+        "--listen-client-urls=https://127.0.0.1:1",
+        "--advertise-client-urls=https://127.0.0.1:1",
+        "--listen-peer-urls=https://127.0.0.1:2",
+        "--initial-advertise-peer-urls=https://127.0.0.1:2",
+    ];
+    for (flag, expected) in [
+        ("--cert-file=/c", "KeyFile and CertFile must both be present[key: , cert: /c]"),
+        ("--peer-key-file=/k", "KeyFile and CertFile must both be present[key: /k, cert: ]"),
+        ("--client-cert-auth", "--client-cert-auth requires --trusted-ca-file"),
+        ("--peer-client-cert-auth", "--peer-client-cert-auth requires --peer-trusted-ca-file"),
+        (
+            "--client-cert-allowed-hostname=a",
+            "--client-cert-allowed-hostname requires --trusted-ca-file",
+        ),
+        ("--peer-cert-allowed-cn=a", "--peer-cert-allowed-cn requires --peer-trusted-ca-file"),
+        (
+            "--peer-cert-allowed-hostname=a",
+            "--peer-cert-allowed-hostname requires --peer-trusted-ca-file",
+        ),
+    ] {
+        let (message, exit_code) = refusal(&[&secure[..], &[flag]].concat());
+        assert!(message.contains(expected) && message.contains("fix:"), "{flag}\n{message}");
+        assert_eq!(exit_code, 1);
+        let (_, notices) = accepted(run_with(&[flag], &[], None));
+        let is_said = |notice: &Notice| match notice {
+            Notice::Advice { message, .. } => {
+                message.contains(expected) && message.ends_with("because no URL uses TLS")
+            }
+            _ => false,
+        };
+        assert!(notices.iter().any(is_said), "{flag}\n{notices:?}");
     }
 }
 
@@ -951,6 +998,11 @@ fn a_new_member_must_be_in_its_cluster() {
         (
             &["--initial-cluster-state=existing"],
             "could not retrieve cluster information from the given URLs",
+        ),
+        (&["--discovery-srv-name=x"], "set --discovery-srv to the domain"),
+        (
+            &["--discovery-endpoints=a", "--discovery-token=b", "--initial-cluster-state=existing"],
+            "discovery URL should not be set when joining existing initial cluster",
         ),
         (
             &["--initial-cluster-state=existing", "--initial-cluster=b=http://b:1,c=http://c:1"],
@@ -1343,7 +1395,16 @@ fn gates_without_effect_are_reported_when_they_are_switched() {
         ("InitialCorruptCheck=true", &[][..]),
         ("CompactHashCheck=false,FastLeaseKeepAlive=true", &[]),
         ("CompactHashCheck=true,FastLeaseKeepAlive=false", &["FastLeaseKeepAlive=false"]),
-        ("AllBeta=false", &["FastLeaseKeepAlive=false", "TxnModeWriteWithSharedBuffer=false"]),
+        (
+            "AllBeta=false",
+            &[
+                "FastLeaseKeepAlive=false",
+                "NonBlockingDefrag=false",
+                "TxnModeWriteWithSharedBuffer=false",
+            ],
+        ),
+        ("NonBlockingDefrag=true,RaftAsyncStorageWrites=false", &[]),
+        ("RaftAsyncStorageWrites=true", &["RaftAsyncStorageWrites=true"]),
     ] {
         let warnings = config(&[&format!("--feature-gates={gates}")]).validate().unwrap();
         let idle: Vec<&str> = warnings
@@ -1454,10 +1515,11 @@ fn documentation() -> String {
         let key = flag.yaml_path().map(|path| format!("`{path}`")).unwrap_or_default();
         format!("| `--{}` | {default} | {key} | {last} |\n", flag.name)
     };
-    text.push_str(
-        "\n## Flags that work\n\n| flag | default | key in a file | |\n|---|---|---|---|\n",
-    );
-    for flag in flag::all().filter(|flag| flag.effect == Effect::Works) {
+    const HEADER: &str = "\n\n| flag | default | key in a file | |\n|---|---|---|---|\n";
+    let working = || flag::all().filter(|flag| flag.effect == Effect::Works);
+    let is_own = |flag: &&flag::Flag| flag.group == flag::OWN_GROUP;
+    text.push_str(&format!("\n## Flags that work{HEADER}"));
+    for flag in working().filter(|flag| !is_own(flag)) {
         let mut help = flag.help.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ");
         if flag.name == "feature-gates" {
             // The help text already has the syntax, and a bar would end the table cell.
@@ -1466,21 +1528,17 @@ fn documentation() -> String {
         }
         text.push_str(&row(flag, &help));
     }
+    text.push_str(&format!("\n## Flags that etcd does not have{HEADER}"));
+    for flag in working().filter(is_own) {
+        let help = flag.help.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ");
+        text.push_str(&row(flag, &help));
+    }
     text.push_str(
         "\n## Flags that have no effect\n\nThey are accepted, and the log says so when one is set to something else than its default.\n\n\
          | flag | default | key in a file | why |\n|---|---|---|---|\n",
     );
     for flag in flag::all() {
         if let Effect::Nothing(why) = flag.effect {
-            text.push_str(&row(flag, why));
-        }
-    }
-    text.push_str(
-        "\n## Flags that prevent the start\n\nThey promise what this version cannot keep, so anything but the default is refused.\n\n\
-         | flag | default | key in a file | why |\n|---|---|---|---|\n",
-    );
-    for flag in flag::all() {
-        if let Effect::Refused(why) = flag.effect {
             text.push_str(&row(flag, why));
         }
     }

@@ -12,7 +12,7 @@
 //! This module does not resolve names or open connections.
 
 use std::fmt;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::str::FromStr;
 
@@ -146,6 +146,12 @@ impl Url {
     /// Returns the URL exactly as written.
     pub fn as_str(&self) -> &str {
         &self.text
+    }
+
+    /// Whether clients could use this URL to listen on if it had the actual port instead of 0.
+    pub(crate) fn lacks_only_port(&self) -> bool {
+        let address = self.host().and_then(|host| host.parse::<IpAddr>().ok());
+        self.port() == Some(0) && address.is_some_and(|address| !address.is_unspecified())
     }
 
     /// Returns the URL with another port, for a listener that was bound to port 0. A socket file

@@ -19,6 +19,8 @@ const LARGE_QUOTA_BYTES: i64 = 8 << 30;
 /// A request limit above this size causes a warning.
 const LARGE_REQUEST_BYTES: u64 = 10 << 20;
 const MAX_ELECTION_TIMEOUT_MS: u64 = 50_000;
+/// All spans.
+const MAX_SAMPLING_RATE: u64 = 1_000_000;
 
 impl Config {
     /// Runs all checks that do not need access to the machine.
@@ -45,6 +47,8 @@ impl Config {
         check.compaction();
         check.tls();
         check.logging();
+        check.distributed_tracing();
+        check.features();
         if is_new {
             check.new_member();
         }
@@ -113,7 +117,7 @@ impl<'a> Check<'a> {
         });
     }
 
-    /// Reports flags that differ from the default and have no effect, or cannot be supported.
+    /// Reports flags that differ from the default and have no effect.
     fn effects(&mut self) {
         for flag in flag::FLAGS {
             let value = flag.text(&mut self.scratch);
@@ -124,20 +128,11 @@ impl<'a> Check<'a> {
                 Effect::Works if flag.name == "feature-gates" => self.gates(),
                 Effect::Works => {}
                 Effect::Nothing(reason) => {
-                    self.notices.push(Notice::NoEffect { flag: flag.name.to_owned(), value, reason: reason.to_owned() });
-                }
-                Effect::Refused(_) if flag.name == "discovery-fallback" && value == "proxy" => self.problem(
-                    flag.name,
-                    "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
-                    "remove --discovery-fallback",
-                ),
-                Effect::Refused(reason) => {
-                    let default = flag.text(&mut self.defaults);
-                    let fix = match default.as_str() {
-                        "" => format!("remove --{}", flag.name),
-                        default => format!("remove --{} or set it to {default:?}", flag.name),
-                    };
-                    self.problem(flag.name, format!("--{} is refused: {reason}", flag.name), fix);
+                    self.notices.push(Notice::NoEffect {
+                        flag: flag.name.to_owned(),
+                        value,
+                        reason: reason.to_owned(),
+                    });
                 }
             }
         }
@@ -278,6 +273,46 @@ impl<'a> Check<'a> {
         }
         if self.config.enable_log_rotation {
             self.log_rotation();
+        }
+    }
+
+    fn distributed_tracing(&mut self) {
+        let rate = self.config.distributed_tracing_sampling_rate;
+        if self.config.enable_distributed_tracing && rate > MAX_SAMPLING_RATE {
+            self.problem(
+                "distributed-tracing-sampling-rate",
+                "distributed tracing configurition is not valid: (tracing sampling rate must be less than 1000000)",
+                "use 1000000 for all requests",
+            );
+        }
+    }
+
+    /// Refuses settings for parts of the server that are not compiled in. TLS is checked when its files
+    /// are loaded.
+    fn features(&mut self) {
+        let config = self.config;
+        let parts = [
+            (
+                "discovery-srv",
+                !config.discovery_srv.is_empty(),
+                "discovery",
+                cfg!(feature = "discovery"),
+            ),
+            (
+                "enable-distributed-tracing",
+                config.enable_distributed_tracing,
+                "distributed-tracing",
+                cfg!(feature = "distributed-tracing"),
+            ),
+        ];
+        for (flag, is_set, feature, is_built) in parts {
+            if is_set && !is_built {
+                self.problem(
+                    flag,
+                    format!("this program was built without kvorum's feature `{feature}`"),
+                    "add the feature in Cargo.toml, or remove the setting",
+                );
+            }
         }
     }
 

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use super::Engine;
 use crate::auth::tokens::fingerprint;
 use crate::error::Error;
+use crate::pb::kvorumpb::Identity;
 
 /// Denied requests that are logged per [`INTERVAL`]. Further ones are only counted, so that a client
 /// without permission cannot fill the disk with log messages.
@@ -41,33 +42,28 @@ impl Audit {
 }
 
 impl Engine {
-    /// Logs a request that was denied to a client. Other errors are not logged.
-    pub(super) fn note_denied(&self, error: &Error) {
-        self.note_denied_login(error, None);
+    /// Logs a request that was denied to a client, who has proved to be `identity`. Other errors are
+    /// not logged.
+    pub(super) fn note_denied(&self, error: &Error, identity: Option<&Identity>) {
+        self.note(error, identity, None);
     }
 
     /// The same for a client that tried to log in as this user.
     pub(super) fn note_denied_login(&self, error: &Error, login: Option<&str>) {
-        let is_denial = matches!(
-            error,
-            Error::PermissionDenied
-                | Error::UserEmpty
-                | Error::UserNotFound
-                | Error::InvalidAuthToken
-                | Error::AuthFailed
-                | Error::NoPasswordUser
-        );
-        let Some(client) = self.client.as_ref().filter(|_| is_denial) else { return };
+        self.note(error, None, login);
+    }
+
+    fn note(&self, error: &Error, identity: Option<&Identity>, login: Option<&str>) {
+        let Some(client) = self.client.as_ref().filter(|_| is_denial(error)) else { return };
         let (is_logged, omitted) = self.parts.audit.count();
         if !is_logged {
             return;
         }
-        let user = self.identity().ok().flatten().map(|identity| identity.user);
         tracing::warn!(
             target: "kvorum::audit",
             method = client.method.as_ref().map_or("", |method| method.as_str()),
-            login,
-            user = user.filter(|user| !user.is_empty()),
+            login = login.map(without_password),
+            user = user(identity),
             token = client.token.as_deref().map(fingerprint),
             certificate = client.common_name,
             remote = client.remote.map(tracing::field::display),
@@ -77,18 +73,88 @@ impl Engine {
         );
     }
 
-    /// Logs a change of users, roles or members. `change` names the kind, `subject` what it changed.
-    pub(super) fn note_changed(&self, change: &str, subject: &str) {
-        let client = self.client.as_deref();
-        let user = self.identity().ok().flatten().map(|identity| identity.user);
-        tracing::info!(
-            target: "kvorum::audit",
-            change,
-            subject,
-            user = user.filter(|user| !user.is_empty()),
-            certificate = client.and_then(|client| client.common_name.as_deref()),
-            remote = client.and_then(|client| client.remote).map(tracing::field::display),
-            "changed users, roles or members"
-        );
+    /// Makes a change of users, roles or members on behalf of `identity`, and logs it. `change` names
+    /// the kind, and `subject` what is changed.
+    ///
+    /// `work` runs in a task of its own: if the client cancels the call, the change still happens, and
+    /// must be in the log.
+    pub(super) async fn audited<T, W>(
+        &self,
+        change: &'static str,
+        subject: String,
+        identity: Option<Identity>,
+        work: impl FnOnce(Engine, Option<Identity>) -> W,
+    ) -> Result<T, Error>
+    where
+        T: Send + 'static,
+        W: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let (engine, work) = (self.clone(), work(self.clone(), identity.clone()));
+        let task = tokio::spawn(async move {
+            let changed = work.await;
+            engine.note_change(change, &subject, identity.as_ref(), changed.as_ref().err());
+            changed
+        });
+        // This fails only if the runtime shuts down.
+        task.await.unwrap_or(Err(Error::Stopped))
     }
+
+    /// Logs a change that succeeded, or whose result is unknown.
+    fn note_change(
+        &self,
+        change: &str,
+        subject: &str,
+        identity: Option<&Identity>,
+        error: Option<&Error>,
+    ) {
+        let client = self.client.as_deref();
+        let user = user(identity);
+        let certificate = client.and_then(|client| client.common_name.as_deref());
+        let remote = client.and_then(|client| client.remote).map(tracing::field::display);
+        match error {
+            None => tracing::info!(
+                target: "kvorum::audit",
+                change,
+                subject,
+                user,
+                certificate,
+                remote,
+                "changed users, roles or members"
+            ),
+            Some(error) if error.is_ambiguous() => tracing::warn!(
+                target: "kvorum::audit",
+                change,
+                subject,
+                user,
+                certificate,
+                remote,
+                %error,
+                "users, roles or members may have changed, because the result of a request is \
+                 unknown; list them to see"
+            ),
+            Some(_) => {}
+        }
+    }
+}
+
+/// Whether the error means that a client may not do what it asked for.
+pub(super) fn is_denial(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::PermissionDenied
+            | Error::UserEmpty
+            | Error::UserNotFound
+            | Error::InvalidAuthToken
+            | Error::AuthFailed
+            | Error::NoPasswordUser
+    )
+}
+
+/// etcdctl sends `name:password` as the name if it also has `--password`.
+fn without_password(login: &str) -> &str {
+    login.split_once(':').map_or(login, |(name, _)| name)
+}
+
+fn user(identity: Option<&Identity>) -> Option<&str> {
+    identity.map(|identity| identity.user.as_str()).filter(|user| !user.is_empty())
 }

@@ -13,7 +13,7 @@ use super::commit::response;
 use crate::auth::tokens::Tokens;
 use crate::error::Error;
 use crate::pb::etcdserverpb::*;
-use crate::pb::kvorumpb::{AuthChange, auth_change::Change, command::Request};
+use crate::pb::kvorumpb::{AuthChange, Identity, auth_change::Change, command::Request};
 use crate::state::{Access, AuthStore, StateMachine};
 
 /// The longest name of a user or role in bytes. A checkpoint cannot store longer ones.
@@ -30,10 +30,11 @@ macro_rules! changes {
             /// # Errors
             /// etcd's error for the request, or no response from the cluster.
             pub async fn $method(&self, request: $request) -> Result<$response, Error> {
+                let identity = self.authorize(Access::Root)?;
                 let subject: fn(&$request) -> String = $subject;
-                let subject = subject(&request);
-                let header = self.change_auth(Change::$change(request)).await?;
-                self.note_changed(stringify!($method), &subject);
+                let (subject, change) = (subject(&request), Change::$change(request));
+                let kind = stringify!($method);
+                let header = self.change_auth(kind, subject, identity, change).await?;
                 Ok($response { header })
             }
         )+}
@@ -43,7 +44,7 @@ macro_rules! changes {
 changes! {
     /// Enables authentication. The user `root` with the role `root` must exist.
     auth_enable(AuthEnableRequest) -> AuthEnableResponse = Enable(|_| String::new());
-    /// Disables authentication. All tokens become invalid; users and roles remain.
+    /// Disables authentication. Simple tokens become invalid; users and roles remain.
     auth_disable(AuthDisableRequest) -> AuthDisableResponse = Disable(|_| String::new());
     /// Removes a user.
     user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse =
@@ -118,7 +119,7 @@ impl Engine {
             }
             (user.password.clone(), auth.revision())
         };
-        if !self.parts.passwords.verify(password, stored.clone()).await? {
+        if !self.parts.passwords.verify(name, password, stored.clone()).await? {
             return Err(Error::AuthFailed);
         }
         match &self.parts.tokens {
@@ -131,8 +132,8 @@ impl Engine {
                 let secret = state.auth().token_secret(name).filter(|_| is_same);
                 tokens.issue(name, state.applied().index, &secret.ok_or(Error::AuthFailed)?)
             }
-            // As in etcd, there is a response without a token.
-            Tokens::None => Ok(String::new()),
+            // As in etcd.
+            Tokens::None => Err(Error::AuthFailed),
         }
     }
 
@@ -157,14 +158,14 @@ impl Engine {
         &self,
         mut request: AuthUserAddRequest,
     ) -> Result<AuthUserAddResponse, Error> {
-        self.authorize(Access::Root)?;
+        let identity = self.authorize(Access::Root)?;
         let password = std::mem::take(&mut request.password);
         if request.options.is_none_or(|options| !options.no_password) {
             request.hashed_password = self.hashed(password).await?;
         }
         let name = request.name.clone();
-        let header = self.change_auth(Change::UserAdd(request)).await?;
-        self.note_changed("user_add", &name);
+        let change = Change::UserAdd(request);
+        let header = self.change_auth("user_add", name, identity, change).await?;
         Ok(AuthUserAddResponse { header })
     }
 
@@ -176,14 +177,14 @@ impl Engine {
         &self,
         mut request: AuthUserChangePasswordRequest,
     ) -> Result<AuthUserChangePasswordResponse, Error> {
-        self.authorize(Access::Root)?;
+        let identity = self.authorize(Access::Root)?;
         let password = std::mem::take(&mut request.password);
         if !password.is_empty() {
             request.hashed_password = self.hashed(password).await?;
         }
         let name = request.name.clone();
-        let header = self.change_auth(Change::UserChangePassword(request)).await?;
-        self.note_changed("user_change_password", &name);
+        let change = Change::UserChangePassword(request);
+        let header = self.change_auth("user_change_password", name, identity, change).await?;
         Ok(AuthUserChangePasswordResponse { header })
     }
 
@@ -249,8 +250,15 @@ impl Engine {
         read(StateMachine::auth(&state))
     }
 
-    /// Has a change committed. Returns the header of the response.
-    async fn change_auth(&self, change: Change) -> Result<Option<ResponseHeader>, Error> {
+    /// Has a change committed on behalf of `identity`, and logs it. Returns the header of the
+    /// response.
+    async fn change_auth(
+        &self,
+        kind: &'static str,
+        subject: String,
+        identity: Option<Identity>,
+        change: Change,
+    ) -> Result<Option<ResponseHeader>, Error> {
         let is_too_long = match &change {
             Change::UserAdd(request) => request.name.len() > NAME_BYTES_MAX,
             Change::RoleAdd(request) => request.name.len() > NAME_BYTES_MAX,
@@ -260,8 +268,10 @@ impl Engine {
             return Err(Error::RequestTooLarge);
         }
         let request = Request::Auth(AuthChange { change: Some(change) });
-        let identity = self.authorize(Access::Root)?;
-        response!(Auth, self.commit(identity, request).await?)
+        let commit = |engine: Engine, identity| async move {
+            response!(Auth, engine.commit(identity, request).await?)
+        };
+        self.audited(kind, subject, identity, commit).await
     }
 }
 

@@ -14,6 +14,7 @@ use crate::auth::tokens::{SimpleTokens, Tokens};
 use crate::error::Error;
 use crate::pb::kvorumpb::Identity;
 use crate::state::{Access, StateMachine};
+use crate::trace::Trace;
 
 /// What a client sent to prove who it is. It has no `Debug`, so that no token gets into a log.
 #[derive(Clone, Default)]
@@ -31,18 +32,23 @@ pub(crate) struct Credentials {
 impl Engine {
     /// An engine that acts for a client that has proved nothing.
     pub(crate) fn for_anyone(&self) -> Engine {
-        Engine { parts: Arc::clone(&self.parts), client: Some(Arc::default()) }
+        Engine { parts: Arc::clone(&self.parts), client: Some(Arc::default()), trace: None }
     }
 
     /// An engine that acts for the member itself: to undo what a client has done, whose token may have
     /// expired since.
     pub(crate) fn for_member(&self) -> Engine {
-        Engine { parts: Arc::clone(&self.parts), client: None }
+        Engine { parts: Arc::clone(&self.parts), client: None, trace: self.trace.clone() }
     }
 
-    /// An engine that acts for a client. Waits until this member can verify the client's token: it
-    /// may have been issued by a member that has applied more.
-    pub(crate) async fn for_client(&self, credentials: Credentials) -> Engine {
+    /// An engine that acts for a client, in the call `trace` if that is sampled. Waits until this
+    /// member can verify the client's token: it may have been issued by a member that has applied
+    /// more.
+    pub(crate) async fn for_client(
+        &self,
+        credentials: Credentials,
+        trace: Option<Trace>,
+    ) -> Engine {
         let published = &self.parts.shared.published;
         if let (Tokens::Simple(_), Some(token)) = (&self.parts.tokens, &credentials.token)
             && let Some(index) = SimpleTokens::index_of(token)
@@ -52,7 +58,7 @@ impl Engine {
             // token with a higher index is forged, or from before a restore. Do not wait for it.
             let _ = self.linearizable_barrier().await;
         }
-        Engine { parts: Arc::clone(&self.parts), client: Some(Arc::new(credentials)) }
+        Engine { parts: Arc::clone(&self.parts), client: Some(Arc::new(credentials)), trace }
     }
 
     /// The user that the client has proved to be. `None` for the program and the member itself.
@@ -66,29 +72,34 @@ impl Engine {
         if !has_proof || !self.parts.shared.published.is_auth_enabled() {
             return Ok(Some(Identity::default()));
         }
+        let proved = self.proved(client).ok_or(Error::InvalidAuthToken);
+        proved.map(Some).inspect_err(|error| self.note_denied(error, None))
+    }
+
+    /// Returns `None` if the client's token is invalid.
+    pub(super) fn proved(&self, client: &Credentials) -> Option<Identity> {
         let state = self.parts.shared.state.read();
         let auth = state.auth();
         if !auth.is_enabled() {
-            return Ok(Some(Identity::default()));
+            return Some(Identity::default());
         }
         let revision = auth.revision();
-        let proved = match (&client.token, &client.common_name) {
+        let (user, auth_revision) = match (&client.token, &client.common_name) {
             (Some(token), _) => match &self.parts.tokens {
-                Tokens::Simple(tokens) => tokens
-                    .verify(token, |user| auth.token_secret(user))
-                    .map(|user| (user, revision)),
+                Tokens::Simple(tokens) => {
+                    (tokens.verify(token, |user| auth.token_secret(user))?, revision)
+                }
                 Tokens::Jwt(tokens) => {
                     // This can take longer than a write.
                     drop(state);
-                    tokens.verify(token)
+                    tokens.verify(token)?
                 }
-                Tokens::None => None,
+                Tokens::None => return None,
             },
-            (None, Some(name)) if self.parts.client_cert_auth => Some((name.clone(), revision)),
-            (None, _) => Some(Default::default()),
+            (None, Some(name)) if self.parts.client_cert_auth => (name.clone(), revision),
+            (None, _) => return Some(Identity::default()),
         };
-        let (user, auth_revision) = proved.ok_or(Error::InvalidAuthToken)?;
-        Ok(Some(Identity { user, auth_revision }))
+        Some(Identity { user, auth_revision })
     }
 
     /// Checks that the client may do something. Returns the client's identity: the state checks it
@@ -97,27 +108,27 @@ impl Engine {
     /// # Errors
     /// Those of [`Engine::identity`] and [`StateMachine::authorize`].
     pub(super) fn authorize(&self, access: Access<'_>) -> Result<Option<Identity>, Error> {
-        if self.client.is_none() {
-            return Ok(None);
+        let identity = self.identity()?;
+        if identity.is_some() && self.parts.shared.published.is_auth_enabled() {
+            let allowed = self.parts.shared.state.read().authorize(identity.as_ref(), access);
+            allowed.inspect_err(|error| self.note_denied(error, identity.as_ref()))?;
         }
-        let allowed = self.identity().and_then(|identity| {
-            if self.parts.shared.published.is_auth_enabled() {
-                self.parts.shared.state.read().authorize(identity.as_ref(), access)?;
-            }
-            Ok(identity)
-        });
-        allowed.inspect_err(|error| self.note_denied(error))
+        Ok(identity)
     }
 }
 
-/// Checks that no user or role changed since the identity was proved. A read of several steps ends
-/// with this check, as in etcd.
+/// Checks that no user or role changed since the identity was proved. As in etcd, a read ends with
+/// this check. Without it, a read of several steps could return keys that the client may no longer
+/// read. A JSON Web Token can also have a later revision, such as one from before a restore.
 pub(super) fn check_current(
     state: &StateMachine,
     identity: Option<&Identity>,
 ) -> Result<(), Error> {
-    let is_old = |identity: &Identity| identity.auth_revision != state.auth().revision();
-    if state.auth().is_enabled() && identity.is_some_and(is_old) {
+    // A client that has proved nothing has no revision.
+    let is_other = |identity: &Identity| {
+        identity.auth_revision != 0 && identity.auth_revision != state.auth().revision()
+    };
+    if state.auth().is_enabled() && identity.is_some_and(is_other) {
         return Err(Error::AuthOldRevision);
     }
     Ok(())

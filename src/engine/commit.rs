@@ -5,18 +5,20 @@
 use std::time::Instant;
 
 use super::Engine;
+use super::audit::is_denial;
 use crate::error::Error;
 use crate::pb::kvorumpb::Identity;
 use crate::pb::kvorumpb::command::Request;
 use crate::state::Response;
 use crate::state::reconfig::quorum;
+use crate::trace::Trace;
 
 /// Takes the response of the expected kind out of a [`Response`].
 macro_rules! response {
     ($kind:ident, $response:expr) => {
         match $response {
             $crate::state::Response::$kind(response) => Ok(response),
-            other => Err($crate::engine::commit::unexpected(&other)),
+            other => Err($crate::engine::commit::unexpected(stringify!($kind), &other)),
         }
     };
 }
@@ -30,10 +32,26 @@ impl Engine {
         identity: Option<Identity>,
         request: Request,
     ) -> Result<Response, Error> {
+        self.commit_in(self.trace(), identity, request).await
+    }
+
+    /// Like [`Engine::commit`], for a request with its own span.
+    pub(super) async fn commit_in(
+        &self,
+        trace: Option<&Trace>,
+        identity: Option<Identity>,
+        request: Request,
+    ) -> Result<Response, Error> {
         let began = Instant::now();
-        let proposed = self.parts.proposer.propose_for(identity, request).await;
+        // A change of users can also fail because the user that it names does not exist.
+        let names_user = matches!(request, Request::Auth(_));
+        let proposed = self.parts.proposer.propose_for(identity, trace, request).await;
         let mut response = proposed.map_err(|error| {
-            self.note_denied(&error);
+            if is_denial(&error) && (!names_user || error == Error::PermissionDenied) {
+                // Determined again, because copying it for each write would cost more.
+                let identity = self.client.as_ref().and_then(|client| self.proved(client));
+                self.note_denied(&error, identity.as_ref());
+            }
             self.explained(error, began)
         })?;
         if let Some(header) = response.header_mut() {
@@ -62,9 +80,10 @@ impl Engine {
 
 /// Reports a bug: a command received the response of another kind. Returns an error, so that no
 /// client is told that its write succeeded.
-pub(super) fn unexpected(response: &Response) -> Error {
+pub(super) fn unexpected(expected: &str, response: &Response) -> Error {
     tracing::error!(
-        ?response,
+        expected,
+        received = response.kind(),
         "a command received the response of another command; please report this bug"
     );
     Error::Stopped

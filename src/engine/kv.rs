@@ -4,8 +4,8 @@
 
 use std::time::Instant;
 
-use super::Engine;
 use super::commit::response;
+use super::{Engine, spans};
 use crate::error::Error;
 use crate::metrics::Op;
 use crate::mvcc::Store;
@@ -23,6 +23,7 @@ impl Engine {
     /// [`Error::Compacted`], [`Error::FutureRevision`], or an invalid request.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         check::check_range(&request)?;
+        let _span = self.span("range", || spans::range(&request));
         let began = Instant::now();
         let answered = self.read_range(request).await;
         let durations = &self.parts.shared.metrics.server_request_duration_seconds;
@@ -38,7 +39,10 @@ impl Engine {
         let begin =
             |store: &Store| RangeScan::new(request, store.revision(), store.compact_revision());
         let scanned = self.scanned(access, begin, RangeScan::at, RangeScan::step).await;
-        let read = scanned.map(RangeScan::finish);
+        let read = match scanned {
+            Ok(scan) => self.read_records(scan.finish()).await,
+            Err(error) => Err(error),
+        };
         let metrics = &self.parts.shared.metrics;
         metrics.server_range_duration_seconds.observe(read.is_ok(), began.elapsed());
         metrics.mvcc_range_total.inc();
@@ -54,9 +58,12 @@ impl Engine {
     /// cluster.
     pub async fn put(&self, request: PutRequest) -> Result<PutResponse, Error> {
         check::check_put(&request)?;
+        let span = self.span("put", || spans::put(&request));
         let identity = self.authorize(Access::User)?;
         self.reserve(check::put_cost(&request)).await?;
-        response!(Put, self.commit(identity, Request::Put(request)).await?)
+        let request = Request::Put(request);
+        let put = response!(Put, self.commit_in(span.as_deref(), identity, request).await?)?;
+        self.read_records(put).await
     }
 
     /// Deletes the keys of a range, in one revision.
@@ -68,8 +75,11 @@ impl Engine {
         request: DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, Error> {
         check::check_delete_range(&request)?;
+        let span = self.span("delete_range", || spans::delete_range(&request));
         let identity = self.authorize(Access::User)?;
-        response!(DeleteRange, self.commit(identity, Request::DeleteRange(request)).await?)
+        let request = Request::DeleteRange(request);
+        let committed = self.commit_in(span.as_deref(), identity, request).await?;
+        self.read_records(response!(DeleteRange, committed)?).await
     }
 
     /// Evaluates the comparisons and then runs one of the two operation lists, all in one revision.
@@ -79,6 +89,7 @@ impl Engine {
     /// [`Error::NoSpace`], or no response from the cluster.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
         check::check_txn(&request, self.parts.limits.max_txn_ops)?;
+        let span = self.span("txn", || spans::txn(&request));
         let response = if check::is_txn_read_only(&request) {
             self.read_txn(&request).await?
         } else {
@@ -86,7 +97,9 @@ impl Engine {
             if check::txn_has_put(&request) {
                 self.reserve(check::txn_write_cost(&request)).await?;
             }
-            response!(Txn, self.commit(identity, Request::Txn(request)).await?)?
+            let request = Request::Txn(request);
+            let committed = self.commit_in(span.as_deref(), identity, request).await?;
+            self.read_records(response!(Txn, committed)?).await?
         };
         self.parts.shared.metrics.mvcc_txn_total.inc();
         Ok(response)
@@ -95,12 +108,13 @@ impl Engine {
     async fn read_txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         self.before_read(check::is_txn_serializable(request)).await?;
         let began = Instant::now();
+        self.prefetch(request).await;
         let begin = |store: &Store| TxnScan::new(store, request);
         let access = Access::Txn(request);
         let scanned = self.scanned(access, begin, TxnScan::at, TxnScan::step).await;
         let durations = &self.parts.shared.metrics.server_request_duration_seconds;
         durations.observe(Op::ReadonlyTxn, scanned.is_ok(), began.elapsed());
-        let mut response = scanned?.finish();
+        let mut response = self.read_records(scanned?.finish()).await?;
         self.complete(&mut response.header);
         Ok(response)
     }
@@ -113,8 +127,10 @@ impl Engine {
     /// [`Error::Compacted`], [`Error::FutureRevision`]. With `physical`, also [`Error::Stopped`];
     /// the compaction is in force then.
     pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Error> {
+        let span = self.span("compact", || spans::compact(&request));
         let identity = self.authorize(Access::Root)?;
-        let compacted = self.commit(identity, Request::Compaction(request)).await;
+        let committing = self.commit_in(span.as_deref(), identity, Request::Compaction(request));
+        let compacted = committing.await;
         if request.physical && matches!(compacted, Ok(_) | Err(Error::Compacted)) {
             // As in etcd, a repeated compaction waits until the first one has finished.
             let revision = match compacted {

@@ -5,14 +5,17 @@
 
 use std::time::Duration;
 
-use super::Engine;
 use super::commit::response;
+use super::{Engine, spans};
 use crate::error::Error;
 use crate::lease::{self, Lease};
 use crate::net::{Client, refusal};
 use crate::pb::etcdserverpb::*;
-use crate::pb::kvorumpb::command::Request;
+use crate::pb::kvorumpb::{Identity, command::Request};
 use crate::state::{Access, check};
+
+/// Leases listed per hold of the state's lock.
+const LEASES_PER_STEP: usize = 1024;
 
 impl Engine {
     /// Grants a lease. A TTL below the minimum is raised; the response has the actual TTL.
@@ -31,8 +34,9 @@ impl Engine {
         let ttl = request.ttl.max(min);
         self.reserve(check::LEASE_COST_BYTES).await?;
         let id = if request.id == 0 { random_lease_id()? } else { request.id };
-        let request = LeaseGrantRequest { ttl, id };
-        response!(LeaseGrant, self.commit(identity, Request::LeaseGrant(request)).await?)
+        let span = self.span("lease_grant", || spans::lease_grant(id, request.ttl));
+        let request = Request::LeaseGrant(LeaseGrantRequest { ttl, id });
+        response!(LeaseGrant, self.commit_in(span.as_deref(), identity, request).await?)
     }
 
     /// Revokes a lease and deletes its keys, in one revision.
@@ -43,8 +47,10 @@ impl Engine {
         &self,
         request: LeaseRevokeRequest,
     ) -> Result<LeaseRevokeResponse, Error> {
+        let span = self.span("lease_revoke", || spans::lease(request.id));
         let identity = self.authorize(Access::User)?;
-        response!(LeaseRevoke, self.commit(identity, Request::LeaseRevoke(request)).await?)
+        let request = Request::LeaseRevoke(request);
+        response!(LeaseRevoke, self.commit_in(span.as_deref(), identity, request).await?)
     }
 
     /// Renews a lease at the leader. A TTL of 0 in the response means that the lease does not
@@ -54,6 +60,7 @@ impl Engine {
     /// [`Error::Timeout`], [`Error::Stopped`].
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         self.serializable_check()?;
+        let _span = self.span("lease_renew", || spans::lease(id));
         self.authorize(Access::WriteLease(id))?;
         let header = Some(self.header());
         let there = |mut client: Client| async move {
@@ -99,7 +106,7 @@ impl Engine {
                     response.keys.iter().try_for_each(|key| may(Access::Read(key, b"")))
                 })
             };
-            allowed.inspect_err(|error| self.note_denied(error))?;
+            allowed.inspect_err(|error| self.note_denied(error, identity.as_ref()))?;
         }
         Ok(LeaseTimeToLiveResponse { header: Some(self.header()), ..response })
     }
@@ -138,8 +145,12 @@ impl Engine {
         &self,
         _request: LeaseLeasesRequest,
     ) -> Result<LeaseLeasesResponse, Error> {
-        self.authorize(Access::ReadLeases)?;
-        let ids: Vec<i64> = self.parts.shared.state.read().lessor().iter().map(Lease::id).collect();
+        let identity = self.authorize(Access::User)?;
+        let mut ids = Vec::new();
+        while self.list_leases(identity.as_ref(), &mut ids)? {
+            // Let other tasks on this thread run first.
+            tokio::task::yield_now().await;
+        }
         // Look up each lease separately and without the state's lock, so that keepalives and writes
         // can continue.
         let left = |id| (self.parts.shared.leases.remaining(id), id);
@@ -147,6 +158,27 @@ impl Engine {
         leases.sort_unstable();
         let leases = leases.into_iter().map(|(_, id)| LeaseStatus { id }).collect();
         Ok(LeaseLeasesResponse { header: Some(self.header()), leases })
+    }
+
+    /// Appends the next leases to `ids`, if the client may read all their keys. Returns whether there
+    /// may be more.
+    fn list_leases(&self, identity: Option<&Identity>, ids: &mut Vec<i64>) -> Result<bool, Error> {
+        let listed = {
+            let state = self.parts.shared.state.read();
+            let next: Box<dyn Iterator<Item = &Lease>> = match ids.last() {
+                None => Box::new(state.lessor().iter()),
+                Some(last) => Box::new(state.lessor().iter_after(*last)),
+            };
+            let before = ids.len();
+            next.take(LEASES_PER_STEP)
+                .try_for_each(|lease| {
+                    state.authorize(identity, Access::ReadLease(lease.id()))?;
+                    ids.push(lease.id());
+                    Ok(())
+                })
+                .map(|()| ids.len() - before == LEASES_PER_STEP)
+        };
+        listed.inspect_err(|error| self.note_denied(error, identity))
     }
 }
 

@@ -25,14 +25,6 @@ impl Engine {
         response!(Alarm, self.commit(identity, Request::Alarm(request)).await?)
     }
 
-    /// Checks that the client may change the cluster's version.
-    ///
-    /// # Errors
-    /// Those of [`Engine::authorize`].
-    pub(crate) fn check_downgrade(&self) -> Result<(), Error> {
-        self.authorize(Access::Root).map(drop)
-    }
-
     /// The active alarms that this member knows.
     pub fn alarms(&self) -> Vec<AlarmMember> {
         self.parts.shared.state.read().alarms(AlarmType::None)
@@ -63,6 +55,7 @@ impl Engine {
             let in_use = state.store().size_in_use_bytes();
             (state.alarms(AlarmType::None), state.applied(), in_use)
         };
+        let target = self.downgrade_target();
         let mut errors: Vec<String> = Vec::new();
         if role.leader == 0 {
             errors.push(Error::NoLeader.to_string());
@@ -84,9 +77,12 @@ impl Engine {
             errors,
             db_size_in_use: in_use.max(1),
             is_learner: self.is_learner(),
-            storage_version: self.parts.versions.storage.to_owned(),
+            storage_version: self.storage_version(),
             db_size_quota: self.parts.limits.quota_bytes,
-            downgrade_info: Some(DowngradeInfo::default()),
+            downgrade_info: Some(DowngradeInfo {
+                enabled: target.is_some(),
+                target_version: target.unwrap_or_default(),
+            }),
         })
     }
 
@@ -150,7 +146,8 @@ impl Engine {
     async fn work_out(&self, job: HashJob) -> Result<KeyValueHash, Error> {
         let engine = self.clone();
         let worked = tokio::task::spawn_blocking(move || work_out(&engine.parts.shared.state, job));
-        worked.await.map_err(|_| Error::Stopped)?.ok_or(Error::Compacted)
+        let hashed = worked.await.map_err(|_| Error::Stopped)?;
+        hashed.inspect_err(|error| self.note_unreadable(error))
     }
 
     /// Rewrites the checkpoint to return the space of deleted and compacted data to the filesystem.

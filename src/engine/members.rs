@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::net::{Client, refusal};
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::{
-    MemberChange, MemberPublish, MemberRecord, command::Request, member_change::Change,
+    Identity, MemberChange, MemberPublish, MemberRecord, command::Request, member_change::Change,
 };
 use crate::state::Access;
 use crate::state::members::member_id;
@@ -36,10 +36,10 @@ impl Engine {
         &self,
         request: MemberListRequest,
     ) -> Result<MemberListResponse, Error> {
-        self.authorize(Access::User)?;
         if request.linearizable {
             self.linearizable_barrier().await?;
         }
+        self.authorize(Access::User)?;
         let members = self.parts.shared.state.read().members().list();
         Ok(MemberListResponse { header: self.cluster_header(), members })
     }
@@ -82,7 +82,7 @@ impl Engine {
     /// cluster.
     pub async fn member_add(&self, request: MemberAddRequest) -> Result<MemberAddResponse, Error> {
         let mut peer_urls = reconfig::peer_urls(&request.peer_ur_ls)?;
-        self.authorize(Access::Root)?;
+        let identity = self.authorize(Access::Root)?;
         peer_urls.sort_unstable();
         let is_learner = request.is_learner;
         self.strictly(|view| view.may_add(is_learner))?;
@@ -91,8 +91,10 @@ impl Engine {
         let record = MemberRecord { id, peer_urls, is_learner, ..MemberRecord::default() };
         let member = Some(Member::from(&record));
         let max_learners = is_learner.then_some(self.parts.limits.max_learners);
-        let members = self.change_members(Change::Add(record), max_learners).await?;
-        self.note_changed("member_add", &format!("{id:x}"));
+        let add = |engine: Engine, identity| async move {
+            engine.change_members(identity, Change::Add(record), max_learners).await
+        };
+        let members = self.audited("member_add", format!("{id:x}"), identity, add).await?;
         Ok(MemberAddResponse { header: self.cluster_header(), member, members })
     }
 
@@ -106,10 +108,13 @@ impl Engine {
         &self,
         request: MemberRemoveRequest,
     ) -> Result<MemberRemoveResponse, Error> {
-        self.authorize(Access::Root)?;
-        self.strictly(|view| view.may_remove(request.id))?;
-        let members = self.change_members(Change::Remove(request.id), None).await?;
-        self.note_changed("member_remove", &format!("{:x}", request.id));
+        let identity = self.authorize(Access::Root)?;
+        let id = request.id;
+        self.strictly(|view| view.may_remove(id))?;
+        let remove = |engine: Engine, identity| async move {
+            engine.change_members(identity, Change::Remove(id), None).await
+        };
+        let members = self.audited("member_remove", format!("{id:x}"), identity, remove).await?;
         Ok(MemberRemoveResponse { header: self.cluster_header(), members })
     }
 
@@ -122,7 +127,7 @@ impl Engine {
         &self,
         request: MemberUpdateRequest,
     ) -> Result<MemberUpdateResponse, Error> {
-        self.authorize(Access::Root)?;
+        let identity = self.authorize(Access::Root)?;
         let MemberUpdateRequest { id, peer_ur_ls } = request;
         let change =
             |peer_urls| Change::Update(MemberRecord { id, peer_urls, ..MemberRecord::default() });
@@ -131,8 +136,11 @@ impl Engine {
             // So report etcd's other errors first, and then the invalid URL.
             self.parts.shared.state.read().members().check(&change(peer_ur_ls)).err().unwrap_or(bad)
         })?;
-        let members = self.change_members(change(peer_urls), None).await?;
-        self.note_changed("member_update", &format!("{id:x}"));
+        let change = change(peer_urls);
+        let update = |engine: Engine, identity| async move {
+            engine.change_members(identity, change, None).await
+        };
+        let members = self.audited("member_update", format!("{id:x}"), identity, update).await?;
         Ok(MemberUpdateResponse { header: self.cluster_header(), members })
     }
 
@@ -146,21 +154,28 @@ impl Engine {
         &self,
         request: MemberPromoteRequest,
     ) -> Result<MemberPromoteResponse, Error> {
-        self.authorize(Access::Root)?;
-        let there = |mut client: Client| async move {
-            refusal::answered(client.member_promote(request).await)
+        let identity = self.authorize(Access::Root)?;
+        let id = request.id;
+        let promote = |engine: Engine, identity: Option<Identity>| async move {
+            let there = |mut client: Client| async move {
+                refusal::answered(client.member_promote(request).await)
+            };
+            engine.at_leader(|| engine.promote_here(identity.clone(), id), there).await
         };
-        let response = self.at_leader(|| self.promote_here(request.id), there).await?;
-        self.note_changed("member_promote", &format!("{:x}", request.id));
+        let response = self.audited("member_promote", format!("{id:x}"), identity, promote).await?;
         Ok(MemberPromoteResponse { header: self.cluster_header(), ..response })
     }
 
-    /// Promotes a learner if this member is the leader.
+    /// Promotes a learner on behalf of `identity` if this member is the leader.
     ///
     /// # Errors
     /// The errors of [`Engine::member_promote`], and [`Error::NotLeader`].
-    pub(crate) async fn promote_here(&self, id: u64) -> Result<MemberPromoteResponse, Error> {
-        let promoted = self.promote(id).await;
+    pub(crate) async fn promote_here(
+        &self,
+        identity: Option<Identity>,
+        id: u64,
+    ) -> Result<MemberPromoteResponse, Error> {
+        let promoted = self.promote(identity, id).await;
         let metrics = &self.parts.shared.metrics;
         match &promoted {
             Ok(_) => metrics.server_learner_promote_successes.inc(),
@@ -174,7 +189,7 @@ impl Engine {
         Ok(MemberPromoteResponse { header: self.cluster_header(), members })
     }
 
-    async fn promote(&self, id: u64) -> Result<Vec<Member>, Error> {
+    async fn promote(&self, identity: Option<Identity>, id: u64) -> Result<Vec<Member>, Error> {
         let published = &self.parts.shared.published;
         let committed = published.committed();
         let applied = self.wait_for(&published.applied, |applied| *applied >= committed);
@@ -191,7 +206,7 @@ impl Engine {
             return Err(Error::LearnerNotReady);
         }
         self.strictly(|view| view.may_promote())?;
-        self.change_members(Change::Promote(id), None).await
+        self.change_members(identity, Change::Promote(id), None).await
     }
 
     /// Whether a learner has caught up. False if raft does not know it or this member is not the
@@ -220,15 +235,15 @@ impl Engine {
         })
     }
 
-    /// Has a membership change committed, unless it would exceed `max_learners`. Returns all
-    /// members as of the change.
+    /// Has a membership change committed on behalf of `identity`, unless it would exceed
+    /// `max_learners`. Returns all members as of the change.
     async fn change_members(
         &self,
+        identity: Option<Identity>,
         change: Change,
         max_learners: Option<u64>,
     ) -> Result<Vec<Member>, Error> {
         let request = Request::MemberChange(MemberChange { change: Some(change), max_learners });
-        let identity = self.authorize(Access::Root)?;
         response!(Members, self.commit(identity, request).await?)
     }
 

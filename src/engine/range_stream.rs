@@ -10,6 +10,9 @@
 //! - If the client takes no message for [`STREAM_STALL_MAX`], the pin is released. When the client
 //!   reads again, the stream continues unless a compaction has passed its revision; then it ends
 //!   with "compacted". In etcd, every stream ends this way when a compaction passes its revision.
+//!
+//! As in etcd, the stream of a client with a user ends with [`Error::AuthOldRevision`] when any user
+//! or role changes. The client may no longer be allowed to read the rest.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -17,13 +20,16 @@ use std::time::Duration;
 use tokio::sync::mpsc::{self, Permit};
 use tokio::time::{Instant, timeout};
 
-use super::Engine;
+use super::caller::check_current;
 use super::read::KEYS_PER_STEP;
+use super::{Engine, spans};
 use crate::error::Error;
 use crate::pb::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
+use crate::pb::kvorumpb::Identity;
 use crate::snapshot::pins::ClientPin;
 use crate::state::chunks::{Chunks, Ready};
 use crate::state::{Access, check};
+use crate::trace::Span;
 
 /// Messages that wait for a slow client.
 const STREAM_MESSAGES_MAX: usize = 4;
@@ -38,9 +44,12 @@ type Message = Result<RangeStreamResponse, Error>;
 /// The state of one streamed range.
 struct Reader {
     engine: Engine,
+    identity: Option<Identity>,
     chunks: Chunks,
     pin: ClientPin,
     messages: mpsc::Sender<Message>,
+    /// Ends with the stream.
+    _span: Option<Span>,
 }
 
 impl Engine {
@@ -58,8 +67,9 @@ impl Engine {
         request: RangeRequest,
     ) -> Result<mpsc::Receiver<Message>, Error> {
         check::check_range_stream(&request)?;
+        let span = self.span("range_streaming", || spans::range_stream(&request));
         self.before_read(request.serializable).await?;
-        let identity = self.identity().inspect_err(|error| self.note_denied(error))?;
+        let identity = self.identity()?;
         let (messages, receiver) = mpsc::channel(STREAM_MESSAGES_MAX);
         let begun = {
             let state = self.parts.shared.state.read();
@@ -71,8 +81,11 @@ impl Engine {
                 Ok((chunks, pin))
             })
         };
-        let (chunks, pin) = begun.inspect_err(|error| self.note_denied(error))?;
-        tokio::spawn(Reader { engine: self.clone(), chunks, pin, messages }.run());
+        let (chunks, pin) =
+            begun.inspect_err(|error| self.note_denied(error, identity.as_ref()))?;
+        let engine = self.clone();
+        let reader = Reader { engine, identity, chunks, pin, messages, _span: span };
+        tokio::spawn(reader.run());
         Ok(receiver)
     }
 }
@@ -83,35 +96,46 @@ impl Reader {
             let ready = {
                 let state = self.engine.parts.shared.state.read();
                 let store = state.store();
-                self.pin.is_readable(store).then(|| self.chunks.step(store, KEYS_PER_STEP))
+                check_current(&state, self.identity.as_ref()).and_then(|()| {
+                    let is_readable = self.pin.is_readable(store);
+                    let step = is_readable.then(|| self.chunks.step(store, KEYS_PER_STEP));
+                    step.ok_or(Error::Compacted)
+                })
             };
             match ready {
-                Some(Ready::Nothing) => {
+                Ok(Ready::Nothing) => {
                     // Let other tasks on this thread run first.
                     tokio::task::yield_now().await;
                     if self.messages.is_closed() {
                         return;
                     }
                 }
-                Some(Ready::Message) => {
-                    let response = self.chunks.take();
+                Ok(Ready::Message) => {
+                    let message = self.engine.read_records(self.chunks.take()).await;
                     let Some(room) = room(&self.engine, &self.messages, &mut self.pin).await else {
                         return;
                     };
-                    room.send(Ok(message(response)));
+                    let has_failed = message.is_err();
+                    room.send(message.map(as_message));
+                    if has_failed {
+                        return;
+                    }
                 }
-                Some(Ready::Last) => break,
-                None => {
-                    let _ = self.messages.send(Err(Error::Compacted)).await;
+                Ok(Ready::Last) => break,
+                Err(error) => {
+                    let _ = self.messages.send(Err(error)).await;
                     return;
                 }
             }
             self.pin.release_if_too_much(&self.engine.parts.shared.state);
         }
         drop(self.pin);
-        let mut last = self.chunks.finish();
-        self.engine.complete(&mut last.header);
-        let _ = self.messages.send(Ok(message(last))).await;
+        let last = self.engine.read_records(self.chunks.finish()).await;
+        let last = last.map(|mut last| {
+            self.engine.complete(&mut last.header);
+            as_message(last)
+        });
+        let _ = self.messages.send(last).await;
     }
 }
 
@@ -135,6 +159,6 @@ async fn room<'a>(
     }
 }
 
-fn message(response: RangeResponse) -> RangeStreamResponse {
+fn as_message(response: RangeResponse) -> RangeStreamResponse {
     RangeStreamResponse { range_response: Some(response) }
 }

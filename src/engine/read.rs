@@ -6,12 +6,19 @@
 //! requests run between the steps. All steps read the same revision. It is pinned until the last
 //! step, so that a compaction does not remove it.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
+
 use super::Engine;
 use super::caller::check_current;
 use crate::error::Error;
+use crate::kv::{self, Kv, Place, ReadCache};
 use crate::mvcc::Store;
+use crate::pb::etcdserverpb::TxnRequest;
 use crate::state::Access;
-use crate::state::txn::Step;
+use crate::state::answer::Answer;
+use crate::state::txn::{NeededValues, Step};
 
 /// Keys read per hold of the state's lock; takes well under a millisecond.
 pub(super) const KEYS_PER_STEP: usize = 4096;
@@ -40,6 +47,71 @@ impl Engine {
         if is_over { Err(Error::Stopped) } else { Ok(()) }
     }
 
+    /// Returns the response of an answer. Reads the records that are on disk, without delaying other
+    /// requests: on a thread that may block, unless they are few and in the page cache.
+    pub(super) async fn read_records<A>(&self, mut answer: A) -> Result<A::Response, Error>
+    where
+        A: Answer + Send + 'static,
+        A::Response: Send + 'static,
+    {
+        let (mut on_disk, mut bytes) = (0, 0);
+        answer.visit(&mut |kv| {
+            if kv.in_memory().is_none() {
+                (on_disk, bytes) = (on_disk + 1, bytes + kv.len());
+            }
+        });
+        // Lists do not pass the cache.
+        let (cache, is_short) = (&self.parts.read_cache, kv::is_short_read(on_disk, bytes));
+        let mut must_wait = !is_short;
+        if on_disk > 0 && is_short {
+            answer.visit(&mut |kv| must_wait |= !load(cache, kv, Place::read_now));
+        }
+        let read = if must_wait {
+            let cache = Arc::clone(cache);
+            let reading = tokio::task::spawn_blocking(move || {
+                if is_short {
+                    // After an error, the response reads the record again and reports it.
+                    answer.visit(&mut |kv| _ = load(&cache, kv, |place| place.read().ok()));
+                }
+                answer.response()
+            });
+            reading.await.map_err(|_| Error::Stopped)?
+        } else {
+            answer.response()
+        };
+        let read = read.map_err(|error| Error::Unreadable(error.to_string()));
+        read.inspect_err(|error| self.note_unreadable(error))
+    }
+
+    /// Reads the values that a transaction compares into the page cache: see [`NeededValues`].
+    pub(super) async fn prefetch(&self, request: &TxnRequest) {
+        let mut needed = NeededValues::default();
+        needed.add_txn(request);
+        if needed.is_empty() {
+            return;
+        }
+        // A client that will be refused causes no reads.
+        let identity = self.client.as_ref().map(|client| self.proved(client).unwrap_or_default());
+        let mut kvs = {
+            let state = self.parts.shared.state.read();
+            let Ok(()) = state.authorize(identity.as_ref(), Access::Txn(request)) else { return };
+            needed.on_disk(state.store())
+        };
+        if !kv::is_short_read(kvs.len(), kvs.iter().map(Kv::len).sum())
+            || !kvs.iter_mut().all(Kv::load_now)
+        {
+            // An error means that the runtime stops.
+            let _ = tokio::task::spawn_blocking(move || kv::prefetch(&kvs)).await;
+        }
+    }
+
+    /// Stops the member if this error means that a version cannot be read from its disk.
+    pub(super) fn note_unreadable(&self, error: &Error) {
+        if let Error::Unreadable(error) = error {
+            self.parts.shared.fault.raise("read", error);
+        }
+    }
+
     /// Creates a scan with `begin` and runs all its steps. Writes continue between the steps. The
     /// revision `at` that the scan reads is pinned. The client needs `access` to what is read.
     pub(super) async fn scanned<S>(
@@ -49,17 +121,18 @@ impl Engine {
         at: fn(&S) -> i64,
         step: fn(&mut S, &Store, usize) -> Step,
     ) -> Result<S, Error> {
-        let identity = self.identity().inspect_err(|error| self.note_denied(error))?;
+        let identity = self.identity()?;
         let (mut scan, pin) = {
             let state = self.parts.shared.state.read();
             let allowed = state.authorize(identity.as_ref(), access);
             if let Err(error) = allowed {
                 drop(state);
-                self.note_denied(&error);
+                self.note_denied(&error, identity.as_ref());
                 return Err(error);
             }
+            check_current(&state, identity.as_ref())?;
             let store = state.store();
-            let mut scan = begin(store)?;
+            let mut scan = begin(store).inspect_err(|error| self.note_unreadable(error))?;
             if step(&mut scan, store, KEYS_PER_STEP) == Step::Done {
                 return Ok(scan);
             }
@@ -70,13 +143,20 @@ impl Engine {
             // Let other tasks on this thread run first.
             tokio::task::yield_now().await;
             let state = self.parts.shared.state.read();
+            check_current(&state, identity.as_ref())?;
             if pin.is_lost() {
                 return Err(Error::Compacted);
             }
             if step(&mut scan, state.store(), KEYS_PER_STEP) == Step::Done {
-                check_current(&state, identity.as_ref())?;
                 return Ok(scan);
             }
         }
     }
+}
+
+/// Takes a record from the cache, or reads it and adds it. Returns whether it is in memory now.
+fn load(cache: &ReadCache, kv: &mut Kv, read: fn(&Place) -> Option<Bytes>) -> bool {
+    let Kv::Disk(place) = &*kv else { return true };
+    let read = || read(place).inspect(|read| cache.insert(place, read.clone()));
+    cache.get(place).or_else(read).map(|found| *kv = Kv::Memory(found)).is_some()
 }

@@ -15,7 +15,8 @@ use crate::state::Access;
 /// A snapshot file in blobs; see [`Engine::snapshot`].
 pub struct Snapshot {
     revision: i64,
-    version: &'static str,
+    /// The storage version.
+    version: String,
     blobs: Blobs,
     /// Becomes ready when the server begins to stop.
     stopping: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -58,7 +59,7 @@ impl Engine {
             // An error means that the sender was dropped, so the server has stopped.
             let _ = stopping.wait_for(|stopping| *stopping).await;
         });
-        let version = self.parts.versions.storage;
+        let version = self.storage_version();
         Ok(Snapshot { revision, version, blobs, stopping, progress: Progress::Database })
     }
 }
@@ -111,7 +112,7 @@ impl Snapshot {
             header: None,
             remaining_bytes,
             blob: bytes,
-            version: self.version.to_owned(),
+            version: self.version.clone(),
         })))
     }
 }

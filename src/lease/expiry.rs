@@ -234,6 +234,11 @@ impl Expiry {
         self.entries.get(&id).is_some_and(|entry| entry.deadline <= now)
     }
 
+    /// Whether any lease has expired, reported or not.
+    pub fn has_due(&self, now: Duration) -> bool {
+        self.entries.values().any(|entry| entry.deadline <= now)
+    }
+
     /// Returns up to `max` expired leases, longest overdue first. Each is reported again after
     /// [`REVOKE_RETRY`] unless [`Expiry::forget`] was called for it.
     pub fn expired(&mut self, now: Duration, max: usize) -> Vec<i64> {

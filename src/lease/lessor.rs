@@ -33,7 +33,7 @@ impl Lease {
     }
 
     /// The keys that will be deleted with the lease, ascending.
-    pub fn keys(&self) -> impl ExactSizeIterator<Item = &Bytes> {
+    pub fn keys(&self) -> impl ExactSizeIterator<Item = &Bytes> + DoubleEndedIterator {
         self.keys.iter()
     }
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus::{Histogram, IntCounter, Registry};
-use prost_reflect::DescriptorPool;
+use prost::Message as _;
+use prost_types::FileDescriptorSet;
 
 use super::register::{counter_vec, histogram_vec};
 
@@ -92,12 +93,20 @@ impl Grpc {
             })
             .transpose()?;
 
-        let pool = DescriptorPool::decode(crate::pb::DESCRIPTORS)
+        let files = FileDescriptorSet::decode(crate::pb::DESCRIPTORS)
             .map_err(|error| prometheus::Error::Msg(error.to_string()))?;
+        let services = files.file.iter().flat_map(|file| {
+            file.service
+                .iter()
+                .map(|service| (format!("{}.{}", file.package(), service.name()), service))
+        });
+        let methods = services.flat_map(|(name, service)| {
+            service.method.iter().map(move |method| (name.clone(), method))
+        });
         let mut by_path = HashMap::new();
-        for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
-            let service = method.parent_service().full_name();
-            let kind = match (method.is_client_streaming(), method.is_server_streaming()) {
+        for (service, method) in methods {
+            let service = service.as_str();
+            let kind = match (method.client_streaming(), method.server_streaming()) {
                 (false, false) => "unary",
                 (true, false) => "client_stream",
                 (false, true) => "server_stream",

@@ -43,6 +43,8 @@ pub enum Op {
     AuthRoleGrantPermission,
     AuthRoleRevokePermission,
     ClusterMemberAttrSet,
+    ClusterVersionSet,
+    DowngradeInfoSet,
 }
 
 impl From<&Request> for Op {
@@ -74,12 +76,14 @@ impl From<&Request> for Op {
                 Some(Change::TokenKey(_)) | None => Op::Authenticate,
             },
             Request::MemberPublish(_) | Request::MemberChange(_) => Op::ClusterMemberAttrSet,
+            Request::ClusterVersionSet(_) => Op::ClusterVersionSet,
+            Request::DowngradeInfoSet(_) => Op::DowngradeInfoSet,
         }
     }
 }
 
 /// The number of [`Op`]s.
-const OPS: usize = Op::ClusterMemberAttrSet as usize + 1;
+const OPS: usize = Op::DowngradeInfoSet as usize + 1;
 
 /// A histogram by [`Op`] and success. As in etcd, a series appears when its first value is added.
 /// Later values need no label lookup.

@@ -318,17 +318,19 @@ fn versions_that_clients_invent_do_not_grow_without_bound() {
 }
 
 #[test]
-fn a_new_cluster_version_replaces_the_old() {
+fn the_series_of_an_earlier_cluster_version_is_zero() {
     let metrics = Metrics::new().unwrap();
     metrics.identify("3.6.1", "", 255);
     assert!(!metrics.render().unwrap().contains("etcd_cluster_version{"));
     metrics.identify("3.6.1", "3.5.0", 255);
-    metrics.identify("3.6.1", "3.6.0", 255);
+    metrics.set_cluster_version("3.6.0");
+    metrics.set_cluster_version("3.6.0");
     let series = series(&metrics.render().unwrap());
-    let of =
-        |name: &str| -> Vec<&String> { series.keys().filter(|key| name_of(key) == name).collect() };
-    assert_eq!(of("etcd_cluster_version"), [r#"etcd_cluster_version{cluster_version="3.6"}"#]);
-    assert_eq!(of("etcd_server_id"), [r#"etcd_server_id{server_id="ff"}"#]);
+    assert_eq!(series[r#"etcd_cluster_version{cluster_version="3.5"}"#], 0.0);
+    assert_eq!(series[r#"etcd_cluster_version{cluster_version="3.6"}"#], 1.0);
+    assert_eq!(series[r#"etcd_server_id{server_id="ff"}"#], 1.0);
+    metrics.set_cluster_version("3.5.0");
+    assert!(metrics.render().unwrap().contains(r#"etcd_cluster_version{cluster_version="3.6"} 0"#));
 }
 
 #[cfg(target_os = "linux")]

@@ -26,14 +26,17 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use super::chain::Chain;
-use super::record::{Record, record_bytes};
+use super::record::{StoredRecord, record_bytes};
 use super::store::Store;
 use super::{Revision, Version};
+use crate::kv::Kv;
 
 /// Minimum window size in records, about 20 MiB.
 const WINDOW_RECORDS: usize = 1 << 18;
 /// Approximate maximum number of passes over the keys, for any number of keys.
 const WALKS_MAX: usize = 16;
+/// [`RevisionWalk::take_some`] ends with the record that reaches this size, in bytes.
+const TAKEN_BYTES: u64 = 256 << 10;
 
 /// Iterates over the records of a store at one revision, in revision order. Between steps the store
 /// may be written and compacted, as long as every [`Store::compact_step`] respects
@@ -51,7 +54,10 @@ pub struct RevisionWalk {
 #[derive(Debug, Clone, Copy)]
 struct Base {
     compact_revision: i64,
-    as_etcd: bool,
+    /// The base has the versions that this revision sees; `None`: those that compaction keeps.
+    seen_at: Option<i64>,
+    /// The first revision that is read from the history.
+    end: i64,
 }
 
 #[derive(Debug, Clone)]
@@ -62,7 +68,7 @@ enum Phase {
     History {
         /// The next revision to read.
         next: Revision,
-        found: VecDeque<Record>,
+        found: VecDeque<StoredRecord>,
         ended: bool,
     },
 }
@@ -75,7 +81,7 @@ struct Window {
     before: Option<Revision>,
     /// The key at which the pass continues; `None` after the last key.
     next_key: Option<Bytes>,
-    found: BTreeMap<Revision, Bytes>,
+    found: BTreeMap<Revision, Kv>,
 }
 
 impl Store {
@@ -98,13 +104,30 @@ impl Store {
 impl RevisionWalk {
     pub(super) fn new(store: &Store, as_etcd: bool, window_records: usize) -> RevisionWalk {
         let compact_revision = store.compact_revision;
-        let phase = if compact_revision < 0 {
+        let seen_at = as_etcd.then_some(compact_revision);
+        let base = Base { compact_revision, seen_at, end: compact_revision };
+        RevisionWalk::of(store.revision, base, window_records)
+    }
+
+    /// Iterates over the versions up to `compact_revision` that revision `seen_at` sees, and then over
+    /// all later changes up to `at`.
+    pub(super) fn for_hash(
+        store: &Store,
+        compact_revision: i64,
+        seen_at: i64,
+        at: i64,
+    ) -> RevisionWalk {
+        let base = Base { compact_revision, seen_at: Some(seen_at), end: compact_revision + 1 };
+        RevisionWalk::of(at, base, store.window_records())
+    }
+
+    fn of(at: i64, base: Base, window_records: usize) -> RevisionWalk {
+        let phase = if base.compact_revision < 0 {
             Phase::history(Revision::default())
         } else {
             Phase::Base(Window::after(Revision::default()))
         };
-        let base = Base { compact_revision, as_etcd };
-        RevisionWalk { at: store.revision, base, window_records, phase }
+        RevisionWalk { at, base, window_records, phase }
     }
 
     /// The revision at which the records are read.
@@ -115,6 +138,14 @@ impl RevisionWalk {
     /// The `floor` to pass to [`Store::compact_step`] until the last step is done.
     pub fn floor(&self) -> i64 {
         self.base.compact_revision
+    }
+
+    /// Continues up to the current revision of `store`.
+    pub fn extend(&mut self, store: &Store) {
+        self.at = store.revision;
+        if let Phase::History { ended, .. } = &mut self.phase {
+            *ended = false;
+        }
     }
 
     /// Whether all records have been taken.
@@ -130,33 +161,45 @@ impl RevisionWalk {
         {
             self.phase = match window.before {
                 Some(_) => Phase::Base(Window::after(window.after)),
-                None => Phase::history(Revision::new(self.base.compact_revision, 0)),
+                None => Phase::history(Revision::new(self.base.end, 0)),
             };
         }
         match &mut self.phase {
             Phase::Base(window) => window.gather(store, budget, self.base, self.window_records),
             Phase::History { next, found, ended } => {
                 let mut bytes = 0;
-                for (looked, change) in store.history_from(*next).enumerate() {
-                    if change.revision.main > self.at {
+                for (looked, record) in store.records_from(*next).enumerate() {
+                    let revision = record.0;
+                    if revision.main > self.at {
                         break;
                     }
                     if looked >= budget || bytes >= max_bytes {
                         return;
                     }
-                    let record = (change.revision, change.deleted, change.record());
-                    bytes += record_bytes(&record.2) as usize;
+                    bytes += record_bytes(record.2.len()) as usize;
                     found.push_back(record);
-                    *next = Revision { sub: change.revision.sub + 1, ..change.revision };
+                    *next = Revision { sub: revision.sub + 1, ..revision };
                 }
                 *ended = true;
             }
         }
     }
 
+    /// Returns the next records, as many as should be read at once. Empty like [`RevisionWalk::take`].
+    pub fn take_some(&mut self) -> Vec<StoredRecord> {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        while bytes < TAKEN_BYTES
+            && let Some(record) = self.take()
+        {
+            bytes += record_bytes(record.2.len());
+            records.push(record);
+        }
+        records
+    }
+
     /// Returns the next record; `None` if another step is needed first or there are no more
     /// records.
-    pub fn take(&mut self) -> Option<Record> {
+    pub fn take(&mut self) -> Option<StoredRecord> {
         match &mut self.phase {
             Phase::Base(window) if window.next_key.is_some() => None,
             Phase::Base(window) => {
@@ -179,12 +222,12 @@ impl Phase {
 impl Base {
     /// The version of a key that belongs to the base, if any.
     fn of<'a>(&self, chain: &'a Chain) -> Option<&'a Version> {
-        let version = match self.as_etcd {
-            true => chain.at(self.compact_revision),
+        let version = match self.seen_at {
+            Some(at) => chain.at(at),
             // All other kept versions are in the history.
-            false => chain.kept_by(self.compact_revision).next(),
+            None => chain.kept_by(self.compact_revision).next(),
         };
-        version.filter(|version| version.revision.main < self.compact_revision)
+        version.filter(|version| version.revision.main < self.end)
     }
 }
 
@@ -220,7 +263,7 @@ impl Window {
 
 #[cfg(test)]
 mod tests {
-    use super::super::record::record;
+    use super::super::record::{Record, read, record};
     use super::*;
     use crate::mvcc::KeyRange;
 
@@ -237,7 +280,7 @@ mod tests {
         let mut records = Vec::new();
         while !walk.is_done() {
             walk.step(store, budget, usize::MAX);
-            records.extend(std::iter::from_fn(|| walk.take()));
+            records.extend(std::iter::from_fn(|| walk.take()).map(read));
             between(store, walk.floor());
         }
         records
@@ -269,7 +312,7 @@ mod tests {
         let mut records = Vec::new();
         store.for_each_chain(b"", usize::MAX, |key, chain| {
             let kept = chain.kept_by(store.compact_revision());
-            records.extend(kept.map(|version| record(key, version)));
+            records.extend(kept.map(|version| read(record(key, version))));
         });
         records.sort_unstable_by_key(|record| record.0);
         records

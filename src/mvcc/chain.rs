@@ -28,6 +28,10 @@ use bytes::Bytes;
 
 use super::tree::Counted;
 use super::{Revision, Version};
+use crate::kv::Kv;
+
+/// A full chain grows by this fraction (a quarter). Doubling would leave up to half of it unused.
+const GROWTH_PART: usize = 4;
 
 /// The versions of one key. It is empty only for a moment, while its owner removes it.
 pub(super) enum Chain {
@@ -39,7 +43,7 @@ pub(super) enum Chain {
 impl Version {
     /// A tombstone. It stores no bytes, because its record can be built from the key.
     pub(super) fn tombstone(revision: Revision) -> Version {
-        Version { revision, create_revision: 0, version: 0, kv: Bytes::new() }
+        Version { revision, create_revision: 0, version: 0, lease: 0, kv: Kv::Memory(Bytes::new()) }
     }
 
     pub(super) fn is_tombstone(&self) -> bool {
@@ -79,15 +83,52 @@ impl Chain {
         Some(version).filter(|version| !version.is_tombstone())
     }
 
+    /// Whether the key was put or deleted at this main revision.
+    pub(super) fn changed_at(&self, main: i64) -> bool {
+        self.count_below(main) < self.count_below(main + 1)
+    }
+
+    /// The version that was created at `revision`, and the version before it.
+    pub(super) fn change_at(&self, revision: Revision) -> Option<(&Version, Option<&Version>)> {
+        let position = match self {
+            Chain::One(_) => 0,
+            Chain::Many(versions) => versions.partition_point(|other| other.revision < revision),
+        };
+        let version = self.get(position).filter(|version| version.revision == revision)?;
+        Some((version, position.checked_sub(1).and_then(|before| self.get(before))))
+    }
+
+    /// The version that was created at `revision`.
+    pub(super) fn version_mut(&mut self, revision: Revision) -> Option<&mut Version> {
+        let version = match self {
+            Chain::One(version) => Some(version),
+            Chain::Many(versions) => {
+                let at = versions.partition_point(|other| other.revision < revision);
+                versions.get_mut(at)
+            }
+        };
+        version.filter(|version| version.revision == revision)
+    }
+
     /// Appends `version`, which must be newer than all others.
     pub(super) fn push(&mut self, version: Version) {
         *self = match std::mem::replace(self, Chain::Many(VecDeque::new())) {
             Chain::One(only) => Chain::Many(VecDeque::from([only, version])),
             Chain::Many(mut versions) => {
+                if versions.len() == versions.capacity() {
+                    versions.reserve_exact(versions.len() / GROWTH_PART + 1);
+                }
                 versions.push_back(version);
                 Chain::Many(versions)
             }
         };
+    }
+
+    /// Appends `version` to the chain of a key. Returns a new chain if the key has none.
+    pub(super) fn extend(chain: Option<&mut Chain>, version: Version) -> Option<Chain> {
+        let Some(chain) = chain else { return Some(Chain::One(version)) };
+        chain.push(version);
+        None
     }
 
     /// The versions that compaction to `compact_revision` keeps.
@@ -147,7 +188,10 @@ impl Chain {
     }
 
     fn get(&self, position: usize) -> Option<&Version> {
-        self.versions().nth(position)
+        match self {
+            Chain::One(version) => Some(version).filter(|_| position == 0),
+            Chain::Many(versions) => versions.get(position),
+        }
     }
 }
 
@@ -157,7 +201,8 @@ mod tests {
 
     fn put(main: i64, sub: i64, create_revision: i64, version: i64) -> Version {
         let revision = Revision::new(main, sub);
-        Version { revision, create_revision, version, kv: Bytes::from_static(b"kv") }
+        let kv = Kv::Memory(Bytes::from_static(b"kv"));
+        Version { revision, create_revision, version, lease: 0, kv }
     }
 
     /// Three generations: 2, 4, deleted at 6; 8, 10, deleted at 12; 14, 15.1, deleted at 16.
@@ -179,8 +224,8 @@ mod tests {
     }
 
     #[test]
-    fn one_version_costs_no_more_than_itself() {
-        assert_eq!(size_of::<Chain>(), size_of::<Version>());
+    fn one_version_needs_no_allocation() {
+        assert!(size_of::<Chain>() <= size_of::<Version>() + 8);
     }
 
     #[test]

@@ -23,8 +23,10 @@
 
 use bytes::Bytes;
 
-use super::record::{Record, record};
+use super::by_revision::RevisionWalk;
+use super::record::read_records;
 use super::store::Store;
+use crate::kv::ReadError;
 
 /// A HashKV computation in progress. It runs in steps, so that the store is never locked for long.
 /// Between steps the store may be written and compacted, as long as every [`Store::compact_step`]
@@ -32,15 +34,17 @@ use super::store::Store;
 pub struct HashKv {
     at: i64,
     compact_revision: i64,
-    /// The key at which the next step starts; `None` after the last key.
-    next_key: Option<Bytes>,
-    records: Vec<Record>,
-    /// Records that compaction keeps but that have been replaced since. They count only if no key
-    /// exists at `at`.
-    replaced: Vec<Record>,
-    some_key_exists: bool,
     /// Whether a key deleted exactly at `at` counts as existing.
     tombstones_exist: bool,
+    phase: Phase,
+    crc: u32,
+}
+
+enum Phase {
+    /// Looks for a key that exists at `at`, from this key on.
+    Search(Bytes),
+    /// Hashes the records.
+    Walk(RevisionWalk),
 }
 
 impl HashKv {
@@ -55,45 +59,52 @@ impl HashKv {
         self.compact_revision
     }
 
-    /// Processes up to `budget` more keys of `store`, which must be the store with which the
-    /// computation began. Returns whether all keys are done.
-    pub fn step(&mut self, store: &Store, budget: usize) -> bool {
-        let Some(start) = self.next_key.take() else { return true };
-        let (at, compact_revision) = (self.at, self.compact_revision);
-        self.next_key = store.for_each_chain(&start, budget, |key, chain| {
-            let mut versions = chain
-                .kept_by(compact_revision)
-                .take_while(|version| version.revision.main <= at)
-                .peekable();
-            while let Some(version) = versions.next() {
-                let next = versions.peek();
-                let (main, put) = (version.revision.main, !version.is_tombstone());
-                self.some_key_exists |=
-                    next.is_none() && (put || (self.tombstones_exist && main == at));
-                if main > compact_revision || (put && next.is_none()) {
-                    self.records.push(record(key, version));
-                } else if put
-                    && !self.some_key_exists
-                    && next.is_some_and(|next| next.revision.main > compact_revision)
-                {
-                    self.replaced.push(record(key, version));
-                }
-            }
+    /// Processes up to `budget` more keys or changes of `store`, which must be the store with which the
+    /// computation began. Call [`HashKv::digest`] after each step.
+    pub fn step(&mut self, store: &Store, budget: usize) {
+        let start = match &mut self.phase {
+            Phase::Walk(walk) => return walk.step(store, budget, usize::MAX),
+            Phase::Search(start) => start,
+        };
+        let (at, compacted, mut exists) = (self.at, self.compact_revision, false);
+        let next = store.for_each_chain(start, budget, |_, chain| {
+            exists =
+                exists || chain.at(at).is_some() || (self.tombstones_exist && chain.changed_at(at));
         });
-        if self.some_key_exists {
-            self.replaced = Vec::new();
-        }
-        self.next_key.is_none()
+        self.phase = match next {
+            _ if exists => Phase::Walk(RevisionWalk::for_hash(store, compacted, at, at)),
+            Some(next) => Phase::Search(next),
+            // As in etcd, a negative revision is not refused, and has no records.
+            None => Phase::Walk(RevisionWalk::for_hash(store, compacted, compacted.min(at), at)),
+        };
     }
 
-    /// Returns the hash after the last step. It does not need the store.
-    pub fn finish(mut self) -> u32 {
-        self.records.append(&mut self.replaced);
-        self.records.sort_unstable_by_key(|record| record.0);
-        self.records.iter().fold(crc32c::crc32c(b"key"), |crc, (revision, tombstone, kv)| {
-            let crc = crc32c::crc32c_append(crc, &revision.record_key(*tombstone));
-            crc32c::crc32c_append(crc, kv)
-        })
+    /// Hashes the records that the last step found. It does not need the store, but reads the records
+    /// that are on disk. Returns the hash after the last step.
+    ///
+    /// # Errors
+    /// A record cannot be read.
+    pub fn digest(&mut self) -> Result<Option<u32>, ReadError> {
+        let Phase::Walk(walk) = &mut self.phase else { return Ok(None) };
+        while let found = walk.take_some()
+            && !found.is_empty()
+        {
+            for (revision, tombstone, kv) in read_records(found)? {
+                self.crc = crc32c::crc32c_append(self.crc, &revision.record_key(tombstone));
+                self.crc = crc32c::crc32c_append(self.crc, &kv);
+            }
+        }
+        Ok(walk.is_done().then_some(self.crc))
+    }
+
+    /// Runs all remaining steps.
+    pub(super) fn finish(mut self, store: &Store, budget: usize) -> Result<u32, ReadError> {
+        loop {
+            self.step(store, budget);
+            if let Some(hash) = self.digest()? {
+                return Ok(hash);
+            }
+        }
     }
 }
 
@@ -104,10 +115,8 @@ impl Store {
         HashKv {
             at,
             compact_revision: self.compact_revision,
-            next_key: Some(Bytes::new()),
-            records: Vec::new(),
-            replaced: Vec::new(),
-            some_key_exists: false,
+            phase: Phase::Search(Bytes::new()),
+            crc: crc32c::crc32c(b"key"),
             tombstones_exist: false,
         }
     }
@@ -120,9 +129,10 @@ impl Store {
 
     /// Computes the HashKV at revision `at` in one call. `at` must be neither compacted nor in the
     /// future. [`Store::hash_kv_begin`] does the same in steps.
-    pub fn hash_kv(&self, at: i64) -> u32 {
-        let mut hash = self.hash_kv_begin(at);
-        hash.step(self, usize::MAX);
-        hash.finish()
+    ///
+    /// # Errors
+    /// A record cannot be read.
+    pub fn hash_kv(&self, at: i64) -> Result<u32, ReadError> {
+        self.hash_kv_begin(at).finish(self, usize::MAX)
     }
 }

@@ -12,11 +12,15 @@
 //! padded with zeros, so equal heads do not mean equal keys.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
+
+/// A key. The tree shares it with the history.
+pub(super) type Key = Arc<[u8]>;
 
 /// Keys in strictly ascending order.
 #[derive(Default)]
 pub(super) struct Keys {
-    keys: Vec<Box<[u8]>>,
+    keys: Vec<Key>,
     /// The head of each key.
     heads: Vec<u64>,
     /// Length of the shared prefix. All keys share at least this many bytes.
@@ -40,7 +44,7 @@ fn common_prefix_len(left: &[u8], right: &[u8]) -> usize {
 
 impl Keys {
     /// Creates a node's keys from `keys`, which must be in strictly ascending order.
-    pub(super) fn from_sorted(mut keys: Vec<Box<[u8]>>) -> Keys {
+    pub(super) fn from_sorted(mut keys: Vec<Key>) -> Keys {
         keys.shrink_to_fit();
         let mut keys = Keys { keys, ..Keys::default() };
         keys.find_prefix();
@@ -55,12 +59,12 @@ impl Keys {
         self.keys.is_empty()
     }
 
-    pub(super) fn get(&self, position: usize) -> Option<&[u8]> {
-        self.keys.get(position).map(AsRef::as_ref)
+    pub(super) fn get(&self, position: usize) -> Option<&Key> {
+        self.keys.get(position)
     }
 
-    pub(super) fn first(&self) -> Option<&[u8]> {
-        self.get(0)
+    pub(super) fn first(&self) -> Option<&Key> {
+        self.keys.first()
     }
 
     /// Returns the position of `key`, or the position at which to insert it.
@@ -69,7 +73,9 @@ impl Keys {
         let start = self.heads.partition_point(|other| *other < head);
         // Most searches end here after one key comparison. The prefix is compared only if this key
         // does not match.
-        if self.heads.get(start) == Some(&head) && self.get(start) == Some(key) {
+        if self.heads.get(start) == Some(&head)
+            && self.get(start).is_some_and(|other| **other == *key)
+        {
             return Ok(start);
         }
         let prefix = self.first().and_then(|first| first.get(..self.prefix_len));
@@ -88,7 +94,7 @@ impl Keys {
 
     /// Inserts `key` at `position`, which `find` returned for it. If the arrays are full, they grow
     /// by `growth` keys.
-    pub(super) fn insert(&mut self, position: usize, key: Box<[u8]>, growth: usize) {
+    pub(super) fn insert(&mut self, position: usize, key: Key, growth: usize) {
         if self.keys.len() == self.keys.capacity() {
             self.keys.reserve_exact(growth);
             self.heads.reserve_exact(growth);
@@ -113,7 +119,7 @@ impl Keys {
         }
     }
 
-    pub(super) fn pop(&mut self) -> Option<Box<[u8]>> {
+    pub(super) fn pop(&mut self) -> Option<Key> {
         self.heads.pop();
         self.keys.pop()
     }
@@ -123,6 +129,7 @@ impl Keys {
         let right = Keys::from_sorted(self.keys.split_off(at));
         self.keys.shrink_to_fit();
         self.find_prefix();
+        self.heads.shrink_to_fit();
         right
     }
 

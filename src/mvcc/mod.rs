@@ -25,6 +25,7 @@
 mod by_revision;
 mod chain;
 mod hash;
+mod history;
 mod keys;
 mod record;
 mod restore;
@@ -37,10 +38,12 @@ mod tests;
 
 use bytes::Bytes;
 
+use crate::kv::Kv;
+
 pub use by_revision::RevisionWalk;
 pub use hash::HashKv;
-pub use record::{Record, record_bytes};
-pub use restore::{RestoreError, check as check_record};
+pub use record::{Record, StoredRecord, key_of, read_records, record_bytes};
+pub use restore::{Restore, RestoreError, check as check_record};
 pub use store::{CompactStep, Store, WriteTxn};
 
 /// Identifies a change: the write, and the change's position within that write.
@@ -130,8 +133,10 @@ pub struct Version {
     pub create_revision: i64,
     /// Counts the puts of this generation, from 1.
     pub version: i64,
+    /// The lease of this version; 0 if it has none.
+    pub lease: i64,
     /// The encoded `mvccpb.KeyValue`, identical to the bytes that etcd stores and sends.
-    pub kv: Bytes,
+    pub kv: Kv,
 }
 
 /// One change in the history. Cloning copies only handles, not the key or value.
@@ -145,9 +150,11 @@ pub struct Change {
     pub deleted: bool,
     /// The encoded `mvccpb.KeyValue` as sent in an event: the new version, or, for a delete, only
     /// the key and `mod_revision`.
-    pub kv: Bytes,
+    pub kv: Kv,
+    /// The lease of the new version; 0 if it has none.
+    pub lease: i64,
     /// The encoded version that this change replaced; `None` if the key did not exist.
-    pub prev: Option<Bytes>,
+    pub prev: Option<Kv>,
     /// Whether this is a put of a key that did not exist before.
     pub created: bool,
     /// Whether `prev` has the same main revision. Nested transactions can put and then delete a key

@@ -14,10 +14,13 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{Change, Revision, Version};
+use crate::kv::{Kv, ReadError, read_all};
 use crate::pb::mvccpb::KeyValue;
 
-/// A stored record: its revision, whether it is a tombstone, and the encoded `KeyValue`.
+/// A record: its revision, whether it is a tombstone, and the encoded `KeyValue`.
 pub type Record = (Revision, bool, Bytes);
+/// A record whose `KeyValue` may be on disk.
+pub type StoredRecord = (Revision, bool, Kv);
 
 impl Change {
     /// The change that created `version`, a version of `key`, and replaced `prev`.
@@ -26,15 +29,20 @@ impl Change {
         let deleted = version.is_tombstone();
         let kv = if deleted {
             let (key, mod_revision) = (Bytes::copy_from_slice(key), revision.main);
-            encode(&KeyValue { key, mod_revision, ..KeyValue::default() })
+            Kv::Memory(encode(&KeyValue { key, mod_revision, ..KeyValue::default() }))
         } else {
             version.kv.clone()
         };
+        let key = match &kv {
+            Kv::Memory(kv) => key_within(kv, key.len()),
+            Kv::Disk(_) => Bytes::copy_from_slice(key),
+        };
         Change {
             revision,
-            key: key_within(&kv, key.len()),
+            key,
             deleted,
             kv,
+            lease: version.lease,
             prev: prev.map(|prev| prev.kv.clone()),
             created: version.version == 1,
             again: prev.is_some_and(|prev| prev.revision.main == revision.main),
@@ -43,25 +51,46 @@ impl Change {
 
     /// The record to store for this change: the new version, or, for a delete, a `mvccpb.KeyValue`
     /// with only the key.
-    pub fn record(&self) -> Bytes {
+    pub fn record(&self) -> Kv {
         if self.deleted { tombstone(&self.key) } else { self.kv.clone() }
     }
 
-    /// The length of the value that was put, in bytes; 0 for a delete.
+    /// The length of the value that was put, in bytes; 0 for a delete, and for a version on disk.
     pub fn value_len(&self) -> usize {
-        KeyValue::decode(self.kv.clone()).map_or(0, |kv| kv.value.len())
+        let kv = self.kv.in_memory().map(|kv| KeyValue::decode(kv.clone()));
+        kv.and_then(Result::ok).map_or(0, |kv| kv.value.len())
     }
 }
 
 /// Builds the record of `version`, a version of `key`.
-pub(super) fn record(key: &[u8], version: &Version) -> Record {
+pub(super) fn record(key: &[u8], version: &Version) -> StoredRecord {
     let deleted = version.is_tombstone();
     (version.revision, deleted, if deleted { tombstone(key) } else { version.kv.clone() })
 }
 
+/// Reads the bytes of records. Blocks if some are on disk.
+///
+/// # Errors
+/// A record cannot be read.
+pub fn read_records(records: Vec<StoredRecord>) -> Result<Vec<Record>, ReadError> {
+    let (heads, kvs): (Vec<_>, _) =
+        records.into_iter().map(|(revision, tombstone, kv)| ((revision, tombstone), kv)).unzip();
+    let records = heads.into_iter().zip(read_all(kvs)?);
+    Ok(records.map(|((revision, tombstone), kv)| (revision, tombstone, kv)).collect())
+}
+
 /// The stored value of a tombstone for `key`.
-fn tombstone(key: &[u8]) -> Bytes {
-    encode(&KeyValue { key: Bytes::copy_from_slice(key), ..KeyValue::default() })
+fn tombstone(key: &[u8]) -> Kv {
+    let key = Bytes::copy_from_slice(key);
+    Kv::Memory(encode(&KeyValue { key, ..KeyValue::default() }))
+}
+
+/// The key of an encoded `KeyValue`; empty if there is none. The key is the first field.
+pub fn key_of(kv: &[u8]) -> &[u8] {
+    const KEY_TAG: u8 = 0x0a;
+    let Some((&KEY_TAG, mut rest)) = kv.split_first() else { return &[] };
+    let len = prost::decode_length_delimiter(&mut rest).unwrap_or_default();
+    rest.get(..len).unwrap_or_default()
 }
 
 /// Encodes `kv` in one allocation of exactly the needed size.
@@ -86,13 +115,13 @@ pub(super) fn size_bytes(key: &[u8], version: &Version) -> u64 {
     if version.is_tombstone() {
         (REVISION_KEY_BYTES + 1 + key_start(key.len()) + key.len()) as u64
     } else {
-        record_bytes(&version.kv)
+        record_bytes(version.kv.len())
     }
 }
 
-/// The size of a record, computed from its encoded value. A tombstone takes one byte more.
-pub fn record_bytes(kv: &[u8]) -> u64 {
-    (REVISION_KEY_BYTES + kv.len()) as u64
+/// The size of a record whose encoded value has this length. A tombstone takes one byte more.
+pub fn record_bytes(kv_len: usize) -> u64 {
+    (REVISION_KEY_BYTES + kv_len) as u64
 }
 
 /// The length of a record's revision key, without the tombstone marker.
@@ -105,4 +134,10 @@ impl Revision {
         let (main, sub) = (self.main.to_be_bytes(), self.sub.to_be_bytes());
         [main.as_slice(), b"_", sub.as_slice(), mark].concat()
     }
+}
+
+/// Reads the bytes of a record.
+#[cfg(test)]
+pub(super) fn read((revision, tombstone, kv): StoredRecord) -> Record {
+    (revision, tombstone, kv.read().expect("a record that can be read"))
 }

@@ -1,16 +1,19 @@
 //! Builds a store from its records.
 //!
-//! [`Store::restore`] is the inverse of [`Store::walk`]. `walk` skips versions that have been
+//! [`Restore`] is the inverse of [`Store::walk`]. `walk` skips versions that have been
 //! compacted, even if their memory is not freed yet, so equal stores have equal records.
 
 use bytes::Bytes;
 use prost::Message as _;
 
 use super::chain::Chain;
+use super::history::{Entry, History};
+use super::keys::Key;
 use super::record::{Record, size_bytes};
 use super::store::Store;
 use super::tree::Tree;
-use super::{Change, Revision, Version};
+use super::{Revision, Version};
+use crate::kv::{Kv, Place};
 use crate::pb::mvccpb::KeyValue;
 
 /// Limit of revisions and versions, which later writes must be able to increase.
@@ -57,6 +60,78 @@ pub enum RestoreError {
     },
 }
 
+/// Builds a store from its records, which are added one at a time.
+pub struct Restore {
+    revision: i64,
+    compact_revision: i64,
+    last: Revision,
+    tree: Tree<Chain>,
+    history: History,
+    size_bytes: u64,
+}
+
+impl Restore {
+    /// Starts to build a store with this revision and compact revision.
+    ///
+    /// # Errors
+    /// [`RestoreError::Revision`].
+    pub fn new(revision: i64, compact_revision: i64) -> Result<Restore, RestoreError> {
+        if !(1..=NUMBER_MAX).contains(&revision) || compact_revision > revision {
+            return Err(RestoreError::Revision { revision, compact_revision });
+        }
+        let last = Revision::default();
+        Ok(Restore {
+            revision,
+            compact_revision,
+            last,
+            tree: Tree::new(),
+            history: History::new(),
+            size_bytes: 0,
+        })
+    }
+
+    /// Adds the next record in revision order. It may be of a version that has been compacted. If its
+    /// `place` on disk is given, `kv` may lack the value. Otherwise the store keeps `kv`, so
+    /// do not pass a slice of a larger buffer then: it would keep the whole buffer in memory.
+    ///
+    /// # Errors
+    /// The record is invalid or out of order.
+    pub fn add(
+        &mut self,
+        (found, tombstone, kv): Record,
+        place: Option<Place>,
+    ) -> Result<(), RestoreError> {
+        let last = self.last;
+        if found <= last {
+            return Err(RestoreError::OutOfOrder { found, last });
+        }
+        if found.main > self.revision {
+            return Err(RestoreError::Future { found, revision: self.revision });
+        }
+        self.last = found;
+        let (key, mut version) = decode(found, tombstone, kv)?;
+        if let Some(place) = place.filter(|_| !tombstone) {
+            version.kv = Kv::Disk(place);
+        }
+        self.size_bytes += size_bytes(&key, &version);
+        self.tree.upsert(&key, |key, chain| {
+            // Add changes that belong to the history, or that `compact_step` must process.
+            if found.main >= self.compact_revision || tombstone || chain.is_some() {
+                let replaced = chain.as_deref().and_then(Chain::live);
+                self.history.push(Entry::new(key, &version, replaced));
+            }
+            (Chain::extend(chain, version), ())
+        });
+        Ok(())
+    }
+
+    /// Returns the store.
+    pub fn finish(self) -> Store {
+        let Restore { revision, compact_revision, tree, history, size_bytes, .. } = self;
+        Store::from_parts(tree, history, revision, compact_revision, size_bytes)
+    }
+}
+
 impl Store {
     /// All records in revision order. [`Store::walk`] returns them in steps.
     #[cfg(test)]
@@ -65,7 +140,7 @@ impl Store {
         std::iter::from_fn(move || {
             while !walk.is_done() {
                 if let Some(record) = walk.take() {
-                    return Some(record);
+                    return Some(super::record::read(record));
                 }
                 walk.step(self, usize::MAX, usize::MAX);
             }
@@ -73,61 +148,18 @@ impl Store {
         })
     }
 
-    /// Builds a store from its records, which must be in revision order, its revision and its
-    /// compact revision. The records may include versions that have been compacted.
+    /// Builds a store from all its records at once: see [`Restore`].
     ///
-    /// The store keeps the given `Bytes`. Do not pass slices of larger buffers: they would keep the
-    /// whole buffers in memory.
+    /// # Errors
+    /// Those of [`Restore::new`] and [`Restore::add`].
     pub fn restore(
         records: impl IntoIterator<Item = Record>,
         revision: i64,
         compact_revision: i64,
     ) -> Result<Store, RestoreError> {
-        if !(1..=NUMBER_MAX).contains(&revision) || compact_revision > revision {
-            return Err(RestoreError::Revision { revision, compact_revision });
-        }
-        let mut versions = Vec::new();
-        let mut last = Revision::default();
-        for (found, tombstone, kv) in records {
-            if found <= last {
-                return Err(RestoreError::OutOfOrder { found, last });
-            }
-            if found.main > revision {
-                return Err(RestoreError::Future { found, revision });
-            }
-            last = found;
-            versions.push(decode(found, tombstone, kv)?);
-        }
-        // Sort by key. The sort is stable, so the versions of a key stay in revision order.
-        versions.sort_by(|(left, _), (right, _)| left.cmp(right));
-
-        let mut history = Vec::new();
-        let mut size_total_bytes = 0;
-        let mut versions = versions.into_iter().peekable();
-        let chains = std::iter::from_fn(|| {
-            let (key, first) = versions.next()?;
-            let mut replaced: Option<&Version> = None;
-            let mut chain = Chain::One(first);
-            while let Some((_, version)) = versions.next_if(|(next, _)| *next == key) {
-                chain.push(version);
-            }
-            for version in chain.versions() {
-                size_total_bytes += size_bytes(&key, version);
-                // Add changes that belong to the history, or that `compact_step` must process.
-                if version.revision.main >= compact_revision
-                    || version.is_tombstone()
-                    || replaced.is_some()
-                {
-                    let prev = replaced.filter(|replaced| !replaced.is_tombstone());
-                    history.push(Change::new(&key, version, prev));
-                }
-                replaced = Some(version);
-            }
-            Some((key, chain))
-        });
-        let tree = Tree::from_sorted(chains);
-        history.sort_unstable_by_key(|change| change.revision);
-        Ok(Store::from_parts(tree, history, revision, compact_revision, size_total_bytes))
+        let mut restore = Restore::new(revision, compact_revision)?;
+        records.into_iter().try_for_each(|record| restore.add(record, None))?;
+        Ok(restore.finish())
     }
 
     /// Calls `visit` for up to `budget` keys from `start` on, including deleted keys. Returns the
@@ -144,20 +176,16 @@ impl Store {
     }
 }
 
-/// Checks a record as [`Store::restore`] does, except for its order. Returns its key.
+/// Checks a record as [`Restore::add`] does, except for its order. Returns its key.
 ///
 /// # Errors
 /// [`RestoreError::Damaged`].
-pub fn check(found: Revision, tombstone: bool, kv: &Bytes) -> Result<Box<[u8]>, RestoreError> {
-    decode(found, tombstone, kv.clone()).map(|(key, _)| key)
+pub fn check(found: Revision, tombstone: bool, kv: &Bytes) -> Result<Key, RestoreError> {
+    decode(found, tombstone, kv.clone()).map(|(key, _)| Key::from(&key[..]))
 }
 
 /// Decodes the key and the version from a record.
-fn decode(
-    found: Revision,
-    tombstone: bool,
-    kv: Bytes,
-) -> Result<(Box<[u8]>, Version), RestoreError> {
+fn decode(found: Revision, tombstone: bool, kv: Bytes) -> Result<(Bytes, Version), RestoreError> {
     let damaged = |problem| RestoreError::Damaged { found, problem };
     if !(0..=NUMBER_MAX).contains(&found.sub) {
         return Err(damaged("the revision is out of range"));
@@ -165,16 +193,16 @@ fn decode(
     // `etcdutl snapshot restore --bump-revision` leaves such a record. etcd treats it as a put of
     // the empty key, which no request can name, and includes it in its hashes.
     if kv.is_empty() && !tombstone {
-        let version = Version { revision: found, create_revision: found.main, version: 1, kv };
-        return Ok((Box::default(), version));
+        let (create_revision, kv) = (found.main, Kv::Memory(kv));
+        let version = Version { revision: found, create_revision, version: 1, lease: 0, kv };
+        return Ok((Bytes::new(), version));
     }
     // This copies neither the key nor the value.
     let decoded = KeyValue::decode(kv.clone()).map_err(|_| damaged("not a valid KeyValue"))?;
-    let KeyValue { key, create_revision, mod_revision, version, .. } = decoded;
+    let KeyValue { key, create_revision, mod_revision, version, lease, .. } = decoded;
     if key.is_empty() {
         return Err(damaged("the key is missing"));
     }
-    let key: Box<[u8]> = Box::from(&key[..]);
     if tombstone {
         return Ok((key, Version::tombstone(found)));
     }
@@ -184,5 +212,5 @@ fn decode(
     if !(1..=NUMBER_MAX).contains(&version) || !(1..=found.main).contains(&create_revision) {
         return Err(damaged("version or create_revision is out of range"));
     }
-    Ok((key, Version { revision: found, create_revision, version, kv }))
+    Ok((key, Version { revision: found, create_revision, version, lease, kv: Kv::Memory(kv) }))
 }

@@ -12,11 +12,12 @@
 //!                                                which created or deleted a key
 //! ```
 //!
-//! Both hold handles to the same encoded `mvccpb.KeyValue`s. A value is encoded once, when it is
-//! put. Checkpoints, readers and watchers use these bytes unchanged.
+//! The history has only keys and revisions. The versions are in the tree, as encoded
+//! `mvccpb.KeyValue`s in memory or on disk ([`Kv`]). A value is encoded once, when it is put.
+//! Checkpoints, readers and watchers use these bytes unchanged.
 //!
 //! **Counting.** The tree counts the keys that exist now. For a recent revision, the store corrects
-//! this count by the creates and deletes since then, which `counted` finds in the history.
+//! this count by the creates and deletes since then ([`History::created_since`]).
 //!
 //! **Compaction** has two parts. [`Store::compact`] sets the compact revision, and only that
 //! affects results. [`Store::compact_step`] later frees memory, a limited amount per call, and
@@ -37,36 +38,23 @@
 //! and does not check whether a revision is compacted or in the future: callers must first compare
 //! it with [`Store::compact_revision`] and [`Store::revision`].
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 
 use super::chain::Chain;
-use super::record::{encode, record_bytes, size_bytes};
+use super::history::{Entry, History};
+use super::record::{encode, record, size_bytes};
 use super::tree::Tree;
-use super::{Change, KeyRange, RangeEnd, Revision, Version};
+use super::{Change, KeyRange, RangeEnd, Revision, StoredRecord, Version};
 use crate::error::Error;
+use crate::kv::{Kv, Place};
 use crate::pb::mvccpb::KeyValue;
-
-/// Maximum number of creates and deletes remembered for counting keys at past revisions, 8 bytes
-/// each. For older revisions, [`Store::count`] returns `None`.
-pub(super) const COUNTED_MAX: usize = 1 << 18;
 
 /// A multi-version map from keys to values.
 pub struct Store {
     pub(super) tree: Tree<Chain>,
     pub(super) revision: i64,
     pub(super) compact_revision: i64,
-    /// Changes in revision order. Changes below the compact revision are invisible and wait for
-    /// `compact_step`.
-    history: VecDeque<Change>,
-    /// The number of the change at the front of `history`. Changes are numbered from the creation
-    /// or restore of this store.
-    history_start: u64,
-    /// The numbers of the changes in `history` that created or deleted a key.
-    counted: VecDeque<u64>,
-    /// `counted` is complete above this main revision, as far back as the history goes.
-    counted_above: i64,
+    history: History,
     size_bytes: u64,
     /// The part of `size_bytes` that no reader can see: see [`Store::size_in_use_bytes`].
     spared_bytes: u64,
@@ -94,10 +82,7 @@ impl Store {
             tree: Tree::new(),
             revision: 1,
             compact_revision: -1,
-            history: VecDeque::new(),
-            history_start: 0,
-            counted: VecDeque::new(),
-            counted_above: -1,
+            history: History::new(),
             size_bytes: 0,
             spared_bytes: 0,
         }
@@ -107,15 +92,13 @@ impl Store {
     /// documentation.
     pub(super) fn from_parts(
         tree: Tree<Chain>,
-        history: Vec<Change>,
+        history: History,
         revision: i64,
         compact_revision: i64,
         size_bytes: u64,
     ) -> Store {
-        let mut store = Store { tree, revision, compact_revision, size_bytes, ..Store::new() };
-        for change in history {
-            store.remember(change);
-        }
+        let mut store =
+            Store { tree, revision, compact_revision, history, size_bytes, spared_bytes: 0 };
         store.spared_bytes = store.spared_by_compaction_bytes();
         store
     }
@@ -149,9 +132,11 @@ impl Store {
     /// changed twice at this revision, which nested transactions can do, counts twice.
     fn spared_by_compaction_bytes(&self) -> u64 {
         let at = self.compact_revision;
-        let from = self.history.partition_point(|change| change.revision.main < at);
-        let changes = self.history.range(from..).take_while(|change| change.revision.main == at);
-        changes.filter_map(|change| change.prev.as_deref()).map(record_bytes).sum()
+        let changes = self.history.from(Revision::new(at, 0));
+        changes
+            .take_while(|entry| entry.revision.main == at)
+            .map(|entry| u64::from(entry.replaced_bytes))
+            .sum()
     }
 
     /// The number of keys that exist now.
@@ -178,6 +163,10 @@ impl Store {
         visit: &mut dyn FnMut(&[u8], &Version),
     ) -> Option<Bytes> {
         if range.is_empty() {
+            return None;
+        }
+        if range.end == RangeEnd::Single && max > 0 && looked_max > 0 {
+            visit(&range.start, self.get(&range.start, at)?);
             return None;
         }
         let live_only = at >= self.revision;
@@ -217,29 +206,47 @@ impl Store {
         if at >= self.revision {
             return Some(present);
         }
-        if at < self.counted_above {
-            return None;
-        }
-        let since = self.counted.partition_point(|number| {
-            self.change(*number).is_some_and(|change| change.revision.main <= at)
-        });
-        if self.counted.len() - since > budget {
-            return None;
-        }
-        let (mut created, mut deleted) = (0u64, 0u64);
-        for change in self.counted.range(since..).filter_map(|number| self.change(*number)) {
-            if range.contains(&change.key) {
-                *(if change.deleted { &mut deleted } else { &mut created }) += 1;
-            }
-        }
+        let (created, deleted) = self.history.created_since(at, range, budget)?;
         Some((present + deleted).saturating_sub(created))
     }
 
-    /// The history from `from` on in revision order, including compacted changes that are not freed
-    /// yet.
-    pub(super) fn history_from(&self, from: Revision) -> impl Iterator<Item = &Change> {
-        let start = self.history.partition_point(|change| change.revision < from);
-        self.history.range(start..)
+    /// The history from `from` on in revision order, without compacted changes whose versions are
+    /// freed.
+    pub(super) fn history_from(&self, from: Revision) -> impl Iterator<Item = Change> {
+        self.history.from(from).filter_map(|entry| {
+            let (version, prev) = self.tree.get(&entry.key)?.change_at(entry.revision)?;
+            Some(Change::new(&entry.key, version, prev.filter(|prev| !prev.is_tombstone())))
+        })
+    }
+
+    /// The records of the changes from `from` on in revision order.
+    pub(super) fn records_from(&self, from: Revision) -> impl Iterator<Item = StoredRecord> {
+        self.history.from(from).filter_map(|entry| {
+            let (version, _) = self.tree.get(&entry.key)?.change_at(entry.revision)?;
+            Some(record(&entry.key, version))
+        })
+    }
+
+    /// Frees the memory of a version that is on disk at `place`. Ignores a version that does not exist
+    /// any more.
+    pub fn move_to(&mut self, key: &[u8], revision: Revision, place: Place) {
+        self.tree.update(key, |chain| {
+            if let Some(version) = chain.version_mut(revision) {
+                version.kv = Kv::Disk(place);
+            }
+        });
+    }
+
+    /// Sets the new place of a version, if it is on disk. If it is in memory, returns its bytes.
+    pub fn relocate(&mut self, key: &[u8], revision: Revision, place: &Place) -> Option<Bytes> {
+        self.tree.update(key, |chain| {
+            let version = chain.version_mut(revision)?;
+            if let Kv::Memory(kv) = &version.kv {
+                return Some(kv.clone());
+            }
+            version.kv = Kv::Disk(place.clone());
+            None
+        })?
     }
 
     /// The size of the versions that were replaced by changes from `from` up to the compact
@@ -248,17 +255,17 @@ impl Store {
     /// Examines `budget` changes and also returns the revision at which to continue.
     pub fn replaced_bytes(&self, from: Revision, budget: usize) -> (u64, Revision) {
         let (mut bytes, mut next) = (0, from);
-        let compacted = |change: &&Change| change.revision.main < self.compact_revision;
-        for change in self.history_from(from).take_while(compacted).take(budget) {
-            bytes += change.prev.as_deref().map_or(0, record_bytes);
-            next = Revision { sub: change.revision.sub + 1, ..change.revision };
+        let compacted = |entry: &&Entry| entry.revision.main < self.compact_revision;
+        for entry in self.history.from(from).take_while(compacted).take(budget) {
+            bytes += u64::from(entry.replaced_bytes);
+            next = Revision { sub: entry.revision.sub + 1, ..entry.revision };
         }
         (bytes, next)
     }
 
     /// Starts a write. All its changes get the same main revision.
     pub fn write(&mut self) -> WriteTxn<'_> {
-        WriteTxn { main: self.revision + 1, next_sub: 0, store: self }
+        WriteTxn { main: self.revision + 1, next_sub: 0, changes: Vec::new(), store: self }
     }
 
     /// Marks everything below `revision` as compacted. Watchers and [`Store::hash_kv`] respect this
@@ -287,12 +294,12 @@ impl Store {
         let bound = self.compact_revision.min(floor);
         let mut step = CompactStep::default();
         for _ in 0..budget {
-            let Some(change) = self.forget_below(bound) else { break };
-            step.removed += self.drop_replaced_by(&change);
+            let Some(entry) = self.history.pop_below(bound) else { break };
+            step.removed += self.drop_replaced_by(&entry);
         }
         step.done = self.oldest() >= self.compact_revision;
         if step.done {
-            self.release_room();
+            self.history.release_room();
         }
         step
     }
@@ -305,37 +312,16 @@ impl Store {
 
     /// The revision of the oldest change in the history.
     fn oldest(&self) -> i64 {
-        self.history.front().map_or(i64::MAX, |change| change.revision.main)
+        self.history.oldest().unwrap_or(i64::MAX)
     }
 
-    /// Removes and returns the oldest change of the history, if it is below `bound`.
-    fn forget_below(&mut self, bound: i64) -> Option<Change> {
-        if self.history.front()?.revision.main >= bound {
-            return None;
-        }
-        let change = self.history.pop_front()?;
-        if self.counted.front() == Some(&self.history_start) {
-            self.counted.pop_front();
-        }
-        self.history_start += 1;
-        Some(change)
-    }
-
-    /// Shrinks the queues if the history is now much shorter than their capacity.
-    fn release_room(&mut self) {
-        if self.history.len() < self.history.capacity() / 4 {
-            self.history.shrink_to(self.history.len() * 2);
-            self.counted.shrink_to(self.counted.len() * 2);
-        }
-    }
-
-    /// Drops the version that `change` replaced, and the version that `change` created if that is a
+    /// Drops the version that a change replaced, and the version that the change created if that is a
     /// tombstone. Returns how many it dropped. All earlier changes must have been processed.
-    fn drop_replaced_by(&mut self, change: &Change) -> usize {
-        let key = change.key.as_ref();
+    fn drop_replaced_by(&mut self, entry: &Entry) -> usize {
+        let key = entry.key.as_ref();
         let (mut freed_bytes, mut removed) = (0, 0);
         let left = self.tree.update(key, |chain| {
-            chain.compact(change.revision.main + 1, |version| {
+            chain.compact(entry.revision.main + 1, |version| {
                 freed_bytes += size_bytes(key, version);
                 removed += 1;
             })
@@ -347,27 +333,8 @@ impl Store {
         removed
     }
 
-    /// The change with this number, if it is still in the history.
-    fn change(&self, number: u64) -> Option<&Change> {
-        self.history.get(usize::try_from(number.checked_sub(self.history_start)?).ok()?)
-    }
-
-    /// Appends `change` to the history.
-    fn remember(&mut self, change: Change) {
-        if change.created || change.deleted {
-            self.counted.push_back(self.history_start + self.history.len() as u64);
-        }
-        self.history.push_back(change);
-        if self.counted.len() > COUNTED_MAX
-            && let Some(number) = self.counted.pop_front()
-        {
-            let main = self.change(number).map_or(self.revision, |change| change.revision.main);
-            self.counted_above = self.counted_above.max(main);
-        }
-    }
-
-    /// Puts `key` at `revision`; returns the encoded version it replaces.
-    fn put(&mut self, revision: Revision, key: Bytes, value: Bytes, lease: i64) -> Option<Bytes> {
+    /// Puts `key` at `revision`.
+    fn put(&mut self, revision: Revision, key: Bytes, value: Bytes, lease: i64) -> Change {
         let mut kv = KeyValue {
             key,
             create_revision: revision.main,
@@ -378,7 +345,7 @@ impl Store {
         };
         // A second handle to the key, because the closure takes `kv`.
         let key = kv.key.clone();
-        let (change, size_bytes) = self.tree.upsert(&key, |chain| {
+        let (change, entry, size_bytes) = self.tree.upsert(&key, |key, chain| {
             let replaced = chain.as_deref().and_then(Chain::live);
             if let Some(replaced) = replaced {
                 kv.create_revision = replaced.create_revision;
@@ -388,39 +355,36 @@ impl Store {
                 revision,
                 create_revision: kv.create_revision,
                 version: kv.version,
-                kv: encode(&kv),
+                lease,
+                kv: Kv::Memory(encode(&kv)),
             };
-            let change = Change::new(&kv.key, &version, replaced);
-            let size_bytes = size_bytes(&kv.key, &version);
-            let new = match chain {
-                Some(chain) => {
-                    chain.push(version);
-                    None
-                }
-                None => Some(Chain::One(version)),
-            };
-            (new, (change, size_bytes))
+            let change = Change::new(key, &version, replaced);
+            let entry = Entry::new(key, &version, replaced);
+            let size_bytes = size_bytes(key, &version);
+            (Chain::extend(chain, version), (change, entry, size_bytes))
         });
         self.size_bytes += size_bytes;
-        let prev = change.prev.clone();
-        self.remember(change);
-        prev
+        self.history.push(entry);
+        change
     }
 
-    /// Deletes `key`, which must exist, at `revision`. Returns the encoded version that was
-    /// deleted.
-    fn delete(&mut self, revision: Revision, key: &[u8]) -> Option<Bytes> {
+    /// Deletes `key`, which must exist, at `revision`.
+    fn delete(&mut self, revision: Revision, key: &[u8]) -> Option<Change> {
         let tombstone = Version::tombstone(revision);
         let size_bytes = size_bytes(key, &tombstone);
-        let change = self.tree.update(key, |chain| {
-            let change = Change::new(key, &tombstone, Some(chain.live()?));
-            chain.push(tombstone);
-            Some(change)
-        })??;
+        let (change, entry) = self.tree.upsert(key, |key, chain| {
+            let deleted = chain.and_then(|chain| {
+                let live = chain.live()?;
+                let change = Change::new(key, &tombstone, Some(live));
+                let entry = Entry::new(key, &tombstone, Some(live));
+                chain.push(tombstone);
+                Some((change, entry))
+            });
+            (None, deleted)
+        })?;
         self.size_bytes += size_bytes;
-        let prev = change.prev.clone();
-        self.remember(change);
-        prev
+        self.history.push(entry);
+        Some(change)
     }
 }
 
@@ -430,6 +394,7 @@ pub struct WriteTxn<'a> {
     store: &'a mut Store,
     main: i64,
     next_sub: i64,
+    changes: Vec<Change>,
 }
 
 impl WriteTxn<'_> {
@@ -440,31 +405,34 @@ impl WriteTxn<'_> {
 
     /// Sets `key` to `value`, attached to `lease` (0: none). Returns the encoded version
     /// it replaces, if the key existed.
-    pub fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Option<Bytes> {
+    pub fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Option<Kv> {
         let revision = self.next_revision();
-        self.store.put(revision, key, value, lease)
+        let change = self.store.put(revision, key, value, lease);
+        let prev = change.prev.clone();
+        self.changes.push(change);
+        prev
     }
 
     /// Deletes all keys in `range`, in key order. Returns the encoded versions that were deleted.
-    pub fn delete_range(&mut self, range: &KeyRange) -> Vec<Bytes> {
+    pub fn delete_range(&mut self, range: &KeyRange) -> Vec<Kv> {
         let mut keys: Vec<Box<[u8]>> = Vec::new();
         let at = self.store.revision;
         self.store.scan(range, at, usize::MAX, usize::MAX, &mut |key, _| keys.push(key.into()));
-        keys.iter()
-            .filter_map(|key| {
-                let revision = self.next_revision();
-                self.store.delete(revision, key)
-            })
-            .collect()
+        let mut deleted = Vec::with_capacity(keys.len());
+        for key in keys {
+            let revision = self.next_revision();
+            if let Some(change) = self.store.delete(revision, &key) {
+                deleted.extend(change.prev.clone());
+                self.changes.push(change);
+            }
+        }
+        deleted
     }
 
     /// Ends the write. Returns the store's revision and the changes in order. If there are no
     /// changes, the revision stays the same.
     pub fn commit(self) -> (i64, Vec<Change>) {
-        let made = usize::try_from(self.next_sub).unwrap_or(usize::MAX);
-        let history = &self.store.history;
-        let changes = history.range(history.len().saturating_sub(made)..).cloned().collect();
-        (self.store.revision, changes)
+        (self.store.revision, self.changes)
     }
 
     /// Returns the revision of the next change. The caller must make that change.

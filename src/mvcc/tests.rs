@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use prost::Message;
 
-use super::store::COUNTED_MAX;
+use super::history::COUNTED_MAX;
 use super::watch::History as _;
 use super::*;
 use crate::error::Error;
@@ -35,7 +35,7 @@ fn delete(store: &mut Store, key: &str) -> i64 {
 fn scan(store: &Store, range: &KeyRange, at: i64) -> Vec<KeyValue> {
     let mut found = Vec::new();
     let more = store.scan(range, at, usize::MAX, usize::MAX, &mut |key, version| {
-        let kv = KeyValue::decode(version.kv.clone()).unwrap();
+        let kv = KeyValue::decode(version.kv.read().unwrap()).unwrap();
         assert_eq!(kv.key, key);
         assert_eq!(kv.mod_revision, version.revision.main);
         assert_eq!(kv.create_revision, version.create_revision);
@@ -97,7 +97,7 @@ impl Model {
         let mut changes = Vec::new();
         for (revision, (key, value)) in self.log.iter().filter(|entry| entry.0.main <= at) {
             let before = state.get(key).cloned();
-            let prev = before.as_ref().map(|kv| Bytes::from(kv.encode_to_vec()));
+            let prev = before.as_ref().map(|kv| Bytes::from(kv.encode_to_vec()).into());
             let main = revision.main;
             let event = match value {
                 Some((value, lease)) => KeyValue {
@@ -114,7 +114,8 @@ impl Model {
                 revision: *revision,
                 key: key.clone(),
                 deleted: value.is_none(),
-                kv: Bytes::from(event.encode_to_vec()),
+                kv: Bytes::from(event.encode_to_vec()).into(),
+                lease: event.lease,
                 prev,
                 created: value.is_some() && before.is_none(),
                 again: before.as_ref().is_some_and(|kv| kv.mod_revision == main),
@@ -137,7 +138,7 @@ impl Model {
             self.log.push((revision, written.clone()));
         }
         for change in self.replay(self.revision).0.iter().rev().take(changes.len()) {
-            self.rows.insert(change.revision, (change.deleted, change.record()));
+            self.rows.insert(change.revision, (change.deleted, change.record().read().unwrap()));
         }
     }
 
@@ -235,10 +236,13 @@ fn check_all(store: &Store, model: &Model, ranges: &[KeyRange]) {
     let oldest = model.compact_revision.max(0);
     for at in oldest..=model.revision {
         check_reads(store, model, ranges, at);
-        assert_eq!(store.hash_kv(at), model.hash_kv(at), "hash at {at}");
-        let mut hash = store.compaction_hash_begin(at);
-        hash.step(store, usize::MAX);
-        assert_eq!(hash.finish(), model.compaction_hash(at), "hash of a compaction to {at}");
+        assert_eq!(store.hash_kv(at).unwrap(), model.hash_kv(at), "hash at {at}");
+        let hash = store.compaction_hash_begin(at);
+        assert_eq!(
+            hash.finish(store, 2).unwrap(),
+            model.compaction_hash(at),
+            "hash of a compaction to {at}"
+        );
     }
     assert_eq!(store.keys_total(), model.replay(model.revision).1.len() as u64);
     assert_eq!(store.records().collect::<Vec<_>>(), model.records());
@@ -299,7 +303,7 @@ fn check_reads(store: &Store, model: &Model, ranges: &[KeyRange], at: i64) {
     }
     for key in KEYS {
         let version = store.get(key.as_bytes(), at);
-        let kv = version.map(|version| KeyValue::decode(version.kv.clone()).unwrap());
+        let kv = version.map(|version| KeyValue::decode(version.kv.read().unwrap()).unwrap());
         assert_eq!(kv.as_ref(), state.get(key.as_bytes()), "{key:?} at {at}");
     }
 }
@@ -446,7 +450,8 @@ impl Bench {
         assert_eq!(changes.len(), made.len());
         assert_eq!(changes.iter().map(|c| c.prev.clone()).collect::<Vec<_>>(), prevs);
         for change in &changes {
-            self.checkpoint.insert(change.revision, (change.deleted, change.record()));
+            self.checkpoint
+                .insert(change.revision, (change.deleted, change.record().read().unwrap()));
         }
     }
 
@@ -470,12 +475,11 @@ impl Bench {
     fn unpin(&mut self) {
         let Some(mut pin) = self.pin.take() else { return };
         check_reads(&self.store, &self.model, &[everything()], pin.revision);
-        while !pin.hash.step(&self.store, 2) {}
-        assert_eq!(pin.hash.finish(), pin.hash_expected);
+        assert_eq!(pin.hash.finish(&self.store, 2).unwrap(), pin.hash_expected);
         let mut walked = Vec::new();
         while !pin.walk.is_done() {
             pin.walk.step(&self.store, 3, usize::MAX);
-            walked.extend(std::iter::from_fn(|| pin.walk.take()));
+            walked.extend(std::iter::from_fn(|| pin.walk.take()).map(record::read));
         }
         assert_eq!(walked, pin.walk_expected);
     }
@@ -502,7 +506,7 @@ impl Bench {
                 self.pin = Some(Pin {
                     revision,
                     hash: self.store.hash_kv_begin(revision),
-                    hash_expected: self.store.hash_kv(revision),
+                    hash_expected: self.store.hash_kv(revision).unwrap(),
                     walk: self.store.walk(),
                     walk_expected: self.store.records().collect(),
                 });
@@ -543,7 +547,7 @@ impl Bench {
         assert_eq!(self.store.size_bytes(), size as u64);
         let mut held = Vec::new();
         self.store.for_each_chain(b"", usize::MAX, |key, chain| {
-            held.extend(chain.versions().map(|version| record::record(key, version)));
+            held.extend(chain.versions().map(|version| record::read(record::record(key, version))));
         });
         held.sort_by_key(|record| record.0);
         assert_eq!(held, records);
@@ -652,8 +656,8 @@ fn a_delete_event_holds_key_and_revision_its_record_the_key() {
     txn.delete_range(&everything());
     let (_, changes) = txn.commit();
     let event = KeyValue { key: bytes("a"), mod_revision: 3, ..KeyValue::default() };
-    assert_eq!(KeyValue::decode(changes[0].kv.clone()).unwrap(), event);
-    assert_eq!(changes[0].record(), b"\x0a\x01a".as_slice());
+    assert_eq!(KeyValue::decode(changes[0].kv.read().unwrap()).unwrap(), event);
+    assert_eq!(changes[0].record().read().unwrap(), b"\x0a\x01a".as_slice());
 }
 
 #[test]
@@ -738,7 +742,7 @@ fn a_watcher_at_the_compact_revision_gets_prev_kv_after_a_restart() {
     let restored = Store::restore(store.records(), 3, 3).unwrap();
     let changes = restored.changes(3, 10, usize::MAX).unwrap().changes;
     assert_eq!(changes.len(), 1);
-    let prev = KeyValue::decode(changes[0].prev.clone().unwrap()).unwrap();
+    let prev = KeyValue::decode(changes[0].prev.as_ref().unwrap().read().unwrap()).unwrap();
     assert_eq!((prev.value, prev.mod_revision), (bytes("1"), 2));
     assert_eq!(restored.changes(3, 10, usize::MAX), store.changes(3, 10, usize::MAX));
 
@@ -880,7 +884,7 @@ fn etcd_hash_run(hash_at: fn(i64, i64) -> i64, free_memory: bool) -> Vec<(u32, i
             0 => store.revision(),
             at => at,
         };
-        hashes.push((store.hash_kv(at), store.compact_revision(), at));
+        hashes.push((store.hash_kv(at).unwrap(), store.compact_revision(), at));
         store.compact(at).unwrap();
         if free_memory {
             finish_compaction(&mut store);

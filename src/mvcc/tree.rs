@@ -23,13 +23,12 @@
 //! Removal drops a node when it is empty and never merges nodes. Only compaction removes keys.
 //! Sparse nodes cost memory (at most the fixed overhead of one node per key) but no depth: only
 //! insertions increase the height. Keys that are created and deleted in large numbers usually have
-//! similar names and lifetimes, so whole leaves become empty. A restart rebuilds the tree with full
-//! nodes.
+//! similar names and lifetimes, so whole leaves become empty. A restart rebuilds the tree.
 //!
 //! The tree does not handle concurrency (its owner locks it) and does not decide which values are
 //! dead.
 
-use super::keys::Keys;
+use super::keys::{Key, Keys};
 
 /// A value that can be live or dead.
 pub(super) trait Counted {
@@ -41,9 +40,6 @@ pub(super) trait Counted {
 const LEAF_KEYS_MAX: usize = 64;
 /// Maximum number of children of an inner node.
 const INNER_CHILDREN_MAX: usize = 64;
-/// Number of entries per node in a bulk-built tree. It leaves some space, so that the first
-/// insertions after a restart do not all split nodes.
-const BULK_FILL: usize = 56;
 /// Capacity added to a full node, in keys. Doubling the capacity would leave nodes half empty
 /// permanently.
 const NODE_GROWTH: usize = 8;
@@ -76,7 +72,7 @@ struct Inner<V> {
 
 /// The right half of a split node, to be inserted into its parent.
 struct Split<V> {
-    separator: Box<[u8]>,
+    separator: Key,
     live: usize,
     node: Node<V>,
 }
@@ -94,43 +90,6 @@ impl<V: Counted> Tree<V> {
         Tree { root: Node::empty(), live: 0 }
     }
 
-    /// Builds a map from `entries`, which must be in strictly ascending key order.
-    pub(super) fn from_sorted(entries: impl IntoIterator<Item = (Box<[u8]>, V)>) -> Tree<V> {
-        let mut entries = entries.into_iter();
-        let mut level: Vec<Split<V>> = Vec::new();
-        loop {
-            let (keys, mut values): (Vec<_>, Vec<_>) = entries.by_ref().take(BULK_FILL).unzip();
-            values.shrink_to_fit();
-            let leaf = Leaf { keys: Keys::from_sorted(keys), values };
-            let Some(separator) = leaf.keys.first().map(Box::from) else { break };
-            level.push(Split { separator, live: leaf.live(), node: Node::Leaf(leaf) });
-        }
-        while level.len() > 1 {
-            let mut nodes = level.into_iter();
-            let mut above = Vec::new();
-            while let Some(first) = nodes.next() {
-                let (mut separators, mut live) = (Vec::new(), vec![first.live]);
-                let mut children = vec![first.node];
-                for next in nodes.by_ref().take(BULK_FILL - 1) {
-                    separators.push(next.separator);
-                    live.push(next.live);
-                    children.push(next.node);
-                }
-                let inner = Inner { separators: Keys::from_sorted(separators), live, children };
-                above.push(Split {
-                    separator: first.separator,
-                    live: inner.live.iter().sum(),
-                    node: Node::Inner(inner),
-                });
-            }
-            level = above;
-        }
-        match level.pop() {
-            Some(root) => Tree { root: root.node, live: root.live },
-            None => Tree::new(),
-        }
-    }
-
     pub(super) fn get(&self, key: &[u8]) -> Option<&V> {
         let mut node = &self.root;
         loop {
@@ -141,13 +100,13 @@ impl<V: Counted> Tree<V> {
         }
     }
 
-    /// Updates or inserts the value of `key` in one descent. `change` gets the existing value, if
-    /// any. If there was none, the value that it returns is inserted; otherwise the returned value
-    /// is dropped.
+    /// Updates or inserts the value of `key` in one descent. `change` gets the tree's copy of the
+    /// key, and the existing value, if any. If there was none, the value that it returns is
+    /// inserted; otherwise the returned value is dropped.
     pub(super) fn upsert<R>(
         &mut self,
         key: &[u8],
-        change: impl FnOnce(Option<&mut V>) -> (Option<V>, R),
+        change: impl FnOnce(&Key, Option<&mut V>) -> (Option<V>, R),
     ) -> R {
         let Upsert { result, live_delta, split } = self.root.upsert(key, change);
         self.live = self.live.saturating_add_signed(live_delta);
@@ -164,7 +123,7 @@ impl<V: Counted> Tree<V> {
 
     /// Calls `change` with the value of `key`, if the key exists.
     pub(super) fn update<R>(&mut self, key: &[u8], change: impl FnOnce(&mut V) -> R) -> Option<R> {
-        self.upsert(key, |value| (None, value.map(change)))
+        self.upsert(key, |_, value| (None, value.map(change)))
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<V> {
@@ -245,7 +204,7 @@ impl<V: Counted> Node<V> {
     fn upsert<R>(
         &mut self,
         key: &[u8],
-        change: impl FnOnce(Option<&mut V>) -> (Option<V>, R),
+        change: impl FnOnce(&Key, Option<&mut V>) -> (Option<V>, R),
     ) -> Upsert<V, R> {
         match self {
             Node::Leaf(leaf) => leaf.upsert(key, change),
@@ -274,19 +233,23 @@ impl<V: Counted> Leaf<V> {
     fn upsert<R>(
         &mut self,
         key: &[u8],
-        change: impl FnOnce(Option<&mut V>) -> (Option<V>, R),
+        change: impl FnOnce(&Key, Option<&mut V>) -> (Option<V>, R),
     ) -> Upsert<V, R> {
         match self.find(key) {
             Ok(position) => {
                 let mut value = self.values.get_mut(position);
                 let was_live = value.as_ref().is_some_and(|value| value.is_live());
-                let (_, result) = change(value.as_deref_mut());
+                let (_, result) = match self.keys.get(position) {
+                    Some(key) => change(key, value.as_deref_mut()),
+                    None => change(&Key::from(key), value.as_deref_mut()),
+                };
                 let is_live = value.is_some_and(|value| value.is_live());
                 let live_delta = isize::from(is_live) - isize::from(was_live);
                 Upsert { result, live_delta, split: None }
             }
             Err(position) => {
-                let (value, result) = change(None);
+                let key = Key::from(key);
+                let (value, result) = change(&key, None);
                 let Some(value) = value else {
                     return Upsert { result, live_delta: 0, split: None };
                 };
@@ -294,7 +257,7 @@ impl<V: Counted> Leaf<V> {
                 if self.values.len() == self.values.capacity() {
                     self.values.reserve_exact(NODE_GROWTH);
                 }
-                self.keys.insert(position, key.into(), NODE_GROWTH);
+                self.keys.insert(position, key, NODE_GROWTH);
                 self.values.insert(position, value);
                 let split =
                     if self.keys.len() > LEAF_KEYS_MAX { self.split(position) } else { None };
@@ -309,7 +272,7 @@ impl<V: Counted> Leaf<V> {
         let at = split_point(self.keys.len(), inserted);
         let right = Leaf { keys: self.keys.split_off(at), values: self.values.split_off(at) };
         self.values.shrink_to_fit();
-        let separator = Box::from(right.keys.first()?);
+        let separator = right.keys.first()?.clone();
         Some(Split { separator, live: right.live(), node: Node::Leaf(right) })
     }
 
@@ -338,7 +301,7 @@ impl<V: Counted> Inner<V> {
     fn upsert<R>(
         &mut self,
         key: &[u8],
-        change: impl FnOnce(Option<&mut V>) -> (Option<V>, R),
+        change: impl FnOnce(&Key, Option<&mut V>) -> (Option<V>, R),
     ) -> Upsert<V, R> {
         let child = self.child_of(key);
         let below = self.children[child].upsert(key, change);
@@ -546,7 +509,7 @@ mod tests {
                 match op {
                     Op::Upsert(n, live, value) => {
                         let key = key(n);
-                        let found = tree.upsert(&key, |old| match old {
+                        let found = tree.upsert(&key, |_, old| match old {
                             Some(old) => {
                                 *old = (live, value);
                                 (None, true)
@@ -575,7 +538,7 @@ mod tests {
                     Op::InsertRun(n, count) => {
                         for n in n..n + count {
                             let value = (n % 3 != 0, u32::from(n));
-                            tree.upsert(&key(n), |old| match old {
+                            tree.upsert(&key(n), |_, old| match old {
                                 Some(old) => {
                                     *old = value;
                                     (None, ())
@@ -588,8 +551,6 @@ mod tests {
                 }
             }
             check_same(&tree, &model, &probes);
-            let entries = model.iter().map(|(k, v)| (k.clone().into_boxed_slice(), *v));
-            check_same(&Tree::from_sorted(entries), &model, &probes);
         }
     }
 
@@ -597,7 +558,7 @@ mod tests {
     fn ascending_keys_fill_their_leaves() {
         let mut tree = Tree::new();
         for n in 0u32..10_000 {
-            tree.upsert(&n.to_be_bytes(), |_| (Some((true, n)), ()));
+            tree.upsert(&n.to_be_bytes(), |_, _| (Some((true, n)), ()));
         }
         let mut leaves = 0;
         let mut nodes = vec![&tree.root];
@@ -614,7 +575,7 @@ mod tests {
     fn emptied_tree_is_a_single_leaf() {
         let mut tree = Tree::new();
         for n in 0u32..10_000 {
-            tree.upsert(&n.to_le_bytes(), |_| (Some((n % 2 == 0, n)), ()));
+            tree.upsert(&n.to_le_bytes(), |_, _| (Some((n % 2 == 0, n)), ()));
         }
         for n in 0u32..10_000 {
             assert_eq!(tree.remove(&n.to_le_bytes()), Some((n % 2 == 0, n)));

@@ -104,6 +104,8 @@ pub struct Watchers<O> {
     turns: VecDeque<StreamId>,
     /// Streams with an open progress request.
     asking: BTreeSet<StreamId>,
+    /// The number of watchers with `prev_kv`.
+    prev_kv: usize,
     /// The number of Behind watchers.
     pub(crate) behind: usize,
     /// The total number of events sent, counted once per watcher.
@@ -168,6 +170,7 @@ impl<O: Outbox> Watchers<O> {
             live: Index::default(),
             turns: VecDeque::new(),
             asking: BTreeSet::new(),
+            prev_kv: 0,
             behind: 0,
             events: 0,
         }
@@ -181,6 +184,11 @@ impl<O: Outbox> Watchers<O> {
     /// The number of watchers.
     pub fn watcher_count(&self) -> usize {
         self.slab.len()
+    }
+
+    /// Whether any watcher has asked for `prev_kv`.
+    pub fn want_prev(&self) -> bool {
+        self.prev_kv > 0
     }
 
     /// The number of streams.
@@ -281,6 +289,7 @@ impl<O: Outbox> Watchers<O> {
             batch: Batch::default(),
         });
         state.watchers.insert(id, slot);
+        self.prev_kv += usize::from(request.prev_kv);
         let created = WatchResponse { header, watch_id: id, created: true, ..Default::default() };
         state.outbox.push(created);
         if behind {
@@ -440,6 +449,7 @@ impl<O: Outbox> Watchers<O> {
     /// Removes a watcher from everything except its stream.
     fn forget(&mut self, slot: Slot) -> Option<Watcher<O>> {
         let watcher = self.slab.remove(slot)?;
+        self.prev_kv -= usize::from(watcher.prev_kv);
         if watcher.behind {
             self.behind -= 1;
         } else {

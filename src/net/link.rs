@@ -32,8 +32,8 @@ use tonic::{Code, Status};
 use super::identity::Caller;
 use super::queue::{Dropped, Queue};
 use super::{
-    ACCEPT_TIMEOUT, BadUrl, Client, LINGER, Lane, PEER_MESSAGE_BYTES_MAX, PROBE_INTERVAL,
-    PeerEvent, RECONNECT_PAUSE, REFUSED_PAUSE, Shared, refusal,
+    ACCEPT_TIMEOUT, BadUrl, Client, FIRST_RECONNECT_PAUSE, LINGER, Lane, PEER_MESSAGE_BYTES_MAX,
+    PROBE_INTERVAL, PeerEvent, RECONNECT_PAUSE, REFUSED_PAUSE, Shared, refusal,
 };
 use crate::metrics::PeerMetrics;
 use crate::pb::kvorumpb::peer_client::PeerClient;
@@ -165,6 +165,7 @@ impl State {
     async fn keep_connected(&self) {
         let mut at = 0;
         let mut told = Vec::new();
+        let mut pause = FIRST_RECONNECT_PAUSE;
         loop {
             let Some(url) = self.address.peer_urls.get(at) else {
                 // Without URLs there is nothing to do until the link is replaced.
@@ -180,10 +181,13 @@ impl State {
             let event = if was_active { PeerEvent::Broken(id) } else { PeerEvent::Unreachable(id) };
             (self.shared.events)(event);
             let refused = self.report(url, &broken, was_active, dropped, &mut told);
-            if !was_active {
+            if was_active {
+                pause = RECONNECT_PAUSE;
+            } else {
                 at = (at + 1) % self.address.peer_urls.len();
             }
-            sleep(if refused { REFUSED_PAUSE } else { RECONNECT_PAUSE }).await;
+            sleep(if refused { REFUSED_PAUSE } else { pause }).await;
+            pause = RECONNECT_PAUSE.min(2 * pause);
         }
     }
 
@@ -211,6 +215,7 @@ impl State {
         let accepted = timeout(ACCEPT_TIMEOUT, client.messages(outgoing)).await;
         let mut replies = accepted.map_err(|_| Broken::Silence)??.into_inner();
         self.active(at);
+        (self.shared.events)(PeerEvent::Connected(self.address.id));
         tracing::info!(peer = self.name(), url, "peer became active");
 
         let mut probes = interval(PROBE_INTERVAL);

@@ -263,7 +263,8 @@ mod tests {
         assert!(queue.push("entry 1".into(), Lane::Bulk));
         assert!(queue.push("heartbeat".into(), Lane::Urgent));
         assert!(queue.push("entry 2".into(), Lane::Bulk));
-        let proposal = Proposal { command: "command".into(), sequence: 1, term: 2 };
+        let proposal =
+            Proposal { command: "command".into(), sequence: 1, term: 2, ..Proposal::default() };
         queue.propose(proposal.clone());
         queue.probe(9);
         let sent = outgoing.next().await.unwrap();
@@ -325,7 +326,7 @@ mod tests {
     #[test]
     fn commands_of_earlier_terms_go_when_there_is_a_later_one() {
         let queue = Queue::new();
-        let proposal = |sequence, term| Proposal { command: "".into(), sequence, term };
+        let proposal = |sequence, term| Proposal { sequence, term, ..Proposal::default() };
         for sequence in 1..=2 {
             assert_eq!(queue.propose(proposal(sequence, 4)), []);
         }

@@ -64,4 +64,6 @@ pub trait Receiver: Send + Sync + 'static {
     /// The cluster and its members, as known to this member. If `linearizable`, this member first
     /// tries to catch up with a majority. If that fails, it returns its own list.
     async fn members(&self, linearizable: bool) -> Result<MembersResponse, Error>;
+    /// Whether a downgrade is enabled, as confirmed by a majority.
+    async fn downgrade_enabled(&self) -> Result<bool, Error>;
 }

@@ -39,6 +39,7 @@ use tokio::time::{Instant, sleep_until};
 
 pub use self::incoming::{Arrived, Deliver, HasRoom, INTERRUPTED_SNAPSHOT_KEPT_MAX, Incoming};
 pub use self::sender::{SendError, send};
+use crate::kv::ReadError;
 
 /// Maximum number of chunks, of 256 KiB each, that wait to be sent.
 pub const CHUNKS_IN_FLIGHT: usize = 8;
@@ -48,7 +49,7 @@ pub const STALL_MAX: Duration = Duration::from_secs(30);
 const OVERDUE_MAX: Duration = Duration::from_millis(100);
 
 /// Why a partly sent snapshot cannot be completed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotLost {
     /// The state it was created from no longer exists.
     #[error("the state was replaced while its snapshot was being sent")]
@@ -59,6 +60,9 @@ pub enum SnapshotLost {
          faster, or compact less often during the transfer"
     )]
     TooMuchHeld,
+    /// A version of a key cannot be read from this member's disk.
+    #[error("{0}")]
+    Unreadable(#[from] ReadError),
 }
 
 /// A snapshot that is created while it is sent. Its bytes are always the same.

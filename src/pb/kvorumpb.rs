@@ -10,7 +10,7 @@ pub struct Command {
     pub identity: ::core::option::Option<Identity>,
     #[prost(
         oneof = "command::Request",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 20, 21, 22, 23, 24, 25"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 20, 21, 22, 23, 24, 25, 1300, 1302"
     )]
     pub request: ::core::option::Option<command::Request>,
 }
@@ -47,6 +47,13 @@ pub mod command {
         LeaseRemainders(super::LeaseRemainders),
         #[prost(message, tag = "25")]
         Auth(super::AuthChange),
+        /// The leader changes the cluster version: to that of the oldest member, or to the target of a
+        /// downgrade.
+        #[prost(message, tag = "1300")]
+        ClusterVersionSet(super::VersionsSet),
+        /// A downgrade is enabled or cancelled.
+        #[prost(message, tag = "1302")]
+        DowngradeInfoSet(super::VersionsSet),
     }
 }
 /// The user that a client has proved to be. Without a user, the client has proved nothing.
@@ -99,6 +106,21 @@ pub mod auth_change {
         #[prost(bytes, tag = "12")]
         TokenKey(::prost::bytes::Bytes),
     }
+}
+/// The cluster version and the downgrade. Always both, so that all members agree afterwards: one that
+/// ran an earlier kvorum has ignored the changes of that time.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VersionsSet {
+    /// `X.Y.0`
+    #[prost(string, tag = "1")]
+    pub cluster_version: ::prost::alloc::string::String,
+    /// `X.Y.0`. Empty if no downgrade is enabled.
+    #[prost(string, tag = "2")]
+    pub downgrade_target: ::prost::alloc::string::String,
+    /// The index up to which the sender had applied the log when it decided this. Ignored if a later
+    /// entry has set the versions.
+    #[prost(uint64, tag = "3")]
+    pub decided_at: u64,
 }
 /// Who asked. The triple (member, boot, sequence) is never used twice, so the
 /// member that proposed a command knows its own when it is applied.
@@ -225,6 +247,12 @@ pub struct CheckpointHead {
     /// Signs simple tokens. Empty until the first client authenticates.
     #[prost(bytes = "bytes", tag = "12")]
     pub token_key: ::prost::bytes::Bytes,
+    /// The target of the downgrade that is enabled, `X.Y.0`. Empty if there is none.
+    #[prost(string, tag = "13")]
+    pub downgrade_target: ::prost::alloc::string::String,
+    /// The index of the entry that set the cluster version and the downgrade. 0 if none did.
+    #[prost(uint64, tag = "14")]
+    pub versions_set_at: u64,
 }
 /// Some of raft's messages, each in raft's own encoding.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -258,6 +286,9 @@ pub struct Proposal {
     /// The term in which the receiver leads. In any other it refuses.
     #[prost(uint64, tag = "3")]
     pub term: u64,
+    /// The span of its request, in the W3C's format; empty unless the request is traced.
+    #[prost(string, tag = "4")]
+    pub traceparent: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Refusal {
@@ -391,6 +422,20 @@ pub struct MembersResponse {
     pub cluster_id: u64,
     #[prost(message, repeated, tag = "2")]
     pub members: ::prost::alloc::vec::Vec<MemberRecord>,
+    /// The etcd version that the receiver is compatible with. Empty: it does not know downgrades.
+    #[prost(string, tag = "3")]
+    pub server_version: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub cluster_version: ::prost::alloc::string::String,
+    /// Empty unless a downgrade is enabled.
+    #[prost(string, tag = "5")]
+    pub downgrade_target: ::prost::alloc::string::String,
+    /// The index of the entry that set the cluster version and the downgrade. 0 if none did.
+    #[prost(uint64, tag = "6")]
+    pub versions_set_at: u64,
+    /// The last entry that the receiver has applied.
+    #[prost(uint64, tag = "7")]
+    pub applied_index: u64,
 }
 /// Generated client implementations.
 pub mod peer_client {

@@ -1,4 +1,4 @@
-//! The commands that do not start a server: `kvorum help`, `version`, `completion` and
+//! The commands that do not start a server: `kvorum help`, `version`, `completion`, `test-cluster` and
 //! `kvorum snapshot …`. The latter have the flags and the output of `etcdctl snapshot` and
 //! `etcdutl snapshot`.
 //!
@@ -12,17 +12,21 @@
 //! |---|---|
 //! | 0 | success |
 //! | 1 | the command failed, or the command or flag is unknown |
-//! | 2 | wrong number of arguments, or flags that exclude each other |
+//! | 2 | wrong number of arguments, flags that exclude each other, or a wrong value of a flag of `test-cluster` |
 //! | 4 | unknown output format |
 //! | 5 | no server was reached, or it returned an error |
 //!
 //! These are etcd's codes, except for 2. etcd uses 128, which shells take for a signal.
 
-mod arguments;
-mod completion;
+pub(crate) mod arguments;
+pub(crate) mod completion;
+pub(crate) mod connection;
+pub(crate) mod password;
 mod restore;
-mod save;
+pub(crate) mod save;
 mod status;
+pub(crate) mod table;
+mod test_cluster;
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
@@ -30,7 +34,7 @@ use std::process::ExitCode;
 
 use kvorum::config::{self, Outcome};
 
-use self::arguments::{Arguments, Flag, WRITE_OUT, did_you_mean, name_and_value, parse};
+use self::arguments::{Arguments, Flag, WRITE_OUT, did_you_mean, name_and_value};
 
 /// etcd's exit code for a failed command.
 pub(crate) const EXIT_ERROR: u8 = 1;
@@ -62,9 +66,11 @@ impl Failure {
     }
 }
 
-/// A command below `kvorum snapshot`.
+/// A command below `kvorum snapshot`, or `kvorum test-cluster`.
 pub(crate) struct Command {
     name: &'static str,
+    /// The words that call it.
+    path: &'static str,
     /// Its arguments, for the help text.
     arguments: &'static str,
     /// A one-line description.
@@ -76,25 +82,39 @@ pub(crate) struct Command {
     run: fn(&Arguments) -> Result<String, Failure>,
 }
 
+impl Command {
+    /// Parses its arguments. Returns `None` if they ask for help.
+    fn parse(
+        &self,
+        arguments: impl Iterator<Item = OsString>,
+        variable: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Option<Arguments>, Failure> {
+        arguments::parse(&[(self.flags, self.variables)], &|| help_of(self), arguments, variable)
+    }
+}
+
 /// The commands of the program: name, arguments and a one-line description.
-const TOPICS: [(&str, &str, &str); 4] = [
+const TOPICS: [(&str, &str, &str); 5] = [
     ("help", "[command]", "Shows the flags of the server, or the help of a command"),
     ("version", "", "Shows the version of kvorum, and of etcd whose behaviour it implements"),
     ("completion", "bash|fish|zsh", "Prints a script for shell completion of commands and flags"),
     ("snapshot", "save|status|restore", "Saves, shows and restores snapshots of a server's data"),
+    (test_cluster::COMMAND.name, test_cluster::COMMAND.arguments, test_cluster::COMMAND.help),
 ];
 
 const COMMANDS: &[Command] = &[
     Command {
         name: "save",
+        path: "snapshot save",
         arguments: "<filename> [options]",
         help: "Saves a snapshot of a server to a file",
-        flags: save::FLAGS,
+        flags: connection::FLAGS,
         variables: "ETCDCTL_",
         run: save::run,
     },
     Command {
         name: "status",
+        path: "snapshot status",
         arguments: "<filename>",
         help: "Shows the hash, the revision, the number of keys and the size of a snapshot file",
         flags: &[WRITE_OUT],
@@ -103,6 +123,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "restore",
+        path: "snapshot restore",
         arguments: "<filename> --data-dir {output dir} [options]",
         help: "Creates the data directory of a member of a new cluster from a snapshot file",
         flags: restore::FLAGS,
@@ -114,7 +135,26 @@ const COMMANDS: &[Command] = &[
 /// Runs a command. Returns `None` if the command line does not name one.
 pub(crate) fn run(arguments: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     let arguments: Vec<OsString> = arguments.collect();
-    Some(match answer(&arguments)? {
+    Some(print(answer(&arguments)?))
+}
+
+/// Runs a command of `etcdutl`: `snapshot status`, `snapshot restore`, `version` or `completion`.
+pub(crate) fn etcdutl(arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    let arguments: Vec<OsString> = arguments.collect();
+    let unknown = || {
+        let written = arguments.first().map_or_else(String::new, |word| format!(" {word:?}"));
+        let help = help_of_all();
+        Err(Failure::new(format!("unknown command{written} for \"etcdutl\"\n\n{help}")))
+    };
+    let is_help = arguments
+        .first()
+        .is_none_or(|word| ["help", "--help", "-h"].iter().any(|help| word == *help));
+    print(if is_help { Ok(help_of_all()) } else { answer(&arguments).unwrap_or_else(unknown) })
+}
+
+/// Prints the result of a command.
+fn print(result: Result<String, Failure>) -> ExitCode {
+    match result {
         Ok(text) => {
             // Standard output may be a closed pipe. Then nobody waits for the text.
             let _ = io::stdout().write_all(text.as_bytes());
@@ -124,12 +164,16 @@ pub(crate) fn run(arguments: impl Iterator<Item = OsString>) -> Option<ExitCode>
             let _ = writeln!(io::stderr(), "Error: {message}");
             ExitCode::from(exit_code)
         }
-    })
+    }
 }
 
 /// Returns the output of a command, or `None` if the command line starts a server.
 fn answer(arguments: &[OsString]) -> Option<Result<String, Failure>> {
     let (first, rest) = arguments.split_first()?;
+    if first == test_cluster::COMMAND.name {
+        let rest = rest.iter().cloned().map(without_line_end).collect::<Result<_, _>>();
+        return Some(rest.and_then(test_cluster::answer));
+    }
     let topic = TOPICS.into_iter().find(|(name, ..)| *first == **name && *name != "snapshot");
     let Some(topic) = topic else {
         return command_first(arguments).map(|arguments| {
@@ -167,6 +211,7 @@ fn help_on(words: &[&str]) -> Result<String, Failure> {
     match words {
         [] | ["--help" | "-h"] => server(&["--help"]),
         ["snapshot"] => Ok(help_of_all()),
+        ["test-cluster", ..] => Ok(test_cluster::help()),
         ["snapshot", name, ..] => dispatch([*name, "--help"].map(OsString::from).into_iter()),
         [command @ ("gateway" | "grpc-proxy"), ..] => server(&[command]),
         [name, ..] => match TOPICS.into_iter().find(|topic| topic.0 == *name) {
@@ -201,6 +246,8 @@ fn without_line_end(argument: OsString) -> Result<OsString, Failure> {
 /// `snapshot` is not called. Flags of the commands may stand before both words, as in `etcdctl`.
 /// Any other flag belongs to the server, and so do the arguments after it.
 fn command_first(arguments: &[OsString]) -> Option<impl Iterator<Item = OsString>> {
+    let flags_len =
+        |arguments| flags_len(arguments, &|| COMMANDS.iter().flat_map(|command| command.flags));
     let (flags, rest) = arguments.split_at_checked(flags_len(arguments))?;
     let (_, rest) = rest.split_first().filter(|(first, _)| *first == "snapshot")?;
     let (more_flags, rest) = rest.split_at_checked(flags_len(rest))?;
@@ -208,16 +255,18 @@ fn command_first(arguments: &[OsString]) -> Option<impl Iterator<Item = OsString
     Some([name, flags, more_flags, rest].concat().into_iter())
 }
 
-/// Returns how many arguments at the start are flags of commands or their values. The result
-/// exceeds the number of arguments if a value is missing.
-fn flags_len(arguments: &[OsString]) -> usize {
+/// Returns how many arguments at the start are these flags or their values. The result exceeds the
+/// number of arguments if a value is missing.
+pub(crate) fn flags_len<F: Iterator<Item = &'static Flag>>(
+    arguments: &[OsString],
+    flags: &impl Fn() -> F,
+) -> usize {
     let mut at = 0;
     while let Some(argument) = arguments.get(at).and_then(|argument| argument.to_str())
         && argument.starts_with('-')
     {
         let (name, value) = name_and_value(argument);
-        let mut flags = COMMANDS.iter().flat_map(|command| command.flags);
-        let Some(flag) = flags.find(|flag| flag.name == name) else { break };
+        let Some(flag) = flags().find(|flag| flag.name == name) else { break };
         at += if value.is_some() || flag.kind.is_empty() { 1 } else { 2 };
     }
     at
@@ -236,14 +285,16 @@ fn dispatch(mut arguments: impl Iterator<Item = OsString>) -> Result<String, Fai
             help_of_all()
         ))
     })?;
-    let variable = |name: &str| {
-        let value = std::env::var(name).ok()?;
-        Some(value.trim_end_matches(['\r', '\n']).to_owned())
-    };
-    match parse(command, arguments, &variable)? {
+    match command.parse(arguments, &variable)? {
         Some(arguments) => (command.run)(&arguments),
         None => Ok(help_of(command)),
     }
+}
+
+/// Reads an environment variable that sets a flag.
+pub(crate) fn variable(name: &str) -> Option<String> {
+    let value = std::env::var(name).ok()?;
+    Some(value.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 fn help_of_all() -> String {
@@ -256,11 +307,16 @@ fn help_of_all() -> String {
 }
 
 fn help_of(command: &Command) -> String {
-    let Command { name, arguments, help, flags, .. } = command;
-    let mut text = format!("{help}\n\nUsage:\n  kvorum snapshot {name} {arguments}\n\nFlags:\n");
+    let Command { path, arguments, help, flags, .. } = command;
+    format!("{help}\n\nUsage:\n  kvorum {path} {arguments}\n\nFlags:\n{}", help_of_flags(flags))
+}
+
+/// Describes flags, one per line.
+pub(crate) fn help_of_flags(flags: &[Flag]) -> String {
+    let mut text = String::new();
     let signature = |flag: &Flag| format!("--{} {}", flag.name, flag.kind);
     let width = flags.iter().map(|flag| signature(flag).len()).max().unwrap_or(0);
-    for flag in *flags {
+    for flag in flags {
         let default = match flag.default {
             "" => String::new(),
             default => format!(" (default {default:?})"),
@@ -286,6 +342,8 @@ mod tests {
         assert_eq!(printed("help snapshot"), printed("snapshot --help"));
         assert_eq!(printed("help snapshot save"), printed("snapshot save --help"));
         assert_eq!(printed("help version"), printed("version --help"));
+        assert_eq!(printed("help test-cluster"), printed("test-cluster --help"));
+        assert!(printed("test-cluster -h").contains("\n  delay-disk MEMBER DURATION\n"));
         for (text, expected, code) in [
             ("help snapshto", "Did you mean this?\n\tsnapshot", EXIT_ERROR),
             ("help gateway", "Use etcd's own gateway", EXIT_ERROR),
@@ -293,6 +351,15 @@ mod tests {
             ("completion", "kvorum completion bash|fish|zsh", EXIT_USAGE),
             ("completion tcsh", "use one of bash, fish, zsh", EXIT_USAGE),
             ("snapshot destroy", "unknown command", EXIT_ERROR),
+            ("test-cluster --members many", "give the number of members", EXIT_USAGE),
+            ("test-cluster --members 10", "1 to 9 members, not 10", EXIT_USAGE),
+            ("test-cluster --members 0", "1 to 9 members, not 0", EXIT_USAGE),
+            ("test-cluster members --output x.json", "remove one of them", EXIT_USAGE),
+            ("test-cluster --program etcd members", "remove one of them", EXIT_USAGE),
+            ("test-cluster nosuch", "advance-clock, members, leader", EXIT_ERROR),
+            ("test-cluster membrs", "did you mean members?", EXIT_ERROR),
+            ("test-cluster --log-level warm", "Did you mean this?\n\twarn", EXIT_USAGE),
+            ("test-cluster kil leader", "did you mean kill?", EXIT_ERROR),
             ("snapshot stats x", "Did you mean this?\n\tstatus", EXIT_ERROR),
             ("snapshot restore x --data_dir=d", "Did you mean this?\n\tdata-dir", EXIT_ERROR),
             ("snapshot status", "requires exactly one argument", EXIT_USAGE),

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// Time between two checks.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Below this resident size, in bytes, the heap is not trimmed.
-const SMALL_BYTES: u64 = 48 << 20;
+const SMALL_BYTES: u64 = 32 << 20;
 /// Trims again once resident memory has changed by this fraction (1/8) since the last trim, or
 /// after [`TRIM_AT_LEAST`].
 const CHANGE: u64 = 8;

@@ -2,11 +2,16 @@
 //! signals, and settings of the operating system.
 
 pub(crate) mod cli;
+pub(crate) mod etcdctl;
 pub(crate) mod logging;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub(crate) mod memory;
 #[cfg(target_os = "linux")]
 pub(crate) mod memory_lock;
 pub(crate) mod open_files;
+pub(crate) mod parent;
+pub(crate) mod ready_file;
 pub(crate) mod signals;
+pub(crate) mod socket_activation;
 pub(crate) mod systemd;
+pub(crate) mod test_cluster;

@@ -1,12 +1,16 @@
 //! Decides when a node campaigns.
 
+use std::collections::BTreeSet;
+
 use raft::StateRole;
 
 use super::{Node, RaftError};
 
-/// A member that lost the connection to its leader waits this fraction of an election timeout, or
-/// up to twice as long, before it campaigns.
+/// A member that lost the connection to its leader waits this fraction of an election timeout before it
+/// campaigns, and [`TURN_TICKS`] more for each voter before it.
 const SHORT_TIMEOUT_PART: usize = 5;
+/// Members tick at different times. With one tick less, two could still campaign at the same moment.
+const TURN_TICKS: usize = 2;
 
 /// How long a node waits for a leader before it campaigns. raft-rs draws a random number each time;
 /// here a seed determines the numbers.
@@ -28,9 +32,10 @@ impl ElectionTimeout {
         spread(self.election_ticks, self.random(term))
     }
 
-    /// Number of ticks to wait after the connection to the leader broke.
-    fn short_ticks(&self, term: u64) -> usize {
-        spread((self.election_ticks / SHORT_TIMEOUT_PART).max(1), self.random(term))
+    /// Number of ticks to wait after the connection to the leader broke, if so many voters go first.
+    /// Random numbers from such a small range would often be equal, and split the vote.
+    fn short_ticks(&self, before: usize) -> usize {
+        (self.election_ticks / SHORT_TIMEOUT_PART).max(1) + TURN_TICKS * before
     }
 
     fn random(&self, term: u64) -> u64 {
@@ -52,6 +57,35 @@ pub(super) fn mix(number: u64) -> u64 {
 }
 
 impl Node {
+    /// Reports that messages reach a member from now on. When this member can talk to a majority for the
+    /// first time since its start, and hears from no leader, there need not be one. Then the voter with
+    /// the lowest ID campaigns at once, and the others soon, in case that one is down. If there is a
+    /// leader, the others refuse their vote, as in [`Node::peer_disconnected`].
+    ///
+    /// # Errors
+    /// Those of [`Node::campaign`].
+    pub fn peer_connected(&mut self, id: u64) -> Result<(), RaftError> {
+        let Some(connected) = &mut self.connected else { return Ok(()) };
+        let raft = &self.raw.raft;
+        connected.extend([raft.id, id]);
+        let voters: BTreeSet<u64> = raft.prs().conf().voters().ids().iter().collect();
+        if voters.intersection(connected).count() <= voters.len() / 2 {
+            return Ok(());
+        }
+        self.connected = None;
+        if raft.state != StateRole::Follower || raft.leader_id != 0 || !raft.promotable() {
+            return Ok(());
+        }
+        if voters.first() == Some(&raft.id) {
+            self.campaign()?;
+        }
+        // Also if raft has refused, because it has yet to apply a change of the configuration.
+        if self.raw.raft.state == StateRole::Follower {
+            self.campaign_soon(0);
+        }
+        Ok(())
+    }
+
     /// Reports that the connection to a member broke. If that member is the leader, this member
     /// campaigns soon instead of waiting for the whole election timeout. Members that still hear
     /// from the leader refuse their vote, and with `pre_vote` the campaign then has no effect.
@@ -62,11 +96,19 @@ impl Node {
             let (term, vote) = (raft.term, raft.vote);
             raft.become_follower(term, 0);
             debug_assert_eq!(raft.vote, vote, "the vote must not change within a term");
-            self.reset_election_timeout();
-            let ticks = self.election_timeout.short_ticks(term);
-            let raft = &mut self.raw.raft;
-            raft.election_elapsed = raft.randomized_election_timeout().saturating_sub(ticks);
+            self.campaign_soon(id);
         }
+    }
+
+    /// Waits only a part of the election timeout. The voters take turns by ID, without the one that was
+    /// `lost`.
+    fn campaign_soon(&mut self, lost: u64) {
+        self.reset_election_timeout();
+        let raft = &mut self.raw.raft;
+        let voters = raft.prs().conf().voters().ids();
+        let before = voters.iter().filter(|id| *id < raft.id && *id != lost).count();
+        let ticks = self.election_timeout.short_ticks(before);
+        raft.election_elapsed = raft.randomized_election_timeout().saturating_sub(ticks);
     }
 
     /// Replaces the random timeout of raft-rs with the one derived from the seed.

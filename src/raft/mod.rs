@@ -23,7 +23,8 @@
 //!   return a second one while the first is still being fsynced. A leader does not wait for its own
 //!   disk before it sends messages. Messages that acknowledge a write or grant a vote are held
 //!   until that write is on disk ([`Node::persisted`]).
-//! * An entry is committed only after a majority has it on disk, also in a cluster of one.
+//! * An entry is committed only after a majority has it on disk, also in a cluster of one. It
+//!   may be applied before this member has it on disk: see [`Node::logged`].
 //! * [`LogCache`] holds all entries that are not yet applied and the last applied ones, so raft
 //!   never reads the disk. A member that needs older entries receives a snapshot.
 //! * Raft's configuration matches the state machine's member list. A committed change takes effect
@@ -33,6 +34,7 @@
 
 mod cache;
 mod change;
+mod committed;
 mod drain;
 mod election;
 mod hand_over;
@@ -53,6 +55,7 @@ use crate::advice::re_add;
 use crate::log::{Entry, HardState};
 pub use cache::LogCache;
 pub use change::{Change, change_entry, is_change};
+use committed::Committed;
 use election::ElectionTimeout;
 use hand_over::HandOver;
 pub use message::{Kind, Malformed, Outgoing};
@@ -85,6 +88,9 @@ pub struct Node {
     ticks: u64,
     /// Writes that are not yet on disk, and the messages that wait for them.
     writes: Writes,
+    /// Whether entries were proposed since the last effects.
+    has_unsent: bool,
+    committed: Committed,
     retention: Retention,
     /// Members to which a probe was sent again since the last tick.
     probed_again: BTreeSet<u64>,
@@ -96,6 +102,9 @@ pub struct Node {
     /// index.
     changes: BTreeMap<u64, ConfChangeV2>,
     election_timeout: ElectionTimeout,
+    /// The members that this one has connected to since its start; `None` once they and this one are a
+    /// majority.
+    connected: Option<BTreeSet<u64>>,
     /// [`BACKLOG_BYTES_MAX`], except in tests.
     backlog_bytes_max: usize,
     /// Deliberate bugs for the tests to find.
@@ -171,6 +180,8 @@ impl Node {
             role: Role::default(),
             ticks: 0,
             writes: Writes::default(),
+            has_unsent: false,
+            committed: Committed::after(applied),
             retention: Retention {
                 catch_up_entries: start.catch_up_entries,
                 resume_ticks: start.resume_ticks,
@@ -181,6 +192,7 @@ impl Node {
             hand_over: HandOver::default(),
             changes: BTreeMap::new(),
             election_timeout: ElectionTimeout::new(seed ^ id, election_ticks),
+            connected: Some(BTreeSet::new()),
             backlog_bytes_max: BACKLOG_BYTES_MAX,
             #[cfg(test)]
             planted: Planted::default(),
@@ -239,8 +251,14 @@ impl Node {
     /// [`Refused`]: the command is not in the log and never will be.
     pub fn propose(&mut self, command: Bytes) -> Result<(), Refused> {
         self.may_propose()?;
-        // The conversion does not copy if this is the only reference to the bytes.
-        self.raw.propose(Vec::new(), command.into()).map_err(|_| Refused::Full)
+        // `RawNode::propose` would send each follower one message per entry, and get as many answers.
+        // The next effects send all new entries together.
+        let mut entries = [eraftpb::Entry { data: command, ..Default::default() }];
+        if !self.raw.raft.append_entry(&mut entries) {
+            return Err(Refused::Full);
+        }
+        self.has_unsent = true;
+        Ok(())
     }
 
     /// Appends a configuration change to the log, with the command that updates the member list in
@@ -316,6 +334,11 @@ impl Node {
     /// The current term.
     pub fn term(&self) -> u64 {
         self.raw.raft.term
+    }
+
+    /// The index of the last entry in the log.
+    pub fn last_index(&self) -> u64 {
+        self.raw.raft.raft_log.last_index()
     }
 
     /// The newest committed index.

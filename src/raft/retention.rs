@@ -77,6 +77,10 @@ impl Node {
             // then reports the snapshot's index.
             return;
         }
+        self.committed.applied = index;
+        // raft-rs panics if an entry is applied that is not committed, and so it should.
+        let index =
+            if index > self.committed() { index } else { self.committed.applied_and_logged() };
         self.raw.advance_apply_to(index);
         let keep = index.saturating_sub(self.retention.catch_up_entries);
         let forget = self.not_needed_of(keep);

@@ -2,8 +2,10 @@
 
 use std::collections::VecDeque;
 
+use raft::StateRole;
 use raft::eraftpb::{self, MessageType};
 
+use super::committed::Committed;
 use super::message::{self, Outgoing};
 use super::{Append, Effects, Install, Node, RaftError, ReadReady, cache, is_change};
 use crate::log::{Entry, HardState, Mark};
@@ -19,6 +21,8 @@ pub(super) struct Writes {
     hard_state_is_new: bool,
     /// Messages that depend on a write, with the number of that write.
     pub(super) held: VecDeque<(u64, Vec<Outgoing>)>,
+    /// The last term for which [`Node::end_probing`] has answered.
+    probed_in: u64,
     /// Messages that no longer have to wait.
     released: Vec<Outgoing>,
     /// The snapshot that is being installed: the number to wait for, and the index of its last
@@ -32,6 +36,7 @@ impl Node {
     /// # Errors
     /// A committed membership change is invalid.
     pub fn effects(&mut self) -> Result<Option<Effects>, RaftError> {
+        self.send_proposed();
         let mut released = std::mem::take(&mut self.writes.released);
         released.extend(self.take_heartbeat_answers());
         if self.writes.installing.is_some() || !self.raw.has_ready() {
@@ -68,6 +73,7 @@ impl Node {
             // The snapshot's configuration includes these changes. Entries committed earlier may
             // still be applied, and must not change the configuration again.
             self.changes.clear();
+            self.committed = Committed::after(mark.index);
         }
         store.append(&entries);
         if let Some(hard_state) = hard_state {
@@ -78,6 +84,7 @@ impl Node {
         let snapshots_wanted = self.take_wanted();
         self.raw.advance_append_async(ready);
 
+        let committed = if mark.is_none() { self.take_committed(committed) } else { committed };
         let install = mark.map(|mark| Install { mark, number, hard_state });
         // A changed commit index alone is not worth a write: at startup it is raised to the applied
         // index, and the next entries carry it. A committed configuration change is written at
@@ -104,6 +111,7 @@ impl Node {
         // disk. A single voter leads at once, and could forget its term in a crash. It would then
         // lead again in the same term, and a learner would receive two entries with the same index
         // and term.
+        messages.extend(self.end_probing(&later));
         let encode = |message: &eraftpb::Message| message::encode(message);
         let now = now.iter().filter_map(encode);
         let later = later.iter().filter_map(encode);
@@ -117,10 +125,21 @@ impl Node {
                 self.hold(later.collect());
             }
         }
+        if self.committed.applied_and_logged() > self.raw.raft.raft_log.applied {
+            self.applied(self.committed.applied);
+        }
         for entry in &committed {
             self.note_change(entry)?;
         }
         Ok(Some(Effects { role, messages, snapshots_wanted, install, append, committed, reads }))
+    }
+
+    /// Sends the followers the entries that were proposed since the last call. If they do not fit into
+    /// one message, raft sends the rest when the follower answers.
+    fn send_proposed(&mut self) {
+        if std::mem::take(&mut self.has_unsent) && self.raw.raft.state == StateRole::Leader {
+            self.raw.raft.bcast_append();
+        }
     }
 
     /// Reports that the write with this number and all earlier ones are on disk.
@@ -163,6 +182,26 @@ impl Node {
             self.writes.promised == 0 && self.term() == self.raw.store().hard_state.term;
         let answers = self.raw.raft.msgs.extract_if(.., is_answer);
         answers.filter(|_| is_written).filter_map(|answer| message::encode(&answer)).collect()
+    }
+
+    /// A new leader sends a member no further entries until it has acknowledged the first ones. With a
+    /// slow disk, the member's clients would wait as long. So it acknowledges at once what is committed
+    /// and on its disk. That cannot help to commit anything, so it need not wait for the term either.
+    fn end_probing(&mut self, held: &[eraftpb::Message]) -> Option<Outgoing> {
+        let (term, logged) = (self.term(), self.logged());
+        let accepted = held.iter().find(|message| {
+            message.get_msg_type() == MessageType::MsgAppendResponse
+                && !message.reject
+                && message.term == term
+        })?;
+        let is_first = std::mem::replace(&mut self.writes.probed_in, term) < term;
+        // The leader continues after `logged`, and must still have these entries.
+        let is_near =
+            (1..=self.retention.catch_up_entries / 2).contains(&(self.committed() - logged));
+        if !is_first || !is_near || logged >= accepted.index || self.writes.installing.is_some() {
+            return None;
+        }
+        message::encode(&eraftpb::Message { index: logged, commit: logged, ..accepted.clone() })
     }
 
     /// Holds messages until the last write is on disk.

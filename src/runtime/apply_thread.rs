@@ -20,16 +20,19 @@ use tokio::time::Instant;
 
 use super::checkpoint_thread::Checkpointer;
 use super::messages::{ApplyTask, Flow, RaftInput};
+use super::resident::{Resident, VERSIONS_PER_STEP};
 use super::shared::Shared;
 use super::waiters::Answer;
 use crate::error::Error;
+use crate::kv;
 use crate::log::{Entry, Mark};
 use crate::metrics::Op;
-use crate::pb::etcdserverpb::{TxnResponse, response_op};
-use crate::pb::kvorumpb::{Command, CommandHeader};
+use crate::pb::kvorumpb::{Command, CommandHeader, command::Request};
 use crate::raft;
 use crate::snapshot::hashes::{HashJob, HashQueue};
 use crate::snapshot::rolling_hashes::At;
+use crate::state::answer::{OpAnswer, TxnAnswer};
+use crate::state::txn::NeededValues;
 use crate::state::{Effects, LeaseChange, Outcome, Response};
 use crate::watch_hub::Feed;
 
@@ -37,6 +40,9 @@ use crate::watch_hub::Feed;
 const ENTRIES_PER_LOCK: usize = 256;
 /// Maximum time per hold of the write lock, however many entries wait.
 const LOCK_HELD_MAX: Duration = Duration::from_millis(1);
+/// Applied entries are reported to the raft thread after this time. It only frees their memory, which is
+/// not worth waking it for each write.
+const REPORT_DELAY: Duration = Duration::from_millis(5);
 /// While a reader still needs versions that are due for removal, the thread checks again after this
 /// time, or after `--compaction-sleep-interval` if that is longer.
 const PINNED_PAUSE: Duration = Duration::from_millis(10);
@@ -67,6 +73,8 @@ pub struct ApplyThread {
     pub hashes: HashQueue,
     /// Receives deltas.
     pub checkpointer: Checkpointer,
+    /// Frees the memory of versions that are on disk.
+    pub resident: Resident,
     /// Speed of physical compaction.
     pub pace: CompactionPace,
     /// Applying entries for longer than this logs a warning: `--warning-apply-duration`.
@@ -81,6 +89,12 @@ pub(crate) struct Progress {
     compact_at: Option<Instant>,
     /// The physical compaction in progress.
     removal: Option<Removal>,
+    /// The changes that compaction has examined since its last pause.
+    examined: usize,
+    /// The number of keys that this turn has changed.
+    changed: usize,
+    /// The last applied index, if the raft thread does not know it yet, and when to report it.
+    unreported: Option<(u64, Instant)>,
 }
 
 /// Progress of a physical compaction.
@@ -141,10 +155,17 @@ impl ApplyThread {
         Progress { compact_at: Some(Instant::now() + self.pace.pause), ..Progress::default() }
     }
 
-    fn go_on(&mut self, progress: &mut Progress) -> Result<(), CorruptEntry> {
+    fn go_on(&mut self, progress: &mut Progress) -> Result<(), ApplyError> {
         self.apply_some(progress)?;
+        if progress.unreported.is_some_and(|(_, due)| due <= Instant::now()) {
+            self.report_applied(progress);
+        }
         // Compact even while entries keep coming, because compacted versions take memory.
-        self.compact(progress);
+        // Both kinds of work grow with the changes, so that they keep up with any load.
+        let budget = VERSIONS_PER_STEP + std::mem::take(&mut progress.changed);
+        self.compact(progress, budget);
+        self.resident.free_some(&self.shared.state, budget);
+        self.shared.metrics.kvorum_value_cache_bytes.set(self.resident.size_bytes());
         self.checkpointer.checkpoint_if_due(&self.shared.state);
         Ok(())
     }
@@ -152,11 +173,15 @@ impl ApplyThread {
     /// Handles the waiting work without waiting for more. The simulator calls this instead of
     /// [`ApplyThread::run`]. Returns whether more work waits.
     #[cfg(test)]
-    pub(crate) fn turn(&mut self, progress: &mut Option<Progress>) -> Result<bool, CorruptEntry> {
+    pub(crate) fn turn(&mut self, progress: &mut Option<Progress>) -> Result<bool, ApplyError> {
         let mut under_way = progress.take().unwrap_or_else(|| self.begin());
         self.receive_now(&mut under_way);
         let went = self.go_on(&mut under_way);
         let more = !under_way.entries.is_empty();
+        if !more {
+            // The thread would wake up for this.
+            self.report_applied(&mut under_way);
+        }
         *progress = Some(under_way);
         went.map(|()| more)
     }
@@ -164,7 +189,10 @@ impl ApplyThread {
     /// Waits for a message, or until other work is due.
     fn receive(&mut self, progress: &mut Progress) -> Flow {
         let now = Instant::now();
-        let due = [progress.compact_at, self.checkpointer.due_at()].into_iter().flatten().min();
+        let free_at = self.resident.is_over().then_some(now);
+        let report_at = progress.unreported.map(|(_, due)| due);
+        let due = [progress.compact_at, self.checkpointer.due_at(), free_at, report_at];
+        let due = due.into_iter().flatten().min();
         let received = match due {
             Some(due) => self.tasks.recv_timeout(due.saturating_duration_since(now)),
             None => self.tasks.recv().map_err(|_| RecvTimeoutError::Disconnected),
@@ -193,31 +221,67 @@ impl ApplyThread {
     fn accept(&mut self, task: ApplyTask, progress: &mut Progress) -> Flow {
         match task {
             ApplyTask::Entries(entries) => progress.entries.extend(entries),
-            ApplyTask::Install(replacement) => self.install(*replacement, progress),
+            ApplyTask::Written(written) => self.resident.add(written),
+            ApplyTask::Moved(moved) => self.resident.relocate(moved, &self.shared.state),
+            ApplyTask::Install(replacement) => {
+                // A later report would be of an entry before the snapshot.
+                self.report_applied(progress);
+                self.install(*replacement, progress);
+            }
             ApplyTask::Stop => return Flow::Stop,
         }
         Flow::GoOn
     }
 
     /// Applies the next batch of entries and reports the results.
-    fn apply_some(&mut self, progress: &mut Progress) -> Result<(), CorruptEntry> {
+    fn apply_some(&mut self, progress: &mut Progress) -> Result<(), ApplyError> {
         let batch: Vec<Entry> =
             progress.entries.drain(..progress.entries.len().min(ENTRIES_PER_LOCK)).collect();
         let mut decoded = VecDeque::with_capacity(batch.len());
         for entry in batch {
             decoded.push_back(decode(entry)?);
         }
+        self.prefetch(&decoded);
         while !decoded.is_empty() {
-            self.apply_under_lock(&mut decoded, progress);
+            self.apply_under_lock(&mut decoded, progress)?;
         }
         Ok(())
     }
 
-    fn apply_under_lock(&mut self, decoded: &mut VecDeque<Decoded>, progress: &mut Progress) {
+    /// Reads the values that the commands need into the page cache: see [`NeededValues`].
+    fn prefetch(&self, decoded: &VecDeque<Decoded>) {
+        let commands = decoded.iter().filter_map(|decoded| decoded.command.as_ref());
+        for Command { request, identity, .. } in commands {
+            let mut needed = NeededValues::default();
+            let Some(request) = request else { continue };
+            match request {
+                Request::Put(put) => needed.add_put(put),
+                Request::Txn(txn) => needed.add_txn(txn),
+                _ => {}
+            }
+            if needed.is_empty() {
+                continue;
+            }
+            let state = self.shared.state.read();
+            if state.authorize_command(identity.as_ref(), request).is_ok() {
+                let kvs = needed.on_disk(state.store());
+                drop(state);
+                kv::prefetch(&kvs);
+            }
+        }
+    }
+
+    fn apply_under_lock(
+        &mut self,
+        decoded: &mut VecDeque<Decoded>,
+        progress: &mut Progress,
+    ) -> Result<(), ApplyError> {
         let mut effects = Effects::default();
         let mut applied = Vec::with_capacity(decoded.len());
         let mut rolling_hashes = Vec::with_capacity(decoded.len());
         let mut last = Mark::default();
+        // Raft waits for the first entry of a term, and for changes of its configuration.
+        let mut is_awaited = false;
         let began = Instant::now();
 
         let mut state = self.shared.state.write();
@@ -225,6 +289,7 @@ impl ApplyThread {
         let mut held = began.elapsed();
         while let Some(Decoded { entry, command, is_change }) = decoded.pop_front() {
             last = entry;
+            is_awaited |= is_change || command.is_none();
             let Some(command) = command else {
                 state.apply_empty(entry);
                 rolling_hashes.push(At { index: entry.index, hash: state.rolling_hash() });
@@ -234,6 +299,10 @@ impl ApplyThread {
             let op = command.request.as_ref().map(Op::from);
             let changes_before = effects.changes.len();
             let outcome = state.apply(entry, command, &mut effects);
+            if let Err(Error::Unreadable(error)) = outcome {
+                // The entry was not applied, and other members can apply it.
+                return Err(ApplyError::Unreadable(error));
+            }
             rolling_hashes.push(At { index: entry.index, hash: state.rolling_hash() });
             let changed = effects.changes.len() - changes_before;
             if is_change {
@@ -267,6 +336,7 @@ impl ApplyThread {
 
         self.shared.rolling_hashes.extend(&rolling_hashes);
         self.shared.published.set_applied(last.index, last.term);
+        progress.changed += effects.changes.len();
         self.count(&applied, &effects, last);
         if !effects.changes.is_empty() {
             self.feed.publish(revision_before, revision, Arc::from(effects.changes));
@@ -281,23 +351,37 @@ impl ApplyThread {
                 "apply request took too long"
             );
         }
-        self.answer(applied, progress);
+        self.answer(applied, began, progress);
         self.shared.waiters.overtake(last.term);
-        // If the raft thread has ended, it does not need this message.
-        let _ = self.raft.send(RaftInput::Applied(last.index));
+        let due = progress.unreported.map_or(began + REPORT_DELAY, |(_, due)| due);
+        progress.unreported = Some((last.index, due));
+        if is_awaited {
+            self.report_applied(progress);
+        }
         self.checkpointer.checkpoint_if_due(&self.shared.state);
+        Ok(())
     }
 
-    /// Sends the results to the proposers.
-    fn answer(&self, applied: Vec<Applied>, progress: &mut Progress) {
+    /// Tells the raft thread what is applied.
+    fn report_applied(&self, progress: &mut Progress) {
+        if let Some((index, _)) = progress.unreported.take() {
+            // If the raft thread has ended, it does not need this message.
+            let _ = self.raft.send(RaftInput::Applied(index));
+        }
+    }
+
+    /// Sends the results of the commands, whose turn began at `began`, to the proposers.
+    fn answer(&self, applied: Vec<Applied>, began: Instant, progress: &mut Progress) {
         for Applied { header, outcome, .. } in applied {
             if matches!(outcome, Ok(Response::Compact(_))) {
                 progress.compact_at = Some(Instant::now());
                 progress.removal.get_or_insert_with(Removal::begin);
             }
             if let Some(waiter) = header.and_then(|header| self.shared.waiters.take(&header)) {
-                // The caller may have given up.
-                let _ = waiter.send(Answer::Applied(outcome));
+                if let Some(trace) = &waiter.trace {
+                    drop(trace.stage_since("apply", SystemTime::now() - began.elapsed()));
+                }
+                waiter.answer(Answer::Applied(outcome));
             }
         }
     }
@@ -322,7 +406,7 @@ impl ApplyThread {
                 metrics.server_apply_duration_seconds.observe(op, success, *took);
                 deletes += match outcome {
                     Ok(Response::DeleteRange(_)) => 1,
-                    Ok(Response::Txn(response)) => deletes_in(response),
+                    Ok(Response::Txn(answer)) => deletes_in(answer),
                     // Revoking a lease deletes its keys one by one.
                     _ if op == Op::LeaseRevoke => *changed as u64,
                     _ => 0,
@@ -339,8 +423,9 @@ impl ApplyThread {
         metrics.debugging_lease_revoked_total.inc_by(revoked.count() as u64);
     }
 
-    /// Does one step of physical compaction if it is due.
-    fn compact(&mut self, progress: &mut Progress) {
+    /// Examines up to `budget` changes for physical compaction, if it is due. Entries are applied between
+    /// the parts of a step, so a write does not wait for a whole step.
+    fn compact(&mut self, progress: &mut Progress, budget: usize) {
         if progress.compact_at.is_none_or(|due| due > Instant::now()) {
             return;
         }
@@ -353,7 +438,8 @@ impl ApplyThread {
         let mut state = self.shared.state.write();
         let floor = self.floor();
         let waiting = state.dirty().removed;
-        let done = state.compact_step(floor, self.pace.keys_per_step);
+        let budget = budget.min(self.pace.keys_per_step - progress.examined);
+        let done = state.compact_step(floor, budget);
         let removed = state.dirty().removed - waiting;
         let compact_revision = state.store().compact_revision();
         self.checkpointer.note(&state);
@@ -367,7 +453,11 @@ impl ApplyThread {
         if removed > 0 {
             progress.removal.get_or_insert_with(Removal::begin).records += removed;
         }
-        progress.compact_at = (!done).then(|| Instant::now() + self.pace.pause);
+        progress.examined += budget;
+        if done || progress.examined >= self.pace.keys_per_step {
+            progress.examined = 0;
+            progress.compact_at = (!done).then(|| Instant::now() + self.pace.pause);
+        }
         if done {
             if let Some(Removal { began, records }) = progress.removal.take() {
                 let took = began.elapsed();
@@ -393,31 +483,35 @@ impl Removal {
     }
 }
 
-/// A committed entry that is not a valid command. The log's checksum is correct, so another program
-/// or a newer version wrote the entry.
+/// Why a committed entry cannot be applied.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "entry {index} of the raft log is not a command that this version can decode ({error}); \
-     start the version that wrote it, or restore from a snapshot"
-)]
-pub(crate) struct CorruptEntry {
-    index: u64,
-    error: prost::DecodeError,
+pub(crate) enum ApplyError {
+    /// It is not a valid command. The log's checksum is correct, so another program or a newer version
+    /// wrote the entry.
+    #[error(
+        "entry {index} of the raft log is not a command that this version can decode ({error}); \
+         start the version that wrote it, or restore from a snapshot"
+    )]
+    Corrupt { index: u64, error: prost::DecodeError },
+    /// It needs a value that cannot be read from disk.
+    #[error("{0}")]
+    Unreadable(String),
 }
 
-fn decode(entry: Entry) -> Result<Decoded, CorruptEntry> {
+fn decode(entry: Entry) -> Result<Decoded, ApplyError> {
     let mark = Mark { index: entry.index, term: entry.term };
     let is_change = raft::is_change(&entry);
     let command = raft::command(&entry).map(|command| Command::decode(command.clone()));
-    let command = command.transpose().map_err(|error| CorruptEntry { index: mark.index, error })?;
+    let command =
+        command.transpose().map_err(|error| ApplyError::Corrupt { index: mark.index, error })?;
     Ok(Decoded { entry: mark, command, is_change })
 }
 
 /// Number of delete operations that a transaction carried out.
-fn deletes_in(response: &TxnResponse) -> u64 {
-    let deletes = response.responses.iter().map(|one| match &one.response {
-        Some(response_op::Response::ResponseDeleteRange(_)) => 1,
-        Some(response_op::Response::ResponseTxn(inner)) => deletes_in(inner),
+fn deletes_in(answer: &TxnAnswer) -> u64 {
+    let deletes = answer.operations.iter().map(|operation| match operation {
+        OpAnswer::Delete(_) => 1,
+        OpAnswer::Txn(inner) => deletes_in(inner),
         _ => 0,
     });
     deletes.sum()

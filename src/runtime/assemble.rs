@@ -18,6 +18,7 @@ use super::log_thread::LogThread;
 use super::messages::{CheckpointTask, RaftInput};
 use super::proposer::{Forwarder, Proposer};
 use super::raft_thread::{Outbox, RaftParts};
+use super::resident::Resident;
 use super::shared::Shared;
 use super::timing::SyncTimes;
 use crate::log::{LogStore, Mark};
@@ -49,6 +50,8 @@ pub struct Settings {
     pub watch: WatchConfig,
     /// `--data-dir`; `None` when the data is in memory.
     pub data_dir: Option<PathBuf>,
+    /// The memory for versions that are also on disk, in bytes.
+    pub resident_bytes: usize,
     /// Pause before a checkpoint whose disk was full is tried again.
     pub full_retry: Duration,
 }
@@ -129,14 +132,16 @@ pub fn assemble(
         applied.index.min(start.start.index.saturating_add(settings.catch_up_entries));
     let recovered_index = start.entries.last().map_or(start.start.index, |entry| entry.index);
     shared.metrics.kvorum_raft_log_first_index.set(start.start.index as i64 + 1);
-    let checkpoint_bytes = storage.size_on_disk().map_err(|error| Fatal::new(error.to_string()))?;
+    let checkpoint_bytes =
+        storage.size_uncompressed().map_err(|error| Fatal::new(error.to_string()))?;
     shared.published.checkpoint_bytes.send_replace(checkpoint_bytes);
     let node = Node::new(start).map_err(|error| Fatal::new(error.to_string()))?;
 
     let (to_log, log_tasks) = mpsc::channel();
     let (to_apply, apply_tasks) = mpsc::channel();
     let (to_checkpoint, checkpoint_tasks) = mpsc::channel();
-    let history = StateHistory(Arc::clone(&shared.state));
+    let fault = shared.fault.clone();
+    let history = StateHistory::new(&shared.state, move |error| fault.raise("watch", error));
     let (hub, hub_handle, feed) = WatchHub::new(history, header_source(&shared), settings.watch);
     let hashes = Arc::new(CompactionHashes::default());
     let (hash_queue, hasher) = hashes::hasher(Arc::clone(&shared.state), Arc::clone(&hashes));
@@ -187,6 +192,7 @@ pub fn assemble(
             recovered_index,
             hashes: hash_queue,
             checkpointer,
+            resident: Resident::new(settings.resident_bytes),
             pace: settings.compaction,
             slow_apply: settings.slow_apply,
         },
@@ -207,6 +213,9 @@ pub fn assemble(
             full_retry: settings.full_retry,
             catch_up_entries: settings.catch_up_entries,
             snapshots,
+            retired: Vec::new(),
+            opened_twice: false,
+            rewrite: None,
         },
         leases: LeaseDuty {
             shared: shared.clone(),

@@ -12,7 +12,7 @@
 //! ```
 //!
 //! When a delta would leave too much unneeded data in the checkpoint, the whole state, including
-//! the delta, is written to a new checkpoint instead, and the old one is deleted.
+//! the delta, is written to a new checkpoint, and the old one is deleted: see `rewrite`.
 //!
 //! Invariants:
 //! * The head is written after everything it refers to, in one batch with all data other than key
@@ -26,6 +26,7 @@
 
 mod checkpointer;
 mod install;
+mod retired;
 mod rewrite;
 
 use std::collections::VecDeque;
@@ -41,10 +42,12 @@ use tokio::time::Instant;
 
 pub use self::checkpointer::Checkpointer;
 pub(crate) use self::install::Installing;
+pub use self::rewrite::Rewrite;
 use super::messages::{ApplyTask, CheckpointReason, CheckpointTask, Flow, LogTask};
 use super::shared::Shared;
 use super::space::{self, STORE_BYTES_PER_BYTE};
 use crate::error::Error;
+use crate::kv::KvFile;
 use crate::log::Mark;
 use crate::snapshot::records;
 use crate::snapshot::transfer::FillError;
@@ -53,6 +56,15 @@ use crate::storage::{Generations, Storage, StorageError};
 
 /// Pause before writing to a full store again.
 pub const FULL_RETRY: Duration = Duration::from_secs(1);
+/// While versions may be read from the files of earlier checkpoints, the thread checks this often
+/// whether their space can be freed.
+const RETIRED_POLL: Duration = Duration::from_millis(100);
+/// After a start, the thread checks the values that the start did not read. It pauses for this time
+/// between the steps, which limits the reads to 10 MiB per second.
+const VERIFY_PAUSE: Duration = Duration::from_millis(25);
+/// The thread checks this often whether any reader has found a damaged value, and stops the member then.
+/// Otherwise a snapshot for a follower would fail at the same value again and again.
+const DAMAGE_POLL: Duration = Duration::from_secs(1);
 /// Maximum free space that a checkpoint needs in addition to its records, in bytes. A store that
 /// fills its disk has to be reopened, and this margin avoids that. Never more than half of the
 /// reserve.
@@ -94,6 +106,14 @@ pub struct CheckpointThread {
     /// Snapshots that the log still reaches back to, oldest first. The log is truncated at one of
     /// them.
     pub snapshots: VecDeque<Mark>,
+    /// The version files of earlier checkpoints, from which versions may still be read.
+    pub retired: Vec<Arc<KvFile>>,
+    /// Whether the current version file was opened again after its disk was full. Versions may then be
+    /// read through either descriptor, so this thread cannot tell when its space can be freed in steps.
+    /// The file system frees it when both are closed.
+    pub opened_twice: bool,
+    /// The rewrite in progress. Each turn continues it.
+    pub rewrite: Option<Rewrite>,
 }
 
 impl CheckpointThread {
@@ -106,16 +126,22 @@ impl CheckpointThread {
 
     fn run_until_stopped(&mut self) -> Result<(), CheckpointError> {
         let mut under_way = UnderWay::default();
+        self.convert()?;
         loop {
+            let verified = self.storage.as_mut().map_or(Ok(false), |storage| storage.verify_some());
+            let verifies = verified.map_err(StorageError::from)?;
             if let Some(installing) = under_way.installing.take()
                 && !self.finish_install(installing)
             {
                 return Ok(());
             }
-            let task = match (under_way.passed.pop_front(), &under_way.delta) {
-                (Some(task), _) => Ok(task),
-                (None, None) => self.tasks.recv().map_err(|_| RecvTimeoutError::Disconnected),
-                (None, Some(_)) => self.tasks.recv_timeout(self.full_retry),
+            let task = match under_way.passed.pop_front() {
+                Some(task) => Ok(task),
+                None if self.rewrite.is_some() => self.tasks.recv_timeout(Duration::ZERO),
+                None if under_way.delta.is_some() => self.tasks.recv_timeout(self.full_retry),
+                None if verifies => self.tasks.recv_timeout(VERIFY_PAUSE),
+                None if !self.retired.is_empty() => self.tasks.recv_timeout(RETIRED_POLL),
+                None => self.tasks.recv_timeout(DAMAGE_POLL),
             };
             if self.turn(task, &mut under_way)? == Flow::Stop {
                 return Ok(());
@@ -130,26 +156,41 @@ impl CheckpointThread {
         under_way: &mut UnderWay,
     ) -> Result<Flow, CheckpointError> {
         match task {
-            Ok(CheckpointTask::Write(delta, reason)) => {
+            Ok(CheckpointTask::Write(mut delta, reason)) => {
+                self.mark_if_ahead(&mut delta);
                 under_way.delta = Some(WaitingDelta { delta, reason, since: Instant::now() });
             }
             Ok(CheckpointTask::Rewrite(done)) => self.rewrite_for(done, &mut under_way.passed)?,
-            Ok(CheckpointTask::Install(install)) => match self.begin_install(*install)? {
-                Some(installing) => under_way.installing = Some(installing),
-                None => return Ok(Flow::Stop),
-            },
+            Ok(CheckpointTask::Install(install)) => {
+                under_way
+                    .passed
+                    .extend(self.cancel_rewrite().into_iter().map(CheckpointTask::Rewrite));
+                match self.begin_install(*install)? {
+                    Some(installing) => under_way.installing = Some(installing),
+                    None => return Ok(Flow::Stop),
+                }
+            }
             // A delta that waits for space is in the log, so it can be dropped.
             Ok(CheckpointTask::Stop) | Err(RecvTimeoutError::Disconnected) => {
+                self.cancel_rewrite();
                 return Ok(Flow::Stop);
             }
             Err(RecvTimeoutError::Timeout) => {}
         }
+        self.free_retired();
         if let Some(delta) = &under_way.delta
             && self.write(delta)?
         {
             under_way.delta = None;
         }
+        self.continue_rewrite()?;
         Ok(Flow::GoOn)
+    }
+
+    /// The log may lack the last applied entries after a crash. A start then continues from the
+    /// checkpoint as from an installed snapshot, instead of reporting a damaged log.
+    fn mark_if_ahead(&self, delta: &mut Delta) {
+        delta.head.installed = self.shared.published.is_ahead_of_log(delta.head.applied_index);
     }
 
     /// Rewrites the checkpoint once for all waiting callers, even if other tasks are queued between
@@ -171,20 +212,7 @@ impl CheckpointThread {
         if waiting.is_empty() {
             return Ok(());
         }
-        let began = Instant::now();
-        self.shared.metrics.disk_defrag_inflight.set(1);
-        let rewritten = self.rewrite_where_there_is_space();
-        self.shared.metrics.disk_defrag_inflight.set(0);
-        self.shared
-            .metrics
-            .disk_backend_defrag_duration_seconds
-            .observe(began.elapsed().as_secs_f64());
-        let rewritten = rewritten?;
-        for done in waiting {
-            // The caller may have gone.
-            let _ = done.send(rewritten.clone());
-        }
-        Ok(())
+        self.defragment(waiting)
     }
 
     /// Writes a delta if there is space for it; returns `false` if not. No data is lost in the
@@ -223,22 +251,29 @@ impl CheckpointThread {
         delta: &Delta,
         delta_bytes: u64,
     ) -> Result<bool, StorageError> {
-        // A rewrite includes the delta, so the delta is not written separately.
+        // A complete rewrite includes the delta, so the delta is not written separately.
         let is_due = self.is_worth_rewriting(delta_bytes)?;
-        if is_due && self.rewrite_where_there_is_space()?.is_ok() {
+        if is_due && self.start_rewrite()? {
             return Ok(true);
         }
         if self.has_free(self.needed_bytes(delta_bytes)) && self.has_storage()? {
             let Some(storage) = self.storage.as_deref_mut() else { return Ok(false) };
             let began = Instant::now();
             return match records::write(storage, delta, self.durable_revision) {
-                Ok(()) => {
+                Ok(written) => {
+                    if !written.is_empty() {
+                        // Without the apply thread, nobody needs these places.
+                        let _ = self.apply.send(ApplyTask::Written(written));
+                    }
                     // Rewrites are not measured: they take longer by design and would look like a
                     // slow disk.
                     let took = began.elapsed().as_secs_f64();
                     self.shared.metrics.disk_backend_commit_duration_seconds.observe(took);
                     self.durable_index = delta.head.applied_index;
                     self.durable_revision = delta.head.revision;
+                    if let Some(rewrite) = &mut self.rewrite {
+                        rewrite.grown_bytes += delta_bytes;
+                    }
                     self.free_compacted(delta.dirty.removed)?;
                     Ok(true)
                 }
@@ -249,9 +284,10 @@ impl CheckpointThread {
                 Err(error) => Err(error),
             };
         }
-        // All data is in memory, including this delta. Compaction may have left so little data that
+        // The state includes this delta. Compaction may have left so little data that
         // a complete new checkpoint fits although the delta does not fit beside the old data.
-        Ok(!is_due && self.rewrite_where_there_is_space()?.is_ok())
+        // A rewrite in progress may end before this delta, which then waits for the next turn.
+        Ok(!is_due && self.rewrite.is_none() && self.rewrite_where_there_is_space()?.is_ok())
     }
 
     /// The store filled the disk and cannot be used any more. It is reopened when there is space,
@@ -271,7 +307,10 @@ impl CheckpointThread {
     fn has_storage(&mut self) -> Result<bool, StorageError> {
         if self.storage.is_none() && self.reopen {
             match self.generations.reopen() {
-                Ok(storage) => self.storage = Some(storage),
+                Ok(storage) => {
+                    self.storage = Some(storage);
+                    self.opened_twice = true;
+                }
                 Err(error) => {
                     tracing::warn!(
                         %error,
@@ -302,7 +341,7 @@ impl CheckpointThread {
             "checkpoint is durable"
         );
         if let Some(storage) = &self.storage {
-            self.shared.published.checkpoint_bytes.send_replace(storage.size_on_disk()?);
+            self.shared.published.checkpoint_bytes.send_replace(storage.size_uncompressed()?);
         }
         if reason == CheckpointReason::Snapshot {
             self.shared.metrics.debugging_snap_save_total_duration_seconds.observe(took);

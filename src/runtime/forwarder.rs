@@ -24,8 +24,9 @@ pub struct PeerForwarder {
 
 impl Forwarder for PeerForwarder {
     fn forward(&self, leader: u64, term: u64, proposal: Proposal) {
-        let Proposal { command, sequence, .. } = proposal;
-        let proposal = kvorumpb::Proposal { command, sequence, term };
+        let Proposal { command, sequence, traced, .. } = proposal;
+        let traceparent = traced.map(|traced| traced.trace.traceparent()).unwrap_or_default();
+        let proposal = kvorumpb::Proposal { command, sequence, term, traceparent };
         if !self.peers.propose(leader, proposal) {
             self.waiters.refuse(sequence, Refused::NotLeader);
         }

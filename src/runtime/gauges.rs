@@ -5,11 +5,13 @@
 //! updates all these metrics. Call it before rendering the metrics.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 
 use super::shared::Shared;
+use crate::kv::ReadCache;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
 use crate::watch_hub::HubHandle;
 
@@ -19,6 +21,8 @@ pub struct Gauges {
     pub shared: Shared,
     /// Provides the watch statistics.
     pub hub: HubHandle,
+    /// Provides its size.
+    pub read_cache: Arc<ReadCache>,
     /// Series that have to be set to zero when the counted object is gone. The lock also ensures
     /// that only one scrape at a time updates the metrics.
     pub seen: Mutex<Seen>,
@@ -36,6 +40,7 @@ impl Gauges {
     pub fn refresh(&self) {
         let mut seen = self.seen.lock();
         let metrics = &self.shared.metrics;
+        metrics.kvorum_read_cache_bytes.set(self.read_cache.size_bytes() as i64);
         {
             let state = self.shared.state.read();
             let store = state.store();
@@ -48,6 +53,7 @@ impl Gauges {
             metrics.mvcc_db_total_size_in_bytes.set(total as i64);
 
             metrics.debugging_auth_revision.set(state.auth().revision() as i64);
+            metrics.set_cluster_version(state.cluster_version());
             let members = state.members().records();
             let learner = members
                 .iter()

@@ -9,6 +9,7 @@
 //! leader stops normally. So leases expire even if no leader stays for as long as their TTL.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -39,6 +40,8 @@ const SCHEDULED_PER_STEP: usize = 10_000;
 /// [leader's lease task](super::lease_duty) share one lock and hold it briefly.
 pub struct LeaseClock {
     began: Instant,
+    /// How far a test has advanced the clock, in microseconds.
+    advanced_micros: AtomicU64,
     deadlines: Mutex<Deadlines>,
     /// Wakes waiting keepalives: a lease was revoked, or this member finished taking over, or is no
     /// longer the leader.
@@ -64,6 +67,7 @@ impl LeaseClock {
         let deadlines = Deadlines { expiry, complete: false, term: 0 };
         LeaseClock {
             began: Instant::now(),
+            advanced_micros: AtomicU64::new(0),
             deadlines: Mutex::new(deadlines),
             changed: watch::Sender::new(()),
             remainders: AsyncMutex::new(()),
@@ -72,7 +76,23 @@ impl LeaseClock {
     }
 
     pub(super) fn now(&self) -> Duration {
-        self.began.elapsed()
+        let advanced = Duration::from_micros(self.advanced_micros.load(Ordering::Relaxed));
+        self.began.elapsed().saturating_add(advanced)
+    }
+
+    /// Advances the clock, so that tests need not wait for leases to expire.
+    pub fn advance(&self, by: Duration) {
+        let micros = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
+        let add = |advanced: u64| Some(advanced.saturating_add(micros));
+        // The function always returns a value, so this cannot fail.
+        let _ = self.advanced_micros.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        // Wakes the task that revokes expired leases.
+        self.published.role.send_modify(|_| {});
+    }
+
+    /// Whether there are leases that have expired and are not revoked yet.
+    pub fn has_expired(&self) -> bool {
+        self.deadlines.lock().expiry.has_due(self.now())
     }
 
     /// Records granted and revoked leases. Called by the apply thread before it reports the

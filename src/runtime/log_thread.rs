@@ -81,10 +81,12 @@ impl LogThread {
         let mut truncate = None;
         let mut persisted = None;
         let mut installed = None;
+        let mut traced = Vec::new();
         let waiting = std::iter::once(first).chain(self.tasks.try_iter());
         for task in waiting.take(APPENDS_PER_SYNC) {
             match task {
-                LogTask::Append(append) => {
+                LogTask::Append(append, spans) => {
+                    traced.extend(spans);
                     self.log.append(&append.entries, append.hard_state)?;
                     persisted = Some(append.number);
                 }
@@ -105,6 +107,7 @@ impl LogThread {
         }
         if let Some(number) = persisted {
             let stats = self.log.sync()?;
+            drop(traced);
             self.metrics
                 .disk_wal_fsync_duration_seconds
                 .observe(stats.fsync_duration.as_secs_f64());

@@ -7,17 +7,28 @@ use std::sync::mpsc::SyncSender;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+use super::resident::Moved;
 use crate::error::Error;
+use crate::faults::Gate;
 use crate::log::{Entry, HardState, Mark};
 use crate::net::Refusals;
 use crate::net::snapshot::Arrived;
 use crate::raft::{Append, Change, Configuration};
+use crate::snapshot::records::Written;
 use crate::state::{Delta, StateMachine};
 use crate::storage::received_snapshot::ReceivedSnapshot;
+use crate::trace::{Span, Trace};
 
 /// Messages to the raft thread.
 #[derive(Debug)]
 pub enum RaftInput {
+    /// Block the thread while the gate is held.
+    Wait {
+        /// The gate.
+        gate: Gate,
+        /// Told when the thread has come to the gate.
+        arrived: oneshot::Sender<()>,
+    },
     /// Append this command of this member if it is leader in `term`.
     Propose {
         /// The command.
@@ -56,6 +67,8 @@ pub enum RaftInput {
         /// Whether the receiver installed it.
         is_in_force: bool,
     },
+    /// Messages reach this member from now on.
+    Connected(u64),
     /// A member cannot be reached.
     Unreachable {
         /// The member.
@@ -94,13 +107,25 @@ pub struct Proposal {
     pub change: Option<Change>,
     /// Its entry in the [`Waiters`](super::waiters::Waiters) of the member that created it.
     pub sequence: u64,
+    /// Its trace, if it is sampled.
+    pub traced: Option<Traced>,
+}
+
+/// The trace of a sampled command that waits to be appended.
+#[derive(Debug)]
+pub struct Traced {
+    /// The parent of the spans that record its way.
+    pub trace: Trace,
+    /// Ends when the command is appended or refused.
+    pub queue: Span,
 }
 
 /// Messages to the log thread.
 #[derive(Debug)]
 pub enum LogTask {
-    /// Make these entries durable, then report them as persisted.
-    Append(Append),
+    /// Make these entries durable, then report them as persisted. The spans of the sampled commands
+    /// among them end then.
+    Append(Append, Vec<Span>),
     /// Everything up to this entry is in a durable checkpoint: truncate the log.
     Truncate(Mark),
     /// The current checkpoint holds an installed snapshot. Restart the log after it, then report
@@ -124,6 +149,10 @@ pub enum LogTask {
 pub enum ApplyTask {
     /// Apply these committed entries, which follow the previous ones.
     Entries(Vec<Entry>),
+    /// These versions are in the checkpoint now.
+    Written(Vec<Written>),
+    /// The checkpoint was rewritten, and its versions are at other places.
+    Moved(Moved),
     /// Replace the state with this one, which a durable checkpoint holds.
     Install(Box<Replacement>),
     /// Stop. Entries in the queue are applied at the next start.

@@ -41,6 +41,7 @@ pub mod outbox;
 pub mod proposer;
 pub mod published;
 pub mod raft_thread;
+pub mod resident;
 pub mod shared;
 pub mod space;
 pub mod space_watch;

@@ -17,14 +17,15 @@ use tokio::sync::{oneshot, watch};
 // The same as std's, except in tests that control time.
 use tokio::time::Instant;
 
-use super::messages::{Proposal, RaftInput};
+use super::messages::{Proposal, RaftInput, Traced};
 use super::published::Published;
 use super::waiters::{Answer, PENDING_BYTES_MAX, Waiters};
 use crate::error::Error;
 use crate::metrics::{Metrics, Op};
 use crate::pb::kvorumpb::{Command, Identity, command::Request, member_change};
 use crate::raft::{Change, Refused, Role};
-use crate::state::Response;
+use crate::state::{Outcome, Response};
+use crate::trace::Trace;
 
 /// Base timeout of a request; two election timeouts are added to it. etcd's value.
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
@@ -65,31 +66,38 @@ impl Proposer {
     /// The command's own error, an error that says it was not accepted, or one that leaves the
     /// result unknown: [`Error::is_ambiguous`].
     pub async fn propose(&self, request: Request) -> Result<Response, Error> {
-        self.propose_for(None, request).await
+        self.propose_for(None, None, request).await
     }
 
     /// Like [`Proposer::propose`], for a client. The command is checked against the client's
-    /// permissions when it is applied.
+    /// permissions when it is applied. `trace` is the request's span, if it is sampled.
     ///
     /// # Errors
     /// Those of [`Proposer::propose`].
     pub async fn propose_for(
         &self,
         identity: Option<Identity>,
+        trace: Option<&Trace>,
         request: Request,
     ) -> Result<Response, Error> {
         let (op, began) = (Op::from(&request), Instant::now());
-        let answered = self.propose_untimed(identity, request).await;
+        let applied = self.propose_untimed(identity, trace, request).await;
+        if let (Some(trace), Err(error)) = (trace, &applied) {
+            trace.exception(error);
+        }
+        let answered = applied.and_then(|outcome| outcome);
         let durations = &self.metrics.server_request_duration_seconds;
         durations.observe(op, answered.is_ok(), began.elapsed());
         answered
     }
 
+    /// Returns the result of the command, or an error if it was not applied here.
     async fn propose_untimed(
         &self,
         identity: Option<Identity>,
+        trace: Option<&Trace>,
         request: Request,
-    ) -> Result<Response, Error> {
+    ) -> Result<Outcome, Error> {
         let deadline = Instant::now() + self.request_timeout();
         let pending = Pending::begin(&self.metrics);
         let change = change_of(&request);
@@ -97,6 +105,7 @@ impl Proposer {
         let mut command = Command { header: None, identity, request: Some(request) };
         let mut asked_in = None;
         loop {
+            let queue = trace.map(|trace| trace.stage("queue"));
             let role = match self.wait_for_leader(deadline).await {
                 Err(Error::Timeout) if asked_in.is_some() => return Err(Error::Timeout),
                 // Without a leader, etcd's raft accepts no proposal, and etcd reports that its own
@@ -116,15 +125,30 @@ impl Proposer {
             {
                 return Err(Error::RequestTooLarge);
             }
-            let answer = self.waiters.register(&header, data.len(), role.term, deadline)?;
-            let proposal = Proposal { command: data.into(), change, sequence };
+            // Covers what the leader does: its spans are children of this one.
+            let forward = trace.filter(|_| !role.is_leader).map(|trace| trace.stage("forward"));
+            let parent = forward.as_deref().or(trace);
+            let size = data.len();
+            let answer =
+                self.waiters.register(&header, size, role.term, deadline, parent.cloned())?;
+            if let Some(trace) = trace {
+                trace.event("Send raft proposal");
+            }
+            let traced = parent.cloned().zip(queue);
+            let traced = traced.map(|(trace, queue)| Traced { trace, queue });
+            let proposal = Proposal { command: data.into(), change, sequence, traced };
             if !role.is_leader {
                 self.forwarder.forward(role.leader, role.term, proposal);
             } else if self.mailbox.send(RaftInput::Propose { proposal, term: role.term }).is_err() {
                 return Err(Error::Stopped);
             }
             match tokio::time::timeout_at(deadline, answer).await {
-                Ok(Ok(Answer::Applied(outcome))) => return outcome,
+                Ok(Ok(Answer::Applied(outcome))) => {
+                    if let Some(trace) = trace {
+                        trace.event("Receive raft result");
+                    }
+                    return Ok(outcome);
+                }
                 Ok(Ok(Answer::Refused(Refused::Full))) => return Err(Error::TooManyRequests),
                 Ok(Ok(Answer::Refused(Refused::Busy))) => {
                     self.pause(deadline, |_| false).await?;

@@ -15,7 +15,7 @@ use crate::raft::{Progress, Role};
 use crate::state::StateMachine;
 
 /// See the module documentation. Each value has one writer: the raft thread writes `role`,
-/// `committed`, `lone_leader`, `confirmed`, `progress` and `stopped`; the apply thread writes
+/// `committed`, `logged`, `lone_leader`, `confirmed`, `progress` and `stopped`; the apply thread writes
 /// `applied`, `applied_term`, `members`, `removed_below`, `size_bytes`, `learner`, `removed` and
 /// `auth_enabled`; the checkpoint thread writes `checkpoint_bytes`.
 #[derive(Debug)]
@@ -33,11 +33,12 @@ pub struct Published {
     pub stopped: watch::Sender<bool>,
     /// The replication progress of each member at the last tick; empty unless this member leads.
     pub progress: watch::Sender<Vec<Progress>>,
-    /// Size of the checkpoint on disk, as of its last write.
+    /// Size of the checkpoint without compression, as of its last write.
     pub checkpoint_bytes: watch::Sender<u64>,
     applied_term: AtomicU64,
-    // These two change with every write. Nobody waits for them, and an atomic takes no lock.
+    // These three change with every write. Nobody waits for them, and an atomic takes no lock.
     committed: AtomicU64,
+    logged: AtomicU64,
     size_bytes: AtomicU64,
     lone_leader: AtomicBool,
     boot_clock: BootClock,
@@ -60,6 +61,7 @@ impl Published {
             stopped: watch::Sender::new(false),
             applied_term: AtomicU64::new(applied_term),
             committed: AtomicU64::new(applied),
+            logged: AtomicU64::new(u64::MAX),
             lone_leader: AtomicBool::new(false),
             confirmed: Mutex::default(),
             progress: watch::Sender::default(),
@@ -79,6 +81,16 @@ impl Published {
     /// The commit index.
     pub fn committed(&self) -> u64 {
         self.committed.load(Ordering::Relaxed)
+    }
+
+    /// Whether this applied entry may be missing in the log on disk. A majority has it.
+    pub fn is_ahead_of_log(&self, index: u64) -> bool {
+        index > self.logged.load(Ordering::Acquire)
+    }
+
+    /// Called by the raft thread before it passes entries to the apply thread.
+    pub(super) fn set_logged(&self, index: u64) {
+        self.logged.store(index, Ordering::Release);
     }
 
     /// Total size of all records in the state; the quota applies to it.

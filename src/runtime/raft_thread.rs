@@ -18,19 +18,26 @@
 //! their reports; the listeners' request limit bounds reads; and the senders' in-flight limits
 //! bound messages.
 //!
-//! **A blocked disk** does not stop the ticks, so a leader would keep leading although it cannot
-//! commit anything on its own. When its oldest write has waited for an election timeout, the leader
+//! **A blocked disk** does not stop the ticks, so a leader would keep leading although it then
+//! needs one more follower for a majority. When its oldest write has waited for an election timeout, the leader
 //! transfers leadership. If no member takes over within another election timeout, it stops sending
-//! messages, and the others elect a new leader.
+//! messages, and the others elect a new leader. A leader whose disk is only slow transfers leadership
+//! too: see `slow_disk`.
 
 pub(crate) mod reads;
+mod slow_disk;
+mod traces;
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use self::reads::Reads;
-use super::messages::{ApplyTask, CheckpointTask, Flow, Install, LogTask, Proposal, RaftInput};
+use self::slow_disk::SlowDisk;
+use self::traces::Traces;
+use super::messages::{
+    ApplyTask, CheckpointTask, Flow, Install, LogTask, Proposal, RaftInput, Traced,
+};
 use super::shared::Shared;
 use crate::error::Error;
 use crate::net::snapshot::Arrived;
@@ -110,6 +117,8 @@ pub struct RaftThread {
     is_silent: bool,
     /// The received snapshot whose message raft is processing.
     arrived: Option<Arrived>,
+    slow_disk: SlowDisk,
+    traces: Traces,
 }
 
 /// Why the raft thread ended by itself.
@@ -138,6 +147,8 @@ impl RaftThread {
             resigns: false,
             is_silent: false,
             arrived: None,
+            slow_disk: SlowDisk::default(),
+            traces: Traces::default(),
         }
     }
 
@@ -235,6 +246,17 @@ impl RaftThread {
                 "leader failed to send out heartbeat on time; took too long, leader is overloaded"
             );
         }
+        let RaftParts { node, tick, .. } = &mut self.parts;
+        if !leads {
+            self.slow_disk = SlowDisk::default();
+        } else if self.slow_disk.is_too_slow(now, *tick, node.committed(), node.logged())
+            && node.resign()
+        {
+            tracing::warn!(
+                "the raft log's disk is slower than those of the other members, transferring \
+                 leadership; check the disk of --data-dir or --wal-dir"
+            );
+        }
         let mut ticks = 0;
         while self.next_tick <= now && ticks < CATCH_UP_TICKS_MAX {
             if self.is_fit_to_lead(hangs_for) {
@@ -295,6 +317,7 @@ impl RaftThread {
             RaftInput::SnapshotSent { to, index, is_in_force } => {
                 node.report_snapshot(to, index, is_in_force);
             }
+            RaftInput::Connected(id) => node.peer_connected(id)?,
             RaftInput::Unreachable { id, is_broken: true } => node.peer_disconnected(id),
             RaftInput::Unreachable { id, is_broken: false } => node.report_unreachable(id),
             RaftInput::ReadIndex(reply) => self.reads.queue.push(reply),
@@ -317,6 +340,11 @@ impl RaftThread {
             RaftInput::Resign => {
                 node.resign();
             }
+            RaftInput::Wait { gate, arrived } => {
+                // The test that pauses the member may have given up.
+                let _ = arrived.send(());
+                gate.wait();
+            }
             RaftInput::Stop => {}
         }
         Ok(())
@@ -330,7 +358,11 @@ impl RaftThread {
         match proposal.change {
             None => node.propose(proposal.command),
             Some(change) => node.propose_change(change, proposal.command),
+        }?;
+        if let Some(Traced { trace, .. }) = &proposal.traced {
+            self.traces.appended(node.last_index(), trace);
         }
+        Ok(())
     }
 
     /// Raft decides at once whether to install the snapshot. An installation must not be delayed,
@@ -395,6 +427,7 @@ impl RaftThread {
                 self.publish_role(role);
                 self.reads.term_index = None;
                 self.reads.start_over();
+                self.traces.lost();
             }
             for message in messages {
                 self.send(message);
@@ -407,10 +440,13 @@ impl RaftThread {
             }
             if let Some(append) = append {
                 self.unsynced.push_back((append.number, now));
-                let _ = self.parts.log.send(LogTask::Append(append));
+                let traced = self.traces.take_writing();
+                let _ = self.parts.log.send(LogTask::Append(append, traced));
             }
+            self.parts.shared.published.set_logged(self.parts.node.logged());
             if let Some(last) = committed.last() {
                 let (index, term) = (last.index, last.term);
+                self.traces.committed(index);
                 self.parts.shared.published.set_committed(index);
                 self.parts.shared.metrics.server_proposals_committed_total.set(index as i64);
                 let _ = self.parts.apply.send(ApplyTask::Entries(committed));

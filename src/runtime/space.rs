@@ -66,6 +66,8 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 /// Whether writes that need space are accepted, and if not, why.
 #[derive(Debug)]
 pub struct Shortage {
+    /// Whether a test lets the disks count as full.
+    is_simulated: AtomicBool,
     disk_is_low: AtomicBool,
     /// Maximum bytes written before the log is truncated; `usize::MAX` unless a disk is low on
     /// space.
@@ -92,6 +94,7 @@ struct Seen {
 impl Default for Shortage {
     fn default() -> Shortage {
         Shortage {
+            is_simulated: AtomicBool::default(),
             disk_is_low: AtomicBool::default(),
             log_bytes_max: AtomicUsize::new(usize::MAX),
             checkpoint_waits: AtomicBool::default(),
@@ -107,6 +110,20 @@ impl Shortage {
     /// Whether writes that need space are refused.
     pub fn is_present(&self) -> bool {
         self.disk_is_low.load(Ordering::Acquire) || self.checkpoint_waits.load(Ordering::Acquire)
+    }
+
+    /// Sets whether the disks count as full from the next check on.
+    pub fn simulate(&self, is_full: bool) {
+        self.is_simulated.store(is_full, Ordering::Relaxed);
+    }
+
+    /// The space of a disk, or none of it if a test says so.
+    pub(super) fn as_seen(&self, space: Option<DiskSpace>) -> Option<DiskSpace> {
+        if !self.is_simulated.load(Ordering::Relaxed) {
+            return space;
+        }
+        let total_bytes = space.map_or(RESERVE_BYTES_MAX, |space| space.total_bytes);
+        Some(DiskSpace { total_bytes, free_bytes: 0 })
     }
 
     /// Why writes that need space are refused: which disk is full, and what to do. Used in errors

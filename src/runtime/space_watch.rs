@@ -23,7 +23,7 @@ fn look(directories: &[PathBuf], shared: &Shared) {
     let owed_bytes = shared.shortage.owed_bytes();
     let data_bytes = shared.published.size_bytes();
     let disks = directories.iter().filter_map(|directory| {
-        let space = DiskSpace::of(directory)?;
+        let space = shared.shortage.as_seen(DiskSpace::of(directory))?;
         let name = directory.display().to_string();
         let free = i64::try_from(space.free_bytes).unwrap_or(i64::MAX);
         shared.metrics.kvorum_disk_free_bytes.with_label_values(&[&name]).set(free);

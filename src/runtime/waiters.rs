@@ -31,6 +31,7 @@ use crate::net::PEER_MESSAGE_BYTES_MAX;
 use crate::pb::kvorumpb::CommandHeader;
 use crate::raft::Refused;
 use crate::state::Outcome;
+use crate::trace::Trace;
 
 /// Maximum commands that this member has proposed and that are not answered yet.
 pub const PENDING_MAX: usize = 100_000;
@@ -74,8 +75,11 @@ struct Waiting {
     applied_term: u64,
 }
 
-struct Waiter {
+/// A caller that waits for its command.
+pub struct Waiter {
     sender: oneshot::Sender<Answer>,
+    /// The trace of its command, if it is sampled.
+    pub(super) trace: Option<Trace>,
     /// The caller's deadline.
     until: Instant,
     bytes: usize,
@@ -99,10 +103,17 @@ impl Waiting {
         }
     }
 
-    fn remove(&mut self, sequence: u64) -> Option<oneshot::Sender<Answer>> {
+    fn remove(&mut self, sequence: u64) -> Option<Waiter> {
         let waiter = self.waiters.remove(&sequence)?;
         self.bytes -= waiter.bytes;
-        Some(waiter.sender)
+        Some(waiter)
+    }
+}
+
+impl Waiter {
+    /// Answers the caller, who may have gone.
+    pub fn answer(self, answer: Answer) {
+        let _ = self.sender.send(answer);
     }
 }
 
@@ -129,7 +140,7 @@ impl Waiters {
     }
 
     /// Registers a command of `bytes` bytes that will be proposed for `term`, with the caller's
-    /// deadline `until`. Returns the receiver for its answer.
+    /// deadline `until`, and its trace if it is sampled. Returns the receiver for its answer.
     ///
     /// # Errors
     /// [`Error::TooManyRequests`] when too much is in progress already.
@@ -139,6 +150,7 @@ impl Waiters {
         bytes: usize,
         term: u64,
         until: Instant,
+        trace: Option<Trace>,
     ) -> Result<oneshot::Receiver<Answer>, Error> {
         let (sender, receiver) = oneshot::channel();
         let mut waiting = self.waiting.lock();
@@ -153,12 +165,12 @@ impl Waiters {
             return Ok(receiver);
         }
         waiting.bytes += bytes;
-        waiting.waiters.insert(header.sequence, Waiter { sender, until, bytes, term });
+        waiting.waiters.insert(header.sequence, Waiter { sender, trace, until, bytes, term });
         Ok(receiver)
     }
 
     /// Removes and returns the waiting caller of the command with this header.
-    pub fn take(&self, header: &CommandHeader) -> Option<oneshot::Sender<Answer>> {
+    pub fn take(&self, header: &CommandHeader) -> Option<Waiter> {
         if header.member != self.member || header.boot != self.boot {
             return None;
         }
@@ -175,8 +187,7 @@ impl Waiters {
     pub fn refuse(&self, sequence: u64, refused: Refused) {
         let waiter = self.waiting.lock().remove(sequence);
         if let Some(waiter) = waiter {
-            // The caller may have gone.
-            let _ = waiter.send(Answer::Refused(refused));
+            waiter.answer(Answer::Refused(refused));
         }
     }
 
@@ -195,8 +206,8 @@ impl Waiters {
             .map(|(sequence, _)| *sequence)
             .collect();
         for sequence in overtaken {
-            if let Some(sender) = waiting.remove(sequence) {
-                let _ = sender.send(Answer::Overtaken);
+            if let Some(waiter) = waiting.remove(sequence) {
+                waiter.answer(Answer::Overtaken);
             }
         }
     }
@@ -209,7 +220,7 @@ impl Waiters {
         let waiters = std::mem::take(&mut waiting.waiters);
         drop(waiting);
         for waiter in waiters.into_values() {
-            let _ = waiter.sender.send(Answer::Lost(error.clone()));
+            waiter.answer(Answer::Lost(error.clone()));
         }
     }
 }
@@ -226,7 +237,7 @@ mod tests {
     fn fill(waiters: &Waiters) -> Vec<oneshot::Receiver<Answer>> {
         let register = || {
             let (header, until) = (waiters.next_header(), Instant::now() + PATIENCE);
-            waiters.register(&header, PENDING_BYTES_MAX / 4, 1, until).ok()
+            waiters.register(&header, PENDING_BYTES_MAX / 4, 1, until, None).ok()
         };
         std::iter::from_fn(register).collect()
     }

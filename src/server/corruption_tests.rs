@@ -22,7 +22,7 @@ use crate::state::Effects;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Configurations for the members of a new cluster, in memory unless directories are set.
-fn configs(count: usize) -> Vec<Config> {
+pub(super) fn configs(count: usize) -> Vec<Config> {
     // Keep all listeners open until every port is known, so that all ports are different.
     let listeners: Vec<_> =
         (0..count).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
@@ -45,7 +45,7 @@ fn configs(count: usize) -> Vec<Config> {
     peers.iter().enumerate().map(config).collect()
 }
 
-async fn start(configs: &[Config]) -> Vec<Server> {
+pub(super) async fn start(configs: &[Config]) -> Vec<Server> {
     let starting: Vec<_> =
         configs.iter().map(|config| tokio::spawn(Server::start(config.clone()))).collect();
     let mut servers = Vec::new();
@@ -55,7 +55,7 @@ async fn start(configs: &[Config]) -> Vec<Server> {
     servers
 }
 
-async fn put(server: &Server, key: &str) -> Result<(), Error> {
+pub(super) async fn put(server: &Server, key: &str) -> Result<(), Error> {
     let request = PutRequest { key: key.to_owned().into(), ..PutRequest::default() };
     server.engine().put(request).await.map(drop)
 }
@@ -99,7 +99,7 @@ async fn wait_for_alarm(server: &Server, member_id: u64) {
     assert!(timeout(PATIENCE, raised).await.is_ok(), "no alarm: {:?}", alarms());
 }
 
-fn leader(servers: &[Server]) -> usize {
+pub(super) fn leader(servers: &[Server]) -> usize {
     let is_leader = |server: &Server| server.engine().raft_status().is_leader;
     servers.iter().position(is_leader).expect("a leader")
 }

@@ -207,7 +207,7 @@ pub(super) mod tests {
 
     fn cluster(id: u64) -> MembersResponse {
         let members = vec![MemberRecord { id: 1, ..MemberRecord::default() }];
-        MembersResponse { cluster_id: id, members }
+        MembersResponse { cluster_id: id, members, ..Default::default() }
     }
 
     fn urls(urls: &[&str]) -> Vec<String> {

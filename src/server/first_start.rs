@@ -1,7 +1,7 @@
 //! Makes sure that a failed first start leaves the data directory unchanged.
 //!
 //! ```text
-//! certificates, client listeners ─▶ fetch member list ─▶ peer listeners ─▶ create data
+//! certificates, client listeners ─▶ discovery ─▶ fetch member list ─▶ peer listeners ─▶ create data
 //! ```
 //!
 //! Once the data exists, the member ignores the flags that name the cluster's members. So it
@@ -14,32 +14,71 @@
 //! creates its data; connections wait in the kernel's backlog meanwhile. A member that already has
 //! data binds the peer listeners after it has loaded the data, which may take long. Until then its
 //! peers' connections are refused, so they know that it is not ready.
+//!
+//! Sockets that the server was given listen from the beginning. A new member closes the connections that
+//! arrive there while it asks.
 
+use std::convert::Infallible;
 use std::fs;
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
+
+use futures_util::future::join_all;
 
 use super::StartError;
 use super::sockets::bind_peers;
-use crate::api::listener::Listener;
+use crate::api::listener::{Listener, refuse};
 use crate::config::Config;
 
 /// The peer listeners, bound on demand.
 pub(super) struct PeerListeners<'a> {
     config: &'a Config,
+    open: Vec<OwnedFd>,
     bound: Option<Vec<Listener>>,
 }
 
 impl<'a> PeerListeners<'a> {
     pub(super) fn new(config: &'a Config) -> PeerListeners<'a> {
-        PeerListeners { config, bound: None }
+        PeerListeners { config, open: Vec::new(), bound: None }
+    }
+
+    /// Uses these sockets, which already listen, unless there are none.
+    pub(super) fn on(self, open: Vec<OwnedFd>) -> PeerListeners<'a> {
+        PeerListeners { open, ..self }
     }
 
     /// Binds the listeners unless they are already bound.
     pub(super) fn bind(&mut self) -> Result<(), StartError> {
         if self.bound.is_none() {
-            self.bound = Some(bind_peers(self.config)?);
+            self.bound = Some(bind_peers(self.config, std::mem::take(&mut self.open))?);
         }
         Ok(())
+    }
+
+    /// The listeners that are bound.
+    pub(super) fn bound(&self) -> &[Listener] {
+        self.bound.as_deref().unwrap_or_default()
+    }
+
+    /// Waits for what the other members answer to `question`, and gives them no reason to wait for
+    /// this member.
+    pub(super) async fn refuse_during<T>(
+        &mut self,
+        question: impl Future<Output = T>,
+    ) -> Result<T, StartError> {
+        if !self.open.is_empty() {
+            self.bind()?;
+        }
+        let refusals = self.bound.iter().flatten().map(refuse);
+        let refusals = async {
+            join_all(refusals).await;
+            // There were no listeners.
+            std::future::pending::<Infallible>().await
+        };
+        tokio::select! {
+            answer = question => Ok(answer),
+            never = refusals => match never {},
+        }
     }
 
     /// Binds the listeners if necessary and returns them.

@@ -16,18 +16,22 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-use self::settings::{limits, place, retention, settings, tell_settings};
-use super::StartError;
+use self::settings::{limits, place, random, retention, settings, tell_settings, tracing_settings};
 use super::first_start::PeerListeners;
 use super::peer_service::{PULLS_MAX, PeerService};
+use super::repair;
+use super::sockets::peer_connector;
 use super::stop::{Stop, Threads, end_on_fault, spawn};
+use super::{Hooks, StartError};
 use crate::auth::passwords::Passwords;
 use crate::auth::tokens::Tokens;
 use crate::config::{Config, Gate, MetricsLevel, parse_duration};
 use crate::engine::{Audit, Engine, Parts, SAVES_MAX, Versions};
+use crate::kv::ReadCache;
+use crate::log::LogWithFaults;
 use crate::metrics::Metrics;
 use crate::net::snapshot::Incoming;
-use crate::net::{Connector, Events, PeerEvent, Peers};
+use crate::net::{Events, PeerEvent, Peers};
 use crate::runtime::assemble::{Durable, Network, assemble};
 use crate::runtime::auto_compact;
 use crate::runtime::boot_clock::BootClock;
@@ -45,6 +49,7 @@ use crate::runtime::space_watch;
 use crate::snapshot::transfer::OutgoingSnapshots;
 use crate::startup::force;
 use crate::startup::recover::{Place, Recovery};
+use crate::trace::{Export, Tracer};
 use crate::version::{ETCD_STORAGE_VERSION, ETCD_VERSION};
 
 /// A member without its sockets.
@@ -61,28 +66,39 @@ pub(super) struct Member {
 
 impl Member {
     /// Recovers or creates the member, and starts its threads and tasks. From then on the member
-    /// calls its peers. Peers can reach it once `peer_service` is served.
+    /// calls its peers. Peers can reach it once `peer_service` is served. Only tests have `hooks`.
     pub(super) async fn start(
         config: &Config,
-        connector: Connector,
         listeners: &mut PeerListeners<'_>,
+        hooks: Option<Hooks>,
     ) -> Result<Member, StartError> {
-        let metrics = match config.metrics {
-            MetricsLevel::Extensive => Metrics::extensive()?,
-            MetricsLevel::Basic => Metrics::new()?,
-        };
-        let limits = limits(config);
         let place = place(config);
-        let recovery = data::open(config, place.clone(), &limits, &connector, listeners).await?;
+        let found = data::look(&place).await?;
+        let (faults, wire) = hooks.map(|Hooks { faults, wire }| (faults, wire)).unzip();
+        let connector = peer_connector(config, found.is_new, wire)?;
+        let build = match config.metrics {
+            MetricsLevel::Extensive => Metrics::extensive,
+            MetricsLevel::Basic => Metrics::new,
+        };
+        let metrics = repair::blocking(build).await??;
+        let limits = limits(config);
+        let recovery =
+            data::open(config, place.clone(), found, &limits, &connector, listeners).await?;
         let Recovery { state, start, log, storage, generations, .. } = recovery;
         let recovered_commit = start.hard_state.commit;
+        let log = match faults {
+            None => log,
+            Some(faults) => Box::new(LogWithFaults::new(log, faults)),
+        };
         tell_settings(&metrics, config, &limits);
         metrics.identify(ETCD_VERSION, state.cluster_version(), state.member_id());
-        let shared = Shared::new(state, getrandom::u64()?, BootClock::System, metrics);
+        let shared = Shared::new(state, random()?, BootClock::System, metrics);
         let (to_raft, mailbox) = mpsc::channel();
 
         let peers = {
-            let events = peer_events(to_raft.clone(), &shared, place.member_dir());
+            // Without pre-vote, an early campaign would disturb a cluster that has a leader.
+            let is_hasty = config.initial_election_tick_advance && config.pre_vote;
+            let events = peer_events(to_raft.clone(), &shared, place.member_dir(), is_hasty);
             let metrics = Arc::clone(&shared.metrics);
             Peers::new(shared.identity, connector, events, metrics)
         };
@@ -114,10 +130,13 @@ impl Member {
         };
         let durable = Durable { start, log, storage, generations };
         let settings = settings(config, &limits, &place)?;
+        tracing::info!(value_cache_bytes = settings.resident_bytes * 2, "created the value cache");
+        let read_cache = Arc::new(ReadCache::new(settings.resident_bytes));
         let assembled = assemble(shared.clone(), durable, network, settings)?;
 
         let signal = watch::Sender::new(false);
         let hub = assembled.hub_handle;
+        let (tracer, export) = tracer(config).unzip();
         let engine = Engine::new(Parts {
             shared: shared.clone(),
             proposer: Arc::clone(&assembled.proposer),
@@ -126,7 +145,13 @@ impl Member {
             hub: hub.clone(),
             hashes: assembled.hashes,
             checkpoint: assembled.to_checkpoint.clone(),
-            gauges: Gauges { shared: shared.clone(), hub: hub.clone(), seen: Mutex::default() },
+            read_cache: Arc::clone(&read_cache),
+            gauges: Gauges {
+                shared: shared.clone(),
+                hub: hub.clone(),
+                read_cache,
+                seen: Mutex::default(),
+            },
             tokens: Tokens::load(
                 &config.auth_token,
                 Duration::from_secs(config.auth_token_ttl),
@@ -135,6 +160,7 @@ impl Member {
             passwords: Passwords::new(config.bcrypt_cost),
             client_cert_auth: config.client_cert_auth,
             audit: Audit::default(),
+            tracer,
             stopping: signal.subscribe(),
             limits: limits.clone(),
             versions: Versions { server: ETCD_VERSION, storage: ETCD_STORAGE_VERSION },
@@ -168,7 +194,12 @@ impl Member {
             tokio::spawn(assembled.hasher),
             tokio::spawn(membership.follow()),
             tokio::spawn(engine.clone().compare_states()),
+            tokio::spawn(engine.clone().follow_versions()),
         ];
+        if !config.downgrade_check_time.is_zero() {
+            let check = engine.clone().end_downgrades(config.downgrade_check_time);
+            tasks.push(tokio::spawn(check));
+        }
         if !config.corrupt_check_time.is_zero() {
             let check = engine.clone().check_periodically(config.corrupt_check_time);
             tasks.push(tokio::spawn(check));
@@ -185,23 +216,58 @@ impl Member {
             let directories = std::iter::once(data_dir).chain(wal_dir).collect();
             tasks.push(tokio::spawn(space_watch::run(directories, shared.clone())));
         }
-        let stop = Stop { signal, hub: hub.clone(), tasks, threads: Some(threads) };
+        let stop = Stop { signal, hub: hub.clone(), tasks, threads: Some(threads), export };
         tokio::spawn(end_on_fault(shared.clone(), hub, to_raft, stop.signal.clone()));
         let Shared { published, fault, .. } = shared;
         Ok(Member { engine, peer_service, published, recovered_commit, fault, stop })
     }
 }
 
+/// Starts distributed tracing, if it is enabled. As in etcd, a collector that cannot be reached does
+/// not prevent the start.
+fn tracer(config: &Config) -> Option<(Tracer, Export)> {
+    let settings = tracing_settings(config)?;
+    let crate::trace::Settings { address, service_name, samples_per_million, .. } = &settings;
+    match Tracer::start(&settings) {
+        Ok(started) => {
+            tracing::info!(
+                address,
+                service_name,
+                samples_per_million,
+                "distributed tracing enabled"
+            );
+            Some(started)
+        }
+        Err(error) => {
+            tracing::warn!(
+                address,
+                %error,
+                "distributed tracing is off, because the collector's address is invalid: set \
+                 --distributed-tracing-address to host:port"
+            );
+            None
+        }
+    }
+}
+
 /// Reports connection events of peers to raft, and refused proposals to the callers that wait for
-/// them.
+/// them. `is_hasty`: the first election need not wait for the election timeout.
 fn peer_events(
     raft: mpsc::Sender<RaftInput>,
     shared: &Shared,
     member_dir: Option<PathBuf>,
+    is_hasty: bool,
 ) -> Events {
     let (waiters, fault) = (Arc::clone(&shared.waiters), shared.fault.clone());
     Arc::new(move |event| {
         let (id, is_broken) = match event {
+            PeerEvent::Connected(id) => {
+                if is_hasty {
+                    // An error means that the raft thread has stopped.
+                    let _ = raft.send(RaftInput::Connected(id));
+                }
+                return;
+            }
             PeerEvent::Broken(id) => {
                 waiters.connection_broke();
                 (id, true)

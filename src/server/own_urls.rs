@@ -22,10 +22,10 @@ const LOOKUPS_FOR: Duration = Duration::from_secs(30);
 /// Pause between lookups; etcd's value.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The two flags have different URLs.
+/// The member is not in the cluster that its flags describe. The text says why, and what to do.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}: set both flags to the same URLs, or to host names with the same addresses")]
-pub struct NotAdvertised(String);
+#[error("{0}")]
+pub struct NotAdvertised(pub(super) String);
 
 /// Compares the URLs of the member `name` in `--initial-cluster` with the URLs that it advertises.
 /// Dropping the future cancels the check.
@@ -53,7 +53,8 @@ pub(super) async fn check(
         if !is_unknown || began.elapsed() >= LOOKUPS_FOR {
             let advertised = advertised.join(",");
             let differ = join::not_advertised(name, in_cluster, &advertised, &reason);
-            return Err(NotAdvertised(differ).into());
+            let fix = "set both flags to the same URLs, or to host names with the same addresses";
+            return Err(NotAdvertised(format!("{differ}: {fix}")).into());
         }
         tracing::warn!(
             reason,

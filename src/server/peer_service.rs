@@ -23,7 +23,7 @@ use crate::pb::kvorumpb::{
     RollingHashesResponse, SnapshotChunk, SnapshotProgress,
 };
 use crate::raft::Refused;
-use crate::runtime::messages::{Proposal, RaftInput};
+use crate::runtime::messages::{Proposal, RaftInput, Traced};
 use crate::runtime::proposer::change_of;
 use crate::snapshot::transfer::OutgoingSnapshots;
 
@@ -66,13 +66,14 @@ impl Receiver for PeerService {
 
     fn propose(&self, proposals: Vec<kvorumpb::Proposal>, refusals: &Refusals) {
         for proposal in proposals {
-            let kvorumpb::Proposal { command, sequence, term } = proposal;
+            let kvorumpb::Proposal { command, sequence, term, traceparent } = proposal;
             // Reject a proposal that cannot be decoded: it would stop every member that applies it.
             // Derive the membership change from the command itself, not from what the sender says
             // about it. A stopping member accepts no proposals.
             let input = Command::decode(command.clone()).ok().map(|decoded| {
                 let change = decoded.request.as_ref().and_then(change_of);
-                let proposal = Proposal { command, change, sequence };
+                let proposal =
+                    Proposal { command, change, sequence, traced: self.traced(&traceparent) };
                 RaftInput::Forwarded { proposal, term, refusals: refusals.clone() }
             });
             let is_taken = input.is_some_and(|input| self.raft.send(input).is_ok());
@@ -148,7 +149,8 @@ impl Receiver for PeerService {
     }
 
     async fn member_promote(&self, id: u64) -> Result<MemberPromoteResponse, Error> {
-        self.engine.promote_here(id).await
+        // The member that sent the request has checked its client.
+        self.engine.promote_here(None, id).await
     }
 
     async fn hash_kv(&self, request: HashKvRequest) -> Result<HashKvResponse, Error> {
@@ -169,8 +171,22 @@ impl Receiver for PeerService {
             // joined. Answer with this member's own list then.
             let _ = tokio::time::timeout(BARRIER_TIMEOUT, self.engine.linearizable_barrier()).await;
         }
-        let cluster_id = self.identity().cluster_id;
-        Ok(MembersResponse { cluster_id, members: self.engine.member_records() })
+        Ok(self.engine.members_response())
+    }
+
+    async fn downgrade_enabled(&self) -> Result<bool, Error> {
+        self.engine.linearizable_barrier().await?;
+        Ok(self.engine.downgrade_target().is_some())
+    }
+}
+
+impl PeerService {
+    /// Continues the trace of a command, if the sender sampled it and this member sends spans, too.
+    fn traced(&self, traceparent: &str) -> Option<Traced> {
+        let tracer = self.engine.tracer().filter(|_| !traceparent.is_empty())?;
+        let trace = tracer.continued(traceparent)?;
+        let queue = trace.stage("queue");
+        Some(Traced { trace, queue })
     }
 }
 

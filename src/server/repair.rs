@@ -210,7 +210,8 @@ async fn pull_from(
     }
 }
 
-/// Runs a blocking disk operation on a thread that may block.
+/// Runs a disk operation or a long computation on a thread that may block. On a thread of the runtime it
+/// would delay other tasks, for example those of other members in this process.
 pub(super) async fn blocking<R: Send + 'static>(
     work: impl FnOnce() -> R + Send + 'static,
 ) -> Result<R, Fatal> {
@@ -281,7 +282,7 @@ mod tests {
         let peer_urls = vec!["http://b.test:2".to_owned()];
         let members = vec![MemberRecord { id: 2, peer_urls, ..MemberRecord::default() }];
         let refuse = || async { refusal::removed().into_http::<axum::body::Body>() };
-        let router = answering(Some(MembersResponse { cluster_id, members }))
+        let router = answering(Some(MembersResponse { cluster_id, members, ..Default::default() }))
             .route("/kvorumpb.Peer/PullImage", post(refuse));
         let connector: Connector = Arc::new(move |_: &str| Ok(in_process_channel(router.clone())));
         let error = open(place, bootstrap, &connector).await.err().expect("it was removed");

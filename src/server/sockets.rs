@@ -1,10 +1,12 @@
 //! Binds the listeners from the flags, and determines the URLs to advertise.
 
 use std::net::{IpAddr, Ipv6Addr};
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use super::StartError;
-use crate::api::connector::{Dial, PING_INTERVAL, PING_TIMEOUT, connector_with, lazy_connector};
+use super::open_sockets::adopt;
+use crate::api::connector::{Dial, PING_INTERVAL, PING_TIMEOUT, Wire, lazy_connector};
 use crate::api::listener::{Listener, ServeOptions, SocketOptions};
 use crate::api::tls::client::ClientTls;
 use crate::api::tls::{AutoTls, Side, Tls, TlsSettings, TlsVersion};
@@ -30,32 +32,47 @@ pub(super) struct Bound {
     pub(super) client_urls: Vec<url::Url>,
     /// The URLs of `--listen-metrics-urls`, in the same way.
     pub(super) metrics_urls: Vec<url::Url>,
+    /// The URLs of `--listen-client-http-urls`, in the same way.
+    pub(super) http_urls: Vec<url::Url>,
 }
 
 impl Bound {
-    pub(super) fn bind(config: &Config) -> Result<Bound, StartError> {
+    /// Binds the listeners, except for clients if there are `open` sockets for them.
+    pub(super) fn bind(config: &Config, open: Vec<OwnedFd>) -> Result<Bound, StartError> {
         let (settings, crl_file) = (tls_settings(config), config.client_crl_file.clone());
         let tls = match settings.is_empty() {
             true => None,
             false => Some(Tls::load_with_crl(settings, crl_file)?),
         };
         let bind = |urls| bind(config, urls, tls.as_ref());
-        let (clients, client_urls) = bind(&config.listen_client_urls)?;
-        let (http_only, _) = bind(&config.listen_client_http_urls)?;
+        let (clients, client_urls) = match open.is_empty() {
+            true => bind(&config.listen_client_urls)?,
+            false => adopt(open, &config.listen_client_urls, tls.as_ref())?,
+        };
+        let (http_only, http_urls) = bind(&config.listen_client_http_urls)?;
         let (metrics, metrics_urls) = bind(&config.listen_metrics_urls)?;
-        Ok(Bound { clients, http_only, metrics, client_urls, metrics_urls })
+        Ok(Bound { clients, http_only, metrics, client_urls, metrics_urls, http_urls })
     }
 }
 
-/// Binds `--listen-peer-urls`. This happens later than the other listeners: a member that accepts
-/// connections but does not answer delays the peers that ask it for the member list.
-pub(super) fn bind_peers(config: &Config) -> Result<Vec<Listener>, StartError> {
+/// Binds `--listen-peer-urls`, unless there are `open` sockets for peers. This happens later than the
+/// other listeners: a member that accepts connections but does not answer delays the peers that ask it
+/// for the member list.
+pub(super) fn bind_peers(config: &Config, open: Vec<OwnedFd>) -> Result<Vec<Listener>, StartError> {
     let (settings, crl_file) = (peer_tls_settings(config), config.peer_crl_file.clone());
-    let tls = match settings.is_empty() {
+    let mut tls = match settings.is_empty() {
         true => None,
         false => Some(Tls::load_with_crl(settings, crl_file)?),
     };
-    Ok(bind(config, &config.listen_peer_urls, tls.as_ref())?.0)
+    if !config.peer_skip_client_san_verification {
+        tls = tls.map(Tls::with_san_check);
+    }
+    let urls = &config.listen_peer_urls;
+    let (listeners, _) = match open.is_empty() {
+        true => bind(config, urls, tls.as_ref())?,
+        false => adopt(open, urls, tls.as_ref())?,
+    };
+    Ok(listeners)
 }
 
 /// Binds the URLs of a flag. As in etcd, two URLs with the same address, one with TLS and one
@@ -124,6 +141,7 @@ fn tls_settings(config: &Config) -> TlsSettings {
         allowed_hostnames: config.client_cert_allowed_hostname.clone(),
         auto: config.auto_tls.then(|| auto_tls(config, "client", &config.listen_client_urls)),
         skip_verify: false,
+        server_name: None,
     }
 }
 
@@ -141,7 +159,17 @@ fn peer_tls_settings(config: &Config) -> TlsSettings {
         allowed_hostnames: config.peer_cert_allowed_hostname.clone(),
         auto: peer_auto_tls(config),
         skip_verify: false,
+        server_name: None,
     }
+}
+
+/// The domain for which the certificates of peers must be valid, instead of their host names. This
+/// is so if a new member finds its peers in DNS, and any CA that the system trusts may have signed
+/// the certificates. Later starts ignore `--discovery-srv`, as in etcd.
+fn discovery_domain(config: &Config, is_new: bool) -> Option<String> {
+    let domain = config.discovery_srv.trim_end_matches('.');
+    let is_used = is_new && !domain.is_empty() && config.peer_trusted_ca_file.is_none();
+    is_used.then(|| domain.to_owned())
 }
 
 fn peer_auto_tls(config: &Config) -> Option<AutoTls> {
@@ -156,8 +184,13 @@ fn auto_tls(config: &Config, side: &str, urls: &[Url]) -> AutoTls {
     }
 }
 
-/// Creates the connector for connections to peers.
-pub(super) fn peer_connector(config: &Config) -> Result<Connector, StartError> {
+/// Creates the connector for connections to peers, which pass through `wire`, if there is one. `is_new`
+/// says whether this start creates the member.
+pub(super) fn peer_connector(
+    config: &Config,
+    is_new: bool,
+    wire: Option<Wire>,
+) -> Result<Connector, StartError> {
     let dial = Dial {
         from: local_address(config),
         ping_timeout: peer_ping_timeout(config),
@@ -167,13 +200,15 @@ pub(super) fn peer_connector(config: &Config) -> Result<Connector, StartError> {
         Some(cert_file) => (Some(cert_file.clone()), config.peer_client_key_file.clone()),
         None => (config.peer_cert_file.clone(), config.peer_key_file.clone()),
     };
-    let settings = TlsSettings { cert_file, key_file, ..peer_tls_settings(config) };
+    let server_name = discovery_domain(config, is_new);
+    let settings = TlsSettings { cert_file, key_file, server_name, ..peer_tls_settings(config) };
     if peer_tls_settings(config).is_empty() && config.peer_trusted_ca_file.is_none() {
         // Without TLS settings, only the system's CAs can be loaded. Load them when they are first
         // needed.
-        return Ok(lazy_connector(dial, move || ClientTls::load(settings.clone()).ok()));
+        return Ok(lazy_connector(dial, wire, move || ClientTls::load(settings.clone()).ok()));
     }
-    Ok(connector_with(dial, Some(ClientTls::load(settings)?)))
+    let tls = ClientTls::load(settings)?;
+    Ok(lazy_connector(dial, wire, move || Some(tls.clone())))
 }
 
 /// The local address for connections to peers. With the feature gate `SetMemberLocalAddr` this is
@@ -261,9 +296,40 @@ pub(super) fn advertised(config: &Config, listened: &[url::Url]) -> Vec<String> 
     urls.collect()
 }
 
+/// The peer URLs of a member that is alone and listens on port 0, with the actual ports. Empty if
+/// `--initial-advertise-peer-urls` has other ports.
+pub(super) fn own_peer_urls(config: &Config, bound: &[Listener]) -> Vec<String> {
+    let (listened, advertised) = (&config.listen_peer_urls, &config.initial_advertise_peer_urls);
+    let has_any_port = |url: &Url| url.port() == Some(0);
+    let is_default = *advertised == Config::default().initial_advertise_peer_urls;
+    let urls = match is_default && listened.iter().all(Url::lacks_only_port) {
+        true => listened,
+        false => advertised,
+    };
+    if !listened.iter().chain(urls).all(has_any_port) {
+        return Vec::new();
+    }
+    let ports = bound.iter().map(|listener| listener.local_url().port_or_known_default());
+    urls.iter()
+        .zip(ports)
+        .map(|(url, port)| url.with_port(port.unwrap_or_default()).as_str().to_owned())
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn peers_of_a_new_member_must_be_of_the_discovery_domain_unless_there_is_a_ca() {
+        let mut config = Config::in_memory();
+        assert_eq!(discovery_domain(&config, true), None);
+        config.discovery_srv = "example.com.".to_owned();
+        assert_eq!(discovery_domain(&config, true).as_deref(), Some("example.com"));
+        assert_eq!(discovery_domain(&config, false), None);
+        config.peer_trusted_ca_file = Some("ca.pem".into());
+        assert_eq!(discovery_domain(&config, true), None);
+    }
 
     #[test]
     fn zero_turns_keepalive_off() {

@@ -1,7 +1,7 @@
 //! Stops a server: on request, when it is dropped, or after a fatal error.
 //!
 //! ```text
-//! signal ──▶ listeners and streams end ──▶ raft ──▶ log (synced), apply ──▶ checkpoint
+//! signal ──▶ listeners and streams end ──▶ raft ──▶ log (synced), apply ──▶ checkpoint ──▶ spans sent
 //! ```
 //!
 //! Each stage stops after the stage before it, so that no work in its queue is lost. A panic in a
@@ -20,6 +20,7 @@ use crate::runtime::fault::Fault;
 use crate::runtime::messages::{CheckpointTask, RaftInput};
 use crate::runtime::shared::Shared;
 use crate::runtime::waiters::Waiters;
+use crate::trace::Export;
 use crate::watch_hub::HubHandle;
 
 /// Stops all tasks and threads.
@@ -28,6 +29,8 @@ pub(super) struct Stop {
     pub(super) hub: HubHandle,
     pub(super) tasks: Vec<JoinHandle<()>>,
     pub(super) threads: Option<Threads>,
+    /// Sends the spans, if distributed tracing is enabled.
+    pub(super) export: Option<Export>,
 }
 
 impl Stop {
@@ -52,6 +55,17 @@ impl Stop {
         if let Some(threads) = self.take_threads() {
             // Joining threads blocks. Ignore their panics here; `PanicGuard` reports them.
             let _ = tokio::task::spawn_blocking(move || threads.join()).await;
+        }
+        if let Some(export) = self.export.take() {
+            export.finish().await;
+        }
+    }
+
+    /// Like [`Stop::finish`], but blocks the calling thread, and needs no runtime.
+    pub(super) fn finish_blocking(mut self) {
+        self.begin();
+        if let Some(threads) = self.take_threads() {
+            threads.join();
         }
     }
 
@@ -187,9 +201,8 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let (fatal, answer, finished) = runtime.block_on(async {
             let config = Config::in_memory();
-            let connector = crate::api::connector::connector(None);
             let mut peers = PeerListeners::new(&config);
-            let member = Member::start(&config, connector, &mut peers).await.unwrap();
+            let member = Member::start(&config, &mut peers, None).await.unwrap();
             member.ready(&config, Vec::new()).await.unwrap();
             // This index was never committed, so the raft crate panics.
             let too_far = RaftInput::Applied(u64::MAX);

@@ -212,8 +212,7 @@ impl Judge {
         let mark = Mark { index: entry.index, term: entry.term };
         let Some(command) = raft::command(entry) else {
             self.model.apply_empty(mark);
-            self.applied_entry(entry.index);
-            return Ok(());
+            return self.applied_entry(entry.index);
         };
         let command = Command::decode(command.clone())
             .map_err(|error| Failure::Violation(error.to_string()))?;
@@ -227,8 +226,9 @@ impl Judge {
         let roll = self.roll.applied(entry.index, raft::is_change(entry), self.model.members());
         roll.map_err(Failure::Violation)?;
         for change in &effects.changes {
-            let record = KeyValue::decode(change.kv.clone())
-                .map_err(|error| Failure::Violation(error.to_string()))?;
+            let kv = change.kv.read().map_err(|error| Failure::Violation(error.to_string()))?;
+            let record =
+                KeyValue::decode(kv).map_err(|error| Failure::Violation(error.to_string()))?;
             let value = (!change.deleted).then_some(record.value);
             let revision = change.revision.main;
             self.history.entry(change.key.clone()).or_default().push((revision, value.clone()));
@@ -255,15 +255,15 @@ impl Judge {
                 ));
             }
         }
-        self.applied_entry(entry.index);
-        Ok(())
+        self.applied_entry(entry.index)
     }
 
-    fn applied_entry(&mut self, index: u64) {
+    fn applied_entry(&mut self, index: u64) -> Result<(), Failure> {
         self.revisions.push(self.model.store().revision());
         if index.is_multiple_of(COMPARED_EVERY) {
-            self.hashes.insert(index, self.model.hash());
+            self.hashes.insert(index, hash_of(&self.model)?);
         }
+        Ok(())
     }
 
     fn lease_expired(
@@ -296,7 +296,7 @@ impl Judge {
         let applied = state.applied().index;
         let Some(hash) = self.hashes.get(&applied) else { return Ok(()) };
         self.counts.compared += 1;
-        if *hash != state.hash() {
+        if *hash != hash_of(state)? {
             return violation(format!(
                 "the state of {member:x} at index {applied} differs from the other members'"
             ));
@@ -373,4 +373,8 @@ fn tag_of(request: &Request) -> Option<u64> {
         Request::LeaseGrant(grant) => Some(grant.id.unsigned_abs()),
         _ => None,
     }
+}
+
+fn hash_of(state: &StateMachine) -> Result<u32, Failure> {
+    state.hash().map_err(|error| Failure::Violation(error.to_string()))
 }

@@ -266,6 +266,7 @@ impl Life {
                 seed: random.next(),
             },
             data_dir: None,
+            resident_bytes: (timing.entries_kept * 64) as usize,
             full_retry: Duration::ZERO,
         };
         let generations = Box::new(disk.clone());

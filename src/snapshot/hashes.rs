@@ -15,6 +15,7 @@ use parking_lot::RwLock;
 use tokio::sync::{mpsc, watch};
 
 use super::pins::{Pin, Pins};
+use crate::error::Error;
 use crate::mvcc::HashKv;
 use crate::state::StateMachine;
 
@@ -23,7 +24,7 @@ const HASHES_MAX: usize = 10;
 /// Maximum compactions queued for hashing. Further ones are not hashed.
 const QUEUE_MAX: usize = 4;
 /// Maximum keys visited per hold of the state's lock.
-const KEYS_PER_STEP: usize = 2048;
+const KEYS_PER_STEP: usize = 256;
 
 /// A hash as returned by `HashKV`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -144,8 +145,10 @@ pub fn hasher(
             let hashes = Arc::clone(&hashes);
             // Sorting and hashing take long and must not block the async threads.
             let worked = tokio::task::spawn_blocking(move || {
-                if let Some(hash) = work_out(&state, job) {
-                    hashes.keep(hash);
+                match work_out(&state, job) {
+                    Ok(hash) => hashes.keep(hash),
+                    Err(Error::Compacted) => {}
+                    Err(error) => tracing::warn!(%error, "failed to hash a compaction"),
                 }
                 drop(under_way);
             });
@@ -161,25 +164,27 @@ pub fn hasher(
     (queue, Box::pin(work))
 }
 
-/// Computes a hash in steps, between which writes continue. Blocks. Returns `None` if the state was
-/// replaced in the meantime by one that has compacted the revision.
+/// Computes a hash in steps, between which writes continue. Blocks.
 ///
-/// It does not check how much its pin keeps in memory: it visits each key once, and the check would
-/// take as long.
-pub fn work_out(state: &RwLock<StateMachine>, job: HashJob) -> Option<KeyValueHash> {
+/// # Errors
+/// [`Error::Compacted`] if the state was replaced in the meantime by one that has compacted the
+/// revision; [`Error::Unreadable`].
+///
+/// It does not check how much its pin keeps in memory: it waits for no client, so it ends soon.
+pub fn work_out(state: &RwLock<StateMachine>, job: HashJob) -> Result<KeyValueHash, Error> {
     let HashJob { mut hash, pin } = job;
     loop {
         let state = state.read();
         if pin.is_lost() {
-            return None;
+            return Err(Error::Compacted);
         }
-        if hash.step(state.store(), KEYS_PER_STEP) {
-            break;
+        hash.step(state.store(), KEYS_PER_STEP);
+        drop(state);
+        let (revision, compact_revision) = (hash.revision(), hash.compact_revision());
+        if let Some(hash) = hash.digest().map_err(|error| Error::Unreadable(error.to_string()))? {
+            return Ok(KeyValueHash { hash, compact_revision, revision });
         }
     }
-    drop(pin);
-    let (revision, compact_revision) = (hash.revision(), hash.compact_revision());
-    Some(KeyValueHash { hash: hash.finish(), compact_revision, revision })
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@
 pub mod hashes;
 pub mod held;
 pub mod history;
+mod may_block;
 pub mod pins;
 pub mod records;
 pub mod rolling_hashes;

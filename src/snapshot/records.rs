@@ -10,29 +10,43 @@
 //!
 //! Numbers are big-endian, so records are in revision order.
 
+use std::collections::VecDeque;
 use std::fs;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use parking_lot::RwLock;
 use prost::Message;
 
 use super::pins::{Pin, Pins};
+use crate::kv::{Place, ReadError};
 use crate::log::Identity;
-use crate::mvcc::{Record, Revision, RevisionWalk, Store, record_bytes};
+use crate::mvcc::{Record, Restore, Revision, RevisionWalk, key_of, read_records, record_bytes};
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::pb::leasepb::Lease;
 use crate::state::{AuthRow, AuthStore, AuthTable, Delta, Restored, StateMachine};
 use crate::storage::{Batch, SledStorage, Storage, StorageError, Table};
 
-/// Maximum keys or changes that [`Records`] and [`kept_bytes`] examine per hold of the state's
-/// lock.
+/// Maximum keys or changes that [`Records`] looks up per hold of the state's lock.
+const LOOKUPS_PER_STEP: usize = 256;
+/// Maximum changes that [`kept_bytes`] adds up per hold of the state's lock.
 const RECORDS_PER_STEP: usize = 4096;
 /// A step ends after this many bytes of records, because references to them keep compacted data in
 /// memory.
 const STEP_BYTES: usize = 1 << 20;
+
+/// A version that the checkpoint has, and that is still in memory.
+#[derive(Debug)]
+pub struct Written {
+    /// The revision of the version.
+    pub revision: Revision,
+    /// The encoded version.
+    pub kv: Bytes,
+    /// Where it is on disk.
+    pub place: Place,
+}
 
 /// The key of the one record in the table Head.
 pub const HEAD: &[u8] = b"head";
@@ -85,7 +99,8 @@ pub fn auth_table(of: AuthTable) -> Table {
     }
 }
 
-/// Writes a delta and makes it durable. Repeating it after a failure is safe. Versions removed by
+/// Writes a delta and makes it durable. Returns the versions that can be read from disk from now on.
+/// Repeating it after a failure is safe. Versions removed by
 /// compaction stay until the checkpoint is rewritten, and each start compacts them again.
 ///
 /// Records up to `held`, the revision of the checkpoint's head, are skipped: the checkpoint already
@@ -98,7 +113,11 @@ pub fn auth_table(of: AuthTable) -> Table {
 ///
 /// # Errors
 /// The store fails. The checkpoint is then either the old one or the new one.
-pub fn write(storage: &mut dyn Storage, delta: &Delta, held: i64) -> Result<(), StorageError> {
+pub fn write(
+    storage: &mut dyn Storage,
+    delta: &Delta,
+    held: i64,
+) -> Result<Vec<Written>, StorageError> {
     #[cfg(test)]
     if HEAD_APART.get() {
         let mut batch = Batch::new();
@@ -106,12 +125,18 @@ pub fn write(storage: &mut dyn Storage, delta: &Delta, held: i64) -> Result<(), 
         storage.write(batch)?;
     }
     // A failed attempt may have written its data nevertheless.
-    let last_version = storage.last_version();
-    let mut records = new_records(delta, held)
-        .map(|(revision, tombstone, kv)| (key(*revision), value(*tombstone, kv)))
-        .filter(|(key, _)| last_version.as_ref().is_none_or(|last_version| key > last_version));
-    storage.append_versions(&mut records)?;
-    write_rest(storage, delta, false)
+    let last_version = storage.last_version().and_then(|key| revision(&key));
+    let new = || new_records(delta, held).filter(|(revision, ..)| Some(*revision) > last_version);
+    let mut records =
+        new().map(|(revision, tombstone, kv)| (key(*revision), value(*tombstone, kv)));
+    let (mut unplaced, mut written) = (new(), Vec::new());
+    storage.append_versions_at(&mut records, &mut |place| {
+        if let Some((revision, false, kv)) = unplaced.next() {
+            written.push(Written { revision: *revision, kv: kv.clone(), place });
+        }
+    })?;
+    write_rest(storage, delta, false)?;
+    Ok(written)
 }
 
 /// The records of a delta that a checkpoint with revision `held` lacks.
@@ -121,7 +146,7 @@ fn new_records(delta: &Delta, held: i64) -> impl Iterator<Item = &Record> {
 
 /// Size of the records that [`write()`] adds to a checkpoint with revision `held`.
 pub fn new_bytes(delta: &Delta, held: i64) -> u64 {
-    new_records(delta, held).map(|(.., kv)| record_bytes(kv)).sum()
+    new_records(delta, held).map(|(.., kv)| record_bytes(kv.len())).sum()
 }
 
 /// Approximate size of the records in a rewritten checkpoint, without those that compaction has yet
@@ -158,10 +183,21 @@ pub fn fill_with(
     delta: &Delta,
     records: &mut dyn Iterator<Item = Record>,
 ) -> Result<(), StorageError> {
+    append(storage, records)?;
+    write_rest(storage, delta, true)
+}
+
+/// Adds records to a checkpoint that is not in use yet. [`fill`] completes it.
+///
+/// # Errors
+/// The store fails.
+pub fn append(
+    storage: &mut dyn Storage,
+    records: &mut dyn Iterator<Item = Record>,
+) -> Result<(), StorageError> {
     let mut records =
         records.map(|(revision, tombstone, kv)| (key(revision), value(tombstone, &kv)));
-    storage.append_versions(&mut records)?;
-    write_rest(storage, delta, true)
+    storage.append_versions(&mut records)
 }
 
 #[cfg(test)]
@@ -215,28 +251,59 @@ pub fn snapshot(state: &Arc<RwLock<StateMachine>>, pins: &Arc<Pins>) -> (Delta, 
     let held = state.read();
     let walk = held.store().walk();
     let pin = pins.pin(walk.floor());
-    (held.delta_without_records(), Records { state: Arc::clone(state), walk, pin })
+    (
+        held.delta_without_records(),
+        Records { state: Arc::clone(state), walk, pin, read: VecDeque::new(), error: None },
+    )
 }
 
 /// The records of a state as of one revision, in revision order. They are read in steps. The state
-/// may change between steps, but it must not be replaced.
+/// may change between steps, but it must not be replaced. Check `error` at the end.
 pub struct Records {
     state: Arc<RwLock<StateMachine>>,
     walk: RevisionWalk,
     pin: Pin,
+    /// Records that were read, in order.
+    read: VecDeque<Record>,
+    /// A record could not be read, so the records are not complete.
+    pub error: Option<ReadError>,
+}
+
+impl Records {
+    /// The records that a compaction to this revision removes are left out.
+    pub fn compact_revision(&self) -> i64 {
+        self.walk.floor()
+    }
+
+    /// Continues with the records up to the current state, and returns the rest of that state.
+    pub fn catch_up(&mut self) -> Delta {
+        let state = self.state.read();
+        self.walk.extend(state.store());
+        state.delta_without_records()
+    }
 }
 
 impl Iterator for Records {
     type Item = Record;
 
     fn next(&mut self) -> Option<Record> {
-        while !self.walk.is_done() {
-            if let Some(record) = self.walk.take() {
+        while self.error.is_none() {
+            if let Some(record) = self.read.pop_front() {
                 return Some(record);
+            }
+            match read_records(self.walk.take_some()) {
+                Ok(records) => self.read.extend(records),
+                Err(error) => self.error = Some(error),
+            }
+            if !self.read.is_empty() {
+                continue;
+            }
+            if self.walk.is_done() {
+                break;
             }
             let state = self.state.read();
             debug_assert!(!self.pin.is_lost(), "only the reader starts a replacement");
-            self.walk.step(state.store(), RECORDS_PER_STEP, STEP_BYTES);
+            self.walk.step(state.store(), LOOKUPS_PER_STEP, STEP_BYTES);
         }
         None
     }
@@ -265,20 +332,18 @@ pub fn recover(storage: &dyn Storage) -> Result<Restored, RecoverError> {
         reason: "the table is empty".to_owned(),
     })?;
     let head: CheckpointHead = decode(Table::Head, head)?;
-    let mut mvcc = Vec::new();
-    for_each(storage, Table::Mvcc, |key, mut value| {
-        let bad =
-            |reason: &str| RecoverError::Record { table: Table::Mvcc, reason: reason.to_owned() };
-        let revision = revision(key).ok_or_else(|| bad("the key is not a revision"))?;
-        if value.is_empty() {
-            return Err(bad("the value is empty"));
-        }
-        let tombstone = value.split_to(1)[..] == [1];
-        mvcc.push((revision, tombstone, value));
-        Ok(())
+    let bad = |reason: String| RecoverError::Record { table: Table::Mvcc, reason };
+    let mut store = Restore::new(head.revision, head.compact_revision)
+        .map_err(|error| bad(error.to_string()))?;
+    let mut added = Ok(());
+    storage.scan_versions(&mut |key, value, place| {
+        added = version(key, value)
+            .map_err(str::to_owned)
+            .and_then(|record| store.add(record, place).map_err(|e| e.to_string()));
+        if added.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    let store = Store::restore(mvcc, head.revision, head.compact_revision)
-        .map_err(|error| RecoverError::Record { table: Table::Mvcc, reason: error.to_string() })?;
+    added.map_err(bad)?;
+    let store = store.finish();
     let members: Vec<MemberRecord> = decode_all(storage, Table::Member)?;
     let leases: Vec<Lease> = decode_all(storage, Table::Lease)?;
     let mut auth = Vec::new();
@@ -291,6 +356,35 @@ pub fn recover(storage: &dyn Storage) -> Result<Restored, RecoverError> {
     let auth = AuthStore::from_rows(&auth, head.token_key.clone())
         .map_err(|reason| RecoverError::Record { table: Table::Auth, reason })?;
     Ok(Restored { head, members, leases, auth, store })
+}
+
+/// Decodes an MVCC record.
+fn version(key: &[u8], mut value: Bytes) -> Result<Record, &'static str> {
+    let revision = revision(key).ok_or("the key is not a revision")?;
+    let tombstone = value.try_get_u8().map_err(|_| "the value is empty")? == 1;
+    Ok((revision, tombstone, value))
+}
+
+/// Receives the key, revision and place of a version. `Break` ends the scan.
+pub type VisitPlace<'a> = dyn FnMut(&[u8], Revision, Place) -> ControlFlow<()> + 'a;
+
+/// Passes the key, revision and place of each version that can be read from disk to `visit`.
+///
+/// # Errors
+/// The store fails, or has an invalid record.
+pub fn places(storage: &dyn Storage, visit: &mut VisitPlace<'_>) -> Result<(), RecoverError> {
+    let mut found = Ok(());
+    storage.scan_versions(&mut |key, value, place| match version(key, value)
+        .map(|record| (record, place))
+    {
+        Ok(((revision, false, kv), Some(place))) => visit(key_of(&kv), revision, place),
+        Ok(_) => ControlFlow::Continue(()),
+        Err(reason) => {
+            found = Err(RecoverError::Record { table: Table::Mvcc, reason: reason.to_owned() });
+            ControlFlow::Break(())
+        }
+    })?;
+    found
 }
 
 /// The readable parts of a damaged checkpoint. Each part in here is intact.

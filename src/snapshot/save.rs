@@ -31,8 +31,9 @@ use super::pins::{Pin, Pins};
 use crate::backup::encode::{self, Rest};
 use crate::backup::{Bucket, Digest};
 use crate::bolt::write::{Plan, WriteError, Writer};
+use crate::kv::ReadError;
 use crate::metrics::Metrics;
-use crate::mvcc::RevisionWalk;
+use crate::mvcc::{RevisionWalk, read_records};
 use crate::state::StateMachine;
 
 /// Size of a blob; etcd's value.
@@ -72,6 +73,9 @@ pub enum SaveError {
          leader. Save again"
     )]
     Replaced,
+    /// A version of a key cannot be read from this member's disk.
+    #[error("kvorum: saving the snapshot was aborted: {0}")]
+    Unreadable(#[from] ReadError),
     /// The state holds data that the file format cannot represent.
     #[error("kvorum: the state does not fit into a snapshot file: {0}")]
     Write(#[from] WriteError),
@@ -192,10 +196,14 @@ impl Save {
             if self.held.is_too_much(&self.state) {
                 return Err(SaveError::TooMuchHeld);
             }
-            while let Some(record) = walk.take() {
-                let (key, value) = encode::key_row(record);
-                writer.row(key, value)?;
-                out.take(writer)?;
+            while let found = walk.take_some()
+                && !found.is_empty()
+            {
+                for record in read_records(found)? {
+                    let (key, value) = encode::key_row(record);
+                    writer.row(key, value)?;
+                    out.take(writer)?;
+                }
             }
             // While nothing is sent, only this check detects that the client is gone.
             if out.blobs.is_closed() {

@@ -23,7 +23,7 @@
 //! of an interrupted transfer for [`RESUME_MAX`]. After that its pin is released, and the next
 //! attempt sends a new snapshot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::Read;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -33,10 +33,11 @@ use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 
 use super::held::Held;
+use super::may_block::may_block;
 use super::pins::{Pin, Pins};
 use super::records::{self, RecoverError};
 use crate::log::Mark;
-use crate::mvcc::RevisionWalk;
+use crate::mvcc::{Record, RevisionWalk, read_records};
 use crate::net::snapshot::{SendError, SnapshotLost, SnapshotSource};
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::pb::leasepb::Lease;
@@ -87,13 +88,24 @@ struct Progress {
     leases: usize,
     auth: usize,
     walk: RevisionWalk,
+    /// Records of the walk that were read, and are not in the writer yet.
+    read: VecDeque<Record>,
     ended: bool,
 }
 
 impl Progress {
     fn new(walk: RevisionWalk) -> Progress {
         let writer = SnapshotWriter::default();
-        Progress { writer, offset: 0, members: 0, leases: 0, auth: 0, walk, ended: false }
+        Progress {
+            writer,
+            offset: 0,
+            members: 0,
+            leases: 0,
+            auth: 0,
+            walk,
+            read: VecDeque::new(),
+            ended: false,
+        }
     }
 }
 
@@ -126,7 +138,7 @@ impl Source {
 
     /// Adds the next record to the writer, or searches for it.
     fn step(&mut self) -> Result<Step, SnapshotLost> {
-        let Progress { writer, members, leases, auth, walk, ended, .. } = &mut self.progress;
+        let Progress { writer, members, leases, auth, walk, read, ended, .. } = &mut self.progress;
         if let Some(member) = self.members.get(*members) {
             writer.put(Table::Member, &member.id.to_be_bytes(), [&[], &member.encode_to_vec()]);
             *members += 1;
@@ -136,8 +148,12 @@ impl Source {
         } else if let Some(AuthRow { table, key, value }) = self.auth.get(*auth) {
             writer.put(records::auth_table(*table), key, [&[], value]);
             *auth += 1;
-        } else if let Some((revision, tombstone, kv)) = walk.take() {
+        } else if let Some((revision, tombstone, kv)) = read.pop_front() {
             writer.put(Table::Mvcc, &records::key(revision), [&[u8::from(tombstone)], &kv]);
+        } else if let found = walk.take_some()
+            && !found.is_empty()
+        {
+            read.extend(may_block(|| read_records(found))?);
         } else if !walk.is_done() {
             {
                 let state = self.state.read();

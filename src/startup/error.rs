@@ -37,6 +37,18 @@ pub enum OpenError {
          the given URLs; start the other members, or correct --initial-cluster"
     )]
     NoPeerAnswered,
+    /// Start the kvorum that wrote the data, or downgrade the cluster with it.
+    #[error(
+        "invalid downgrade; server version is lower than determined cluster version: the data \
+         belongs to a cluster of version {cluster}, and this kvorum is compatible with etcd {own}. \
+         Start the kvorum that wrote it. To use this one, run `etcdctl downgrade enable` there first"
+    )]
+    Later {
+        /// The cluster version.
+        cluster: String,
+        /// This member's version.
+        own: String,
+    },
     /// Correct a flag.
     #[error("{0}")]
     CorrectFlags(String),

@@ -162,6 +162,9 @@ impl Bench {
             full_retry: Duration::ZERO,
             catch_up_entries: 0,
             snapshots: VecDeque::new(),
+            retired: Vec::new(),
+            opened_twice: false,
+            rewrite: None,
         };
         Bench { thread, log, apply, persisted }
     }

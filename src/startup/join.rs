@@ -11,7 +11,9 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
+use crate::localhost;
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
+use crate::version::Minor;
 
 /// Resolves `host:port` to an address.
 pub type Resolve<'a> = &'a dyn Fn(&str) -> io::Result<SocketAddr>;
@@ -66,6 +68,49 @@ pub enum JoinError {
         /// `--max-learners`.
         max: u64,
     },
+    /// The cluster is being downgraded to a version that this member does not have.
+    #[error(
+        "incompatible with current running cluster: it is being downgraded to {target}, and this \
+         member is compatible with etcd {own}; cancel the downgrade (`etcdctl downgrade cancel`), \
+         then start this member again"
+    )]
+    Downgrading {
+        /// The target of the downgrade.
+        target: String,
+        /// This member's version.
+        own: String,
+    },
+    /// The cluster has a later version than this member.
+    #[error(
+        "incompatible with current running cluster: the cluster version is {cluster}, and this \
+         member is compatible with etcd {own}; use the version of kvorum that the other members \
+         run"
+    )]
+    Later {
+        /// The cluster version.
+        cluster: String,
+        /// This member's version.
+        own: String,
+    },
+}
+
+/// Checks that a member of the version `own`, `X.Y.Z`, can join the cluster. Members of an earlier
+/// kvorum do not report the cluster's versions, and the check passes.
+///
+/// # Errors
+/// [`JoinError::Downgrading`], [`JoinError::Later`].
+pub fn check_version(cluster: &MembersResponse, own: &str) -> Result<(), JoinError> {
+    let (version, own) = (Minor::parse(own), own.to_owned());
+    let MembersResponse { cluster_version, downgrade_target, .. } = cluster;
+    if !downgrade_target.is_empty() {
+        let is_target = Minor::parse(downgrade_target) == version;
+        let target = downgrade_target.clone();
+        return if is_target { Ok(()) } else { Err(JoinError::Downgrading { target, own }) };
+    }
+    if Minor::parse(cluster_version) > version {
+        return Err(JoinError::Later { cluster: cluster_version.clone(), own });
+    }
+    Ok(())
 }
 
 /// Returns the member of `cluster` that has the name `name` in `named`, the members of
@@ -114,6 +159,11 @@ pub fn find<'a>(
 /// # Errors
 /// The host name has no address.
 pub fn resolve(host_and_port: &str) -> io::Result<SocketAddr> {
+    if let Some((host, port)) = host_and_port.rsplit_once(':')
+        && let (Some(address), Ok(port)) = (localhost::address(host), port.parse())
+    {
+        return Ok(SocketAddr::new(address, port));
+    }
     let mut addresses: Vec<SocketAddr> = host_and_port.to_socket_addrs()?.collect();
     addresses.sort_by_key(SocketAddr::is_ipv6);
     addresses.into_iter().next().ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
@@ -206,7 +256,11 @@ mod tests {
             peer_urls: urls.iter().map(|url| (*url).to_owned()).collect(),
             ..MemberRecord::default()
         };
-        MembersResponse { cluster_id: 7, members: members.iter().map(record).collect() }
+        MembersResponse {
+            cluster_id: 7,
+            members: members.iter().map(record).collect(),
+            ..MembersResponse::default()
+        }
     }
 
     fn named(members: &[(&str, &[&str])]) -> Vec<(String, Vec<String>)> {
@@ -284,6 +338,34 @@ mod tests {
             "PeerURLs: no match found for existing member (2a, [\"http://b:1\"]), last resolver \
              error (failed to resolve \"http://b:1\" (no such host))"
         ));
+    }
+
+    #[test]
+    fn a_member_joins_only_a_cluster_of_its_version_or_an_earlier_one() {
+        for (cluster_version, downgrade_target, refused) in [
+            ("", "", None),
+            ("3.7.0", "", None),
+            ("3.6.0", "", None),
+            ("3.8.0", "3.7.0", None),
+            ("3.7.0", "3.7.0", None),
+            ("3.7.0", "3.6.0", Some("it is being downgraded to 3.6.0")),
+            ("3.6.0", "3.6.0", Some("it is being downgraded to 3.6.0")),
+            ("3.8.0", "", Some("the cluster version is 3.8.0")),
+        ] {
+            let cluster = MembersResponse {
+                cluster_version: cluster_version.to_owned(),
+                downgrade_target: downgrade_target.to_owned(),
+                ..MembersResponse::default()
+            };
+            match (check_version(&cluster, "3.7.0"), refused) {
+                (Ok(()), None) => {}
+                (Err(error), Some(reason)) => {
+                    let text = format!("incompatible with current running cluster: {reason}");
+                    assert!(error.to_string().starts_with(&text), "{error}");
+                }
+                (found, _) => panic!("{cluster_version} {downgrade_target}: {found:?}"),
+            }
+        }
     }
 
     #[test]

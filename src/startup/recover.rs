@@ -33,7 +33,8 @@
 //! | no data, but peers know that this member ran   | it may have acknowledged the lost entries |
 //!
 //! One case is valid: the log may end before the applied index if the checkpoint was installed from
-//! another member's snapshot. A crash then prevented the reset of the log, and `open` completes it.
+//! another member's snapshot. A crash then prevented the reset of the log, and `open` completes it. A
+//! checkpoint with committed entries that this member's slow disk had yet to log is marked the same way.
 //!
 //! Some damage can be repaired:
 //!
@@ -61,6 +62,7 @@ use crate::raft::{Configuration, Start};
 use crate::snapshot::records;
 use crate::state::StateMachine;
 use crate::storage::{DiskGenerations, Generations, Storage};
+use crate::version::Minor;
 
 pub(crate) use self::create::first_state;
 
@@ -69,10 +71,17 @@ pub(crate) use self::create::first_state;
 pub struct Bootstrap {
     /// `--initial-cluster`: every member's name and peer URLs.
     pub initial_cluster: Vec<(String, Vec<String>)>,
+    /// Whether the other members use other names in `initial_cluster`, as with `--discovery-srv`.
+    /// Then a new cluster starts with members without names, so that all members have the same
+    /// state. Each member publishes its name when it starts.
+    pub unnamed: bool,
     /// `--initial-cluster-token`.
     pub cluster_token: String,
     /// `--name`: the name of this member in `initial_cluster`.
     pub name: String,
+    /// The peer URLs of a new member that is alone, if they are known only since it listens. IDs are
+    /// computed from those in `initial_cluster`. Empty: they are the same.
+    pub own_peer_urls: Vec<String>,
     /// The cluster version that a new member starts with, `X.Y.Z`.
     pub cluster_version: String,
     /// `--initial-cluster-state=existing`: a new member joins a running cluster.
@@ -264,6 +273,7 @@ impl OnDisk<'_> {
         let restored = records::recover(&storage)?;
         let installed = restored.head.installed;
         let state = StateMachine::restore(restored);
+        check_cluster_version(&state, &bootstrap.cluster_version)?;
         // Opening the checkpoint again frees the memory in which sled cached what was read.
         drop(storage);
         let storage = generations.reopen()?;
@@ -302,6 +312,16 @@ impl OnDisk<'_> {
     }
 }
 
+/// Refuses the data of a cluster with a later version than this member's, `own`. That version may
+/// have written what this one does not understand.
+fn check_cluster_version(state: &StateMachine, own: &str) -> Result<(), OpenError> {
+    let (cluster, version) = (Minor::parse(state.cluster_version()), Minor::parse(own));
+    if version.is_none() || cluster <= version {
+        return Ok(());
+    }
+    Err(OpenError::Later { cluster: state.cluster_version().to_owned(), own: own.to_owned() })
+}
+
 /// Makes the log start at `applied`, the last entry of a snapshot from another member, unless the
 /// log already has that entry. This completes an installation after a crash between the switch to
 /// the new checkpoint and the reset of the log. The entries in the log end before `applied` or
@@ -327,7 +347,7 @@ pub(crate) fn complete_install(
     tracing::info!(
         index = applied.index,
         term = applied.term,
-        "completed the interrupted installation of a snapshot"
+        "completed the interrupted installation of a snapshot, or of a checkpoint ahead of the log"
     );
     recovered.start = applied;
     recovered.hard_state = hard_state;

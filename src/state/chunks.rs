@@ -15,7 +15,9 @@
 //! The merged messages equal the response of a unary range.
 
 use prost::Message as _;
+use prost::encoding::encoded_len_varint;
 
+use super::answer::RangeAnswer;
 use super::txn::{RangeScan, Reads, Step};
 use crate::pb::etcdserverpb::{RangeRequest, RangeResponse};
 
@@ -78,18 +80,20 @@ impl Chunks {
     }
 
     /// Returns the message that is ready.
-    pub fn take(&mut self) -> RangeResponse {
+    pub fn take(&mut self) -> RangeAnswer {
         let kvs = self.scan.take_kvs(self.keys);
         // Like etcd, use the size that the message would have with all its fields.
         let header = super::header(self.scan.header_revision);
         let count = i64::try_from(kvs.len()).unwrap_or(i64::MAX).saturating_add(1);
-        let whole = RangeResponse { header, kvs, more: true, count };
-        self.keys = next_keys(self.keys, whole.encoded_len(), self.target_bytes);
-        RangeResponse { kvs: whole.kvs, ..RangeResponse::default() }
+        let rest = RangeResponse { header, kvs: Vec::new(), more: true, count };
+        let field_len = |len: usize| 1 + encoded_len_varint(len as u64) + len;
+        let kvs_bytes: usize = kvs.iter().map(|kv| field_len(kv.len())).sum();
+        self.keys = next_keys(self.keys, rest.encoded_len() + kvs_bytes, self.target_bytes);
+        RangeAnswer { kvs, ..RangeAnswer::default() }
     }
 
     /// Returns the last message.
-    pub fn finish(self) -> RangeResponse {
+    pub fn finish(self) -> RangeAnswer {
         self.scan.finish()
     }
 }

@@ -11,21 +11,26 @@
 mod checkpoint;
 mod hash;
 mod leases;
+mod versions;
 
 use std::collections::BTreeSet;
+
+use bytes::Bytes;
 
 pub use self::checkpoint::{Delta, Dirty, Restored};
 pub use self::hash::RestHash;
 use self::leases::attach_lease;
+use self::versions::Versions;
 use super::auth::{Access, AuthStore, AuthTable, access};
 use super::members::Members;
 use super::response::{Effects, Outcome, Response};
 use super::rolling::RollingHash;
 use super::{header, reconfig, txn};
 use crate::error::Error;
+use crate::kv::Place;
 use crate::lease::Lessor;
 use crate::log::{BOOTSTRAP, Mark};
-use crate::mvcc::{Change, Store};
+use crate::mvcc::{Change, Revision, Store};
 use crate::pb::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse,
     LeaseRevokeResponse, alarm_request::AlarmAction,
@@ -44,7 +49,7 @@ pub struct StateMachine {
     lessor: Lessor,
     members: Members,
     member_id: u64,
-    cluster_version: String,
+    versions: Versions,
     alarms: BTreeSet<(u64, i32)>,
     auth: AuthStore,
     applied: Mark,
@@ -61,7 +66,7 @@ impl StateMachine {
             lessor: Lessor::default(),
             members,
             member_id,
-            cluster_version,
+            versions: Versions { cluster: cluster_version, ..Versions::default() },
             alarms: BTreeSet::new(),
             auth: AuthStore::default(),
             applied: BOOTSTRAP,
@@ -134,11 +139,6 @@ impl StateMachine {
         self.members.get(self.member_id).is_some_and(|member| member.is_learner)
     }
 
-    /// The cluster version, as `X.Y.Z`.
-    pub fn cluster_version(&self) -> &str {
-        &self.cluster_version
-    }
-
     /// The last applied entry.
     pub fn applied(&self) -> Mark {
         self.applied
@@ -163,6 +163,18 @@ impl StateMachine {
         access::authorize(&self.auth, &self.lessor, identity, access)
     }
 
+    /// Checks that a client may have a command applied.
+    ///
+    /// # Errors
+    /// Those of [`access::authorize`].
+    pub fn authorize_command(
+        &self,
+        identity: Option<&Identity>,
+        request: &Request,
+    ) -> Result<(), Error> {
+        self.authorize(identity, access::required(request))
+    }
+
     /// Active alarms of the given type, or all alarms for `NONE`, by member.
     pub fn alarms(&self, of: AlarmType) -> Vec<AlarmMember> {
         self.alarms
@@ -184,9 +196,19 @@ impl StateMachine {
     }
 
     /// Applies a committed command. If it returns an error, nothing was changed. All members get
-    /// the same result.
+    /// the same result, except [`Error::Unreadable`]: then the entry does not count as applied, so that
+    /// no checkpoint or snapshot claims to have it.
     pub fn apply(&mut self, entry: Mark, command: Command, effects: &mut Effects) -> Outcome {
+        let before = (self.applied, self.rolling.0);
         self.apply_empty(entry);
+        let outcome = self.execute(entry, command, effects);
+        if matches!(outcome, Err(Error::Unreadable(_))) {
+            (self.applied, self.rolling.0) = before;
+        }
+        outcome
+    }
+
+    fn execute(&mut self, entry: Mark, command: Command, effects: &mut Effects) -> Outcome {
         let Some(request) = command.request else { return Ok(Response::Done) };
         if self.has_alarm(AlarmType::Corrupt) && is_refused_when_corrupt(&request) {
             return Err(Error::Corrupt);
@@ -194,7 +216,7 @@ impl StateMachine {
         if self.has_alarm(AlarmType::Nospace) && takes_space(&request) {
             return Err(Error::NoSpace);
         }
-        self.authorize(command.identity.as_ref(), access::required(&request))?;
+        self.authorize_command(command.identity.as_ref(), &request)?;
         match request {
             Request::Put(request) => {
                 let mut write = self.store.write();
@@ -280,6 +302,9 @@ impl StateMachine {
                 self.note_member(request.id, effects);
                 Ok(Response::Done)
             }
+            Request::ClusterVersionSet(request) | Request::DowngradeInfoSet(request) => {
+                Ok(self.set_versions(entry.index, request))
+            }
         }
     }
 
@@ -291,6 +316,16 @@ impl StateMachine {
         let step = self.store.compact_step(floor, budget);
         self.dirty.removed += step.removed;
         step.done
+    }
+
+    /// Frees the memory of versions that are on disk. Clients cannot see when this happens.
+    pub fn move_to<'a>(&mut self, versions: impl Iterator<Item = (&'a [u8], Revision, Place)>) {
+        versions.for_each(|(key, revision, place)| self.store.move_to(key, revision, place));
+    }
+
+    /// Sets the new place of a version, if it is on disk. If it is in memory, returns its bytes.
+    pub fn relocate(&mut self, key: &[u8], revision: Revision, place: &Place) -> Option<Bytes> {
+        self.store.relocate(key, revision, place)
     }
 
     fn compact(&mut self, revision: i64, effects: &mut Effects) -> Outcome {
@@ -338,9 +373,11 @@ impl StateMachine {
             if change.deleted {
                 self.lessor.detach(&change.key);
             } else {
-                attach_lease(&mut self.lessor, &change.key, &change.kv);
+                attach_lease(&mut self.lessor, &change.key, change.lease);
             }
             let record = change.record();
+            debug_assert!(record.in_memory().is_some(), "a new record is in memory");
+            let Some(record) = record.in_memory().cloned() else { continue };
             self.rolling.record(change.revision, change.deleted, &record);
             self.dirty.records_bytes += record.len();
             self.dirty.records.push((change.revision, change.deleted, record));
@@ -378,6 +415,8 @@ fn is_refused_when_corrupt(request: &Request) -> bool {
             | Request::Auth(_)
             | Request::MemberPublish(_)
             | Request::MemberChange(_)
+            | Request::ClusterVersionSet(_)
+            | Request::DowngradeInfoSet(_)
     )
 }
 

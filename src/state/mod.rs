@@ -3,17 +3,22 @@
 //!
 //! * [`machine`]: the state machine, and the only function that changes it.
 //! * [`response`]: what applying a command returns.
+//! * [`answer`]: responses whose records may still be on disk.
 //! * [`auth`]: users, roles and permissions.
 //! * [`check`]: validates requests before they are proposed, with etcd's errors.
 //! * [`txn`]: executes puts, deletes, ranges and transactions.
 //! * [`chunks`]: splits a streamed range into messages.
+//! * [`downgrade`]: the rules for the cluster version and for downgrades.
 //! * [`members`]: the members of the cluster.
 //! * [`reconfig`]: checks whether a membership change is safe now.
 //! * [`rolling`]: a hash that differs between members that applied entries differently.
 
+pub mod answer;
 pub mod auth;
+mod by_value;
 pub mod check;
 pub mod chunks;
+pub mod downgrade;
 pub mod machine;
 pub mod members;
 pub mod reconfig;

@@ -3,9 +3,10 @@
 use crate::error::Error;
 use crate::mvcc::{Change, HashKv};
 use crate::pb::etcdserverpb::{
-    AlarmResponse, CompactionResponse, DeleteRangeResponse, LeaseGrantResponse,
-    LeaseRevokeResponse, Member, PutResponse, ResponseHeader, TxnResponse,
+    AlarmResponse, CompactionResponse, LeaseGrantResponse, LeaseRevokeResponse, Member,
+    ResponseHeader,
 };
+use crate::state::answer::{DeleteAnswer, PutAnswer, TxnAnswer};
 
 /// The result of a command, for the member that proposed it.
 pub type Outcome = Result<Response, Error>;
@@ -14,11 +15,11 @@ pub type Outcome = Result<Response, Error>;
 #[derive(Debug, Clone, PartialEq)]
 pub enum Response {
     /// To a put.
-    Put(PutResponse),
+    Put(PutAnswer),
     /// To a delete.
-    DeleteRange(DeleteRangeResponse),
+    DeleteRange(DeleteAnswer),
     /// To a transaction.
-    Txn(TxnResponse),
+    Txn(TxnAnswer),
     /// To a compaction: it is in effect, but superseded versions are not removed yet.
     Compact(CompactionResponse),
     /// To a lease grant.
@@ -33,11 +34,31 @@ pub enum Response {
     Members(Vec<Member>),
     /// To an internal command, which no client sent.
     Done,
+    /// To a change of the cluster version or the downgrade that was decided before the last such
+    /// change. Nothing was changed.
+    Outdated,
 }
 
 impl Response {
+    /// The name of the kind, for the log. The content may be secret.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Response::Put(_) => "Put",
+            Response::DeleteRange(_) => "DeleteRange",
+            Response::Txn(_) => "Txn",
+            Response::Compact(_) => "Compact",
+            Response::LeaseGrant(_) => "LeaseGrant",
+            Response::LeaseRevoke(_) => "LeaseRevoke",
+            Response::Alarm(_) => "Alarm",
+            Response::Auth(_) => "Auth",
+            Response::Members(_) => "Members",
+            Response::Done => "Done",
+            Response::Outdated => "Outdated",
+        }
+    }
+
     /// The header, in which only the revision is set. [`Response::Members`], for which etcd returns
-    /// no revision, and [`Response::Done`] have none.
+    /// no revision, and those to internal commands have none.
     pub fn header_mut(&mut self) -> Option<&mut Option<ResponseHeader>> {
         match self {
             Response::Put(response) => Some(&mut response.header),
@@ -48,7 +69,7 @@ impl Response {
             Response::LeaseRevoke(response) => Some(&mut response.header),
             Response::Alarm(response) => Some(&mut response.header),
             Response::Auth(header) => Some(header),
-            Response::Members(_) | Response::Done => None,
+            Response::Members(_) | Response::Done | Response::Outdated => None,
         }
     }
 }

@@ -15,6 +15,7 @@
 //! [`RangeScan`] reads a range in steps, and [`TxnScan`] a read-only transaction.
 
 mod compare;
+mod needed;
 mod range;
 mod rows;
 mod store;
@@ -22,41 +23,39 @@ mod store;
 use bytes::Bytes;
 
 use self::compare::holds;
+pub use self::needed::NeededValues;
 pub use self::range::{RangeScan, Step};
-pub(super) use self::store::decode;
+use self::store::decode;
+use self::store::value_of;
 pub use self::store::{Reads, Writes};
+use super::answer::{DeleteAnswer, OpAnswer, PutAnswer, TxnAnswer};
 use super::header;
 use crate::error::Error;
 use crate::mvcc::KeyRange;
 use crate::pb::etcdserverpb::request_op::Request;
-use crate::pb::etcdserverpb::response_op::Response;
 use crate::pb::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RequestOp,
-    ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest,
 };
 
 /// Executes a put. `lease_exists` tells whether a lease id exists.
 ///
 /// # Errors
 /// `LeaseNotFound`, or `KeyNotFound` if the request keeps the value or lease of a key that does not
-/// exist. Nothing was changed then.
+/// exist; `Unreadable` if the value to keep cannot be read. Nothing was changed then.
 pub fn apply_put(
     write: &mut impl Writes,
     request: &PutRequest,
     lease_exists: &dyn Fn(i64) -> bool,
-) -> Result<PutResponse, Error> {
-    check_put(write.store(), request, lease_exists)?;
-    Ok(put(write, request))
+) -> Result<PutAnswer, Error> {
+    let kept = check_put(write.store(), request, lease_exists)?;
+    Ok(put(write, request, &kept))
 }
 
 /// Executes a delete. If there is nothing to delete, it succeeds without a new revision.
-pub fn apply_delete_range(
-    write: &mut impl Writes,
-    request: &DeleteRangeRequest,
-) -> DeleteRangeResponse {
+pub fn apply_delete_range(write: &mut impl Writes, request: &DeleteRangeRequest) -> DeleteAnswer {
     let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
     let previous = write.delete_range(&range);
-    DeleteRangeResponse {
+    DeleteAnswer {
         header: header(write.store().revision()),
         deleted: i64::try_from(previous.len()).unwrap_or(i64::MAX),
         prev_kvs: if request.prev_kv { previous } else { Vec::new() },
@@ -67,14 +66,15 @@ pub fn apply_delete_range(
 ///
 /// # Errors
 /// The first error of an operation in the branches that run: a compacted or future revision, a
-/// missing lease, or a missing key whose value or lease is to be kept. Nothing was changed then.
+/// missing lease, a missing key whose value or lease is to be kept, or a value that is needed and
+/// cannot be read. Nothing was changed then.
 pub fn apply_txn(
     write: &mut impl Writes,
     request: &TxnRequest,
     lease_exists: &dyn Fn(i64) -> bool,
-) -> Result<TxnResponse, Error> {
-    let path = choose(write.store(), request);
-    check_path(write.store(), &path, lease_exists)?;
+) -> Result<TxnAnswer, Error> {
+    let mut path = choose(write.store(), request)?;
+    check_path(write.store(), &mut path, lease_exists)?;
     let mut response = execute(write, &path);
     response.header = header(write.store().revision());
     Ok(response)
@@ -94,10 +94,11 @@ impl TxnScan {
     /// Evaluates the compares and starts the ranges.
     ///
     /// # Errors
-    /// A range in the branch that runs has a compacted or future revision.
+    /// A range in the branch that runs has a compacted or future revision, or a value to compare
+    /// cannot be read.
     pub fn new(store: &impl Reads, request: &TxnRequest) -> Result<TxnScan, Error> {
-        let path = choose(store, request);
-        check_path(store, &path, &|_| true)?;
+        let mut path = choose(store, request)?;
+        check_path(store, &mut path, &|_| true)?;
         let ranges = path.operations.iter().filter_map(|op| match &op.request {
             Some(Request::RequestRange(range)) => Some(begin_checked(store, range)),
             _ => None,
@@ -129,15 +130,12 @@ impl TxnScan {
     }
 
     /// Returns the response, after the last step.
-    pub fn finish(self) -> TxnResponse {
-        let responses = self
-            .scans
-            .into_iter()
-            .map(|scan| ResponseOp { response: Some(Response::ResponseRange(scan.finish())) });
-        TxnResponse {
+    pub fn finish(self) -> TxnAnswer {
+        let operations = self.scans.into_iter().map(|scan| OpAnswer::Range(scan.finish()));
+        TxnAnswer {
             header: header(self.header_revision),
             succeeded: self.succeeded,
-            responses: responses.collect(),
+            operations: operations.collect(),
         }
     }
 }
@@ -148,27 +146,40 @@ struct Path<'a> {
     operations: &'a [RequestOp],
     /// The paths of the nested transactions in `operations`, in order.
     nested: Vec<Path<'a>>,
+    /// The value that each put in `operations` keeps, in order: see [`check_put`].
+    kept: Vec<Bytes>,
 }
 
-fn choose<'a>(store: &impl Reads, request: &'a TxnRequest) -> Path<'a> {
-    let succeeded = request.compare.iter().all(|compare| holds(store, compare));
+fn choose<'a>(store: &impl Reads, request: &'a TxnRequest) -> Result<Path<'a>, Error> {
+    let mut succeeded = true;
+    for compare in &request.compare {
+        if !holds(store, compare)? {
+            succeeded = false;
+            break;
+        }
+    }
     let operations = if succeeded { &request.success } else { &request.failure };
     let nested = operations.iter().filter_map(|op| match &op.request {
         Some(Request::RequestTxn(txn)) => Some(choose(store, txn)),
         _ => None,
     });
-    Path { succeeded, operations, nested: nested.collect() }
+    let nested = nested.collect::<Result<_, _>>()?;
+    Ok(Path { succeeded, operations, nested, kept: Vec::new() })
 }
 
 fn check_path(
     store: &impl Reads,
-    path: &Path<'_>,
+    path: &mut Path<'_>,
     lease_exists: &dyn Fn(i64) -> bool,
 ) -> Result<(), Error> {
-    let mut nested = path.nested.iter();
+    let mut nested = path.nested.iter_mut();
+    let kept = &mut path.kept;
     path.operations.iter().try_for_each(|op| match &op.request {
         Some(Request::RequestRange(range)) => check_revision(store, range.revision),
-        Some(Request::RequestPut(put)) => check_put(store, put, lease_exists),
+        Some(Request::RequestPut(put)) => {
+            kept.push(check_put(store, put, lease_exists)?);
+            Ok(())
+        }
         Some(Request::RequestTxn(_)) => {
             nested.next().map_or(Ok(()), |path| check_path(store, path, lease_exists))
         }
@@ -190,63 +201,70 @@ fn check_revision(store: &impl Reads, revision: i64) -> Result<(), Error> {
     }
 }
 
+/// Returns the value that the put keeps; an empty one if it keeps none. It is read before anything is
+/// changed, because that can fail.
 fn check_put(
     store: &impl Reads,
     request: &PutRequest,
     lease_exists: &dyn Fn(i64) -> bool,
-) -> Result<(), Error> {
+) -> Result<Bytes, Error> {
     if request.lease != 0 && !lease_exists(request.lease) {
         return Err(Error::LeaseNotFound);
     }
-    if (request.ignore_value || request.ignore_lease) && store.get(&request.key).is_none() {
-        return Err(Error::KeyNotFound);
+    if !request.ignore_value && !request.ignore_lease {
+        return Ok(Bytes::new());
     }
-    Ok(())
+    let previous = store.get(&request.key).ok_or(Error::KeyNotFound)?;
+    if request.ignore_value { value_of(previous) } else { Ok(Bytes::new()) }
 }
 
-fn execute(write: &mut impl Writes, path: &Path<'_>) -> TxnResponse {
-    let mut nested = path.nested.iter();
-    let mut responses = Vec::with_capacity(path.operations.len());
+fn execute(write: &mut impl Writes, path: &Path<'_>) -> TxnAnswer {
+    let (mut nested, mut kept) = (path.nested.iter(), path.kept.iter());
+    let mut operations = Vec::with_capacity(path.operations.len());
     for op in path.operations {
-        let response = match &op.request {
+        let answer = match &op.request {
             Some(Request::RequestRange(range)) => {
                 let scan = begin_checked(write.store(), range).ok();
-                scan.map(|scan| Response::ResponseRange(scan.run(write.store())))
+                scan.map(|scan| OpAnswer::Range(scan.run(write.store())))
             }
-            Some(Request::RequestPut(request)) => Some(Response::ResponsePut(put(write, request))),
+            Some(Request::RequestPut(request)) => {
+                kept.next().map(|kept| OpAnswer::Put(put(write, request, kept)))
+            }
             Some(Request::RequestDeleteRange(delete)) => {
-                Some(Response::ResponseDeleteRange(apply_delete_range(write, delete)))
+                Some(OpAnswer::Delete(apply_delete_range(write, delete)))
             }
             Some(Request::RequestTxn(_)) => {
-                nested.next().map(|path| Response::ResponseTxn(execute(write, path)))
+                nested.next().map(|path| OpAnswer::Txn(execute(write, path)))
             }
             None => None,
         };
-        responses.push(ResponseOp { response });
+        operations.push(answer.unwrap_or(OpAnswer::Nothing));
     }
-    TxnResponse { header: Some(ResponseHeader::default()), succeeded: path.succeeded, responses }
+    TxnAnswer { header: Some(ResponseHeader::default()), succeeded: path.succeeded, operations }
 }
 
-/// Executes a put that has passed [`check_put`]. If the same transaction has deleted the key since
-/// then, there is no value or lease to keep, and both are empty. (Only gaps in the duplicate key
-/// check allow this. etcd crashes in this case.)
-fn put(write: &mut impl Writes, request: &PutRequest) -> PutResponse {
+/// Executes a put that has passed [`check_put`], which returned `kept`. If the same transaction has
+/// deleted the key since then, there is no value or lease to keep, and both are empty. (Only gaps in
+/// the duplicate key check allow this. etcd crashes in this case.)
+fn put(write: &mut impl Writes, request: &PutRequest, kept: &Bytes) -> PutAnswer {
     let mut value = request.value.clone();
     let mut lease = request.lease;
     if request.ignore_value || request.ignore_lease {
         let previous = write.store().get(&request.key);
-        let previous = previous.map(|version| decode(&version.kv)).unwrap_or_default();
         if request.ignore_value {
-            value = previous.value;
+            // What the transaction itself has put is in memory.
+            value = previous.map_or_else(Bytes::new, |version| {
+                version.kv.in_memory().map_or_else(|| kept.clone(), |kv| decode(kv).value)
+            });
         }
         if request.ignore_lease {
-            lease = previous.lease;
+            lease = previous.map_or(0, |version| version.lease);
         }
     }
     let previous = write.put(request.key.clone(), value, lease);
-    PutResponse {
+    PutAnswer {
         header: header(write.store().revision()),
-        prev_kv: if request.prev_kv { previous.unwrap_or_default() } else { Bytes::new() },
+        prev_kv: previous.filter(|_| request.prev_kv),
     }
 }
 

@@ -21,7 +21,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Batch, MemoryStorage, Storage, StorageError, Table, Visit};
+use super::{Batch, MemoryStorage, Placed, Storage, StorageError, Table, Visit, VisitVersion};
+use crate::kv::Place;
 
 /// The state that survives the storages opened on it, and the faults to inject. Clones share the
 /// same disk.
@@ -212,9 +213,10 @@ impl Storage for FaultyStorage {
         Ok(())
     }
 
-    fn append_versions(
+    fn append_versions_at(
         &mut self,
         records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        placed: &mut Placed<'_>,
     ) -> Result<(), StorageError> {
         if self.with_disk(|disk| Ok(disk.current.records.has_versions()))? {
             return Err(StorageError::VersionOrder);
@@ -226,9 +228,18 @@ impl Storage for FaultyStorage {
             })?;
         }
         for (key, value) in records {
-            self.append((key, value.into()))?;
+            let value = Bytes::from(value);
+            self.append((key, value.clone()))?;
+            placed(place_of(&value));
         }
         Ok(())
+    }
+
+    fn scan_versions(&self, visit: &mut VisitVersion<'_>) -> Result<(), StorageError> {
+        self.scan(Table::Mvcc, b"", b"", &mut |key, value| {
+            let place = place_of(&value);
+            visit(key, value, Some(place))
+        })
     }
 
     fn last_version(&self) -> Option<Bytes> {
@@ -286,6 +297,10 @@ impl Storage for FaultyStorage {
             Ok(file_bytes.sum::<u64>() + disk.current.records.size_on_disk()?)
         })
     }
+}
+
+fn place_of(value: &Bytes) -> Place {
+    Place::simulated(value.slice(super::VERSION_FLAGS_BYTES.min(value.len())..))
 }
 
 /// Counts down. Returns whether the count was already 0.

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::{Batch, Storage, StorageError, Table, Visit};
+use super::{Batch, Placed, Storage, StorageError, Table, Visit};
 
 /// A [`Storage`] in memory. All data is lost when it is dropped. A clone is an independent copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -47,9 +47,10 @@ impl Storage for MemoryStorage {
         Ok(())
     }
 
-    fn append_versions(
+    fn append_versions_at(
         &mut self,
         records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        _placed: &mut Placed<'_>,
     ) -> Result<(), StorageError> {
         if self.has_versions() {
             return Err(StorageError::VersionOrder);

@@ -27,8 +27,10 @@ use std::io;
 use std::ops::Bound::{Excluded, Included};
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use rustix::io::Errno;
 
 use self::database::Database;
 use super::mark::Mark;
@@ -37,15 +39,20 @@ use super::record::{
     stored_key,
 };
 use super::version_file::{self, ExtendError, VersionFile};
-use super::{Batch, Storage, StorageError, Table, Visit};
+use super::{Batch, Placed, Storage, StorageError, Table, Visit, VisitVersion};
+use crate::kv::{KvFile, ReadError};
 use crate::{files, large_file};
 
-/// The format described in [`super::record`]. No release used format 1.
-const FORMAT: u32 = 2;
+/// The format described in [`super::record`].
+const FORMAT: u32 = 3;
+/// The same format, but the version file has no compression and no index. Such a checkpoint keeps its
+/// format until it is rewritten. No release used format 1.
+const FORMAT_PLAIN: u32 = 2;
 const FORMAT_KEY: &[u8] = b"format";
 const FORMAT_MAGIC: &[u8] = b"kvorum checkpoint ";
 const PROGRESS_KEY: &[u8] = b"progress";
 const FROZEN_KEY: &[u8] = b"frozen";
+const INDEX_KEY: &[u8] = b"index";
 /// The file with the number of synced writes.
 const MARK_FILE: &str = "synced";
 
@@ -53,6 +60,7 @@ const MARK_FILE: &str = "synced";
 #[derive(Debug)]
 pub struct SledStorage {
     db: Database,
+    format: u32,
     /// sled's file, for syncing.
     file: File,
     /// Whether a sync failed. The kernel reports lost pages only once.
@@ -128,6 +136,7 @@ impl SledStorage {
             };
         let mut storage = SledStorage {
             db,
+            format: FORMAT,
             file,
             sync_failed: false,
             // 0 means that no sync has ever succeeded, so the names may not be durable.
@@ -142,7 +151,7 @@ impl SledStorage {
             return Ok(storage);
         }
         if !is_empty {
-            storage.check_format()?;
+            storage.format = storage.read_format()?;
             storage.progress = storage.read_progress()?;
             storage.frozen = storage.open_frozen()?;
         }
@@ -154,14 +163,12 @@ impl SledStorage {
     }
 
     /// Frees the disk space of an unused checkpoint, even if sled never closed and still has its
-    /// file open. Removing only the name would keep the space in use until the process ends.
+    /// file open. Removing only the name would keep the space in use until the process ends. The
+    /// version file keeps its content, because versions may still be read from it.
     pub(super) fn give_back_space(dir: &Path) {
-        for name in ["db", version_file::FILE] {
-            // Ignore errors: a missing file uses no space, and the caller removes the directory
-            // anyway.
-            let file = fs::File::options().write(true).open(dir.join(name));
-            let _ = file.and_then(|file| large_file::empty(&file));
-        }
+        // Ignore errors: a missing file uses no space, and the caller removes the directory anyway.
+        let file = fs::File::options().write(true).open(dir.join("db"));
+        let _ = file.and_then(|file| large_file::empty(&file));
     }
 
     /// Writes the format record to an empty checkpoint. It becomes durable with the first sync,
@@ -188,7 +195,7 @@ impl SledStorage {
         Ok(())
     }
 
-    fn check_format(&self) -> Result<(), StorageError> {
+    fn read_format(&self) -> Result<u32, StorageError> {
         let foreign = |detail: &str| StorageError::Foreign {
             dir: self.db.dir.clone(),
             detail: detail.into(),
@@ -208,10 +215,10 @@ impl SledStorage {
                 known: FORMAT,
             });
         }
-        if found < FORMAT {
+        if found < FORMAT_PLAIN {
             return Err(foreign("a format that was never released"));
         }
-        Ok(())
+        Ok(found)
     }
 
     fn read_progress(&self) -> Result<Progress, StorageError> {
@@ -226,8 +233,10 @@ impl SledStorage {
 
     fn open_frozen(&self) -> Result<Option<VersionFile>, StorageError> {
         let encoded = self.db.get(&stored_key(OWN_TABLE, FROZEN_KEY))?;
-        let opened = encoded.map(|encoded| VersionFile::open(&self.db.dir, &encoded)).transpose();
-        opened.map_err(|error| self.unreadable(error))
+        let of_index = self.db.get(&stored_key(OWN_TABLE, INDEX_KEY))?;
+        let opened =
+            encoded.map(|of_data| VersionFile::open(&self.db.dir, &of_data, of_index.as_deref()));
+        opened.transpose().map_err(|error| self.unreadable(error))
     }
 
     fn unreadable(&self, error: io::Error) -> StorageError {
@@ -235,6 +244,10 @@ impl SledStorage {
             io::ErrorKind::InvalidData => self.db.damaged(error.to_string()),
             io::ErrorKind::UnexpectedEof => {
                 self.unreadable(version_file::damaged("unexpected end of file"))
+            }
+            // A bad sector.
+            _ if Errno::from_io_error(&error) == Some(Errno::IO) => {
+                self.unreadable(version_file::damaged(&error.to_string()))
             }
             _ => self.db.io("read the version file", error),
         }
@@ -254,11 +267,44 @@ impl SledStorage {
         };
         insert_own(PROGRESS_KEY, &progress.encode());
         if let Some(frozen) = self.frozen.as_ref().filter(|_| self.frozen_grew) {
-            insert_own(FROZEN_KEY, &frozen.encode());
+            let [of_data, of_index] = frozen.encode();
+            insert_own(FROZEN_KEY, &of_data);
+            insert_own(INDEX_KEY, &of_index);
         }
         self.db.call("write", |db| db.apply_batch(changes))?;
         self.progress = progress;
         self.frozen_grew = false;
+        Ok(())
+    }
+
+    /// Scans the records in sled: see [`Storage::scan`].
+    fn scan_sled(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        let start = stored_key(table as u8, from);
+        let end = match to {
+            b"" => vec![(table as u8).saturating_add(1)],
+            _ => stored_key(table as u8, to),
+        };
+        let mut records =
+            self.db.call("read", |db| Ok(db.range((Included(start), Excluded(end)))))?;
+        let mut seen = 0_u64;
+        while let Some((key, stored)) = self.db.call("read", |_| records.next().transpose())? {
+            let value = self.db.value_of(&key, &stored)?;
+            seen = seen.saturating_add(1);
+            if visit(key.get(1..).unwrap_or_default(), value) == ControlFlow::Break(()) {
+                return Ok(());
+            }
+        }
+        let written = self.progress.counts.get(&(table as u8)).copied().unwrap_or(0);
+        if from.is_empty() && to.is_empty() && seen != written {
+            let detail = format!("table {table:?} has {seen} records instead of {written}");
+            return Err(self.db.damaged(detail));
+        }
         Ok(())
     }
 
@@ -305,9 +351,10 @@ impl Storage for SledStorage {
         self.apply(changes, counts)
     }
 
-    fn append_versions(
+    fn append_versions_at(
         &mut self,
         records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        placed: &mut Placed<'_>,
     ) -> Result<(), StorageError> {
         let in_sled = self.progress.counts.get(&(Table::Mvcc as u8)).copied().unwrap_or(0);
         if in_sled > 0 {
@@ -323,14 +370,14 @@ impl Storage for SledStorage {
             None => {
                 // The file name must be durable before sled refers to the file.
                 self.names_synced = false;
-                let frozen = VersionFile::create(&self.db.dir);
+                let frozen = VersionFile::create(&self.db.dir, self.format == FORMAT_PLAIN);
                 frozen
                     .and_then(|frozen| self.sync_names().map(|()| frozen))
                     .map_err(ExtendError::Io)
             }
         };
         let extended = frozen.and_then(|mut frozen| {
-            frozen.extend(&mut records)?;
+            frozen.extend(&mut records, placed)?;
             Ok(frozen)
         });
         match extended {
@@ -405,33 +452,42 @@ impl Storage for SledStorage {
         {
             return Ok(());
         }
-        let start = stored_key(table as u8, from);
-        let end = match to {
-            b"" => vec![(table as u8).saturating_add(1)],
-            _ => stored_key(table as u8, to),
-        };
-        let mut records =
-            self.db.call("read", |db| Ok(db.range((Included(start), Excluded(end)))))?;
-        let mut seen = 0_u64;
-        while let Some((key, stored)) = self.db.call("read", |_| records.next().transpose())? {
-            let value = self.db.value_of(&key, &stored)?;
-            seen = seen.saturating_add(1);
-            if visit(key.get(1..).unwrap_or_default(), value) == ControlFlow::Break(()) {
+        self.scan_sled(table, from, to, visit)
+    }
+
+    fn scan_versions(&self, visit: &mut VisitVersion<'_>) -> Result<(), StorageError> {
+        if let Some(frozen) = &self.frozen {
+            let scanned = frozen.scan_places(visit);
+            if scanned.map_err(|error| self.unreadable(error))?.is_break() {
                 return Ok(());
             }
         }
-        let written = self.progress.counts.get(&(table as u8)).copied().unwrap_or(0);
-        if from.is_empty() && to.is_empty() && seen != written {
-            let detail = format!("table {table:?} has {seen} records instead of {written}");
-            return Err(self.db.damaged(detail));
-        }
-        Ok(())
+        self.scan_sled(Table::Mvcc, b"", b"", &mut |key, value| visit(key, value, None))
+    }
+
+    fn kv_file(&self) -> Option<Arc<KvFile>> {
+        self.frozen.as_ref().map(|frozen| Arc::clone(frozen.reader()))
     }
 
     fn may_be_reopened(&mut self) -> bool {
         // This descriptor has been open since before the first write, so it reports every page that
         // did not reach the disk.
         !self.db.has_panicked() && !self.sync_failed && self.file.sync_data().is_ok()
+    }
+
+    fn size_uncompressed(&self) -> Result<u64, StorageError> {
+        let bytes = self.size_on_disk()?;
+        Ok(self.frozen.as_ref().map_or(bytes, |frozen| {
+            bytes.saturating_add(frozen.saved_bytes()).saturating_sub(frozen.index_bytes())
+        }))
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.format < FORMAT || self.frozen.as_ref().is_some_and(|frozen| !frozen.has_index())
+    }
+
+    fn verify_some(&mut self) -> Result<bool, ReadError> {
+        self.frozen.as_mut().map_or(Ok(false), VersionFile::verify_some)
     }
 
     fn size_on_disk(&self) -> Result<u64, StorageError> {

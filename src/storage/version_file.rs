@@ -5,51 +5,59 @@
 //! appended to a separate file. Nothing is removed from it. The next checkpoint is written without
 //! the compacted versions.
 //!
+//! A second file, the index, has the same records without the values of the users' keys. A start reads
+//! only the index. Both are [record files](super::record_file), with these values:
+//!
 //! ```text
-//! frozen    magic | format u32 | block | block | …
-//! block     length of the records u32 | checksum u32 | records
-//! record    length of the key u16 | length of the value u32 | key | value
+//! frozen    flags, 1 byte | KeyValue
+//! index     location of the KeyValue in frozen | flags, 1 byte | KeyValue without its field `value`
 //! ```
 //!
-//! Numbers are little-endian. A block's checksum is CRC32C over the block's offset and its records,
-//! so a block in the wrong place is detected. sled stores the length of the file, the number of
-//! records and the last key ([`VersionFile::encode`]). The batch that needs the new records updates
-//! these values, after the records were synced here. So the records become part of the checkpoint
-//! atomically: data beyond the stored length does not count. A file that is too short is detected
-//! when it is opened.
+//! sled stores the lengths of the files, the number of records and the last key
+//! ([`VersionFile::encode`]). The batch that needs the new records updates these values, after the
+//! records were synced here. So the records become part of the checkpoint atomically: data beyond the
+//! stored lengths does not count. A file that is too short is detected when it is opened.
 //!
-//! The framing differs from that of [`super::snapshot_stream`]: a reopened file must be extended
-//! without reading its last block, so a checksum cannot continue the previous one, and all records
-//! belong to one table.
+//! The index has nothing that the version file lacks. If it is missing or damaged, a start reads the
+//! version file instead, and the next rewrite of the checkpoint creates a new one.
 
-use std::fs::{File, OpenOptions};
-use std::io;
-use std::ops::ControlFlow;
-use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::ops::{ControlFlow, Range};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
 
 use bytes::Bytes;
+use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 
-use super::Visit;
-use crate::files;
-use crate::large_file::SYNC_EVERY_BYTES;
+use super::record_file::{self, Block, FILE_HEADER_BYTES, RecordFile};
+use super::{Placed, VERSION_FLAGS_BYTES, Visit, VisitVersion};
+use crate::kv::{KvFile, Location, Place, ReadError};
 
-/// The name of the file in the checkpoint's directory.
-pub(super) const FILE: &str = "frozen";
-const MAGIC: &[u8; 12] = b"kvorumfrozen";
-const FORMAT: u32 = 1;
-const FILE_HEADER_BYTES: u64 = 16;
-const BLOCK_HEADER_BYTES: usize = 8;
-/// A block ends with the record that makes it at least this long, in bytes.
-const BLOCK_BYTES: usize = 256 << 10;
+/// The names of the files in the checkpoint's directory.
+const FILE: &str = "frozen";
+const INDEX: &str = "index";
+/// The number of the field `value` in `mvccpb.KeyValue`.
+const VALUE_FIELD: u32 = 5;
+/// A version file up to this size, in bytes without compression, is checked before its index is read.
+/// That takes milliseconds, and lets the same start repair it.
+const VERIFIED_AT_START_BYTES: u64 = 16 << 20;
+/// The content that one [`VersionFile::verify_some`] checks, in bytes.
+const VERIFY_STEP_BYTES: usize = 256 << 10;
 
-/// The open version file.
+/// The open version file and its index.
 #[derive(Debug)]
 pub(super) struct VersionFile {
-    file: File,
-    len: u64,
+    data: RecordFile,
+    index: Option<RecordFile>,
+    index_path: PathBuf,
     records: u64,
     last: Bytes,
+    /// The space that compression saves in `data`.
+    saved_bytes: u64,
+    /// The blocks that existed when the file was opened, and that nothing has checked since.
+    unverified: Range<u64>,
+    /// The file of `data`, for reading values.
+    reader: Arc<KvFile>,
 }
 
 /// Why records could not be added.
@@ -66,97 +74,133 @@ impl From<io::Error> for ExtendError {
     }
 }
 
-/// The error for data that is not what was written. The operating system does not use its kind.
-pub(super) fn damaged(what: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("version file {FILE:?}: {what}"))
+/// The error for a version file that is not what was written.
+pub(super) fn damaged(what: &str) -> io::Error {
+    record_file::damaged(FILE, what)
 }
 
 impl VersionFile {
-    /// Creates the file without records. The directory entry is not durable yet.
-    pub(super) fn create(dir: &Path) -> io::Result<VersionFile> {
-        let file = files::create(&dir.join(FILE))?;
-        file.write_all_at(&[&MAGIC[..], &FORMAT.to_le_bytes()].concat(), 0)?;
-        Ok(VersionFile { file, len: FILE_HEADER_BYTES, records: 0, last: Bytes::new() })
+    /// Creates the files without records. The directory entries are not durable yet. With `is_plain`,
+    /// there is no index and no compression, as in checkpoints of the earlier format.
+    pub(super) fn create(dir: &Path, is_plain: bool) -> io::Result<VersionFile> {
+        let index = (!is_plain).then(|| RecordFile::create(dir, INDEX, true)).transpose()?;
+        VersionFile::of(dir, RecordFile::create(dir, FILE, !is_plain)?, index)
+    }
+
+    fn of(dir: &Path, data: RecordFile, index: Option<RecordFile>) -> io::Result<VersionFile> {
+        let index_path = dir.join(INDEX);
+        let reader = KvFile::new(data.file.try_clone()?, &dir.join(FILE), Some(index_path.clone()));
+        Ok(VersionFile {
+            data,
+            index,
+            index_path,
+            records: 0,
+            last: Bytes::new(),
+            saved_bytes: 0,
+            unverified: 0..0,
+            reader: Arc::new(reader),
+        })
+    }
+
+    /// Opens the files described by the values of [`VersionFile::encode`]. The earlier format lacks the
+    /// second value. Reads only the file headers.
+    pub(super) fn open(
+        dir: &Path,
+        of_data: &[u8],
+        of_index: Option<&[u8]>,
+    ) -> io::Result<VersionFile> {
+        let (len, records, last) = two_numbers(of_data)?;
+        let (index_len, saved_bytes, _) =
+            of_index.map(two_numbers).transpose()?.unwrap_or_default();
+        let data = RecordFile::open(dir, FILE, len)?;
+        let index = (index_len > 0).then(|| RecordFile::open(dir, INDEX, index_len));
+        let index = index.and_then(|index| index.inspect_err(warn_of_index).ok());
+        let last = Bytes::copy_from_slice(last);
+        let mut opened =
+            VersionFile { records, last, saved_bytes, ..VersionFile::of(dir, data, index)? };
+        if opened.has_index() && !opened.is_small() {
+            opened.unverified = FILE_HEADER_BYTES..len;
+        }
+        Ok(opened)
+    }
+
+    /// The two values to store in sled: the length, record count and last key; and the length of the
+    /// index (0 without one) and the space that compression saves.
+    pub(super) fn encode(&self) -> [Vec<u8>; 2] {
+        [
+            [&self.data.len.to_le_bytes()[..], &self.records.to_le_bytes(), &self.last].concat(),
+            [self.index_bytes().to_le_bytes(), self.saved_bytes.to_le_bytes()].concat(),
+        ]
     }
 
     /// Appends records and makes them durable. Their keys must be in order and greater than all
-    /// existing ones.
+    /// existing ones. `placed` gets the place of each.
     pub(super) fn extend(
         &mut self,
         records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        placed: &mut Placed<'_>,
     ) -> Result<(), ExtendError> {
-        // A failed attempt may have left data that never became part of the file.
-        self.file.set_len(self.len)?;
-        let mut block = Vec::with_capacity(BLOCK_BYTES);
-        let mut synced = self.len;
+        self.index.iter().chain([&self.data]).try_for_each(RecordFile::cut_leftovers)?;
         for (key, value) in records {
             if self.records > 0 && key <= self.last {
                 return Err(ExtendError::OutOfOrder);
             }
-            let too_long = |_| io::Error::other("a key or value is too long for the version file");
-            block.extend_from_slice(&u16::try_from(key.len()).map_err(too_long)?.to_le_bytes());
-            block.extend_from_slice(&u32::try_from(value.len()).map_err(too_long)?.to_le_bytes());
-            block.extend_from_slice(&key);
-            block.extend_from_slice(&value);
+            if let Some(block) = self.data.push(&key, &[&value])? {
+                self.note_written(&block, placed)?;
+            }
             self.records += 1;
             self.last = key;
-            if block.len() >= BLOCK_BYTES {
-                self.append(&mut block)?;
-            }
-            if self.len - synced >= SYNC_EVERY_BYTES {
-                self.file.sync_data()?;
-                synced = self.len;
-            }
         }
-        self.append(&mut block)?;
-        Ok(self.file.sync_data()?)
+        if let Some(block) = self.data.flush()? {
+            self.note_written(&block, placed)?;
+        }
+        if let Some(index) = &mut self.index {
+            index.flush()?;
+            index.sync()?;
+        }
+        Ok(self.data.sync()?)
     }
 
-    fn append(&mut self, block: &mut Vec<u8>) -> io::Result<()> {
-        if block.is_empty() {
-            return Ok(());
+    /// Adds the records of a new block to the index, and reports their places.
+    fn note_written(&mut self, block: &Block, placed: &mut Placed<'_>) -> io::Result<()> {
+        self.saved_bytes += block.saved_bytes();
+        for (key, value) in block.records() {
+            let location = locate(block, &value)?;
+            if let Some(index) = &mut self.index {
+                let value = block.content.get(value).unwrap_or_default();
+                let (before, after) = around_value(value).unwrap_or((value, &[]));
+                index.push(key, &[&location.encode(), before, after])?;
+            }
+            placed(Place::new(&self.reader, location));
         }
-        let length = u32::try_from(block.len()).map_err(io::Error::other)?;
-        let header = [length.to_le_bytes(), checksum(self.len, block).to_le_bytes()].concat();
-        self.file.write_all_at(&header, self.len)?;
-        self.file.write_all_at(block, self.len + header.len() as u64)?;
-        self.len += (BLOCK_HEADER_BYTES + block.len()) as u64;
-        block.clear();
         Ok(())
     }
 
-    /// Encodes the length, record count and last key, to be stored in sled.
-    pub(super) fn encode(&self) -> Vec<u8> {
-        [&self.len.to_le_bytes()[..], &self.records.to_le_bytes(), &self.last].concat()
-    }
-
-    /// Opens the file described by a value that sled stored. Reads only the file header.
-    pub(super) fn open(dir: &Path, encoded: &[u8]) -> io::Result<VersionFile> {
-        let read = || {
-            let (len, rest) = encoded.split_first_chunk()?;
-            let (records, last) = rest.split_first_chunk()?;
-            let last = Bytes::copy_from_slice(last);
-            Some((u64::from_le_bytes(*len), u64::from_le_bytes(*records), last))
-        };
-        let (len, records, last) = read().ok_or_else(|| damaged("its entry in sled is invalid"))?;
-        let opened = OpenOptions::new().read(true).write(true).open(dir.join(FILE));
-        let file = files::if_there(opened)?.ok_or_else(|| damaged("the file is missing"))?;
-        let found = file.metadata()?.len();
-        if found < len {
-            return Err(damaged(format_args!("it has {found} bytes instead of {len}")));
-        }
-        let mut header = [0; FILE_HEADER_BYTES as usize];
-        file.read_exact_at(&mut header, 0)?;
-        let format = header.strip_prefix(MAGIC);
-        if format != Some(&FORMAT.to_le_bytes()) {
-            return Err(damaged("wrong file header"));
-        }
-        Ok(VersionFile { file, len, records, last })
+    /// The file, for reading values.
+    pub(super) fn reader(&self) -> &Arc<KvFile> {
+        &self.reader
     }
 
     /// The key of the last record.
     pub(super) fn last(&self) -> &[u8] {
         &self.last
+    }
+
+    pub(super) fn has_index(&self) -> bool {
+        self.index.is_some()
+    }
+
+    pub(super) fn index_bytes(&self) -> u64 {
+        self.index.as_ref().map_or(0, |index| index.len)
+    }
+
+    /// The space that compression saves.
+    pub(super) fn saved_bytes(&self) -> u64 {
+        self.saved_bytes
+    }
+
+    fn is_small(&self) -> bool {
+        self.data.len.saturating_add(self.saved_bytes) <= VERIFIED_AT_START_BYTES
     }
 
     /// Passes the records with `from <= key < to` to `visit`. An empty `to` means the end of the
@@ -167,64 +211,108 @@ impl VersionFile {
         to: &[u8],
         visit: &mut Visit<'_>,
     ) -> io::Result<ControlFlow<()>> {
-        let (mut at, mut seen) = (FILE_HEADER_BYTES, 0);
-        let mut last = Vec::new();
-        while at < self.len {
-            let block = self.block(at)?;
-            let mut rest = &block[..];
-            while !rest.is_empty() {
-                let (key, value) = next_record(&mut rest)
-                    .filter(|(key, _)| seen == 0 || *key > &last[..])
-                    .ok_or_else(|| damaged(format_args!("invalid record in block at byte {at}")))?;
-                seen += 1;
-                last.clear();
-                last.extend_from_slice(key);
-                if !to.is_empty() && key >= to {
-                    return Ok(ControlFlow::Continue(()));
-                }
-                if key >= from && visit(key, Bytes::copy_from_slice(value)).is_break() {
-                    return Ok(ControlFlow::Break(()));
-                }
+        self.data.scan(self.records, &mut |key, block, value| {
+            Ok(if !to.is_empty() && key >= to {
+                ControlFlow::Break(())
+            } else if key < from {
+                ControlFlow::Continue(())
+            } else {
+                visit(key, Bytes::copy_from_slice(&block.content.slice(value)))
+            })
+        })
+    }
+
+    /// Passes all records and their places to `visit`, from the index as far as possible.
+    pub(super) fn scan_places(&self, visit: &mut VisitVersion<'_>) -> io::Result<ControlFlow<()>> {
+        let Some(index) = &self.index else { return self.scan_data(0, visit) };
+        if self.is_small() {
+            let _ = self.data.scan(self.records, &mut |_, _, _| Ok(ControlFlow::Continue(())))?;
+        }
+        let mut visited = 0;
+        let scanned = index.scan(self.records, &mut |key, block, value| {
+            let location = block.content.get(value.clone()).and_then(<[u8]>::first_chunk);
+            let location = location.map(Location::decode).filter(|at| at.end() <= self.data.len);
+            let location =
+                location.ok_or_else(|| record_file::damaged(INDEX, "invalid location"))?;
+            visited += 1;
+            let value = block.content.slice(value.start + Location::BYTES..value.end);
+            Ok(visit(key, value, Some(Place::new(&self.reader, location))))
+        });
+        scanned.or_else(|error| {
+            warn_of_index(&error);
+            let scanned = self.scan_data(visited, visit)?;
+            // If it stays, the next start finds the same damage.
+            let _ = fs::remove_file(&self.index_path);
+            Ok(scanned)
+        })
+    }
+
+    /// Passes the records after the first `skipped` and their places to `visit`.
+    fn scan_data(
+        &self,
+        mut skipped: u64,
+        visit: &mut VisitVersion<'_>,
+    ) -> io::Result<ControlFlow<()>> {
+        self.data.scan(self.records, &mut |key, block, value| {
+            if skipped > 0 {
+                skipped -= 1;
+                return Ok(ControlFlow::Continue(()));
             }
-            at += (BLOCK_HEADER_BYTES + block.len()) as u64;
-        }
-        if seen != self.records {
-            return Err(damaged(format_args!("found {seen} records instead of {}", self.records)));
-        }
-        Ok(ControlFlow::Continue(()))
+            let place = Place::new(&self.reader, locate(block, &value)?);
+            Ok(visit(key, block.content.slice(value), Some(place)))
+        })
     }
 
-    fn block(&self, at: u64) -> io::Result<Vec<u8>> {
-        let bad = || damaged(format_args!("invalid block at byte {at}"));
-        let mut length = [0; 4];
-        let mut written = [0; 4];
-        self.file.read_exact_at(&mut length, at)?;
-        self.file.read_exact_at(&mut written, at + 4)?;
-        let length = u32::from_le_bytes(length);
-        let begin = at + BLOCK_HEADER_BYTES as u64;
-        // This check also limits the memory allocated for a damaged length to the size of the file.
-        if length == 0 || begin + u64::from(length) > self.len {
-            return Err(bad());
+    /// Checks some of the blocks that the start did not read. Returns whether more are left.
+    pub(super) fn verify_some(&mut self) -> Result<bool, ReadError> {
+        if let Some(failure) = self.reader.failure() {
+            return Err(failure.clone());
         }
-        let mut block = vec![0; length as usize];
-        self.file.read_exact_at(&mut block, begin)?;
-        if checksum(at, &block) != u32::from_le_bytes(written) {
-            return Err(bad());
+        let mut bytes = 0;
+        while bytes < VERIFY_STEP_BYTES && !self.unverified.is_empty() {
+            let at = self.unverified.start;
+            let block = self.data.block(at).map_err(|error| self.reader.failed(at, error))?;
+            bytes += block.content.len();
+            self.unverified.start = block.end();
         }
-        Ok(block)
+        Ok(!self.unverified.is_empty())
     }
 }
 
-fn next_record<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
-    let (key_len, after) = rest.split_first_chunk()?;
-    let (value_len, after) = after.split_first_chunk()?;
-    let (key, after) = after.split_at_checked(u16::from_le_bytes(*key_len).into())?;
-    let value_len = usize::try_from(u32::from_le_bytes(*value_len)).ok()?;
-    let (value, after) = after.split_at_checked(value_len)?;
-    *rest = after;
-    Some((key, value))
+fn warn_of_index(error: &io::Error) {
+    tracing::warn!(%error, "cannot read the checkpoint's index, reading all values; check the disk");
 }
 
-fn checksum(at: u64, block: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&at.to_le_bytes()), block)
+/// Two numbers and the rest of a value that sled stored.
+fn two_numbers(encoded: &[u8]) -> io::Result<(u64, u64, &[u8])> {
+    let read = || {
+        let (first, rest) = encoded.split_first_chunk()?;
+        let (second, rest) = rest.split_first_chunk()?;
+        Some((u64::from_le_bytes(*first), u64::from_le_bytes(*second), rest))
+    };
+    read().ok_or_else(|| damaged("its entry in sled is invalid"))
 }
+
+/// The location of the `KeyValue` in the value of a record.
+fn locate(block: &Block, value: &Range<usize>) -> io::Result<Location> {
+    let kv = (value.start + VERSION_FLAGS_BYTES).min(value.end)..value.end;
+    block.locate(kv).ok_or_else(|| damaged("a compressed block is too long"))
+}
+
+/// The parts of a record's value before and after the field `value` of its `KeyValue`. `None` if there
+/// is no such field, or nothing before it: an empty `KeyValue` has another meaning.
+fn around_value(record: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut rest = record.get(VERSION_FLAGS_BYTES..)?;
+    while !rest.is_empty() {
+        let before = record.get(..record.len() - rest.len())?;
+        let (field, kind) = decode_key(&mut rest).ok()?;
+        skip_field(kind, field, &mut rest, DecodeContext::default()).ok()?;
+        if (field, kind) == (VALUE_FIELD, WireType::LengthDelimited) {
+            return (before.len() > VERSION_FLAGS_BYTES).then_some((before, rest));
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests;

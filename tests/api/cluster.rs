@@ -8,6 +8,7 @@ use kvorum::pb::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberPromoteRequest,
     MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, StatusRequest,
 };
+use kvorum::version::ETCD_VERSION;
 use tonic::{Code, Status};
 
 use crate::rig::{Rig, put_request, refused, start, start_with};
@@ -184,13 +185,8 @@ async fn leadership_moves_to_the_leader_only() {
 }
 
 #[tokio::test]
-async fn downgrades_are_refused_in_etcds_words_first() {
+async fn a_downgrade_is_checked_as_in_etcd() {
     let rig = start().await;
-    let status = rig.maintenance().status(StatusRequest {}).await.unwrap().into_inner();
-    let (major, minor) = {
-        let mut numbers = status.version.split('.').map(|number| number.parse::<u64>().unwrap());
-        (numbers.next().unwrap(), numbers.next().unwrap())
-    };
     let call =
         async |action: DowngradeAction, version: &str| -> Result<DowngradeResponse, Status> {
             let request = DowngradeRequest { action: action.into(), version: version.to_owned() };
@@ -200,13 +196,18 @@ async fn downgrades_are_refused_in_etcds_words_first() {
     let invalid = "etcdserver: invalid downgrade target version";
     for action in [DowngradeAction::Validate, DowngradeAction::Enable] {
         refused(call(action, "latest").await, Code::InvalidArgument, malformed);
-        let same = format!("{major}.{minor}");
-        refused(call(action, &same).await, Code::InvalidArgument, invalid);
-        let lower = format!("{major}.{}.0", minor - 1);
-        assert_eq!(call(action, &lower).await.unwrap_err().code(), Code::Unimplemented);
+        refused(call(action, "3.7").await, Code::InvalidArgument, invalid);
     }
-    let cancelled = call(DowngradeAction::Cancel, "").await.unwrap();
-    assert_eq!(cancelled.version, format!("{major}.{minor}"));
+    let validated = call(DowngradeAction::Validate, "3.6.0").await.unwrap();
+    assert_eq!(validated.version, "3.7");
+    assert!(validated.header.unwrap().member_id != 0);
+    assert_eq!(call(DowngradeAction::Cancel, "").await.unwrap().version, "3.7");
+    assert_eq!(call(DowngradeAction::Enable, "3.6").await.unwrap().version, "3.7");
+    let status = rig.maintenance().status(StatusRequest {}).await.unwrap().into_inner();
+    let info = status.downgrade_info.unwrap();
+    assert_eq!((info.enabled, info.target_version.as_str()), (true, "3.6.0"));
+    assert_eq!(status.version, ETCD_VERSION, "the server stays what it is");
+    call(DowngradeAction::Cancel, "").await.unwrap();
     let unknown = DowngradeRequest { action: 17, version: "3.5".to_owned() };
     refused(
         rig.maintenance().downgrade(unknown).await,

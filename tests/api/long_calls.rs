@@ -212,6 +212,8 @@ async fn a_transaction_that_reads_much_lets_others_write_and_does_not_see_it() {
         assert_eq!((range.count, range.kvs.len(), range.more), (count as i64, count, false));
         assert!(kvs(range).iter().all(|kv| kv.mod_revision <= before));
     }
+    // The hash of the compaction is a reader too.
+    engine.hash_kv(kvorum::pb::etcdserverpb::HashKvRequest { revision: last }).await.unwrap();
     assert_eq!(readers(engine), 0);
 }
 

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "this is test code")]
 
 mod advisories;
+mod audit;
 mod cluster;
 mod commands;
 #[path = "../common/mod.rs"]
@@ -15,4 +16,5 @@ mod members;
 mod moved;
 mod permissions;
 mod rig;
+mod streams;
 mod users;

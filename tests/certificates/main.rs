@@ -8,6 +8,7 @@
 mod clients;
 #[path = "../common/mod.rs"]
 mod common;
+mod peers;
 mod pki;
 mod revoked;
 
@@ -56,12 +57,18 @@ struct Server {
 
 impl Server {
     fn start(program: &Path, pki: &Pki, flags: &[&str]) -> Server {
+        Server::start_by(program, &[], pki, flags)
+    }
+
+    /// Starts a program that starts the server. `before` are its arguments.
+    fn start_by(program: &Path, before: &[&str], pki: &Pki, flags: &[&str]) -> Server {
         let (port, peer_port) = (free_port(), free_port());
         let is_secure = flags.iter().any(|flag| flag.starts_with("--peer-cert-file"));
         let scheme = if is_secure { "https" } else { "http" };
         let (client, peer) =
             (format!("https://127.0.0.1:{port}"), format!("{scheme}://127.0.0.1:{peer_port}"));
-        let mut arguments = strings(&["--name=n1"]);
+        let mut arguments = strings(before);
+        arguments.push("--name=n1".to_owned());
         arguments.push(format!("--data-dir=data-{port}"));
         arguments.push(format!("--listen-client-urls={client}"));
         arguments.push(format!("--advertise-client-urls={client}"));

@@ -73,9 +73,10 @@ pub(crate) const DENIED_FIRST: Accepted = Accepted {
 /// There is nothing to protect.
 pub(crate) const NO_KEYS: Accepted = Accepted {
     name: "no-keys",
-    reason: "An empty transaction succeeds with an old JSON Web Token, and a range that ends before it \
-             starts needs the permission for its first key. In etcd, the token must be current, and \
-             the permission depends on how the ranges of the roles are split. No keys are concerned.",
+    reason: "A transaction that contains only empty transactions needs a user, and a range that ends \
+             before it starts needs the permission for its first key. In etcd, the first needs no user, \
+             and the permission for the second depends on how the ranges of the roles are split. No \
+             keys are concerned.",
 };
 
 /// All of them.

@@ -4,6 +4,8 @@
 //! Without these, a test prints that and passes. With `CI=true` it fails, so that a test that no
 //! longer runs is noticed.
 
+#![allow(dead_code, reason = "every test binary uses a part of this")]
+
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,6 +16,15 @@ const DESCRIPTOR: &str = "google/protobuf/descriptor.proto";
 /// A command of cargo for the package in `tests/` of this name, or `None` after printing why
 /// there is none.
 pub(crate) fn cargo(command: &str, package: &str) -> Option<Command> {
+    let mut cargo = cargo_in_place(command, package)?;
+    cargo.args(["--manifest-path", &format!("tests/{package}/Cargo.toml")]);
+    cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
+    Some(cargo)
+}
+
+/// As [`cargo`], for a package in the directory where the command will run. It has the dependencies
+/// of `package`, and uses what was built for that.
+pub(crate) fn cargo_in_place(command: &str, package: &str) -> Option<Command> {
     if let Some(missing) = missing() {
         assert!(env::var("CI").as_deref() != Ok("true"), "{missing}");
         eprintln!("skipped: {missing}");
@@ -22,8 +33,7 @@ pub(crate) fn cargo(command: &str, package: &str) -> Option<Command> {
     // Kept between runs: only the first builds everything.
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name(package);
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args([command, "--locked", "--manifest-path", &format!("tests/{package}/Cargo.toml")]);
-    cargo.current_dir(env!("CARGO_MANIFEST_DIR")).env("CARGO_TARGET_DIR", &target);
+    cargo.args([command, "--locked"]).env("CARGO_TARGET_DIR", &target);
     Some(cargo)
 }
 

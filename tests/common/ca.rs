@@ -25,7 +25,12 @@ impl Ca {
 
     /// A certificate and its key, for servers and clients on this machine.
     pub(crate) fn issue(&self, common_name: &str) -> (String, String) {
-        let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
+        self.issue_for(common_name, &["localhost", "127.0.0.1"])
+    }
+
+    /// The same for other host names and addresses.
+    pub(crate) fn issue_for(&self, common_name: &str, names: &[&str]) -> (String, String) {
+        let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, common_name);

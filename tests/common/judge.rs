@@ -6,18 +6,23 @@
 //! available. Older minor versions have their own directories below it. Without the judges, a test
 //! that needs them prints the reason and passes. With `CI=true` it fails, so that a comparison that
 //! no longer runs is noticed.
+//!
+//! `$KVORUM_ETCDCTL` replaces the client in all tests: `own` is kvorum's etcdctl, anything else is a
+//! path.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
-use super::skip;
+use super::{server, skip};
 
 /// Where the judges are.
 pub(crate) struct Judges {
     /// The etcd server.
     pub(crate) etcd: PathBuf,
-    /// The client.
+    /// The client, or what `$KVORUM_ETCDCTL` names instead.
     pub(crate) etcdctl: PathBuf,
+    /// The client of this etcd.
+    pub(crate) original_etcdctl: PathBuf,
     /// The offline tool.
     pub(crate) etcdutl: PathBuf,
 }
@@ -61,6 +66,18 @@ pub(crate) fn old_etcdctl() -> Option<PathBuf> {
     version_of(path, "version")?.contains("3.4.").then(|| path.to_owned())
 }
 
+/// The kvorum under test by the name `etcdctl`.
+pub(crate) fn own_etcdctl() -> PathBuf {
+    let kvorum = server::kvorum();
+    let link = kvorum.with_file_name("etcdctl");
+    match std::os::unix::fs::symlink(&kvorum, &link) {
+        // Another test made it.
+        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
+        made => made.expect("a link can be made beside the program"),
+    }
+    link
+}
+
 fn version_of(program: &Path, argument: &str) -> Option<String> {
     let output = Command::new(program).arg(argument).env("ETCDCTL_API", "3").output().ok()?;
     String::from_utf8(output.stdout).ok()
@@ -93,12 +110,19 @@ fn locate<'a>(minors: &[&'a str]) -> Result<Vec<(&'a str, Judges)>, String> {
 }
 
 fn judges(directory: &Path) -> Result<Judges, String> {
+    let original_etcdctl = directory.join("etcdctl");
+    let etcdctl = match std::env::var_os("KVORUM_ETCDCTL").filter(|path| !path.is_empty()) {
+        None => original_etcdctl.clone(),
+        Some(own) if own == "own" => own_etcdctl(),
+        Some(path) => path.into(),
+    };
     let judges = Judges {
         etcd: directory.join("etcd"),
-        etcdctl: directory.join("etcdctl"),
+        etcdctl,
+        original_etcdctl,
         etcdutl: directory.join("etcdutl"),
     };
-    for program in [&judges.etcd, &judges.etcdctl, &judges.etcdutl] {
+    for program in [&judges.etcd, &judges.original_etcdctl, &judges.etcdctl, &judges.etcdutl] {
         if !program.is_file() {
             return Err(format!(
                 "{} is missing; tests/judge/build.sh builds it",

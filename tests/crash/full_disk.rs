@@ -321,7 +321,7 @@ async fn a_compaction_frees_space_on_an_almost_full_disk() {
     let mut kv = KvClient::new(node.channel());
     let mut revision = 0;
     for _ in 0..100 {
-        let value = vec![7; VALUE_BYTES].into();
+        let value = Rng::new(7).noise(VALUE_BYTES).into();
         let put = PutRequest { key: "k".into(), value, ..Default::default() };
         revision = kv.put(put).await.unwrap().into_inner().header.unwrap().revision;
     }
@@ -359,7 +359,7 @@ async fn a_small_disk_serves_small_data() {
         node.move_to(&disk.path().join("data"));
         node.serve();
         let mut kv = KvClient::new(node.channel());
-        let (value, mut written_bytes) = (vec![7; 64 << 10], 0);
+        let (value, mut written_bytes) = (Rng::new(7).noise(64 << 10), 0);
         // Less than `--snapshot-count` writes, and more than the disk takes.
         while written_bytes < 2 * total_bytes {
             let put = PutRequest {
@@ -519,7 +519,7 @@ async fn a_restore_says_what_to_do_and_leaves_nothing() {
     node.serve();
     let mut kv = KvClient::new(node.channel());
     for number in 0..64 {
-        let value = vec![number; FILL_VALUE_BYTES];
+        let value = Rng::new(number).noise(FILL_VALUE_BYTES);
         let key = format!("key {number}");
         let put = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
         kv.put(put).await.unwrap();

@@ -162,6 +162,10 @@ impl Client {
     /// A value nobody wrote before.
     fn value(&mut self, bytes: usize) -> Bytes {
         let mut value = format!("{:016x}", self.rng.next()).into_bytes();
+        // Only values that cannot be compressed fill a disk.
+        if matches!(self.mix, Mix::Fill(_)) || self.rng.chance(50) {
+            value.extend(self.rng.noise(bytes.saturating_sub(value.len())));
+        }
         let filler = self.rng.next().to_le_bytes();
         while value.len() < bytes {
             value.extend_from_slice(&filler);

@@ -8,10 +8,10 @@
 //! There is one directory for each format, created by the last version that wrote the format:
 //!
 //! ```text
-//! KVORUM_MAKE_FORMAT=1 cargo test --test data_dir formats
+//! KVORUM_MAKE_FORMAT=2 cargo test --test data_dir formats
 //! ```
 //!
-//! This command writes `format-1` with the current version. [`fill`] writes the content and must
+//! This command writes `format-2` with the current version. [`fill`] writes the content and must
 //! never change. A version with a new format adds a directory with the same content.
 
 use std::fs;
@@ -22,11 +22,12 @@ use kvorum::pb::mvccpb::KeyValue;
 use kvorum::{Config, Server, StartError};
 use prost::Message as _;
 
+use crate::common::wait::until;
 use crate::rig::{checkpoint, config, everything, put, soon};
 
 const MANIFEST: &str = "MANIFEST";
 /// All that were released.
-const FORMATS: &[&str] = &["format-1"];
+const FORMATS: &[&str] = &["format-1", "format-2"];
 
 fn released() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data_dir/released")
@@ -164,6 +165,9 @@ async fn directories_of_released_formats_are_opened() {
         for life in 0..2 {
             let what = format!("{format}, life {life}");
             let server = soon(&what, Server::start(configured(&data_dir))).await.expect("it opens");
+            assert_filled(&server, &what).await;
+            let has_index = async || checkpoint(&data_dir).join("index").exists().then_some(());
+            until("the conversion", has_index).await;
             assert_filled(&server, &what).await;
             soon(&what, server.shutdown()).await.unwrap();
         }

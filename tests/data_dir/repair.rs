@@ -172,6 +172,37 @@ async fn a_damaged_checkpoint_is_fetched_from_a_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_to_a_value_that_nobody_reads_is_found_and_repaired() {
+    let mut cluster = Cluster::start().await;
+    // More than a start checks.
+    for number in 0..70 {
+        put(cluster.server(0), &format!("large {number}"), &"v".repeat(256 << 10)).await;
+    }
+    cluster.server(0).engine().defragment().await.unwrap();
+    cluster.stop(0).await;
+    let data_dir = cluster.configs[0].data_dir.clone();
+    let file = checkpoint(&data_dir).join("frozen");
+    let mut content = fs::read(&file).unwrap();
+    *content.last_mut().unwrap() ^= 1;
+    fs::write(&file, content).unwrap();
+
+    let fatal = match Server::start(cluster.configs[0].clone()).await {
+        Ok(server) => {
+            let fatal = soon("the member to stop", server.wait_for_failure()).await;
+            drop(server.shutdown().await);
+            fatal.to_string()
+        }
+        // The check was faster than the election.
+        Err(error) => error.to_string(),
+    };
+    assert!(fatal.contains("frozen") && fatal.contains("start the member again"), "{fatal}");
+    cluster.start_one(0).await;
+    assert_eq!(named(&data_dir, "damaged-").len(), 1);
+    same_as(cluster.server(0), cluster.server(1)).await;
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_starts_anew_heals_its_members() {
     let mut cluster = Cluster::start().await;
     fill(cluster.server(0), 0).await;

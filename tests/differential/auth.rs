@@ -177,7 +177,7 @@ impl Run {
         }
     }
 
-    /// Whether it is an empty transaction, or one of its ranges ends before it starts.
+    /// Whether it is a transaction of empty transactions, or one of its ranges ends before it starts.
     fn concerns_no_keys(&self, step: &Step) -> bool {
         let (method, request) = match step {
             Step::Data(Op::Unary { method, request }) => (*method, request.clone()),
@@ -192,7 +192,8 @@ impl Run {
             _ => return false,
         };
         let request = self.pair.wire.request(method, &request);
-        let is_empty = method.ends_with("/Txn") && !request.to_string().contains("\"key\"");
+        let text = request.to_string();
+        let is_empty = text.contains("\"request_txn\"") && !text.contains("\"key\"");
         is_empty || has_backward_range(&request)
     }
 

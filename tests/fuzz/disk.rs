@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use kvorum::kv::{Kv, read_all};
 use kvorum::log::{BOOTSTRAP, Entry, HardState, Identity, Log, LogStore, Mark, Options};
 use kvorum::snapshot::{records, transfer};
 use kvorum::state::StateMachine;
@@ -195,15 +196,20 @@ fn version_file() {
     let mut batch = Batch::new();
     batch.put(Table::Head, "head", "");
     storage.write(batch).unwrap();
-    let path = path.join("frozen");
-    let whole = fs::read(&path).unwrap();
-    run("version_file", 1000, |rng| {
+    // The storage removes the name of a damaged index, and keeps the file open.
+    let files = ["frozen", "index"].map(|name| {
+        let link = dir.path().join(name);
+        fs::hard_link(path.join(name), &link).unwrap();
+        (fs::read(&link).unwrap(), link)
+    });
+    run("version_file", 2000, |rng| {
+        let (whole, path) = &files[rng.below(2)];
         let mut damaged = whole.clone();
         damage::bytes(&mut damaged, rng);
         if rng.chance(80) {
             correct_blocks(&mut damaged);
         }
-        fs::write(&path, damaged).unwrap();
+        fs::write(path, damaged).unwrap();
         let mut seen = 0;
         let mut visit = |_: &[u8], _| {
             seen += 1;
@@ -214,19 +220,29 @@ fn version_file() {
             Err(error) => assert!(error.is_damage(), "{error}"),
         }
         let _ = storage.get(Table::Mvcc, &[2, 7]);
+        let mut kvs = Vec::new();
+        let scanned = storage.scan_versions(&mut |_, _, place| {
+            kvs.extend(place.map(Kv::Disk));
+            ControlFlow::Continue(())
+        });
+        assert!(scanned.as_ref().err().is_none_or(|error| error.is_damage()), "{scanned:?}");
+        let _ = read_all(kvs);
+        fs::write(path, whole).unwrap();
     });
 }
 
 /// Corrects the checksums of the version file's blocks. (The format is in
-/// `src/storage/version_file.rs`.)
+/// `src/kv/block.rs`.)
 fn correct_blocks(file: &mut [u8]) {
     let mut at = 16;
     while let Some((header, rest)) =
         file.get_mut(at..).and_then(|rest| rest.split_at_mut_checked(8))
     {
-        let block_bytes = u32::from_le_bytes(*header.first_chunk().unwrap()) as usize;
+        let len = u32::from_le_bytes(*header.first_chunk().unwrap());
+        let (block_bytes, is_compressed) = ((len << 1 >> 1) as usize, len >> 31 == 1);
         let Some(block) = rest.get(..block_bytes) else { return };
         let checksum = crc32c::crc32c_append(crc32c::crc32c(&(at as u64).to_le_bytes()), block);
+        let checksum = if is_compressed { !checksum } else { checksum };
         header[4..].copy_from_slice(&checksum.to_le_bytes());
         at += 8 + block_bytes;
     }

@@ -89,6 +89,10 @@ impl Receiver for Port {
     async fn members(&self, _: bool) -> Result<MembersResponse, Error> {
         Ok(MembersResponse::default())
     }
+
+    async fn downgrade_enabled(&self) -> Result<bool, Error> {
+        Ok(false)
+    }
 }
 
 fn port(metrics: &Arc<Metrics>) -> Router {
@@ -101,8 +105,12 @@ fn port(metrics: &Arc<Metrics>) -> Router {
 
 /// Valid calls: the method, and the encoded messages of the request.
 fn calls() -> Vec<(&'static str, Vec<Vec<u8>>)> {
-    let proposal =
-        Proposal { command: sample::commands()[5].encode_to_vec().into(), sequence: 3, term: 2 };
+    let proposal = Proposal {
+        command: sample::commands()[5].encode_to_vec().into(),
+        sequence: 3,
+        term: 2,
+        traceparent: "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01".to_owned(),
+    };
     let messages = vec![Bytes::from_static(b"\x08\x03\x10\x01"); 3];
     let batch = RaftMessages { messages, probe: 1, proposals: vec![proposal; 2] };
     let mut writer = SnapshotWriter::default();

@@ -9,7 +9,7 @@ use kvorum::pb::etcdserverpb::*;
 use kvorum::pb::kvorumpb::command::Request;
 use kvorum::pb::kvorumpb::{
     AuthChange, AutoCompact, Command, Identity, LeaseExpire, LeaseRemainders, MemberChange,
-    MemberPublish, MemberRecord, auth_change, member_change,
+    MemberPublish, MemberRecord, VersionsSet, auth_change, member_change,
 };
 use kvorum::state::members::Members;
 use kvorum::state::{Effects, StateMachine};
@@ -89,6 +89,15 @@ fn auth() -> Vec<Request> {
     changes.into_iter().map(|one| Request::Auth(AuthChange { change: Some(one) })).collect()
 }
 
+/// A downgrade to 3.6, at this cluster version.
+fn versions(cluster: &str) -> VersionsSet {
+    VersionsSet {
+        cluster_version: cluster.to_owned(),
+        downgrade_target: "3.6.0".to_owned(),
+        decided_at: u64::MAX,
+    }
+}
+
 /// One command of each kind, and some that make their effects more than one.
 pub(crate) fn commands() -> Vec<Command> {
     let member = MemberRecord {
@@ -128,6 +137,8 @@ pub(crate) fn commands() -> Vec<Command> {
             name: "n".to_owned(),
             client_urls: vec!["http://10.0.0.7:2379".to_owned()],
         }),
+        Request::DowngradeInfoSet(versions("3.7.0")),
+        Request::ClusterVersionSet(versions("3.6.0")),
         change(member_change::Change::Add(member)),
         change(member_change::Change::Update(updated)),
         change(member_change::Change::Promote(77)),

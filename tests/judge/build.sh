@@ -6,7 +6,8 @@
 #
 # After the directory, the minors of etcd that are wanted as well, each of which
 # has a go.mod of its own here: `build.sh target/judge v3.5 v3.6` builds these
-# into target/judge/v3.5 and target/judge/v3.6.
+# into target/judge/v3.5 and target/judge/v3.6. With `clusters`, the program that
+# starts etcd with the packages etcd has for tests is built into target/judge/clusters.
 set -eu
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -37,7 +38,12 @@ if ! { [ -x "$out/client" ] && cmp -s client/main.go "$out/client.go"; }; then
     go build -mod=readonly -trimpath -o "$out/client" ./client
     cp client/main.go "$out/client.go"
 fi
-for minor in "$@"; do
-    cd "$here/$minor"
-    build "$out/$minor"
+for wanted in "$@"; do
+    cd "$here/$wanted"
+    if [ "$wanted" != clusters ]; then
+        build "$out/$wanted"
+    elif ! { [ -x "$out/clusters" ] && cat go.sum main.go | cmp -s - "$out/clusters.built"; }; then
+        go build -mod=readonly -trimpath -o "$out/clusters" .
+        cat go.sum main.go >"$out/clusters.built"
+    fi
 done

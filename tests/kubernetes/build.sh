@@ -1,8 +1,9 @@
 #!/bin/sh
-# Builds what storage.sh and smoke.sh run, from Kubernetes as go.mod pins it:
+# Builds what storage.sh, smoke.sh and kubeadm.sh run, from Kubernetes as go.mod pins it:
 #
 #     build.sh DIRECTORY storage     the storage tests of k8s.io/apiserver
 #     build.sh DIRECTORY smoke       kube-apiserver and others, and the checks
+#     build.sh DIRECTORY kubeadm     the steps of kubeadm that concern etcd
 #
 # What was built from the same sources is left alone. Needs Go 1.21 or newer, which fetches the
 # version that go.mod asks for, and, the first time, the Go module proxy. The first build takes
@@ -51,5 +52,6 @@ smoke)
     # This takes a second.
     go build -mod=readonly -o "$out/smoke" ./smoke
     ;;
-*) echo "usage: build.sh DIRECTORY storage|smoke" >&2 && exit 2 ;;
+kubeadm) go build -mod=readonly -o "$out/kubeadm" ./kubeadm ;;
+*) echo "usage: build.sh DIRECTORY storage|smoke|kubeadm" >&2 && exit 2 ;;
 esac

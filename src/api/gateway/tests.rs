@@ -167,11 +167,15 @@ async fn snapshot() -> Response {
 }
 
 fn gateway() -> Router {
+    gateway_for(LIMIT)
+}
+
+fn gateway_for(max_message_bytes: usize) -> Router {
     let grpc = tonic::service::Routes::new(KvServer::new(Fake))
         .add_service(WatchServer::new(Fake))
         .into_axum_router()
         .route("/etcdserverpb.Maintenance/Snapshot", post(snapshot));
-    router(grpc, LIMIT).unwrap()
+    router(grpc, max_message_bytes).unwrap()
 }
 
 fn post_to(path: &str, body: impl Into<Body>) -> Request {
@@ -398,12 +402,31 @@ async fn tokens_and_metadata_reach_the_call() {
 #[tokio::test]
 async fn a_certificate_of_the_http_client_is_nobodys_user() {
     let mut request = post_to("/v3/kv/range", key("connection"));
-    let connection =
-        Connection { remote: None, tls: true, peer_common_name: Some("root".to_owned()) };
+    let connection = Connection {
+        remote: None,
+        local: None,
+        tls: true,
+        peer_common_name: Some("root".to_owned()),
+    };
     request.extensions_mut().insert(Arc::new(connection));
     let (_, body) = answer(request).await;
     let text = seen_in(&serde_json::from_str(&body).unwrap());
     assert!(text.contains("tls: true") && text.contains("peer_common_name: None"), "{text}");
+}
+
+#[tokio::test]
+async fn a_large_request_arrives_whole() {
+    let value = "QUJD".repeat(OFFLOAD_BYTES / 4);
+    for (end, expected) in [("", 200), ("!", 400)] {
+        let body = json!({ "key": "a2V5", "value": format!("{value}{end}") }).to_string();
+        let request = post_to("/v3/kv/put", body);
+        let response = gateway_for(OFFLOAD_BYTES).oneshot(request).await.unwrap();
+        assert_eq!(response.status(), expected);
+        let answer = response.into_body().collect().await.unwrap().to_bytes();
+        let answer: Value = serde_json::from_slice(&answer).unwrap();
+        let found = answer.pointer("/prev_kv/value").and_then(Value::as_str);
+        assert_eq!(found, (expected == 200).then_some(value.as_str()));
+    }
 }
 
 #[tokio::test]

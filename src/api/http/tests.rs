@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use http::Version;
 use http::header::{HOST, ORIGIN};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
@@ -335,7 +336,7 @@ async fn a_host_that_is_not_named_is_misdirected_unless_there_is_tls() {
     }
     let mut request =
         Request::builder().uri("/health").header(HOST, "b").body(Body::empty()).unwrap();
-    let connection = Connection { remote: None, tls: true, peer_common_name: None };
+    let connection = Connection { remote: None, local: None, tls: true, peer_common_name: None };
     request.extensions_mut().insert(Arc::new(connection));
     assert_eq!(router.oneshot(request).await.unwrap().status(), 200);
 }

@@ -17,8 +17,9 @@ use tonic::{Code, Status};
 use super::super::listener::Connection;
 use super::messages::{Messages, Passed};
 use super::stops::Stops;
-use super::{Response, Shared};
+use super::{Response, Shared, span};
 use crate::metrics::GrpcMethod;
+use crate::trace::Span;
 
 /// The metrics of one call.
 pub(super) struct Accounting {
@@ -30,6 +31,8 @@ pub(super) struct Accounting {
     pub(super) started: Instant,
     pub(super) sent_bytes: u64,
     pub(super) handled: bool,
+    /// `None` unless the call is sampled.
+    pub(super) span: Option<Span>,
 }
 
 impl Accounting {
@@ -39,10 +42,13 @@ impl Accounting {
         self.sent_bytes += passed.bytes;
     }
 
-    /// Counts the call as finished.
-    fn handled(&mut self, code: Code) {
+    /// Counts the call as finished. `message` returns the text of its status.
+    fn handled(&mut self, code: Code, message: impl FnOnce() -> String) {
         if std::mem::replace(&mut self.handled, true) {
             return;
+        }
+        if let Some(span) = self.span.take() {
+            span::end(&span, code, message);
         }
         let took = self.started.elapsed();
         self.method.handled(code, took);
@@ -65,7 +71,7 @@ impl Accounting {
 impl Drop for Accounting {
     /// A call that is dropped before it finished was cancelled by its client.
     fn drop(&mut self) {
-        self.handled(Code::Cancelled);
+        self.handled(Code::Cancelled, String::new);
     }
 }
 
@@ -98,7 +104,7 @@ impl Future for Call {
         let code = response.headers().get(Status::GRPC_STATUS).map(code);
         let mut accounting = call.accounting.take();
         if let (Some(accounting), Some(code)) = (&mut accounting, code) {
-            accounting.handled(code);
+            accounting.handled(code, || message(response.headers()));
             return Poll::Ready(Ok(response.map(|body| ResponseBody { body, running: None })));
         }
         let running = accounting.map(|accounting| {
@@ -118,6 +124,11 @@ fn code(value: &http::HeaderValue) -> Code {
     Code::from_bytes(value.as_bytes())
 }
 
+/// The text of the status in headers or trailers.
+fn message(headers: &HeaderMap) -> String {
+    Status::from_header_map(headers).map_or_else(String::new, |status| status.message().to_owned())
+}
+
 /// The body of a response.
 pub(in crate::api) struct ResponseBody {
     body: tonic::body::Body,
@@ -132,9 +143,9 @@ struct Running {
 }
 
 impl ResponseBody {
-    fn end(&mut self, code: Code) {
+    fn end(&mut self, code: Code, message: impl FnOnce() -> String) {
         if let Some(mut running) = self.running.take() {
-            running.accounting.handled(code);
+            running.accounting.handled(code, message);
         }
     }
 }
@@ -153,7 +164,7 @@ impl Body for ResponseBody {
         {
             // Dropping the service's stream notifies the service.
             this.body = tonic::body::Body::empty();
-            this.end(status.code());
+            this.end(status.code(), || status.message().to_owned());
             let mut trailers = HeaderMap::new();
             return Poll::Ready(Some(
                 status.add_header(&mut trailers).map(|()| Frame::trailers(trailers)),
@@ -169,13 +180,14 @@ impl Body for ResponseBody {
                         running.accounting.sent(passed);
                     }
                 } else if let Some(trailers) = frame.trailers_ref() {
-                    this.end(trailers.get(Status::GRPC_STATUS).map_or(Code::Unknown, code));
+                    let code = trailers.get(Status::GRPC_STATUS).map_or(Code::Unknown, code);
+                    this.end(code, || message(trailers));
                     // Nothing follows the trailers, so the service's stream can end.
                     this.body = tonic::body::Body::empty();
                 }
             }
-            Some(Err(status)) => this.end(status.code()),
-            None => this.end(Code::Unknown),
+            Some(Err(status)) => this.end(status.code(), || status.message().to_owned()),
+            None => this.end(Code::Unknown, String::new),
         }
         Poll::Ready(frame)
     }

@@ -2,6 +2,8 @@
 //!
 //! Only the prefixes of the messages are read.
 
+use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -20,27 +22,54 @@ pub(in crate::api) struct RequestBody {
     pub(super) messages: Messages,
     pub(super) shared: Arc<Shared>,
     pub(super) method: Arc<GrpcMethod>,
+    /// What [`RequestBody::peek_only_message`] has read. The body returns it first.
+    pub(super) peeked: VecDeque<Polled>,
 }
 
-impl Body for RequestBody {
-    type Data = Bytes;
-    type Error = Status;
+/// A frame, an error, or the end of a body.
+type Polled = Option<Result<Frame<Bytes>, Status>>;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let this = &mut *self;
-        Poll::Ready(match ready!(Pin::new(&mut this.body).poll_frame(cx)) {
+/// A usual request has a frame with its message, perhaps an empty one, and its end.
+const PEEKED_MAX: usize = 3;
+
+impl RequestBody {
+    /// Returns the message if the body is one uncompressed message in one frame. The body can still be
+    /// read from its beginning.
+    pub(in crate::api) async fn peek_only_message(&mut self) -> Option<Bytes> {
+        let mut message = None;
+        for _ in 0..PEEKED_MAX {
+            let polled = poll_fn(|cx| self.poll_counted(cx)).await;
+            self.peeked.push_back(polled);
+            let Some(frame) = self.peeked.back()? else { return message };
+            let data = frame.as_ref().ok()?.data_ref()?;
+            if !data.is_empty() {
+                let ([flags, len @ ..], payload) = data.split_first_chunk::<PREFIX_BYTES>()?;
+                if message.is_some()
+                    || *flags != 0
+                    || u32::from_be_bytes(*len) as usize != payload.len()
+                {
+                    return None;
+                }
+                message = Some(data.slice(PREFIX_BYTES..));
+            }
+            if self.body.is_end_stream() {
+                return message;
+            }
+        }
+        None
+    }
+
+    fn poll_counted(&mut self, cx: &mut Context<'_>) -> Poll<Polled> {
+        Poll::Ready(match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
             None => None,
             Some(Err(error)) => Some(Err(Status::from_error(error.into()))),
             Some(Ok(frame)) => {
-                let limit = this.shared.settings.max_message_bytes;
+                let limit = self.shared.settings.max_message_bytes;
                 let data = frame.data_ref().map_or(&[][..], |data| data);
-                match this.messages.pass(data, limit) {
+                match self.messages.pass(data, limit) {
                     Ok(passed) => {
-                        let metrics = &this.shared.metrics;
-                        this.method.msg_received.inc_by(passed.messages);
+                        let metrics = &self.shared.metrics;
+                        self.method.msg_received.inc_by(passed.messages);
                         metrics.network_client_grpc_received_bytes_total.inc_by(passed.bytes);
                         Some(Ok(frame))
                     }
@@ -51,13 +80,18 @@ impl Body for RequestBody {
             }
         })
     }
+}
 
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Polled> {
+        self.peeked.pop_front().map_or_else(|| self.poll_counted(cx), Poll::Ready)
     }
 
-    fn size_hint(&self) -> http_body::SizeHint {
-        self.body.size_hint()
+    fn is_end_stream(&self) -> bool {
+        self.peeked.is_empty() && self.body.is_end_stream()
     }
 }
 
@@ -72,7 +106,8 @@ pub(super) struct Messages {
     rest: u32,
 }
 
-pub(super) const PREFIX_BYTES: usize = 5;
+/// The size of the flags and the length before a message.
+pub(in crate::api) const PREFIX_BYTES: usize = 5;
 
 /// The result of [`Messages::pass`].
 #[derive(Debug, Default, PartialEq, Eq)]

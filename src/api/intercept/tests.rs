@@ -136,6 +136,7 @@ fn rig_with(slow_unary: Duration) -> Rig {
         max_message_bytes: LIMIT,
         election_timeout: Duration::from_millis(5),
         slow_unary,
+        tracer: None,
         has_leader: {
             let (leader, checks) = (leader.clone(), leader_checks.clone());
             Box::new(move || {
@@ -302,6 +303,7 @@ async fn a_slow_unary_call_is_worth_a_warning_that_names_it_and_its_client() {
         let mut request = put(100).0;
         let connection = Connection {
             remote: Some("192.0.2.1:4711".parse().unwrap()),
+            local: None,
             tls: false,
             peer_common_name: None,
         };

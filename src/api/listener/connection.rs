@@ -6,32 +6,31 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use axum::Router;
 use axum::response::Response;
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
-use tower::Service as _;
 
 use super::super::frames::Frames;
 use super::super::gather::Gather;
 use super::super::half_closed::{Answering, HalfClosed};
 use super::super::pings::Pings;
-use super::super::tls::Refusal;
+use super::super::tls::{self, Refusal};
+use super::calls::Executor;
+use super::rejections::Rejections;
+use super::routes::Routes;
 use super::sniffed::Sniffed;
-use super::socket::{Io, Security};
-use super::{Connection, NextProtocol, ServeOptions, Warnings};
+use super::socket::{Addresses, Io, Security};
+use super::{Connection, NextProtocol, ServeOptions};
 
 /// The first byte of a TLS connection: the type of a handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -47,6 +46,11 @@ const REFUSAL_LINGER_BYTES: u64 = 64 * 1024;
 /// connection is closed. Clients that cancel many calls at once would exceed the library's default
 /// of 20.
 const MAX_PENDING_RESET_STREAMS: usize = 10_000;
+/// Limit of streams that the server has reset because of errors of the client, over the whole life of
+/// a connection. Above it, the connection is closed, so that a client cannot cause such work forever.
+/// Correct clients cause some too, for example with calls beyond `--max-concurrent-streams`, and their
+/// connections can last for months. So the library's default of 1024 is too low.
+pub(in crate::api) const MAX_ERROR_RESETS: usize = 100_000;
 /// Size limit for the headers of a call, in bytes as HTTP/2 counts them. It is the same as in
 /// grpc-go. The library's default is 16 KiB.
 pub(in crate::api) const HEADER_LIST_BYTES_MAX: u32 = 16 << 20;
@@ -66,49 +70,51 @@ const SEND_BUFFER_BYTES: usize = 1024 * 1024;
 
 /// State that all connections of a listener share.
 pub(super) struct Shared {
-    router: Router,
-    builder: auto::Builder<TokioExecutor>,
+    routes: Routes,
     pub(super) options: ServeOptions,
     stopped: watch::Receiver<bool>,
-    /// Limits the rate of warnings about rejected TLS connections.
-    kept_out: Mutex<Warnings>,
+    kept_out: Mutex<Rejections>,
 }
 
 impl Shared {
     pub(super) fn new(
-        router: Router,
+        routes: Routes,
         options: ServeOptions,
         stopped: watch::Receiver<bool>,
     ) -> Shared {
-        let builder = builder(&options);
-        Shared { router, builder, options, stopped, kept_out: Mutex::default() }
+        Shared { routes, options, stopped, kept_out: Mutex::default() }
     }
 
     /// Serves a connection until it closes. Errors affect only this client.
     pub(super) async fn connection(
         &self,
         stream: Box<dyn Io>,
-        remote: Option<SocketAddr>,
+        addresses: Addresses,
         security: Security,
     ) {
         let mut stopped = self.stopped.clone();
         let opened = tokio::select! {
             // There are no active requests yet, so a shutdown need not wait.
             () = raised(&mut stopped) => return,
-            opened = self.open(stream, remote, security) => opened,
+            opened = self.open(stream, addresses, security) => opened,
         };
-        let from = remote.map(tracing::field::display);
+        let from = addresses.remote.map(tracing::field::display);
         match opened {
             Ok(None) => {}
             Ok(Some((stream, http2, connection))) => {
                 self.requests(stream, http2, connection).await;
             }
-            // A member whose certificate is rejected retries ten times per second.
-            Err(error) if is_kept_out(&error) && self.kept_out.lock().due() => {
+            Err(error) if is_kept_out(&error) => {
                 let refusal = error.get_ref().and_then(|error| error.downcast_ref::<Refusal>());
+                let subject = refusal.map(|refusal| refusal.subject.as_str());
+                let reason = format!("{}: {error}", subject.unwrap_or_default());
+                let Some(omitted) = self.kept_out.lock().count(&reason, Instant::now()) else {
+                    return;
+                };
                 tracing::warn!(
                     remote = from,
-                    subject = refusal.map(|refusal| refusal.subject.as_str()),
+                    subject,
+                    omitted = (omitted > 0).then_some(omitted),
                     %error,
                     "rejected TLS connection: check the certificates and CA files of both sides"
                 );
@@ -122,9 +128,10 @@ impl Shared {
     async fn open(
         &self,
         stream: Box<dyn Io>,
-        remote: Option<SocketAddr>,
+        addresses: Addresses,
         security: Security,
     ) -> io::Result<Option<(Box<dyn Io>, bool, Connection)>> {
+        let Addresses { remote, local } = addresses;
         let mut stream = Sniffed::new(stream);
         let header_read_timeout = self.options.header_read_timeout;
         let tls = match security {
@@ -138,7 +145,7 @@ impl Shared {
         let Some(tls) = tls else {
             let http2 = timeout(header_read_timeout, stream.is_http2()).await??;
             let plain = !matches!(stream.seen(), [] | [TLS_HANDSHAKE, ..]);
-            let connection = Connection { remote, tls: false, peer_common_name: None };
+            let connection = Connection { remote, local, tls: false, peer_common_name: None };
             let stream: Box<dyn Io> = Box::new(stream);
             return Ok(plain.then_some((stream, http2, connection)));
         };
@@ -153,24 +160,27 @@ impl Shared {
                 [b'A'..=b'Z', ..] => return refuse_plaintext(stream).await.map(|()| None),
                 _ => return Ok(None),
             }
-            match TlsAcceptor::from(config).accept(stream).into_fallible().await {
+            match tls::accept(config, stream).await {
                 Ok(stream) => Ok(Some(stream)),
                 Err((error, stream)) => {
                     if is_kept_out(&error) {
                         linger(stream).await;
                     }
-                    let refusal = outcome.refusal();
-                    Err(refusal.map_or(error, |refusal| {
-                        io::Error::new(io::ErrorKind::PermissionDenied, refusal)
-                    }))
+                    Err(outcome.refusal().map_or(error, kept_out))
                 }
             }
         };
         let Some(stream) = timeout(self.options.handshake_timeout, handshake).await?? else {
             return Ok(None);
         };
+        if let Some(remote) = remote
+            && let Err(refusal) = tls.check_address(remote.ip(), &outcome).await
+        {
+            linger(stream).await;
+            return Err(kept_out(refusal));
+        }
         let peer_common_name = outcome.common_name();
-        let connection = Connection { remote, tls: true, peer_common_name };
+        let connection = Connection { remote, local, tls: true, peer_common_name };
         let mut stream = Sniffed::new(stream);
         let http2 = timeout(header_read_timeout, stream.is_http2()).await??;
         let any = !stream.seen().is_empty();
@@ -179,23 +189,28 @@ impl Shared {
     }
 
     async fn requests(&self, stream: Box<dyn Io>, http2: bool, connection: Connection) {
-        let builder = self.builder.clone();
+        let executor = Executor::default();
+        let builder = builder(&self.options, executor.clone());
         let min_ping_interval = if connection.tls {
             self.options.min_ping_interval_tls
         } else {
             self.options.min_ping_interval
         };
         let pings = min_ping_interval.map(|interval| Pings::new(interval, connection.remote));
-        let (router, connection) = (self.router.clone(), Arc::new(connection));
+        let (routes, connection) = (self.routes.clone(), Arc::new(connection));
         // Handlers find the connection in the extensions of their request.
         let answer = move |mut request: http::Request<Incoming>| {
             request.extensions_mut().insert(Arc::clone(&connection));
-            // A router is always ready.
-            router.clone().call(request)
+            routes.call(request)
         };
         if http2 {
             let stream = Gather::new(Frames::new(stream, pings));
-            self.serve(builder.http2_only(), stream, service_fn(answer)).await;
+            let announced = executor.clone();
+            let service = service_fn(move |request: http::Request<Incoming>| {
+                announced.announce(request.uri().path());
+                answer(request)
+            });
+            executor.run(pin!(self.serve(builder.http2_only(), stream, service))).await;
         } else {
             let answering = Answering::default();
             let stream = Gather::new(HalfClosed::new(stream, answering.clone()));
@@ -214,7 +229,7 @@ impl Shared {
         }
     }
 
-    async fn serve<S, R>(&self, builder: auto::Builder<TokioExecutor>, stream: S, service: R)
+    async fn serve<S, R>(&self, builder: auto::Builder<Executor>, stream: S, service: R)
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
         R: Service<http::Request<Incoming>, Response = Response, Error = Infallible>,
@@ -237,8 +252,8 @@ impl Shared {
     }
 }
 
-fn builder(options: &ServeOptions) -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new()).title_case_headers(true);
+fn builder(options: &ServeOptions, executor: Executor) -> auto::Builder<Executor> {
+    let mut builder = auto::Builder::new(executor).title_case_headers(true);
     builder
         .http1()
         .timer(TokioTimer::new())
@@ -251,7 +266,7 @@ fn builder(options: &ServeOptions) -> auto::Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .max_concurrent_streams(options.max_concurrent_streams)
         .max_pending_accept_reset_streams(MAX_PENDING_RESET_STREAMS)
-        .max_local_error_reset_streams(None)
+        .max_local_error_reset_streams(Some(MAX_ERROR_RESETS))
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -259,6 +274,10 @@ fn builder(options: &ServeOptions) -> auto::Builder<TokioExecutor> {
         .keep_alive_interval((!interval.is_zero()).then_some(interval))
         .keep_alive_timeout(options.keepalive_timeout);
     builder
+}
+
+fn kept_out(refusal: Refusal) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, refusal)
 }
 
 /// Whether a TLS handshake failed because one side rejected the other's certificate or cipher
@@ -279,7 +298,7 @@ async fn refuse_plaintext(mut stream: Sniffed<Box<dyn Io>>) -> io::Result<()> {
 }
 
 /// Closes a connection so that the client receives what was sent last: the reason why it is refused.
-async fn linger(mut stream: Sniffed<Box<dyn Io>>) {
+async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     // The connection is closed in any case.
     let _ = stream.shutdown().await;
     let (mut rest, mut sink) = (stream.take(REFUSAL_LINGER_BYTES), tokio::io::sink());

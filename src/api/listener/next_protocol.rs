@@ -16,6 +16,7 @@ pub(in crate::api) struct NextProtocol(Arc<Mutex<Option<Conversation>>>);
 impl NextProtocol {
     /// Sets what runs after the response to the current request. That response must have status
     /// 101.
+    #[cfg(feature = "gateway")]
     pub(in crate::api) fn set(&self, conversation: impl Future<Output = ()> + Send + 'static) {
         *self.0.lock() = Some(Box::pin(conversation));
     }

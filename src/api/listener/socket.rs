@@ -18,6 +18,7 @@ use tokio::net::{TcpListener, UnixListener};
 use url::Url;
 
 use super::super::tls::Tls;
+use crate::localhost;
 
 /// Length of the kernel's queue of connections that are not yet accepted. The kernel may use a
 /// smaller limit.
@@ -26,7 +27,7 @@ const BACKLOG: i32 = 4096;
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// A connection, with or without TLS.
-pub(in crate::api) trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+pub trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Io for T {}
 
 /// Options of a TCP listener. `--socket-reuse-address` is not among them: as in Go, and therefore
@@ -38,6 +39,13 @@ pub struct SocketOptions {
     /// Listen only on IPv4 for `0.0.0.0`. Otherwise the listener also accepts IPv6 if the machine
     /// has it, as in Go.
     pub ipv4_only: bool,
+}
+
+/// The two ends of a connection. A Unix socket has no addresses.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Addresses {
+    pub(super) remote: Option<SocketAddr>,
+    pub(super) local: Option<SocketAddr>,
 }
 
 /// A bound socket that does not accept connections yet. Dropping it closes the socket.
@@ -60,7 +68,11 @@ pub(super) enum Security {
 #[derive(Debug)]
 pub(super) enum Socket {
     Tcp(TcpListener),
-    Unix { listener: UnixListener, _path: UnixPath },
+    /// An inherited socket has no path here: its file belongs to the program that made it.
+    Unix {
+        listener: UnixListener,
+        _path: Option<UnixPath>,
+    },
 }
 
 /// The file of a Unix socket. Dropping this value removes the file, unless another file has
@@ -127,6 +139,46 @@ impl Listener {
         Ok(Listener { socket, security, url: local })
     }
 
+    /// Uses a socket that already listens. `tls` is required if its clients use TLS.
+    ///
+    /// Call this function within a tokio runtime with I/O enabled.
+    ///
+    /// # Errors
+    ///
+    /// The descriptor is not a listening TCP or Unix socket.
+    pub fn adopt(socket: RawSocket, tls: Option<Tls>) -> io::Result<Listener> {
+        let explain = |reason: &dyn std::fmt::Display| {
+            let text = format!("cannot use an inherited socket: {reason}");
+            io::Error::new(io::ErrorKind::InvalidInput, text)
+        };
+        let is_listener = socket.is_listener().map_err(|error| explain(&error))?;
+        if !is_listener || socket.r#type().ok() != Some(Type::STREAM) {
+            return Err(explain(&"it does not listen for TCP or Unix connections"));
+        }
+        socket.set_nonblocking(true)?;
+        let local = socket.local_addr()?;
+        let (scheme, unix_scheme) = match tls {
+            Some(_) => ("https", "unixs"),
+            None => ("http", "unix"),
+        };
+        let (socket, url) = match local.as_socket() {
+            Some(address) => (
+                Socket::Tcp(TcpListener::from_std(socket.into())?),
+                format!("{scheme}://{}", canonical(address)),
+            ),
+            None => {
+                // An abstract socket has a name, but no path.
+                let path = local.as_pathname().map_or("@".into(), Path::to_string_lossy);
+                let url = format!("{unix_scheme}://{path}");
+                let listener = UnixListener::from_std(socket.into())?;
+                (Socket::Unix { listener, _path: None }, url)
+            }
+        };
+        let url = Url::parse(&url).map_err(|error| explain(&error))?;
+        let security = tls.map_or(Security::Plain, Security::Tls);
+        Ok(Listener { socket, security, url })
+    }
+
     /// Accepts clients with and without TLS, for two listen URLs that differ only in the scheme.
     pub fn serve_both(&mut self, tls: Tls) {
         self.security = Security::Both(tls);
@@ -137,12 +189,11 @@ impl Listener {
         &self.url
     }
 
-    pub(super) async fn accept(&self) -> io::Result<(Box<dyn Io>, Option<SocketAddr>)> {
+    pub(super) async fn accept(&self) -> io::Result<(Box<dyn Io>, Addresses)> {
         match &self.socket {
             Socket::Tcp(listener) => {
-                let (stream, mut remote) = listener.accept().await?;
-                // A dual-stack socket reports IPv4 addresses as IPv6-mapped addresses.
-                remote.set_ip(remote.ip().to_canonical());
+                let (stream, remote) = listener.accept().await?;
+                let remote = canonical(remote);
                 let keepalive =
                     TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);
                 let set = stream
@@ -152,14 +203,21 @@ impl Listener {
                     // The client has already disconnected. The next read will return an error.
                     tracing::debug!(%remote, %error, "cannot set socket options");
                 }
-                Ok((Box::new(stream), Some(remote)))
+                let local = stream.local_addr().ok().map(canonical);
+                Ok((Box::new(stream), Addresses { remote: Some(remote), local }))
             }
             Socket::Unix { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
-                Ok((Box::new(stream), None))
+                Ok((Box::new(stream), Addresses::default()))
             }
         }
     }
+}
+
+/// A dual-stack socket reports IPv4 addresses as IPv6-mapped addresses.
+fn canonical(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
 }
 
 /// Returns the path of a Unix socket URL. `unix:///run/kvorum.sock` is absolute and
@@ -186,11 +244,14 @@ fn bind_unix(path: &Path) -> io::Result<Socket> {
     let listener = UnixListener::bind(path)?;
     let meta = fs::symlink_metadata(path)?;
     let path = UnixPath { path: path.to_owned(), inode: (meta.dev(), meta.ino()) };
-    Ok(Socket::Unix { listener, _path: path })
+    Ok(Socket::Unix { listener, _path: Some(path) })
 }
 
 fn bind_tcp(url: &Url, port: u16, options: &SocketOptions) -> io::Result<TcpListener> {
-    let mut addresses = url.socket_addrs(|| Some(port))?;
+    let mut addresses = match url.host_str().and_then(localhost::address) {
+        Some(address) => vec![SocketAddr::new(address, port)],
+        None => url.socket_addrs(|| Some(port))?,
+    };
     // Like Go, prefer the IPv4 address if a host name has both.
     addresses.sort_by_key(SocketAddr::is_ipv6);
     let Some(&address) = addresses.first() else {

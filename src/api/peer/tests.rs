@@ -71,7 +71,7 @@ impl Receiver for Fake {
     fn propose(&self, proposals: Vec<Proposal>, refusals: &Refusals) {
         let (refused, taken): (Vec<Proposal>, Vec<Proposal>) =
             proposals.into_iter().partition(|proposal| proposal.command.is_empty());
-        for Proposal { sequence, term, command } in taken {
+        for Proposal { sequence, term, command, .. } in taken {
             assert_eq!(term, 7);
             let _ = self.received.send((sequence, command));
         }
@@ -126,7 +126,12 @@ impl Receiver for Fake {
             is_learner: true,
             ..MemberRecord::default()
         };
-        Ok(MembersResponse { cluster_id: CLUSTER, members: vec![one, other] })
+        let members = vec![one, other];
+        Ok(MembersResponse { cluster_id: CLUSTER, members, ..MembersResponse::default() })
+    }
+
+    async fn downgrade_enabled(&self) -> Result<bool, Error> {
+        Ok(true)
     }
 }
 
@@ -208,8 +213,15 @@ impl Sender {
         self.peers.send(A, Bytes::copy_from_slice(text.as_bytes()), Lane::Bulk)
     }
 
+    /// The next event, other than that messages reach the peer.
     async fn event(&mut self) -> PeerEvent {
-        timeout(PATIENCE, self.events.recv()).await.expect("an event in time").unwrap()
+        loop {
+            let event = timeout(PATIENCE, self.events.recv()).await.expect("an event in time");
+            match event.unwrap() {
+                PeerEvent::Connected(_) => {}
+                event => return event,
+            }
+        }
     }
 
     /// Sends until a message arrives. Messages that are sent on a broken connection are lost.
@@ -279,8 +291,12 @@ async fn commands_arrive_and_refusals_come_back() {
     let refused = REFUSALS_MAX as u64 + 1;
     let mut server = Server::start();
     let mut sender = Sender::to(&server.url);
-    let proposal =
-        |sequence, text: &'static str| Proposal { command: text.into(), sequence, term: 7 };
+    let proposal = |sequence, text: &'static str| Proposal {
+        command: text.into(),
+        sequence,
+        term: 7,
+        ..Proposal::default()
+    };
     assert!(!sender.peers.propose(0xd, proposal(1, "")), "an unknown member");
     for sequence in 0..refused {
         assert!(sender.peers.propose(A, proposal(sequence, "")));
@@ -312,7 +328,8 @@ async fn commands_arrive_and_refusals_come_back() {
 async fn commands_that_never_left_are_told() {
     for urls in [&["http://127.0.0.1:1"][..], &[]] {
         let mut sender = Sender::with(CLUSTER, connector(None), urls);
-        let proposal = Proposal { command: "one".into(), sequence: 3, term: 7 };
+        let proposal =
+            Proposal { command: "one".into(), sequence: 3, term: 7, ..Proposal::default() };
         assert!(sender.peers.propose(A, proposal));
         if urls.is_empty() {
             sender.peers.close();
@@ -656,6 +673,9 @@ async fn tools_see_the_members_and_the_version() {
     let (_, _, body) = get(Method::GET, "/version").await;
     let version = r#"{"etcdserver":"3.7.0","etcdcluster":"not_decided","storage":"unknown"}"#;
     assert_eq!(body, version);
+    let (status, headers, body) = get(Method::GET, "/downgrade/enabled").await;
+    assert_eq!((status, body.as_str()), (StatusCode::OK, "true"));
+    assert_eq!(headers["x-etcd-cluster-id"], "c1");
     assert_eq!(get(Method::POST, "/members").await.0, StatusCode::METHOD_NOT_ALLOWED);
     assert_eq!(get(Method::GET, "/health").await.0, StatusCode::NOT_FOUND);
 }

@@ -5,10 +5,12 @@
 //! ```
 //!
 //! - The peer's certificate must be valid for the host in the peer URL and signed by
-//!   `--peer-trusted-ca-file` or, if this flag is not set, by a CA that the system trusts. With
-//!   `--peer-auto-tls` every member has a self-signed certificate, which cannot be verified. As in
-//!   etcd, it is not verified: this mode protects against eavesdropping but not against
-//!   impersonation.
+//!   `--peer-trusted-ca-file` or, if this flag is not set, by a CA that the system trusts. Such a CA
+//!   signs for anyone, and DNS may be forged. So if a new member finds its peers in DNS
+//!   (`--discovery-srv`) and has no CA file, the certificate must be valid for the discovery domain
+//!   instead, until the next start. This is as in etcd. With `--peer-auto-tls` every member has a
+//!   self-signed certificate, which cannot be verified. As in etcd, it is not verified: this mode
+//!   protects against eavesdropping but not against impersonation.
 //! - The client certificate is `--peer-client-cert-file` or, if this flag is not set,
 //!   `--peer-cert-file`.
 //! - Changed files are loaded again, as for listeners. Changes of the system's trusted CAs are
@@ -28,22 +30,19 @@ use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{ClientConfig, SupportedProtocolVersion};
 
 use super::reload::Reloading;
-use super::verifier::{Allowed, Outcome, Trust, Verifier};
+use super::verifier::{Outcome, Trust, Verifier};
 use super::x509::Certificate;
 use super::{ALPN, Side, TlsError, TlsSettings, files, provider, versions};
 
 /// The TLS configuration for connections to peers. Clones share the loaded files.
 #[derive(Debug, Clone)]
 pub struct ClientTls {
-    client: Arc<Reloading<Client>>,
-}
-
-/// The content of the TLS files.
-#[derive(Debug)]
-struct Client {
-    config: ClientConfig,
+    /// With the client certificate.
+    config: Arc<Reloading<ClientConfig>>,
     /// The CAs of the servers; without them, servers are not verified.
-    trust: Option<Arc<Trust>>,
+    trust: Option<Arc<Reloading<Trust>>>,
+    /// Replaces the host for which a certificate must be valid.
+    server_name: Option<Arc<str>>,
 }
 
 impl ClientTls {
@@ -63,14 +62,28 @@ impl ClientTls {
             let (auth, ca) = (side.flag("cert-allowed-cn"), side.flag("trusted-ca-file"));
             return Err(TlsError::NoTrustedCa { auth, ca });
         }
-        let files = Files { side, pair, ca: settings.trusted_ca_file, verify, allowed };
-        let pair = files.pair.iter().flat_map(|(cert, key)| [cert, key]);
-        let paths = pair.chain(&files.ca).cloned().collect();
-        let read = Box::new(move || files.read(&provider, &versions));
-        Ok(ClientTls { client: Arc::new(Reloading::load(paths, read)?) })
+        let ca = settings.trusted_ca_file;
+        let trust = verify.then(|| {
+            let paths = ca.iter().cloned().collect();
+            let read = Box::new(move || {
+                let flag = side.flag("trusted-ca-file");
+                let roots = match &ca {
+                    Some(ca) => files::roots(&flag, ca)?,
+                    None => system_roots(&flag),
+                };
+                Ok(Trust::new(roots, None, allowed.clone()))
+            });
+            Reloading::load(paths, read).map(Arc::new)
+        });
+        let trust = trust.transpose()?;
+        let paths = pair.iter().flat_map(|(cert, key)| [cert, key]).cloned().collect();
+        let read = Box::new(move || config(side, pair.as_ref(), &provider, &versions));
+        let server_name = settings.server_name.map(Arc::from);
+        Ok(ClientTls { config: Arc::new(Reloading::load(paths, read)?), trust, server_name })
     }
 
-    /// Does the TLS handshake with a peer, whose certificate must be valid for `host`.
+    /// Does the TLS handshake with a peer, whose certificate must be valid for `host` or for
+    /// [`TlsSettings::server_name`].
     ///
     /// # Errors
     ///
@@ -79,12 +92,16 @@ impl ClientTls {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
+        let host = self.server_name.as_deref().unwrap_or(host);
         let name = ServerName::try_from(host.to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let client = self.client.current().await;
+        let trust = match &self.trust {
+            None => None,
+            Some(trust) => Some(trust.current().await),
+        };
         let outcome = Arc::new(Outcome::default());
-        let verifier = Verifier::new(client.trust.clone(), Arc::clone(&outcome));
-        let mut config = client.config.clone();
+        let verifier = Verifier::new(trust, Arc::clone(&outcome));
+        let mut config = ClientConfig::clone(&*self.config.current().await);
         config.dangerous().set_certificate_verifier(Arc::new(verifier));
         TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| {
             let refusal = outcome.refusal();
@@ -94,49 +111,33 @@ impl ClientTls {
     }
 }
 
-struct Files {
+/// The configuration with the certificate and the key in `pair`, but without a verifier.
+fn config(
     side: Side,
-    /// Certificate and key.
-    pair: Option<(PathBuf, PathBuf)>,
-    ca: Option<PathBuf>,
-    verify: bool,
-    allowed: Allowed,
-}
-
-impl Files {
-    fn read(
-        &self,
-        provider: &Arc<CryptoProvider>,
-        versions: &[&'static SupportedProtocolVersion],
-    ) -> Result<Client, TlsError> {
-        let flag = self.side.flag("trusted-ca-file");
-        let roots = match &self.ca {
-            _ if !self.verify => None,
-            Some(ca) => Some(files::roots(&flag, ca)?),
-            None => Some(system_roots(&flag)),
-        };
-        let trust = roots.map(|roots| Arc::new(Trust::new(roots, None, self.allowed.clone())));
-        // The verifier is replaced for each connection.
-        let verifier = Verifier::new(trust.clone(), Arc::default());
-        // This cannot fail, because `provider` has cipher suites for all versions.
-        let builder = ClientConfig::builder_with_provider(Arc::clone(provider))
-            .with_protocol_versions(versions)
-            .map_err(|_| TlsError::NoVersion)?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
-        let mut config = match &self.pair {
-            None => builder.with_no_client_auth(),
-            Some((cert, key)) => {
-                let key = files::certified_key(self.side, cert, key, provider)?;
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
-            }
-        };
-        // Peers use only HTTP/2.
-        config.alpn_protocols = ALPN.iter().take(1).map(|name| name.to_vec()).collect();
-        // A resumed session would skip the check of the certificate.
-        config.resumption = Resumption::disabled();
-        Ok(Client { config, trust })
-    }
+    pair: Option<&(PathBuf, PathBuf)>,
+    provider: &Arc<CryptoProvider>,
+    versions: &[&'static SupportedProtocolVersion],
+) -> Result<ClientConfig, TlsError> {
+    // It is replaced for each connection.
+    let verifier = Verifier::new(None, Arc::default());
+    // This cannot fail, because `provider` has cipher suites for all versions.
+    let builder = ClientConfig::builder_with_provider(Arc::clone(provider))
+        .with_protocol_versions(versions)
+        .map_err(|_| TlsError::NoVersion)?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let mut config = match pair {
+        None => builder.with_no_client_auth(),
+        Some((cert, key)) => {
+            let key = files::certified_key(side, cert, key, provider)?;
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
+        }
+    };
+    // Peers use only HTTP/2.
+    config.alpn_protocols = ALPN.iter().take(1).map(|name| name.to_vec()).collect();
+    // A resumed session would skip the check of the certificate.
+    config.resumption = Resumption::disabled();
+    Ok(config)
 }
 
 /// The CAs that the system trusts: from `SSL_CERT_FILE` and `SSL_CERT_DIR`, or from the usual paths

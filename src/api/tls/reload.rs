@@ -35,7 +35,7 @@ struct Loaded<C> {
 }
 
 /// Metadata that changes when a file is replaced or rewritten; `None` if the file is missing.
-type Stamp = Option<(u64, u64, i64, i64, u64)>;
+type Stamp = Option<[i64; 7]>;
 
 impl<C: Send + Sync + 'static> Reloading<C> {
     /// Loads the files for the first time. Blocks on disk I/O.
@@ -70,11 +70,10 @@ impl<C: Send + Sync + 'static> Reloading<C> {
         if stamps == self.loaded.lock().stamps {
             return;
         }
-        let cert_file = self.paths.first().map(|path| path.display());
         match (self.read)() {
             Ok(config) => {
                 tracing::info!(
-                    cert_file = cert_file.map(tracing::field::display),
+                    files = ?self.paths,
                     "TLS files have changed: new connections use the new ones"
                 );
                 let mut loaded = self.loaded.lock();
@@ -106,7 +105,11 @@ impl<C> fmt::Debug for Reloading<C> {
 fn stamps(paths: &[PathBuf]) -> Vec<Stamp> {
     let stamp = |path: &PathBuf| {
         let meta = fs::metadata(path).ok()?;
-        Some((meta.dev(), meta.ino(), meta.mtime(), meta.mtime_nsec(), meta.len()))
+        // Some tools set the time of modification, but nobody can set the time of the last change.
+        let times = [meta.mtime(), meta.mtime_nsec(), meta.ctime(), meta.ctime_nsec()];
+        let [mtime, mtime_nsec, ctime, ctime_nsec] = times;
+        let [dev, ino, len] = [meta.dev(), meta.ino(), meta.len()].map(u64::cast_signed);
+        Some([dev, ino, len, mtime, mtime_nsec, ctime, ctime_nsec])
     };
     paths.iter().map(stamp).collect()
 }

@@ -346,12 +346,15 @@ async fn a_revocation_list_is_loaded_again_when_it_changes() {
     assert_eq!(meet(&server, &ca, "one").await, Err("the certificate is revoked".to_owned()));
     assert_eq!(meet(&server, &ca, "two").await, Ok(Some("two".to_owned())));
 
+    // A key pair that cannot be loaded must not keep the new list from being used.
+    fs::write(ca.path("server.key"), "no key").unwrap();
     fs::write(&next, list(&["two"]).pem().unwrap()).unwrap();
     fs::rename(&next, &path).unwrap();
     tokio::time::sleep(RELOAD_CHECK_INTERVAL).await;
     assert_eq!(meet(&server, &ca, "one").await, Ok(Some("one".to_owned())));
     assert_eq!(meet(&server, &ca, "two").await, Err("the certificate is revoked".to_owned()));
 
+    ca.issue("server", "server");
     fs::write(&path, "no list").unwrap();
     let error = Tls::load_with_crl(settings, Some(path)).unwrap_err().to_string();
     assert!(error.contains("--client-crl-file"), "{error}");

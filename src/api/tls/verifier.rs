@@ -3,7 +3,7 @@
 //! ```text
 //! Trust (from the files) ─┐
 //!                         ├─ Verifier ── rustls calls it during the handshake
-//! Outcome (of this one) ──┘      └─▶ Outcome: the verified common name, or why it was refused
+//! Outcome (of this one) ──┘      └─▶ Outcome: the names in the certificate, or why it was refused
 //! ```
 //!
 //! - Everything is checked during the handshake, also the flags that allow only some certificates.
@@ -12,6 +12,7 @@
 //!   come from a certificate that was not verified.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -51,22 +52,36 @@ pub(super) struct Allowed {
     pub(super) hostnames: Vec<String>,
 }
 
+/// What a certificate says about the other side.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Verified {
+    pub(super) common_name: Option<String>,
+    pub(super) subject: String,
+    pub(super) ip_addresses: Vec<IpAddr>,
+    pub(super) dns_names: Vec<String>,
+}
+
 /// Why a certificate was refused.
 #[derive(Debug, Clone)]
 pub(in crate::api) struct Refusal {
     /// The subject of the certificate.
     pub(in crate::api) subject: String,
-    reason: Invalid,
+    pub(super) reason: Invalid,
 }
 
 /// What a handshake found out about the other side's certificate.
 #[derive(Debug, Default)]
-pub(in crate::api) struct Outcome(Mutex<Option<Result<Option<String>, Refusal>>>);
+pub(in crate::api) struct Outcome(Mutex<Option<Result<Verified, Refusal>>>);
 
 impl Outcome {
+    /// The verified certificate, if there is one. Valid after a successful handshake only.
+    pub(super) fn verified(&self) -> Option<Verified> {
+        self.0.lock().as_ref().and_then(|result| result.as_ref().ok().cloned())
+    }
+
     /// The common name of the verified certificate. Valid after a successful handshake only.
     pub(in crate::api) fn common_name(&self) -> Option<String> {
-        self.0.lock().as_ref().and_then(|result| result.as_ref().ok().cloned().flatten())
+        self.verified().and_then(|verified| verified.common_name)
     }
 
     /// Why the certificate was refused, if it was.
@@ -111,15 +126,15 @@ impl Trust {
         Trust { roots: Roots(roots), revoked, allowed, hints }
     }
 
-    /// Checks the certificates that the other side sent, and returns the common name of the first one.
-    /// A server must be the expected `host`.
+    /// Checks the certificates that the other side sent, and returns what the first one says. A server
+    /// must be the expected `host`.
     fn check(
         &self,
         certificates: &[Certificate],
         host: Option<&str>,
         usage: Usage,
         now: UnixTime,
-    ) -> Result<Option<String>, Invalid> {
+    ) -> Result<Verified, Invalid> {
         let Some((leaf, intermediates)) = certificates.split_first() else {
             return Err(Invalid::Malformed("there is none"));
         };
@@ -147,7 +162,12 @@ impl Trust {
         if self.revoked.as_ref().is_some_and(is_revoked) {
             return Err(Invalid::Revoked);
         }
-        Ok(leaf.common_name().map(str::to_owned))
+        Ok(Verified {
+            common_name: leaf.common_name().map(str::to_owned),
+            subject: leaf.subject().to_owned(),
+            ip_addresses: leaf.ip_addresses(),
+            dns_names: leaf.dns_names().to_owned(),
+        })
     }
 }
 

@@ -19,6 +19,8 @@ mod signature;
 #[cfg(test)]
 mod tests;
 
+use std::net::IpAddr;
+
 use x509_parser::asn1_rs::Tag;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::x509::X509Name;
@@ -157,6 +159,16 @@ impl Certificate {
         } else {
             Ok(())
         }
+    }
+
+    /// The IP addresses in the subject alternative names.
+    pub(super) fn ip_addresses(&self) -> Vec<IpAddr> {
+        self.extensions.names.ip_addresses()
+    }
+
+    /// The DNS names in the subject alternative names.
+    pub(super) fn dns_names(&self) -> &[String] {
+        &self.extensions.names.dns
     }
 
     /// Whether it is for this host name or IP address. As in Go, the common name does not count.

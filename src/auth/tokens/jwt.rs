@@ -9,6 +9,7 @@ mod key_files;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -19,6 +20,8 @@ use crate::error::Error;
 use key::Method;
 use key_files::KeyFiles;
 
+/// The names of the options.
+pub(super) const OPTIONS: &[&str] = &["sign-method", "priv-key", "pub-key", "ttl"];
 /// etcd's default of the option `ttl`.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
 
@@ -27,7 +30,7 @@ pub struct JwtTokens {
     method: String,
     ttl: Duration,
     clock: Clock,
-    keys: KeyFiles,
+    keys: Arc<KeyFiles>,
 }
 
 impl JwtTokens {
@@ -50,7 +53,7 @@ impl JwtTokens {
             })
         })?;
         let (private, public) = (options.take("priv-key"), options.take("pub-key"));
-        let keys = KeyFiles::load(method, private, public, clock())?;
+        let keys = Arc::new(KeyFiles::load(method, private, public, clock())?);
         Ok(JwtTokens { method: name.to_owned(), ttl, clock, keys })
     }
 

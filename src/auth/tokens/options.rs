@@ -20,6 +20,7 @@ impl<'a> Options<'a> {
             let (name, value) = pair.ok_or_else(|| {
                 TokenOptionError(format!("{part:?} is not an option; write name=value"))
             })?;
+            let (name, value) = (name.trim(), value.trim());
             if values.insert(name, value).is_some() {
                 return Err(TokenOptionError(format!("{name} is given twice; remove one")));
             }
@@ -27,7 +28,13 @@ impl<'a> Options<'a> {
         Ok(Options { kind, values })
     }
 
+    /// Returns the names of all options that are not `known`.
+    pub(super) fn unknown(&self, known: &[&str]) -> Vec<&'a str> {
+        self.values.keys().copied().filter(|name| !known.contains(name)).collect()
+    }
+
     /// Removes an option. One without a value counts as not given.
+    #[cfg(feature = "tls")]
     pub(super) fn take(&mut self, name: &str) -> Option<&'a str> {
         self.values.remove(name).filter(|value| !value.is_empty())
     }

@@ -59,7 +59,7 @@ fn refused(option: &str) -> String {
 fn the_option_selects_the_kind_of_tokens() {
     let load = |option| Tokens::load(option, Duration::ZERO, parse_seconds).unwrap();
     assert!(matches!(load("simple"), Tokens::Simple(_)));
-    assert!(matches!(load("simple,unknown=1"), Tokens::Simple(_)));
+    assert!(matches!(load("simple, unknown = 1"), Tokens::Simple(_)));
     assert!(matches!(load(""), Tokens::None));
 }
 
@@ -71,6 +71,11 @@ fn a_wrong_option_is_named() {
         ("jwt,priv-key=a=b", "\"priv-key=a=b\" is not an option"),
         ("jwt,ttl=1s,ttl=1s", "ttl is given twice"),
         ("jwt", "sign-method is \"\"; use HS256"),
+        (
+            "jwt,sign-methd=EdDSA, ttl=1s",
+            "Unknown options: sign-methd; the options are sign-method",
+        ),
+        ("jwt,sign-method=EdDSA,private-key=k", "Unknown options: private-key"),
         ("jwt,sign-method=none", "sign-method is \"none\""),
         ("jwt,sign-method=RS256,ttl=soon", "ttl is \"soon\""),
         ("jwt,sign-method=RS256,ttl=0s", "ttl is \"0s\""),

@@ -108,25 +108,68 @@ impl Check<'_> {
             !config.discovery_endpoints.is_empty(),
         ];
         if sources.iter().filter(|set| **set).count() > 1 {
+            let is_srv = !config.discovery_srv.is_empty();
             self.problem(
-                "initial-cluster",
+                if is_srv { "discovery-srv" } else { "discovery-endpoints" },
                 "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
                  \"discovery-endpoints\" or \"discovery-srv\"",
-                "remove the discovery flags",
+                "keep one of these flags, and remove the others",
             );
         }
         if config.discovery_token.is_empty() != config.discovery_endpoints.is_empty() {
             self.problem(
                 "discovery-token",
                 "both --discovery-token and --discovery-endpoints must be set",
-                "remove the discovery flags",
+                "set both flags, or remove both",
             );
+        }
+        if config.discovery_endpoints.iter().any(|endpoint| endpoint.trim().is_empty()) {
+            self.problem(
+                "discovery-endpoints",
+                "--discovery-endpoints must not contain empty endpoints",
+                "remove the empty endpoint",
+            );
+        }
+        match config.discovery_fallback.as_str() {
+            "exit" => {}
+            "proxy" => self.problem(
+                "discovery-fallback",
+                "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
+                "remove --discovery-fallback",
+            ),
+            other => {
+                let message = format!("invalid value {other:?} for --discovery-fallback");
+                self.problem("discovery-fallback", message, "remove --discovery-fallback");
+            }
         }
     }
 
     pub(super) fn new_member(&mut self) {
         let config = self.config;
         let joins = config.initial_cluster_state == ClusterState::Existing;
+        if !config.discovery_endpoints.is_empty() {
+            if joins {
+                self.problem(
+                    "discovery-endpoints",
+                    "discovery URL should not be set when joining existing initial cluster",
+                    "remove --discovery-endpoints and --discovery-token, and set --initial-cluster \
+                     to the value that `etcdctl member add` printed",
+                );
+            }
+            return;
+        }
+        if !config.discovery_srv.is_empty() {
+            // The server asks DNS for the cluster when it starts.
+            return;
+        }
+        if !config.discovery_srv_name.is_empty() {
+            let name = &config.name;
+            return self.problem(
+                "discovery-srv-name",
+                format!("couldn't find local name {name:?} in the initial cluster configuration"),
+                "set --discovery-srv to the domain, or remove --discovery-srv-name",
+            );
+        }
         if joins && config.initial_cluster.keys().all(|name| *name == config.name) {
             self.problem(
                 "initial-cluster-state",

@@ -1,6 +1,7 @@
 //! Checks certificates, TLS versions and cipher suites.
 //!
-//! A setting that restricts access and would admit everybody is an error.
+//! A setting that restricts access and would admit everybody is an error. If all URLs are `http`, TLS
+//! settings have no effect, and mistakes in them are warnings, as in etcd.
 
 use std::path::PathBuf;
 
@@ -11,16 +12,18 @@ use crate::config::value::TlsVersion;
 impl Check<'_> {
     pub(super) fn tls(&mut self) {
         let config = self.config;
-        for (cert_flag, cert, key_flag, key) in [
-            ("cert-file", &config.cert_file, "key-file", &config.key_file),
+        let (for_clients, for_peers) = (self.clients_use_tls(), self.peers_use_tls());
+        for (is_used, cert_flag, cert, key_flag, key) in [
+            (for_clients, "cert-file", &config.cert_file, "key-file", &config.key_file),
             (
-                "client-cert-file",
-                &config.client_cert_file,
-                "client-key-file",
-                &config.client_key_file,
+                for_peers,
+                "peer-cert-file",
+                &config.peer_cert_file,
+                "peer-key-file",
+                &config.peer_key_file,
             ),
-            ("peer-cert-file", &config.peer_cert_file, "peer-key-file", &config.peer_key_file),
             (
+                for_peers,
                 "peer-client-cert-file",
                 &config.peer_client_cert_file,
                 "peer-client-key-file",
@@ -35,7 +38,8 @@ impl Check<'_> {
             let text = |path: &Option<PathBuf>| {
                 path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
             };
-            self.problem(
+            self.tls_problem(
+                is_used,
                 given,
                 format!(
                     "KeyFile and CertFile must both be present[key: {}, cert: {}]",
@@ -47,12 +51,15 @@ impl Check<'_> {
         }
         self.client_tls();
         if config.peer_client_cert_auth && config.peer_trusted_ca_file.is_none() {
-            self.problem(
+            self.tls_problem(
+                for_peers,
                 "peer-client-cert-auth",
                 "--peer-client-cert-auth requires --peer-trusted-ca-file to verify peer \
-                 certificates",
+                 certificates"
+                    .to_owned(),
                 "add --peer-trusted-ca-file with the CA that signs the peers' certificates, or remove \
-                 --peer-client-cert-auth",
+                 --peer-client-cert-auth"
+                    .to_owned(),
             );
         }
         self.allow_lists();
@@ -66,6 +73,34 @@ impl Check<'_> {
             );
         }
         self.cipher_suites();
+    }
+
+    /// Whether a listener for clients or metrics uses TLS.
+    fn clients_use_tls(&self) -> bool {
+        let config = self.config;
+        let urls = [
+            &config.listen_client_urls,
+            &config.listen_client_http_urls,
+            &config.listen_metrics_urls,
+        ];
+        urls.into_iter().flatten().any(|url| url.scheme().is_tls())
+    }
+
+    /// Whether this member or another one uses TLS for peers.
+    fn peers_use_tls(&self) -> bool {
+        let config = self.config;
+        let others = config.initial_cluster.values().flatten();
+        let mut urls = config.listen_peer_urls.iter().chain(others);
+        urls.any(|url| url.scheme().is_tls()) || !config.discovery_srv.is_empty()
+    }
+
+    /// Reports a mistake, as an error only if the setting `is_used`.
+    fn tls_problem(&mut self, is_used: bool, name: &'static str, message: String, fix: String) {
+        if is_used {
+            self.problem(name, message, fix);
+        } else {
+            self.warn(name, format!("{message}; it has no effect, because no URL uses TLS"));
+        }
     }
 
     fn client_tls(&mut self) {
@@ -114,10 +149,11 @@ impl Check<'_> {
             );
         }
         if config.client_cert_auth && config.trusted_ca_file.is_none() {
-            self.problem(
+            self.tls_problem(
+                self.clients_use_tls(),
                 "client-cert-auth",
-                "--client-cert-auth requires --trusted-ca-file to verify client certificates",
-                "add --trusted-ca-file with the CA that signs the clients' certificates, or remove --client-cert-auth",
+                "--client-cert-auth requires --trusted-ca-file to verify client certificates".to_owned(),
+                "add --trusted-ca-file with the CA that signs the clients' certificates, or remove --client-cert-auth".to_owned(),
             );
         }
     }
@@ -187,20 +223,47 @@ impl Check<'_> {
         }
         let (clients_ca, peers_ca) = (&config.trusted_ca_file, &config.peer_trusted_ca_file);
         let client_hostnames = &config.client_cert_allowed_hostname;
-        for (name, is_set, ca_flag, ca) in [
+        let (for_clients, for_peers) = (self.clients_use_tls(), self.peers_use_tls());
+        for (is_used, name, is_set, ca_flag, ca) in [
             (
+                for_clients,
                 "client-cert-allowed-hostname",
                 !client_hostnames.is_empty(),
                 "trusted-ca-file",
                 clients_ca,
             ),
-            ("peer-cert-allowed-cn", !names.is_empty(), "peer-trusted-ca-file", peers_ca),
-            ("peer-cert-allowed-hostname", !hostnames.is_empty(), "peer-trusted-ca-file", peers_ca),
-            ("client-crl-file", config.client_crl_file.is_some(), "trusted-ca-file", clients_ca),
-            ("peer-crl-file", config.peer_crl_file.is_some(), "peer-trusted-ca-file", peers_ca),
+            (
+                for_peers,
+                "peer-cert-allowed-cn",
+                !names.is_empty(),
+                "peer-trusted-ca-file",
+                peers_ca,
+            ),
+            (
+                for_peers,
+                "peer-cert-allowed-hostname",
+                !hostnames.is_empty(),
+                "peer-trusted-ca-file",
+                peers_ca,
+            ),
+            (
+                true,
+                "client-crl-file",
+                config.client_crl_file.is_some(),
+                "trusted-ca-file",
+                clients_ca,
+            ),
+            (
+                true,
+                "peer-crl-file",
+                config.peer_crl_file.is_some(),
+                "peer-trusted-ca-file",
+                peers_ca,
+            ),
         ] {
             if is_set && ca.is_none() {
-                self.problem(
+                self.tls_problem(
+                    is_used,
                     name,
                     format!(
                         "--{name} requires --{ca_flag}: without a CA no certificate is requested, \

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use super::index::{Index, Slot};
 use super::{Compacted, History, Outbox, Page, StreamId, Watchers, header};
+use crate::kv::Kv;
+use crate::mvcc::Change;
 use crate::pb::etcdserverpb::WatchResponse;
 
 /// Maximum number of changes that one step reads from history (whole revisions are read).
@@ -26,7 +28,8 @@ impl<O: Outbox> Watchers<O> {
     /// whether it moved.
     pub fn advance<H: History + ?Sized>(&mut self, history: &H) -> bool {
         match history.changes(self.position + 1, READ_CHANGES, READ_BYTES) {
-            Ok(page) if page.through > self.position => {
+            Ok(mut page) if page.through > self.position => {
+                self.load_for_live(&mut page.changes, history);
                 self.deliver(&page.changes, page.through);
                 true
             }
@@ -46,6 +49,34 @@ impl<O: Outbox> Watchers<O> {
                 moved
             }
         }
+    }
+
+    /// Reads the records into memory that the Live watchers need of these changes. If that fails, they
+    /// fall behind.
+    pub fn load_for_live<H: History + ?Sized>(&self, changes: &mut [Change], history: &H) {
+        history.load(self.needed(&self.live, changes));
+    }
+
+    /// The records on disk that the watchers in `index` need. One revision can delete more values than
+    /// fit into memory, so no others are read.
+    fn needed<'a>(&self, index: &Index, changes: &'a mut [Change]) -> Vec<&'a mut Kv> {
+        let is_on_disk = |kv: &Kv| kv.in_memory().is_none();
+        let mut needed = Vec::new();
+        for Change { key, kv, prev, revision, .. } in changes {
+            if !is_on_disk(kv) && !prev.as_ref().is_some_and(is_on_disk) {
+                continue;
+            }
+            let (mut wants_kv, mut wants_prev) = (false, false);
+            index.visit(key, &mut |slot| {
+                if let Some(watcher) = self.slab.get(slot).filter(|one| one.next <= revision.main) {
+                    wants_kv |= !watcher.no_put;
+                    wants_prev |= watcher.prev_kv;
+                }
+            });
+            let wanted = [wants_kv.then_some(kv), prev.as_mut().filter(|_| wants_prev)];
+            needed.extend(wanted.into_iter().flatten().filter(|kv| is_on_disk(kv)));
+        }
+        needed
     }
 
     /// Whether [`Watchers::catch_up`] has work to do.
@@ -68,7 +99,7 @@ impl<O: Outbox> Watchers<O> {
                 Ok(mut page) => {
                     // `deliver` will send the changes after the position.
                     page.cut(self.position);
-                    page.through >= from && self.share(stream, from, &page)
+                    page.through >= from && self.share(stream, from, page, history)
                 }
                 Err(Compacted { compact_revision }) => {
                     self.cancel_compacted(stream, compact_revision);
@@ -84,7 +115,13 @@ impl<O: Outbox> Watchers<O> {
 
     /// Delivers a page that was read from `from` on to the Behind watchers that need it, those of
     /// `stream` first.
-    fn share(&mut self, stream: StreamId, from: i64, page: &Page) -> bool {
+    fn share<H: History + ?Sized>(
+        &mut self,
+        stream: StreamId,
+        from: i64,
+        mut page: Page,
+        history: &H,
+    ) -> bool {
         let on_the_way = (from, Slot::MIN)..=(page.through, Slot::MAX);
         let streams = std::iter::once(&stream).chain(&self.turns);
         let ready = streams.filter_map(|stream| self.streams.get(stream)).filter(|s| !s.blocked);
@@ -96,6 +133,9 @@ impl<O: Outbox> Watchers<O> {
             if let Some(watcher) = self.slab.get(slot) {
                 index.insert(&watcher.range, slot);
             }
+        }
+        if !history.load(self.needed(&index, &mut page.changes)) {
+            return false;
         }
         let refused: BTreeSet<Slot> =
             self.fan_out(Some(&index), &page.changes, Some(self.position)).into_iter().collect();

@@ -13,6 +13,7 @@ use bytes::{BufMut, Bytes};
 use prost::encoding::{encode_varint, encoded_len_varint};
 
 use super::super::Change;
+use crate::kv::Kv;
 
 const TYPE_DELETE: [u8; 2] = [0x08, 0x01];
 const KV_TAG: u8 = 0x12;
@@ -23,7 +24,7 @@ const PREV_KV_TAG: u8 = 0x1a;
 pub(super) struct SharedEvent<'a> {
     change: &'a Change,
     /// The record that existed before the change's revision.
-    prev: Option<&'a Bytes>,
+    prev: Option<&'a Kv>,
     plain: Option<Bytes>,
     with_prev: Option<Bytes>,
 }
@@ -45,26 +46,33 @@ impl<'a> SharedEvent<'a> {
     }
 
     /// The encoded `mvccpb.Event`. With `prev_kv`, it includes the replaced record, if there was
-    /// one.
-    pub(super) fn encoded(&mut self, prev_kv: bool) -> Bytes {
-        let change = self.change;
-        match self.prev {
-            Some(prev) if prev_kv => {
-                self.with_prev.get_or_insert_with(|| encode(change, Some(prev))).clone()
-            }
-            _ => self.plain.get_or_insert_with(|| encode(change, None)).clone(),
+    /// one. `None` if a record that it needs is not in memory.
+    pub(super) fn encoded(&mut self, prev_kv: bool) -> Option<Bytes> {
+        let prev = self.prev.filter(|_| prev_kv);
+        let event = if prev.is_some() { &mut self.with_prev } else { &mut self.plain };
+        if event.is_none() {
+            let prev = prev.map(Kv::in_memory);
+            *event = Some(encode(
+                self.change.deleted,
+                self.change.kv.in_memory()?,
+                match prev {
+                    Some(prev) => Some(prev?),
+                    None => None,
+                },
+            ));
         }
+        event.clone()
     }
 }
 
-fn encode(change: &Change, prev: Option<&Bytes>) -> Bytes {
-    let type_len = if change.deleted { TYPE_DELETE.len() } else { 0 };
-    let size = type_len + field_len(&change.kv) + prev.map_or(0, field_len);
+fn encode(deleted: bool, kv: &Bytes, prev: Option<&Bytes>) -> Bytes {
+    let type_len = if deleted { TYPE_DELETE.len() } else { 0 };
+    let size = type_len + field_len(kv) + prev.map_or(0, field_len);
     let mut event = Vec::with_capacity(size);
-    if change.deleted {
+    if deleted {
         event.put_slice(&TYPE_DELETE);
     }
-    put_field(&mut event, KV_TAG, &change.kv);
+    put_field(&mut event, KV_TAG, kv);
     if let Some(prev) = prev {
         put_field(&mut event, PREV_KV_TAG, prev);
     }
@@ -108,16 +116,17 @@ mod tests {
                     revision: Revision::new(9, 0),
                     key: kv.key.clone(),
                     deleted: event_type == EventType::Delete,
-                    kv: kv.encode_to_vec().into(),
+                    kv: Bytes::from(kv.encode_to_vec()).into(),
+                    lease: 0,
                     created: prev.is_none(),
-                    prev: prev.as_ref().map(|prev| prev.encode_to_vec().into()),
+                    prev: prev.as_ref().map(|prev| Bytes::from(prev.encode_to_vec()).into()),
                     again: false,
                 };
                 let mut shared = SharedEvent::new(&change, []);
                 let event =
                     |prev_kv| Event { r#type: event_type.into(), kv: Some(kv.clone()), prev_kv };
-                assert_eq!(shared.encoded(false), event(None).encode_to_vec());
-                assert_eq!(shared.encoded(true), event(prev).encode_to_vec());
+                assert_eq!(shared.encoded(false).unwrap(), event(None).encode_to_vec());
+                assert_eq!(shared.encoded(true).unwrap(), event(prev).encode_to_vec());
             }
         }
     }
@@ -130,8 +139,9 @@ mod tests {
             revision: Revision::new(main, sub),
             key: key.clone(),
             deleted,
-            kv: Bytes::from(put.clone()),
-            prev: (!prev.is_empty()).then(|| Bytes::copy_from_slice(prev)),
+            kv: Bytes::from(put.clone()).into(),
+            lease: 0,
+            prev: (!prev.is_empty()).then(|| Bytes::copy_from_slice(prev).into()),
             created: false,
             again,
         };
@@ -141,7 +151,7 @@ mod tests {
                 change(9, 0, false, first, false),
                 change(9, 1, true, &put, true),
             ];
-            let event = SharedEvent::new(&changes[2], &changes).encoded(true);
+            let event = SharedEvent::new(&changes[2], &changes).encoded(true).unwrap();
             let prev = Event::decode(event).unwrap().prev_kv;
             assert_eq!(prev.map(|prev| prev.encode_to_vec()).unwrap_or_default(), first);
         }
@@ -149,14 +159,23 @@ mod tests {
 
     #[test]
     fn watchers_share_one_encoding() {
-        let kv = Bytes::from(record(10, 9).encode_to_vec());
+        let kv = Kv::Memory(record(10, 9).encode_to_vec().into());
         let (revision, key) = (Revision::new(9, 0), Bytes::from_static(b"key"));
         let prev = Some(kv.clone());
-        let change =
-            Change { revision, key, deleted: false, kv, prev, created: false, again: false };
+        let change = Change {
+            revision,
+            key,
+            deleted: false,
+            kv,
+            lease: 0,
+            prev,
+            created: false,
+            again: false,
+        };
         let mut shared = SharedEvent::new(&change, []);
         for prev_kv in [false, true] {
-            assert_eq!(shared.encoded(prev_kv).as_ptr(), shared.encoded(prev_kv).as_ptr());
+            let event = shared.encoded(prev_kv).unwrap();
+            assert_eq!(shared.encoded(prev_kv).unwrap().as_ptr(), event.as_ptr());
         }
         assert_ne!(shared.encoded(false), shared.encoded(true));
     }

@@ -41,8 +41,8 @@ struct Sending {
 
 impl<O: Outbox> Watchers<O> {
     /// Sends `changes` to the watchers in `index` (if `None`: the Live watchers) that need them.
-    /// Returns the watchers whose outbox had no room; their `next` is the first revision they
-    /// missed. The response headers contain `header_revision`, or the revision of the last event.
+    /// Returns the watchers that missed changes, because their outbox had no room or a record was not in
+    /// memory; their `next` is the first revision they missed. The response headers contain `header_revision`, or the revision of the last event.
     pub(super) fn fan_out<'a>(
         &mut self,
         index: Option<&Index>,
@@ -62,8 +62,10 @@ impl<O: Outbox> Watchers<O> {
                         filling.push(slot);
                     }
                     let prev_kv = watcher.prev_kv && change.revision.main > watcher.compacted;
-                    let event = event.encoded(prev_kv);
-                    *events += watcher.fill(event, change.revision.main, how);
+                    match event.encoded(prev_kv) {
+                        Some(event) => *events += watcher.fill(event, change.revision.main, how),
+                        None => watcher.miss(change.revision.main),
+                    }
                 }
             });
         }
@@ -106,6 +108,14 @@ impl<O: Outbox> Watcher<O> {
         batch.bytes += event.len();
         batch.events.push(event);
         sent
+    }
+
+    /// Drops the batch, because an event of `revision` needs a record that is not in memory. The
+    /// watcher gets these events from history.
+    fn miss(&mut self, revision: i64) {
+        let Batch { events, first, .. } = std::mem::take(&mut self.batch);
+        self.next = if events.is_empty() { revision } else { first };
+        self.batch.refused = true;
     }
 
     /// Sends the batch, or drops it if there is no room. Returns the number of events sent.

@@ -1,7 +1,6 @@
 //! The history from which watchers that are behind read, one [`Page`] at a time.
 
-use bytes::Bytes;
-
+use crate::kv::Kv;
 use crate::mvcc::{Change, Revision, Store};
 
 /// The changes of the store since its last compaction.
@@ -16,8 +15,13 @@ pub trait History {
     /// `max_changes` and `max_bytes` allow, but at least one. `from` may be one more than the
     /// latest revision; the page is then empty.
     ///
-    /// The compact revision and the changes are read atomically.
+    /// The compact revision and the changes are read atomically. Their records may be on disk.
     fn changes(&self, from: i64, max_changes: usize, max_bytes: usize) -> Result<Page, Compacted>;
+
+    /// Reads these records into memory. Returns whether all are in memory now.
+    fn load(&self, on_disk: Vec<&mut Kv>) -> bool {
+        on_disk.is_empty()
+    }
 }
 
 impl History for Store {
@@ -51,8 +55,8 @@ pub struct Page {
 impl Page {
     /// Takes whole revisions from `changes` until the next one would exceed `max_changes` or
     /// `max_bytes`. `changes` is the history from some revision up to `revision`.
-    pub fn collect<'a>(
-        changes: impl IntoIterator<Item = &'a Change>,
+    pub fn collect(
+        changes: impl IntoIterator<Item = Change>,
         revision: i64,
         max_changes: usize,
         max_bytes: usize,
@@ -67,8 +71,8 @@ impl Page {
                 let through = last.revision.main;
                 return Page { changes: page, through };
             }
-            bytes += change_bytes(change);
-            page.push(change.clone());
+            bytes += change_bytes(&change);
+            page.push(change);
         }
         Page { changes: page, through: revision }
     }
@@ -85,7 +89,7 @@ impl Page {
 
 /// The size of the records in a change, in bytes.
 pub fn change_bytes(change: &Change) -> usize {
-    change.kv.len() + change.prev.as_ref().map_or(0, Bytes::len)
+    change.kv.len() + change.prev.as_ref().map_or(0, Kv::len)
 }
 
 /// The requested history starts before the compact revision.

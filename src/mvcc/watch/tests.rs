@@ -83,9 +83,10 @@ impl Past {
                 revision: Revision::new(main, made.len() as i64),
                 key,
                 deleted: value.is_none(),
-                kv: kv.encode_to_vec().into(),
+                kv: Bytes::from(kv.encode_to_vec()).into(),
+                lease: 0,
                 created: value.is_some() && prev.is_none(),
-                prev: prev.map(|prev| prev.encode_to_vec().into()),
+                prev: prev.map(|prev| Bytes::from(prev.encode_to_vec()).into()),
                 again: false,
             });
         }
@@ -125,7 +126,7 @@ impl History for Past {
             return Err(Compacted { compact_revision: self.compact_revision });
         }
         let at = self.all.partition_point(|change| change.revision.main < from);
-        Ok(Page::collect(&self.all[at..], self.revision, max_changes, max_bytes))
+        Ok(Page::collect(self.all[at..].iter().cloned(), self.revision, max_changes, max_bytes))
     }
 }
 
@@ -157,12 +158,12 @@ impl Watch {
         wanted
             .map(|change| Event {
                 r#type: if change.deleted { EventType::Delete } else { EventType::Put }.into(),
-                kv: Some(KeyValue::decode(change.kv.clone()).unwrap()),
+                kv: Some(KeyValue::decode(change.kv.read().unwrap()).unwrap()),
                 prev_kv: match &change.prev {
                     Some(prev)
                         if self.request.prev_kv && change.revision.main > self.compacted.0 =>
                     {
-                        Some(KeyValue::decode(prev.clone()).unwrap())
+                        Some(KeyValue::decode(prev.read().unwrap()).unwrap())
                     }
                     _ => None,
                 },

@@ -1,41 +1,42 @@
 //! The flags and arguments of a command, in the syntax of etcd's tools.
 
-use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
+use std::time::Duration;
 
-use kvorum::config::closest;
+use kvorum::config::{closest, parse_duration, parse_int};
 
-use super::{Command, Failure, help_of};
+use super::Failure;
 
 /// A flag of a command.
-pub(super) struct Flag {
+pub(crate) struct Flag {
     /// Its name, without dashes.
-    pub(super) name: &'static str,
+    pub(crate) name: &'static str,
     /// The type of the value, for the help text. Empty for a boolean flag.
-    pub(super) kind: &'static str,
+    pub(crate) kind: &'static str,
     /// The default value.
-    pub(super) default: &'static str,
+    pub(crate) default: &'static str,
     /// A one-line description.
-    pub(super) help: &'static str,
+    pub(crate) help: &'static str,
 }
 
 /// A boolean flag.
-pub(super) const fn switch(name: &'static str, help: &'static str) -> Flag {
+pub(crate) const fn switch(name: &'static str, help: &'static str) -> Flag {
     Flag { name, kind: "", default: "", help }
 }
 
 /// A flag whose value is a text.
-pub(super) const fn string(name: &'static str, default: &'static str, help: &'static str) -> Flag {
+pub(crate) const fn string(name: &'static str, default: &'static str, help: &'static str) -> Flag {
     Flag { name, kind: "string", default, help }
 }
 
 /// A flag whose value is a number that is not negative.
-pub(super) const fn uint(name: &'static str, default: &'static str, help: &'static str) -> Flag {
+pub(crate) const fn uint(name: &'static str, default: &'static str, help: &'static str) -> Flag {
     Flag { name, kind: "uint", default, help }
 }
 
 /// A flag whose value is a time such as `2s`.
-pub(super) const fn duration(
+pub(crate) const fn duration(
     name: &'static str,
     default: &'static str,
     help: &'static str,
@@ -43,8 +44,15 @@ pub(super) const fn duration(
     Flag { name, kind: "duration", default, help }
 }
 
+/// A flag whose value is a list with commas. Each further flag adds to the list.
+pub(crate) const fn list(name: &'static str, default: &'static str, help: &'static str) -> Flag {
+    Flag { name, kind: LIST, default, help }
+}
+
+const LIST: &str = "strings";
+
 /// The output format. All commands have this flag.
-pub(super) const WRITE_OUT: Flag = string(
+pub(crate) const WRITE_OUT: Flag = string(
     "write-out",
     "simple",
     "set the output format (fields, json, simple, table); -w for short",
@@ -52,25 +60,46 @@ pub(super) const WRITE_OUT: Flag = string(
 
 /// The parsed flags and arguments.
 #[derive(Debug, Default)]
-pub(super) struct Arguments {
+pub(crate) struct Arguments {
     flags: BTreeMap<&'static str, String>,
+    /// The flags that are on the command line or set by an environment variable.
+    pub(crate) given: BTreeSet<&'static str>,
     /// Arguments that are not flags.
-    pub(super) positional: Vec<String>,
+    pub(crate) positional: Vec<OsString>,
+    /// The number of [`positional`](Arguments::positional) arguments before `--`, if there is one.
+    pub(crate) before_dashes: Option<usize>,
 }
 
 impl Arguments {
     /// Returns the value of a flag, or its default.
-    pub(super) fn get(&self, name: &str) -> &str {
+    pub(crate) fn get(&self, name: &str) -> &str {
         self.flags.get(name).map_or("", String::as_str)
     }
 
+    /// Returns the value of a flag if it is set, even if the value is empty.
+    pub(crate) fn given(&self, name: &str) -> Option<&str> {
+        self.given.contains(name).then(|| self.get(name))
+    }
+
     /// Returns whether a boolean flag is set.
-    pub(super) fn is_set(&self, name: &str) -> bool {
+    pub(crate) fn is_set(&self, name: &str) -> bool {
         self.get(name) == "true"
     }
 
+    /// Returns the number that a flag sets.
+    pub(crate) fn int(&self, name: &str) -> Result<i64, Failure> {
+        let value = self.get(name);
+        parse_int(value).map_err(|error| invalid(name, value, &error))
+    }
+
+    /// Returns the time that a flag sets.
+    pub(crate) fn duration(&self, name: &str) -> Result<Duration, Failure> {
+        let value = self.get(name);
+        parse_duration(value).map_err(|error| invalid(name, value, &error.to_string()))
+    }
+
     /// Returns the only argument. Fails with `message` unless there is exactly one.
-    pub(super) fn only(&self, message: &str) -> Result<&str, Failure> {
+    pub(crate) fn only(&self, message: &str) -> Result<&OsStr, Failure> {
         match self.positional.as_slice() {
             [only] => Ok(only),
             _ => Err(Failure::usage(message)),
@@ -78,15 +107,19 @@ impl Arguments {
     }
 }
 
+fn invalid(name: &str, value: &str, why: &str) -> Failure {
+    Failure::new(format!("invalid argument {value:?} for \"--{name}\" flag: {why}"))
+}
+
 /// Suggests the closest name, if there is one.
-pub(super) fn did_you_mean(written: &str, names: impl Iterator<Item = &'static str>) -> String {
+pub(crate) fn did_you_mean(written: &str, names: impl Iterator<Item = &'static str>) -> String {
     closest(written, names)
         .map(|name| format!("\n\nDid you mean this?\n\t{name}"))
         .unwrap_or_default()
 }
 
 /// Splits an argument into the flag's name and its value, if it contains one.
-pub(super) fn name_and_value(argument: &str) -> (&str, Option<&str>) {
+pub(crate) fn name_and_value(argument: &str) -> (&str, Option<&str>) {
     let (written, value) = match argument.split_once('=') {
         Some((written, value)) => (written, Some(value)),
         None => (argument, None),
@@ -94,6 +127,9 @@ pub(super) fn name_and_value(argument: &str) -> (&str, Option<&str>) {
     match written.strip_prefix("--") {
         Some(name) => (name, value),
         None if written == "-h" => ("help", value),
+        None if written == "-l" => ("listen", value),
+        None if written == "-i" => ("interactive", value),
+        None if written == "-d" => ("discovery-srv", value),
         // `-w json`, `-wjson` and `-w=json` are the same.
         None => match written.strip_prefix("-w") {
             Some("") => (WRITE_OUT.name, value),
@@ -103,65 +139,100 @@ pub(super) fn name_and_value(argument: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// Parses the arguments of a command. Returns `None` if they ask for help. `variable` reads
-/// environment variables.
-pub(super) fn parse(
-    command: &Command,
-    arguments: impl Iterator<Item = OsString>,
+/// The value of a boolean flag, as Go reads it.
+fn boolean(value: &str) -> Option<&'static str> {
+    match value {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some("true"),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some("false"),
+        _ => None,
+    }
+}
+
+/// Parses the arguments of a command. Returns `None` if they ask for help.
+///
+/// `groups` are the command's flags, each group with the prefix of its environment variables, which
+/// `variable` reads. A group without variables has an empty prefix. `help` is the help text, for
+/// errors.
+pub(crate) fn parse(
+    groups: &[(&'static [Flag], &str)],
+    help: &dyn Fn() -> String,
+    mut arguments: impl Iterator<Item = OsString>,
     variable: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Option<Arguments>, Failure> {
+    let wrong = |what: String| Failure::new(format!("{what}\n{}", help()));
+    let checked = |flag: &Flag, value: String| match (flag.kind, boolean(&value)) {
+        ("", Some(value)) => Ok(value.to_owned()),
+        ("", None) => Err(wrong(format!(
+            "invalid argument {value:?} for \"--{}\" flag: give true or false",
+            flag.name
+        ))),
+        _ => Ok(value),
+    };
     let mut parsed = Arguments::default();
-    for flag in command.flags {
-        let name = format!("{}{}", command.variables, flag.name).to_uppercase().replace('-', "_");
-        let value = Some(name).filter(|_| !command.variables.is_empty());
-        let value = value.and_then(|name| variable(&name));
-        parsed.flags.insert(flag.name, value.unwrap_or_else(|| flag.default.to_owned()));
+    for (flags, prefix) in groups {
+        for flag in *flags {
+            let name = format!("{prefix}{}", flag.name).to_uppercase().replace('-', "_");
+            let set = if prefix.is_empty() { None } else { variable(&name) };
+            let value = match set.filter(|value| !value.is_empty()) {
+                Some(value) => {
+                    parsed.given.insert(flag.name);
+                    checked(flag, value)?
+                }
+                None => flag.default.to_owned(),
+            };
+            parsed.flags.insert(flag.name, value);
+        }
     }
-    let wrong = |what: String| Failure::new(format!("{what}\n{}", help_of(command)));
-    let mut arguments = arguments.map(|argument| {
-        argument
-            .into_string()
-            .map_err(|bad| Failure::usage(format!("argument {bad:?} is not UTF-8")))
-    });
-    let mut flags_ended = false;
+    let flags = || groups.iter().flat_map(|(flags, _)| *flags);
+    let mut written_flags = BTreeSet::new();
     while let Some(argument) = arguments.next() {
-        let argument = argument?;
-        if flags_ended || argument == "-" || !argument.starts_with('-') {
+        let is_flag = argument.len() > 1 && argument.as_encoded_bytes().starts_with(b"-");
+        if parsed.before_dashes.is_some() || !is_flag {
             parsed.positional.push(argument);
             continue;
         }
         if argument == "--" {
-            flags_ended = true;
+            parsed.before_dashes = Some(parsed.positional.len());
             continue;
         }
+        let text = |argument: OsString| {
+            argument
+                .into_string()
+                .map_err(|bad| Failure::usage(format!("argument {bad:?} is not UTF-8")))
+        };
+        let argument = text(argument)?;
         let (name, value) = name_and_value(&argument);
         if name == "help" {
             return Ok(None);
         }
-        let flag = command.flags.iter().find(|flag| flag.name == name).ok_or_else(|| {
+        let flag = flags().find(|flag| flag.name == name).ok_or_else(|| {
             let written = argument.split('=').next().unwrap_or_default();
             match written.strip_prefix("--") {
                 Some(name) => {
-                    let meant = did_you_mean(name, command.flags.iter().map(|flag| flag.name));
+                    let meant = did_you_mean(name, flags().map(|flag| flag.name));
                     wrong(format!("unknown flag: --{name}{meant}"))
                 }
-                None => wrong(format!("unknown shorthand flag: {written}")),
+                None => {
+                    let letter = written.chars().nth(1).unwrap_or_default();
+                    wrong(format!("unknown shorthand flag: {letter:?} in {written}"))
+                }
             }
         })?;
         let value = match value {
-            Some(value) if flag.kind.is_empty() && !["true", "false"].contains(&value) => {
-                return Err(wrong(format!(
-                    "invalid argument {value:?} for \"--{name}\" flag: give true or false"
-                )));
-            }
-            Some(value) => value.to_owned(),
+            Some(value) => checked(flag, value.to_owned())?,
             None if flag.kind.is_empty() => "true".to_owned(),
             None => match arguments.next() {
-                Some(value) => value?,
+                Some(value) => text(value)?,
                 None => return Err(wrong(format!("flag needs an argument: --{name}"))),
             },
         };
+        let is_first = written_flags.insert(flag.name);
+        let value = match parsed.flags.remove(flag.name) {
+            Some(before) if flag.kind == LIST && !is_first => format!("{before},{value}"),
+            _ => value,
+        };
         parsed.flags.insert(flag.name, value);
+        parsed.given.insert(flag.name);
     }
     Ok(Some(parsed))
 }
@@ -173,7 +244,7 @@ mod tests {
 
     fn parsed(arguments: &[&str]) -> Result<Option<Arguments>, Failure> {
         let command = COMMANDS.iter().find(|command| command.name == "restore").unwrap();
-        parse(command, arguments.iter().map(OsString::from), &|_| None)
+        command.parse(arguments.iter().map(OsString::from), &|_| None)
     }
 
     #[test]
@@ -195,7 +266,7 @@ mod tests {
     fn what_is_no_flag_is_refused() {
         for (arguments, text) in [
             (&["--bla"][..], "unknown flag: --bla"),
-            (&["-x"], "unknown shorthand flag: -x"),
+            (&["-x"], "unknown shorthand flag: 'x' in -x"),
             (&["--name"], "flag needs an argument: --name"),
             (&["--skip-hash-check=maybe"], "invalid argument \"maybe\""),
         ] {

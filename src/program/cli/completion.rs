@@ -5,7 +5,8 @@
 
 use kvorum::config::{FlagHelp, Values, flags};
 
-use super::{COMMANDS, Failure, TOPICS};
+use super::arguments::Flag;
+use super::{COMMANDS, Failure, TOPICS, test_cluster};
 
 /// Generates the script of one shell.
 type Writer = fn(&[Context]) -> String;
@@ -13,7 +14,7 @@ type Writer = fn(&[Context]) -> String;
 const SHELLS: [(&str, Writer); 3] = [("bash", bash), ("fish", fish), ("zsh", zsh)];
 
 /// What may follow some words of a command line.
-struct Context {
+pub(crate) struct Context {
     /// The words after the program's name, such as `snapshot save`. Empty for the server.
     words: String,
     /// Commands with their help texts.
@@ -21,27 +22,65 @@ struct Context {
     flags: Vec<FlagHelp>,
 }
 
-/// Returns the completion script for a shell.
+impl Context {
+    /// What may follow these words.
+    pub(crate) fn new(
+        words: &str,
+        commands: Vec<(&'static str, &'static str)>,
+        flags: impl Iterator<Item = &'static Flag>,
+    ) -> Context {
+        let flag = |flag: &Flag| FlagHelp {
+            name: flag.name,
+            help: flag.help.to_owned(),
+            values: match (flag.kind, flag.name) {
+                ("", _) => Values::None,
+                (_, "write-out") => Values::Words(vec!["fields", "json", "simple", "table"]),
+                (_, "cacert" | "cert" | "data-dir" | "key" | "output" | "wal-dir") => Values::Path,
+                _ => Values::Any,
+            },
+        };
+        Context {
+            words: words.to_owned(),
+            commands,
+            flags: flags.map(flag).chain([help()]).collect(),
+        }
+    }
+}
+
+fn help() -> FlagHelp {
+    FlagHelp { name: "help", help: "Show the help.".to_owned(), values: Values::None }
+}
+
+/// Returns the completion script of the `kvorum` program for a shell.
 pub(super) fn script(shell: &str) -> Result<String, Failure> {
+    script_of("kvorum", shell, &contexts())
+}
+
+/// Returns the completion script of a program for a shell.
+pub(crate) fn script_of(
+    program: &str,
+    shell: &str,
+    contexts: &[Context],
+) -> Result<String, Failure> {
     let found = SHELLS.iter().find(|(name, _)| *name == shell);
     let names = SHELLS.map(|(name, _)| name).join(", ");
     let (_, write) = found.ok_or_else(|| {
         Failure::usage(format!("unsupported shell {shell:?}; use one of {names}"))
     })?;
-    Ok(write(&contexts()))
+    // The writers name kvorum.
+    Ok(write(contexts).replace("kvorum", program))
 }
 
 fn contexts() -> Vec<Context> {
-    let help = FlagHelp { name: "help", help: "Show the help.".to_owned(), values: Values::None };
     let server = Context {
         words: String::new(),
         commands: TOPICS.map(|(name, _, help)| (name, help)).to_vec(),
-        flags: flags().chain([help.clone()]).collect(),
+        flags: flags().chain([help()]).collect(),
     };
     let snapshot = Context {
         words: "snapshot".to_owned(),
         commands: COMMANDS.iter().map(|command| (command.name, command.help)).collect(),
-        flags: vec![help.clone()],
+        flags: vec![help()],
     };
     let help_of = Context {
         words: "help".to_owned(),
@@ -53,24 +92,14 @@ fn contexts() -> Vec<Context> {
         commands: SHELLS
             .map(|(name, _)| (name, "Print the completion script for this shell"))
             .to_vec(),
-        flags: vec![help.clone()],
+        flags: vec![help()],
     };
-    let commands = COMMANDS.iter().map(|command| {
-        let flag = |flag: &super::Flag| FlagHelp {
-            name: flag.name,
-            help: flag.help.to_owned(),
-            values: match (flag.kind, flag.name) {
-                ("", _) => Values::None,
-                (_, "write-out") => Values::Words(vec!["fields", "json", "simple", "table"]),
-                (_, "cacert" | "cert" | "data-dir" | "key" | "wal-dir") => Values::Path,
-                _ => Values::Any,
-            },
+    let commands = COMMANDS.iter().chain([&test_cluster::COMMAND]).map(|command| {
+        let below = match command.name == test_cluster::COMMAND.name {
+            true => test_cluster::actions().collect(),
+            false => Vec::new(),
         };
-        Context {
-            words: format!("snapshot {}", command.name),
-            commands: Vec::new(),
-            flags: command.flags.iter().map(flag).chain([help.clone()]).collect(),
-        }
+        Context::new(command.path, below, command.flags.iter())
     });
     [server, snapshot, help_of, completion].into_iter().chain(commands).collect()
 }

@@ -15,63 +15,30 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kvorum::api::connector::{CLIENT_PING_INTERVAL, Dial, connector_with};
-use kvorum::api::tls::client::ClientTls;
-use kvorum::api::tls::{Side, TlsSettings};
 use kvorum::backup::Digest;
-use kvorum::config::parse_duration;
-use kvorum::pb::etcdserverpb::auth_client::AuthClient;
+use kvorum::pb::etcdserverpb::SnapshotRequest;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
-use kvorum::pb::etcdserverpb::{AuthenticateRequest, SnapshotRequest};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-use super::arguments::{Arguments, Flag, WRITE_OUT, duration, string, switch};
+use super::arguments::Arguments;
+use super::connection::{Settings, transport_error};
 use super::{EXIT_SERVER, Failure};
 
-/// The ping timeout with `--keepalive-timeout=0s`, as in etcdctl.
-const DEFAULT_PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time between two updates of the progress.
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
-
-pub(super) const FLAGS: &[Flag] = &[
-    string("endpoints", "127.0.0.1:2379", "gRPC endpoint of the server; exactly one"),
-    string("cacert", "", "Verify the server's certificate with this CA bundle"),
-    string("cert", "", "TLS certificate file of the client"),
-    string("key", "", "TLS key file of the client"),
-    switch("insecure-skip-tls-verify", "Skip verification of the server's certificate (insecure)"),
-    string("user", "", "User name and password as name[:password]"),
-    string("password", "", "Password for --user"),
-    duration("dial-timeout", "2s", "Timeout for connecting to the server"),
-    duration("command-timeout", "0s", "Timeout for the whole command; 0s means no timeout"),
-    // etcdctl has these flags for all commands.
-    WRITE_OUT,
-    switch("debug", NO_EFFECT),
-    switch("hex", NO_EFFECT),
-    switch("insecure-transport", NO_EFFECT),
-    duration(
-        "keepalive-time",
-        "2s",
-        "Time between two pings to the server; at least 10s, as in etcdctl",
-    ),
-    duration("keepalive-timeout", "6s", "Time to wait for the response to a ping"),
-];
-
-const NO_EFFECT: &str = "Accepted for compatibility with etcdctl; has no effect";
 
 /// The parsed flags and arguments.
 #[derive(Debug)]
 struct Options {
     file: PathBuf,
-    endpoints: Vec<String>,
-    tls: TlsSettings,
-    user: Option<(String, String)>,
-    dial: Dial,
+    settings: Settings,
+    /// `None` unless it is set, because a snapshot takes longer than other commands.
     command_timeout: Option<Duration>,
 }
 
 /// Runs the command. Blocks.
-pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let failed = |message| Failure { message, exit_code: EXIT_SERVER };
     let options = Options::from(arguments)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -88,60 +55,24 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
 impl Options {
     fn from(given: &Arguments) -> Result<Options, Failure> {
         let file = given.only("snapshot save expects one argument <filename>")?;
-        let text = |name| Some(given.get(name)).filter(|value| !value.is_empty());
-        let path = |name| text(name).map(PathBuf::from);
-        let duration = |name| {
-            parse_duration(given.get(name))
-                .map_err(|error| Failure::new(format!("invalid argument for --{name}: {error}")))
-        };
-        let user = match (text("user"), text("password")) {
-            (None, _) => None,
-            (Some(user), Some(password)) => Some((user, password)),
-            (Some(user), None) => Some(user.split_once(':').ok_or_else(|| {
-                let message = "--user has no password: use --user name:password, or add --password";
-                Failure::new(message)
-            })?),
-        };
+        let settings = Settings::from(given)?;
+        let command_timeout = given.given("command-timeout").map(|_| settings.command_timeout);
         Ok(Options {
             file: PathBuf::from(file),
-            endpoints: given.get("endpoints").split(',').map(|url| url.trim().to_owned()).collect(),
-            tls: TlsSettings {
-                side: Side::Command,
-                cert_file: path("cert"),
-                key_file: path("key"),
-                trusted_ca_file: path("cacert"),
-                skip_verify: given.is_set("insecure-skip-tls-verify"),
-                ..TlsSettings::default()
-            },
-            user: user.map(|(name, password)| (name.to_owned(), password.to_owned())),
-            dial: Dial {
-                timeout: duration("dial-timeout")?,
-                ping_interval: duration("keepalive-time")?.max(CLIENT_PING_INTERVAL),
-                ping_timeout: Some(duration("keepalive-timeout")?)
-                    .filter(|timeout| !timeout.is_zero())
-                    .unwrap_or(DEFAULT_PING_TIMEOUT),
-                ..Dial::default()
-            },
-            command_timeout: Some(duration("command-timeout")?).filter(|limit| !limit.is_zero()),
+            settings,
+            command_timeout: command_timeout.filter(|limit| !limit.is_zero()),
         })
     }
 
-    /// Returns the endpoint with a scheme. The default is `https` if a TLS flag is set, else
-    /// `http`.
+    /// Returns the URL of the only endpoint.
     fn url(&self) -> Result<String, String> {
-        let [endpoint] = self.endpoints.as_slice() else {
-            let all = self.endpoints.join(" ");
-            return Err(format!(
-                "snapshot must be requested to one selected node, not multiple [{all}]"
-            ));
-        };
-        let tls = &self.tls;
-        let is_secure = tls.trusted_ca_file.is_some() || tls.cert_file.is_some() || tls.skip_verify;
-        Ok(match endpoint.contains("://") {
-            true => endpoint.clone(),
-            false if is_secure => format!("https://{endpoint}"),
-            false => format!("http://{endpoint}"),
-        })
+        match self.settings.endpoints.as_slice() {
+            [endpoint] => Ok(self.settings.url(endpoint)),
+            endpoints => Err(format!(
+                "snapshot must be requested to one selected node, not multiple [{}]",
+                endpoints.join(" ")
+            )),
+        }
     }
 
     /// Saves the snapshot and returns the server's version.
@@ -157,36 +88,14 @@ impl Options {
 
     async fn save_within_any_time(&self) -> Result<String, String> {
         let url = self.url()?;
-        let tls = match url.starts_with("https:") || url.starts_with("unixs:") {
-            true => Some(ClientTls::load(self.tls.clone()).map_err(|error| error.to_string())?),
-            false => None,
-        };
-        let channel = connector_with(self.dial, tls)(&url).map_err(|error| error.to_string())?;
-        let unanswered = |status: tonic::Status| match std::error::Error::source(&status) {
+        let channel = self.settings.channel(&url)?;
+        let unanswered = |status: tonic::Status| match transport_error(&url, &status) {
+            Some(error) => error,
             None => status.message().to_owned(),
-            Some(mut cause) => {
-                while let Some(below) = cause.source() {
-                    cause = below;
-                }
-                format!("cannot reach {url}: {cause}; check --endpoints")
-            }
         };
         let mut request = tonic::Request::new(SnapshotRequest {});
-        if let Some((name, password)) = &self.user {
-            let (name, password) = (name.clone(), password.clone());
-            let login = AuthenticateRequest { name, password };
-            match AuthClient::new(channel.clone()).authenticate(login).await {
-                Ok(answer) => {
-                    let token = answer.into_inner().token.parse();
-                    let token = token.map_err(|_| {
-                        "the server returned an invalid authentication token".to_owned()
-                    })?;
-                    request.metadata_mut().insert("token", token);
-                }
-                // Then the request has no token, as in etcdctl.
-                Err(status) if status.message().ends_with("authentication is not enabled") => {}
-                Err(status) => return Err(unanswered(status)),
-            }
+        if let Some(token) = self.settings.token(channel.clone()).await.map_err(unanswered)? {
+            request.metadata_mut().insert("token", token);
         }
         let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
         let mut stream = client.snapshot(request).await.map_err(unanswered)?.into_inner();
@@ -338,6 +247,9 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
+    use kvorum::api::connector::Dial;
+
+    use super::super::connection::Credentials;
     use super::*;
 
     fn parse(arguments: &str) -> Result<Options, Failure> {
@@ -345,7 +257,7 @@ mod tests {
             crate::program::cli::COMMANDS.iter().find(|command| command.name == "save").unwrap();
         let variable = |name: &str| (name == "ETCDCTL_DIAL_TIMEOUT").then(|| "7s".to_owned());
         let arguments = arguments.split_whitespace().map(Into::into);
-        Options::from(&crate::program::cli::parse(command, arguments, &variable)?.unwrap())
+        Options::from(&command.parse(arguments, &variable)?.unwrap())
     }
 
     #[test]
@@ -354,17 +266,21 @@ mod tests {
         let options = parse(line).unwrap();
         assert_eq!(options.file, Path::new("db"));
         assert_eq!(options.url().unwrap(), "https://a:1");
-        assert_eq!(options.user, Some(("u".to_owned(), "p:w".to_owned())));
-        assert_eq!(options.dial.timeout, Duration::from_secs(7));
+        let login = Credentials::Password { name: "u".to_owned(), password: "p:w".to_owned() };
+        assert_eq!(options.settings.credentials, Some(login));
+        assert_eq!(options.settings.dial.timeout, Duration::from_secs(7));
         assert_eq!(options.command_timeout, Some(Duration::from_secs(60)));
         let pings = |line: &str| {
-            let Dial { ping_interval, ping_timeout, .. } = parse(line).unwrap().dial;
+            let Dial { ping_interval, ping_timeout, .. } = parse(line).unwrap().settings.dial;
             (ping_interval.as_secs(), ping_timeout.as_secs())
         };
         assert_eq!(pings("db"), (10, 6));
         assert_eq!(pings("db --keepalive-time=30s --keepalive-timeout=20s"), (30, 20));
         assert_eq!(pings("db --keepalive-timeout=0s"), (10, 20));
-        assert_eq!(parse("--dial-timeout=1s db").unwrap().dial.timeout, Duration::from_secs(1));
+        assert_eq!(
+            parse("--dial-timeout=1s db").unwrap().settings.dial.timeout,
+            Duration::from_secs(1)
+        );
         assert_eq!(parse("db").unwrap().url().unwrap(), "http://127.0.0.1:2379");
         let insecure = parse("db --endpoints h:1 --insecure-skip-tls-verify").unwrap();
         assert_eq!(insecure.url().unwrap(), "https://h:1");

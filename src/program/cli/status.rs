@@ -5,6 +5,7 @@ use std::path::Path;
 use kvorum::backup::file::SnapshotFile;
 use kvorum::backup::status::{Status, status};
 
+use super::table::{self, human_bytes};
 use super::{Arguments, EXIT_BAD_FEATURE, Failure};
 
 /// Runs the command.
@@ -53,48 +54,15 @@ fn fields(status: &Status) -> String {
 }
 
 fn table(status: &Status) -> String {
-    let cells = [
-        ("HASH", format!("{:x}", status.hash)),
-        ("REVISION", status.revision.to_string()),
-        ("TOTAL KEYS", status.total_key.to_string()),
-        ("TOTAL SIZE", human_bytes(status.total_size)),
-        ("VERSION", status.version.clone()),
+    let titles = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
+    let row = vec![
+        format!("{:x}", status.hash),
+        status.revision.to_string(),
+        status.total_key.to_string(),
+        human_bytes(status.total_size),
+        status.version.clone(),
     ];
-    let widths = cells.each_ref().map(|(title, value)| title.len().max(value.len()));
-    let rule = |left: &str, between: &str, right: &str| {
-        let lines = widths.map(|width| "─".repeat(width + 2));
-        format!("{left}{}{right}\n", lines.join(between))
-    };
-    let row = |cells: Vec<String>| format!("│ {} │\n", cells.join(" │ "));
-    let titles = cells.iter().zip(widths).map(|((title, _), width)| format!("{title:^width$}"));
-    let values = cells.iter().zip(widths).map(|((_, value), width)| format!("{value:>width$}"));
-    [
-        rule("┌", "┬", "┐"),
-        row(titles.collect()),
-        rule("├", "┼", "┤"),
-        row(values.collect()),
-        rule("└", "┴", "┘"),
-    ]
-    .concat()
-}
-
-/// Formats bytes in powers of 1000, with one decimal below 10, like etcd.
-fn human_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 6] = ["kB", "MB", "GB", "TB", "PB", "EB"];
-    if bytes < 1000 {
-        return format!("{bytes} B");
-    }
-    let mut value = bytes as f64;
-    let mut unit = "B";
-    for next in UNITS {
-        if value < 1000.0 {
-            break;
-        }
-        value /= 1000.0;
-        unit = next;
-    }
-    let value = (value * 10.0 + 0.5).floor() / 10.0;
-    if value < 10.0 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
+    table::table(&titles, &[row])
 }
 
 #[cfg(test)]
@@ -134,20 +102,5 @@ mod tests {
 └──────────┴──────────┴────────────┴────────────┴─────────┘
 "
         );
-    }
-
-    #[test]
-    fn sizes_are_rounded_as_etcd_rounds_them() {
-        for (bytes, text) in [
-            (0, "0 B"),
-            (999, "999 B"),
-            (1000, "1.0 kB"),
-            (20_480, "20 kB"),
-            (9_950, "10 kB"),
-            (1_071_104, "1.1 MB"),
-            (1_135_353_856, "1.1 GB"),
-        ] {
-            assert_eq!(human_bytes(bytes), text);
-        }
     }
 }

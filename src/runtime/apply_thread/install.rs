@@ -38,6 +38,7 @@ impl ApplyThread {
         // exist.
         self.shared.leases.demote();
         self.checkpointer.replaced(&state);
+        self.resident.clear();
         self.shared.published.set_size(state.store().size_in_use_bytes());
         self.shared.published.set_auth_enabled(state.auth().is_enabled());
         self.shared.published.set_members(&state);

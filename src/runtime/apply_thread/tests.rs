@@ -13,7 +13,7 @@ fn hashed(recovered_index: u64, entries: Vec<Entry>) -> usize {
     let shared = Shared::of_new_member();
     let watch_config =
         WatchConfig { progress_interval: Duration::MAX, max_request_bytes: 1 << 20, seed: 1 };
-    let history = StateHistory(Arc::clone(&shared.state));
+    let history = StateHistory::new(&shared.state, |error| panic!("{error}"));
     let (_hub, _handle, feed) =
         WatchHub::new(history, Arc::new(|_| Default::default()), watch_config);
     let (hashes, _work) = hasher(Arc::clone(&shared.state), Arc::default());
@@ -28,6 +28,7 @@ fn hashed(recovered_index: u64, entries: Vec<Entry>) -> usize {
         recovered_index,
         hashes,
         checkpointer: Checkpointer::new(checkpoint, Arc::default(), Arc::default(), 10_000, 0, 0),
+        resident: Resident::new(usize::MAX),
         pace: CompactionPace { keys_per_step: 1000, pause: Duration::from_millis(10) },
         slow_apply: Duration::MAX,
     };

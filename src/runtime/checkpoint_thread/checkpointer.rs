@@ -17,7 +17,7 @@ use crate::state::StateMachine;
 /// Maximum age of changes before a checkpoint of them starts.
 const DIRTY_AGE_MAX: Duration = Duration::from_secs(1);
 /// Changes of this size are written without waiting for that age.
-const DIRTY_BYTES_SOON: usize = 16 * 1024 * 1024;
+const DIRTY_BYTES_SOON: usize = 4 * 1024 * 1024;
 /// While there are changes, the apply thread checks this often whether a delta has become due
 /// because a disk is low on space.
 const SHORTAGE_POLL: Duration = Duration::from_millis(100);

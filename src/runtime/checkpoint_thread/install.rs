@@ -65,9 +65,9 @@ impl CheckpointThread {
         if self.shared.shortage.set_checkpoint_waits(false) {
             tracing::info!("the disk has enough space for the snapshot again");
         }
-        self.shared.published.checkpoint_bytes.send_replace(next.size_on_disk()?);
+        self.shared.published.checkpoint_bytes.send_replace(next.size_uncompressed()?);
         // Closes the old store, so that its space can be freed.
-        self.storage = Some(next);
+        self.replace_storage(next);
         self.reopen = false;
         self.snapshots.clear();
         self.overhead_bytes = 0;

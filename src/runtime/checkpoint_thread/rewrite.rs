@@ -1,14 +1,20 @@
 //! Rewrites the checkpoint without compacted data: decides when, and writes the whole state to the
 //! next checkpoint. The old one stays in use until the new one is complete and durable.
+//!
+//! Much data takes minutes, and its changes meanwhile would not fit into memory. So it is written in
+//! steps. Between them, deltas go to the old checkpoint as usual, and the new one catches up at the end.
 
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use tokio::sync::oneshot;
 
 use super::{CheckpointThread, STORE_SPARE_BYTES};
 use crate::error::Error;
 use crate::mvcc::record_bytes;
 use crate::runtime::space;
-use crate::snapshot::records;
+use crate::snapshot::records::{self, Records};
+use crate::state::Delta;
 use crate::storage::{Storage, StorageError};
 
 /// Maximum space that a rewrite leaves for the log, in bytes; never more than half of the reserve.
@@ -21,12 +27,36 @@ const PACE_BYTES: usize = 512 << 10;
 /// Maximum length of such a pause.
 const REST_MAX: Duration = Duration::from_millis(100);
 
+/// A step writes this fraction of [`space::REWRITE_FLOOR_BYTES`] (an eighth), and twice the deltas since
+/// the last step.
+const STEP_PART: u64 = 8;
+
+/// The caller of a defragmentation.
+type Caller = oneshot::Sender<Result<(), Error>>;
+/// A fatal error, or else whether the rewrite was possible.
+type Rewritten = Result<Result<(), Error>, StorageError>;
+
+/// A rewrite in progress.
+pub struct Rewrite {
+    next: Box<dyn Storage>,
+    records: Records,
+    /// The state without its records, as of the last of `records`.
+    rest: Delta,
+    written_bytes: u64,
+    /// The size of the deltas since the last step.
+    pub(super) grown_bytes: u64,
+    /// The free space that was required at the beginning.
+    needed_bytes: u64,
+    callers: Vec<Caller>,
+    began: Instant,
+}
+
 impl CheckpointThread {
     /// Rewrites the checkpoint if the disk is short of space and most of the checkpoint is
     /// compacted data, also if the checkpoint is too small for a rewrite otherwise.
     pub(super) fn free_compacted(&mut self, removed: usize) -> Result<(), StorageError> {
         self.has_compacted |= removed > 0;
-        if !self.has_compacted {
+        if !self.has_compacted || self.rewrite.is_some() {
             return Ok(());
         }
         self.has_compacted = !self.has_free(self.reserve_bytes().saturating_mul(2));
@@ -34,9 +64,9 @@ impl CheckpointThread {
             return Ok(());
         };
         let kept_bytes = records::kept_bytes(&self.shared.state, usize::MAX);
-        if storage.size_on_disk()? / 2 > self.needed_bytes(kept_bytes) {
+        if storage.size_uncompressed()? / 2 > self.needed_bytes(kept_bytes) {
             // Without space for the rewrite, the next delta tries again.
-            let _ = self.rewrite_where_there_is_space()?;
+            self.start_rewrite()?;
         }
         Ok(())
     }
@@ -44,20 +74,77 @@ impl CheckpointThread {
     /// Writes the whole state to a new checkpoint, switches to it, and deletes the old one. Refused
     /// if it would leave the log without space. Then, and after an error, the old checkpoint stays
     /// in use.
-    pub(super) fn rewrite_where_there_is_space(
-        &mut self,
-    ) -> Result<Result<(), Error>, StorageError> {
-        let spare_bytes_max = self.reserve_bytes() / 2;
-        let needed_bytes =
-            space::rewritten_bytes(records::kept_bytes(&self.shared.state, usize::MAX))
-                .saturating_add(STORE_SPARE_BYTES.min(spare_bytes_max))
-                .saturating_add(REWRITE_SPARES_BYTES.min(spare_bytes_max));
-        let refused = || {
-            Error::DiskFull(format!(
-                "a new checkpoint beside the present one needs {needed_bytes} bytes of free disk \
-                 space. Compact, delete keys or free space on the disk, and try again"
-            ))
+    pub(super) fn rewrite_where_there_is_space(&mut self) -> Rewritten {
+        if let Err(refused) = self.begin_rewrite()? {
+            return Ok(Err(refused));
+        }
+        loop {
+            if let Some(rewritten) = self.continue_rewrite()? {
+                return Ok(rewritten);
+            }
+        }
+    }
+
+    /// Rewrites little data at once. For more, begins a rewrite that the next turns continue. Does
+    /// nothing without space. Returns whether the checkpoint was rewritten.
+    pub(super) fn start_rewrite(&mut self) -> Result<bool, StorageError> {
+        if records::kept_bytes(&self.shared.state, KEPT_STEPS_MAX)
+            > space::rewrite_floor_bytes(None)
+        {
+            return self.begin_rewrite().map(|_| false);
+        }
+        Ok(self.rewrite_where_there_is_space()?.is_ok())
+    }
+
+    /// Rewrites the checkpoint, and answers the callers then.
+    pub(super) fn defragment(&mut self, mut callers: Vec<Caller>) -> Result<(), StorageError> {
+        // A rewrite that began before the last compaction would not free its space.
+        let compacted = self.shared.state.read().store().compact_revision();
+        let is_late = |rewrite: &Rewrite| rewrite.records.compact_revision() < compacted;
+        if self.rewrite.as_ref().is_some_and(is_late) {
+            callers.extend(self.cancel_rewrite());
+        }
+        let begun = self.begin_rewrite()?;
+        let Some(rewrite) = &mut self.rewrite else {
+            self.answer(callers, Duration::ZERO, &begun);
+            return Ok(());
         };
+        rewrite.callers.retain(|caller| !caller.is_closed());
+        rewrite.callers.extend(callers);
+        self.shared.metrics.disk_defrag_inflight.set(1);
+        self.start_rewrite().map(drop)
+    }
+
+    /// Ends the rewrite in progress, if there is one. Returns the callers that wait for it.
+    pub(super) fn cancel_rewrite(&mut self) -> Vec<Caller> {
+        let Some(Rewrite { next, callers, .. }) = self.rewrite.take() else { return Vec::new() };
+        drop(next);
+        self.generations.discard();
+        self.shared.metrics.disk_defrag_inflight.set(0);
+        callers
+    }
+
+    fn answer(&self, callers: Vec<Caller>, took: Duration, result: &Result<(), Error>) {
+        if !callers.is_empty() {
+            self.shared.metrics.disk_defrag_inflight.set(0);
+            self.shared.metrics.disk_backend_defrag_duration_seconds.observe(took.as_secs_f64());
+        }
+        for caller in callers {
+            // The caller may have gone.
+            let _ = caller.send(result.clone());
+        }
+    }
+
+    /// Begins a rewrite, unless one is in progress.
+    fn begin_rewrite(&mut self) -> Rewritten {
+        if self.rewrite.is_some() {
+            return Ok(Ok(()));
+        }
+        let spare_bytes_max = self.reserve_bytes() / 2;
+        let needed_bytes = self
+            .rewritten_bytes()?
+            .saturating_add(STORE_SPARE_BYTES.min(spare_bytes_max))
+            .saturating_add(REWRITE_SPARES_BYTES.min(spare_bytes_max));
         if !self.has_free(needed_bytes) {
             let free_bytes = self.directory.as_deref().and_then(space::free_bytes);
             tracing::debug!(
@@ -65,34 +152,93 @@ impl CheckpointThread {
                 free_bytes,
                 "not enough disk space to rewrite the checkpoint"
             );
-            return Ok(Err(refused()));
+            return Ok(Err(no_space(needed_bytes)));
         }
-        match self.write_next() {
-            Ok(next) => {
+        let began = Instant::now();
+        let next = match self.generations.begin() {
+            Ok(next) => next,
+            Err(error) => return self.give_up(error, needed_bytes),
+        };
+        let (rest, records) = records::snapshot(&self.shared.state, &self.shared.pins);
+        self.rewrite = Some(Rewrite {
+            next,
+            records,
+            rest,
+            written_bytes: 0,
+            grown_bytes: 0,
+            needed_bytes,
+            callers: Vec::new(),
+            began,
+        });
+        Ok(Ok(()))
+    }
+
+    /// Does a step of the rewrite in progress. Returns its result if that was the last one.
+    pub(super) fn continue_rewrite(&mut self) -> Result<Option<Result<(), Error>>, StorageError> {
+        let Some(mut rewrite) = self.rewrite.take() else { return Ok(None) };
+        let result = match self.write_step(&mut rewrite) {
+            Ok(false) => {
+                self.rewrite = Some(rewrite);
+                return Ok(None);
+            }
+            Ok(true) => {
+                drop(rewrite.records);
                 // Closes the old store, so that its space can be freed.
-                self.storage = Some(next);
+                self.replace_storage(rewrite.next);
                 self.generations.discard();
+                self.tell_places()?;
                 self.has_compacted = false;
-                Ok(Ok(()))
+                Ok(())
             }
-            Err(error) if error.is_full() => {
-                self.generations.discard();
-                tracing::warn!(
-                    %error,
-                    "not enough disk space to rewrite the checkpoint; compact, delete keys or free \
-                     space on the disk"
-                );
-                Ok(Err(refused()))
+            Err(error) => {
+                drop(rewrite.next);
+                self.give_up(error, rewrite.needed_bytes)?
             }
-            Err(error) => Err(error),
+        };
+        self.answer(rewrite.callers, rewrite.began.elapsed(), &result);
+        Ok(Some(result))
+    }
+
+    /// Removes the new checkpoint if it filled the disk. Other errors are fatal.
+    fn give_up(&mut self, error: StorageError, needed_bytes: u64) -> Rewritten {
+        if !error.is_full() {
+            return Err(error);
         }
+        self.generations.discard();
+        tracing::warn!(
+            %error,
+            "not enough disk space to rewrite the checkpoint; compact, delete keys or free space on \
+             the disk"
+        );
+        Ok(Err(no_space(needed_bytes)))
+    }
+
+    /// The space for the records of a new checkpoint. How well they compress is not known, but they take
+    /// no more than now.
+    fn rewritten_bytes(&self) -> Result<u64, StorageError> {
+        let bytes = space::rewritten_bytes(records::kept_bytes(&self.shared.state, usize::MAX));
+        let Some(storage) = &self.storage else { return Ok(bytes) };
+        Ok(bytes.min(storage.size_on_disk()?.saturating_add(self.shared.shortage.owed_bytes())))
+    }
+
+    /// Rewrites a checkpoint that has an earlier format or no index. The member serves meanwhile.
+    pub(super) fn convert(&mut self) -> Result<(), StorageError> {
+        if self.storage.as_ref().is_some_and(|storage| storage.is_outdated()) {
+            tracing::info!(
+                "rewriting the checkpoint in the background, to compress it and add an index"
+            );
+            if let Err(error) = self.begin_rewrite()? {
+                tracing::warn!(%error, "cannot rewrite the checkpoint, so starts read all values; free disk space and run `etcdctl defrag`");
+            }
+        }
+        Ok(())
     }
 
     /// Whether the checkpoint would take much more space than needed after adding a delta of
     /// `delta_bytes`.
     pub(super) fn is_worth_rewriting(&self, delta_bytes: u64) -> Result<bool, StorageError> {
-        let Some(storage) = &self.storage else { return Ok(false) };
-        let on_disk_bytes = storage.size_on_disk()?.saturating_add(delta_bytes);
+        let (Some(storage), None) = (&self.storage, &self.rewrite) else { return Ok(false) };
+        let on_disk_bytes = storage.size_uncompressed()?.saturating_add(delta_bytes);
         let floor_bytes = space::rewrite_floor_bytes(self.directory.as_deref());
         let is_due = |kept_bytes| {
             space::is_rewrite_due(on_disk_bytes, kept_bytes, self.overhead_bytes, floor_bytes)
@@ -114,28 +260,64 @@ impl CheckpointThread {
         Ok(is_worth_it)
     }
 
-    fn write_next(&mut self) -> Result<Box<dyn Storage>, StorageError> {
-        let mut next = self.generations.begin()?;
-        let (snapshot, records) = records::snapshot(&self.shared.state, &self.shared.pins);
-        let mut pace = Pace::begin();
-        let mut written_bytes = 0;
-        let (shortage, published) = (&self.shared.shortage, &self.shared.published);
+    /// Writes more records. After the last one, completes the new checkpoint, switches to it and returns
+    /// `true`.
+    fn write_step(&mut self, rewrite: &mut Rewrite) -> Result<bool, StorageError> {
+        let Rewrite { next, records, rest, written_bytes, grown_bytes, .. } = rewrite;
+        // Clients may have used the space that was free at the beginning. The log must keep some.
+        if *written_bytes > 0
+            && !self.has_free(REWRITE_SPARES_BYTES.min(self.reserve_bytes() / 2) + 2 * *grown_bytes)
+        {
+            let dir = self.directory.clone().unwrap_or_default();
+            return Err(StorageError::io(&dir, "rewrite it", io::ErrorKind::StorageFull.into()));
+        }
+        let step_bytes =
+            space::rewrite_floor_bytes(None) / STEP_PART + 2 * std::mem::take(grown_bytes);
+        let end_bytes = *written_bytes + step_bytes;
+        let (mut pace, mut is_complete) = (Pace::begin(), false);
         // Do not pause while other work waits for this thread.
-        let is_awaited = || shortage.is_behind() || *published.stopped.borrow();
-        let mut records = records.inspect(|(.., kv)| {
-            written_bytes += record_bytes(kv);
-            pace.note(kv.len(), is_awaited);
+        let is_awaited =
+            || self.shared.shortage.is_behind() || *self.shared.published.stopped.borrow();
+        let mut step = std::iter::from_fn(|| {
+            while *written_bytes <= end_bytes && !is_complete {
+                if let Some(record) = records.next() {
+                    *written_bytes += record_bytes(record.2.len());
+                    pace.note(record.2.len(), is_awaited);
+                    return Some(record);
+                }
+                // The log may be truncated up to the old checkpoint, so the new one must reach as far.
+                is_complete = rest.head.applied_index >= self.durable_index;
+                if !is_complete {
+                    *rest = records.catch_up();
+                }
+            }
+            None
         });
-        records::fill_with(next.as_mut(), &snapshot, &mut records)?;
+        records::append(next.as_mut(), &mut step)?;
+        if let Some(error) = records.error.take() {
+            return Err(error.into());
+        }
+        if !is_complete {
+            return Ok(false);
+        }
+        self.mark_if_ahead(rest);
+        records::fill(next.as_mut(), rest)?;
         self.generations.switch()?;
-        let on_disk_bytes = next.size_on_disk()?;
-        self.shared.published.checkpoint_bytes.send_replace(on_disk_bytes);
-        self.overhead_bytes = on_disk_bytes.saturating_sub(space::rewritten_bytes(written_bytes));
-        self.durable_index = snapshot.head.applied_index;
-        self.durable_revision = snapshot.head.revision;
+        let size_bytes = next.size_uncompressed()?;
+        self.shared.published.checkpoint_bytes.send_replace(size_bytes);
+        self.overhead_bytes = size_bytes.saturating_sub(space::rewritten_bytes(*written_bytes));
+        self.durable_index = rest.head.applied_index;
+        self.durable_revision = rest.head.revision;
         tracing::info!(applied_index = self.durable_index, "rewrote the checkpoint");
-        Ok(next)
+        Ok(true)
     }
+}
+
+fn no_space(needed_bytes: u64) -> Error {
+    Error::DiskFull(format!(
+        "a new checkpoint beside the present one needs {needed_bytes} bytes of free disk space. \
+         Compact, delete keys or free space on the disk, and try again"
+    ))
 }
 
 /// Makes a rewrite pause for as long as it works, so that client requests have the disk and a

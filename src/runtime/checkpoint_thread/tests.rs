@@ -59,6 +59,9 @@ impl Bench {
             full_retry: FULL_RETRY,
             catch_up_entries: 0,
             snapshots: VecDeque::new(),
+            retired: Vec::new(),
+            opened_twice: false,
+            rewrite: None,
         };
         Bench { thread, tasks, log }
     }
@@ -370,7 +373,7 @@ fn hashes(bench: &mut Bench) -> [u32; 2] {
     let mut state = bench.thread.shared.state.write();
     [&mut restored, &mut *state].map(|state| {
         while !state.compact_step(i64::MAX, 10) {}
-        state.hash()
+        state.hash().expect("records that can be read")
     })
 }
 
@@ -426,4 +429,32 @@ fn what_the_checkpoint_holds_already_does_not_make_it_due_again() {
     space::FLOOR_BYTES.set(1 << 20);
     let new_bytes = records::new_bytes(&second, bench.thread.durable_revision);
     assert!(!bench.thread.is_worth_rewriting(new_bytes).expect("a size"));
+}
+
+#[test]
+fn deltas_are_written_during_a_long_rewrite_and_the_new_checkpoint_has_them() {
+    space::FLOOR_BYTES.set(1 << 10);
+    let mut bench = Bench::new(Some(Box::new(MemoryStorage::new())), Box::new(MemoryGenerations));
+    (1..=200).for_each(|index| bench.apply(index, put("k", 0)));
+    bench.tell(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Dirty));
+    bench.work();
+    let (mut under_way, (done, mut answer)) = (UnderWay::default(), oneshot::channel());
+    bench.thread.turn(Ok(CheckpointTask::Rewrite(done)), &mut under_way).expect("a turn");
+    let mut index = 200;
+    while bench.thread.rewrite.is_some() {
+        assert!(answer.try_recv().is_err() && index < 1000, "index {index}");
+        let (id, revision) = (index as i64, bench.thread.durable_revision);
+        bench.apply(index + 1, Request::LeaseGrant(LeaseGrantRequest { id, ttl: 60 }));
+        bench.apply(index + 2, put("other", id));
+        bench
+            .apply(index + 3, Request::Compaction(CompactionRequest { revision, physical: false }));
+        index += 3;
+        let write = CheckpointTask::Write(bench.take_delta(), CheckpointReason::Dirty);
+        bench.thread.turn(Ok(write), &mut under_way).expect("a turn");
+        assert_eq!(bench.thread.durable_index, index);
+    }
+    assert!(index > 230, "it took several steps");
+    assert_eq!(answer.try_recv(), Ok(Ok(())));
+    let [restored, state] = hashes(&mut bench);
+    assert_eq!(restored, state);
 }

@@ -110,7 +110,7 @@ impl Rig {
     /// Applies the command.
     fn applied(&self, command: Command) {
         let waiter = self.shared.waiters.take(&command.header.unwrap()).unwrap();
-        waiter.send(Answer::Applied(Ok(Response::Done))).unwrap();
+        waiter.answer(Answer::Applied(Ok(Response::Done)));
     }
 
     /// Answers a ReadIndex request: entries up to this index may have been acknowledged.

@@ -1,14 +1,20 @@
 //! Opens the member's data or creates it, and warns about flags that differ from the data.
 //!
-//! A new or joining member asks its peers for the member list before anything is written.
+//! A new or joining member asks DNS or a discovery service who its peers are, if the flags say so,
+//! and then its peers for the member list. Only then is anything written.
 
 use std::collections::BTreeSet;
 
+use super::settings::random;
 use crate::config::{ClusterState, Config, Url};
 use crate::engine::Limits;
 use crate::net::Connector;
 use crate::pb::kvorumpb::MemberRecord;
 use crate::server::first_start::PeerListeners;
+use crate::server::registry::Registry;
+use crate::server::sockets::own_peer_urls;
+#[cfg(feature = "discovery")]
+use crate::server::srv;
 use crate::server::{StartError, discover, own_urls, repair};
 use crate::snapshot::transfer::RESUME_MAX;
 use crate::startup::error::OpenError;
@@ -18,27 +24,54 @@ use crate::state::StateMachine;
 use crate::state::members::Members;
 use crate::version::ETCD_STORAGE_VERSION;
 
+/// What is in the data directory before the start.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Found {
+    /// See [`recover::is_new`].
+    pub(super) is_new: bool,
+    /// See [`recover::is_first_start`].
+    is_first_start: bool,
+}
+
+/// Looks whether there is data. Changes nothing.
+pub(super) async fn look(place: &Place) -> Result<Found, StartError> {
+    let place = place.clone();
+    let look = move || {
+        let is_new = recover::is_new(&place)?;
+        Ok(Found { is_new, is_first_start: recover::is_first_start(&place)? })
+    };
+    repair::blocking(look).await?.map_err(StartError::Open)
+}
+
 /// Recovers the member from disk or creates a new one, and sets raft's timing.
 pub(super) async fn open(
     config: &Config,
     place: Place,
+    found: Found,
     limits: &Limits,
     connector: &Connector,
     listeners: &mut PeerListeners<'_>,
 ) -> Result<Recovery, StartError> {
     let mut bootstrap = bootstrap(config);
-    let (is_new, is_first_start) = {
-        let place = place.clone();
-        let look = move || Ok((recover::is_new(&place)?, recover::is_first_start(&place)?));
-        repair::blocking(look).await?.map_err(StartError::Open)?
-    };
+    let Found { is_new, is_first_start } = found;
+    if is_new {
+        find_cluster(config, &mut bootstrap).await?;
+    } else if !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty() {
+        tracing::info!(
+            "ignored the --discovery-* flags, because the cluster is already initialized"
+        );
+    }
     let urls = bootstrap.other_peer_urls();
     if is_new && !bootstrap.joins {
         check_own_urls(config, &bootstrap).await?;
-        bootstrap.running = discover::when_new(&urls, &**connector).await;
+        let question = discover::when_new(&urls, &**connector);
+        bootstrap.running = listeners.refuse_during(question).await?;
     }
     if is_first_start && !(is_new && bootstrap.joins) {
         listeners.bind()?;
+        if bootstrap.initial_cluster.len() == 1 {
+            bootstrap.own_peer_urls = own_peer_urls(config, listeners.bound());
+        }
     }
     let mut recovery = match repair::open(place.clone(), bootstrap.clone(), connector).await {
         // The member is new and joins a cluster. `NoPeerAnswered` excludes a member that only lost
@@ -54,7 +87,7 @@ pub(super) async fn open(
     warn_of_flags(config, state, *is_new);
     start.election_ticks = limits.election_ticks() as usize;
     start.pre_vote = config.pre_vote;
-    start.seed = getrandom::u64()?;
+    start.seed = random()?;
     start.catch_up_entries = config.snapshot_catchup();
     start.resume_ticks = u64::from(limits.ticks(RESUME_MAX));
     tracing::info!(
@@ -75,6 +108,20 @@ pub(super) async fn open(
         "starting a member"
     );
     Ok(recovery)
+}
+
+/// Gets the members of the cluster from DNS or from a discovery service, if the flags say so.
+async fn find_cluster(config: &Config, bootstrap: &mut Bootstrap) -> Result<(), StartError> {
+    if !config.discovery_endpoints.is_empty() {
+        bootstrap.initial_cluster = Registry::of(config)?.join().await?;
+        bootstrap.cluster_token = config.discovery_token.clone();
+    }
+    #[cfg(feature = "discovery")]
+    if config.discovery_endpoints.is_empty() && !config.discovery_srv.is_empty() {
+        bootstrap.initial_cluster = srv::find(config).await?;
+        bootstrap.unnamed = true;
+    }
+    Ok(())
 }
 
 /// Warns about flags that do not have the effect that the operator may expect.
@@ -176,7 +223,9 @@ fn bootstrap(config: &Config) -> Bootstrap {
     });
     Bootstrap {
         initial_cluster: initial_cluster.collect(),
+        unnamed: false,
         cluster_token: config.initial_cluster_token.clone(),
+        own_peer_urls: Vec::new(),
         name: config.name.clone(),
         cluster_version: ETCD_STORAGE_VERSION.to_owned(),
         joins: config.initial_cluster_state == ClusterState::Existing,

@@ -1,13 +1,17 @@
 //! Waits until the member can serve clients.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::Member;
 use crate::config::Config;
+use crate::engine::Engine;
 use crate::error::Error;
+use crate::runtime::fault::Fault;
+use crate::runtime::published::Published;
 use crate::server::StartError;
 
 /// Pause before the member publishes its name and client URLs again after a failure.
@@ -31,10 +35,37 @@ impl Member {
         Ok(())
     }
 
+    /// Waits until the member is ready, see [`Readiness::reached`].
+    pub(in crate::server) async fn ready(
+        &self,
+        config: &Config,
+        client_urls: Vec<String>,
+    ) -> Result<(), StartError> {
+        self.readiness().reached(config, client_urls).await
+    }
+
+    /// What a task needs to wait until the member is ready.
+    pub(in crate::server) fn readiness(&self) -> Readiness {
+        Readiness {
+            engine: self.engine.clone(),
+            published: Arc::clone(&self.published),
+            fault: self.fault.clone(),
+        }
+    }
+}
+
+/// See [`Member::readiness`].
+pub(in crate::server) struct Readiness {
+    engine: Engine,
+    published: Arc<Published>,
+    fault: Fault,
+}
+
+impl Readiness {
     /// Waits without a time limit until the member has a leader and has published its name and
     /// client URLs. A member that the CORRUPT alarm names then compares its data with its peers'
     /// before it is ready.
-    pub(in crate::server) async fn ready(
+    pub(in crate::server) async fn reached(
         &self,
         config: &Config,
         client_urls: Vec<String>,
@@ -98,9 +129,8 @@ mod tests {
         let _here = tracing::subscriber::set_default(subscriber);
         // Every request is too large, so publishing fails at once.
         let config = Config { max_request_bytes: 1, ..Config::in_memory() };
-        let connector = crate::api::connector::connector(None);
         let mut peers = PeerListeners::new(&config);
-        let member = Member::start(&config, connector, &mut peers).await.unwrap();
+        let member = Member::start(&config, &mut peers, None).await.unwrap();
         member.published.role.subscribe().wait_for(|role| role.leader != 0).await.unwrap();
         tokio::time::pause();
         let ready = member.ready(&config, Vec::new());

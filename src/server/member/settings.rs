@@ -2,6 +2,7 @@
 
 use crate::config::{AutoCompaction, Config, Gate};
 use crate::engine::Limits;
+use crate::memory;
 use crate::metrics::Metrics;
 use crate::runtime::apply_thread::CompactionPace;
 use crate::runtime::assemble::Settings;
@@ -9,6 +10,7 @@ use crate::runtime::auto_compact::Retention;
 use crate::runtime::checkpoint_thread::FULL_RETRY;
 use crate::server::StartError;
 use crate::startup::recover::Place;
+use crate::trace;
 use crate::watch_hub::WatchConfig;
 
 pub(super) fn place(config: &Config) -> Place {
@@ -35,6 +37,11 @@ pub(super) fn limits(config: &Config) -> Limits {
     }
 }
 
+/// Without `--value-cache-bytes`, values that are also on disk take this fraction of the memory, within
+/// these limits.
+const VALUE_CACHE_PART: u64 = 2048;
+const VALUE_CACHE_BYTES: std::ops::RangeInclusive<u64> = 8 << 20..=1 << 30;
+
 /// The settings of the member's threads, from the flags.
 pub(super) fn settings(
     config: &Config,
@@ -55,13 +62,38 @@ pub(super) fn settings(
         watch: WatchConfig {
             progress_interval: config.watch_progress_interval(),
             max_request_bytes: limits.max_request_bytes,
-            seed: getrandom::u64()?,
+            seed: random()?,
         },
         data_dir: match place {
             Place::Disk { data_dir, .. } => Some(data_dir.clone()),
             Place::Memory => None,
         },
+        // The read cache gets the other half.
+        resident_bytes: value_cache_bytes(config.value_cache_bytes, memory::limit_bytes()) / 2,
         full_retry: FULL_RETRY,
+    })
+}
+
+/// The memory for values that are also on disk: the flag's value, or a part of the memory.
+fn value_cache_bytes(wanted: u64, memory_bytes: Option<u64>) -> usize {
+    let (min, max) = VALUE_CACHE_BYTES.into_inner();
+    let part = || (memory_bytes.unwrap_or(0) / VALUE_CACHE_PART).clamp(min, max);
+    let bytes = if wanted == 0 { part() } else { wanted };
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+/// A random number from the operating system.
+pub(super) fn random() -> Result<u64, StartError> {
+    getrandom::u64().map_err(StartError::Random)
+}
+
+/// `None` unless distributed tracing is enabled.
+pub(super) fn tracing_settings(config: &Config) -> Option<trace::Settings> {
+    config.enable_distributed_tracing.then(|| trace::Settings {
+        address: config.distributed_tracing_address.clone(),
+        service_name: config.distributed_tracing_service_name.clone(),
+        instance_id: config.distributed_tracing_instance_id.clone(),
+        samples_per_million: config.distributed_tracing_sampling_rate,
     })
 }
 

@@ -37,7 +37,9 @@ impl Life {
             self.checkpoint_next = self.under_way.next(&self.checkpoint.tasks);
         }
         // A delta that waits for space is tried again.
-        self.checkpoint_next.is_some() || self.under_way.waits_for_space()
+        self.checkpoint_next.is_some()
+            || self.under_way.waits_for_space()
+            || self.checkpoint.rewrite.is_some()
     }
 
     pub(in crate::simulation) fn raft_turn(&mut self, now_us: u64) -> Result<(), Failure> {

@@ -13,6 +13,7 @@ use super::event::{Event, Turn};
 use super::machine::Watching;
 use super::{MS, World};
 use crate::error::Error;
+use crate::kv::Kv;
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{
@@ -22,7 +23,8 @@ use crate::pb::etcdserverpb::{
 };
 use crate::pb::kvorumpb::command::Request;
 use crate::pb::mvccpb::KeyValue;
-use crate::state::Outcome;
+use crate::state::answer::Answer as _;
+use crate::state::{Outcome, Response};
 
 /// Time limit for an operation after the last fault.
 const LAST_WRITE: Duration = Duration::from_secs(10);
@@ -130,7 +132,7 @@ impl World {
             match answer.await {
                 Err(error) if error.is_ambiguous() => Ended::GaveUp,
                 Err(Error::TooManyRequests | Error::DeadlineExceeded) => Ended::Failed,
-                outcome => Ended::Outcome(outcome),
+                outcome => Ended::Outcome(outcome.map(loaded)),
             }
         });
     }
@@ -146,7 +148,8 @@ impl World {
             let revision = state.store().revision();
             let version = state.store().get(&key, revision);
             let value = version.and_then(|version| {
-                KeyValue::decode(version.kv.clone()).ok().map(|record| record.value)
+                let kv = version.kv.read().ok()?;
+                KeyValue::decode(kv).ok().map(|record| record.value)
             });
             Ended::Read { applied: state.applied().index, revision, value }
         });
@@ -329,4 +332,16 @@ fn delete(key: Bytes, tag: u64) -> TxnRequest {
         ],
         failure: Vec::new(),
     }
+}
+
+/// Reads the records of a response, as a member does before it answers its client.
+fn loaded(mut response: Response) -> Response {
+    let mut load = |kv: &mut Kv| *kv = kv.read().expect("a record that can be read").into();
+    match &mut response {
+        Response::Put(answer) => answer.visit(&mut load),
+        Response::DeleteRange(answer) => answer.visit(&mut load),
+        Response::Txn(answer) => answer.visit(&mut load),
+        _ => {}
+    }
+    response
 }

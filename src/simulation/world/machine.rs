@@ -76,9 +76,11 @@ pub(super) fn bootstrap(members: usize, name: usize) -> Bootstrap {
     let url = |member: usize| vec![format!("http://10.0.0.{member}:2380")];
     Bootstrap {
         initial_cluster: (0..members).map(|m| (format!("m{m}"), url(m))).collect(),
+        unnamed: false,
         cluster_token: "simulation".to_owned(),
         name: format!("m{name}"),
         cluster_version: "3.7.0".to_owned(),
+        own_peer_urls: Vec::new(),
         joins: false,
         running: None,
         max_learners: 1,

@@ -201,8 +201,11 @@ impl World {
     fn joining(&self, id: u64) -> StateMachine {
         let members = self.judge.roll.last();
         let named = |member: &MemberRecord| (format!("{:x}", member.id), member.peer_urls.clone());
-        let running =
-            MembersResponse { cluster_id: members.cluster_id(), members: members.records() };
+        let running = MembersResponse {
+            cluster_id: members.cluster_id(),
+            members: members.records(),
+            ..MembersResponse::default()
+        };
         let bootstrap = Bootstrap {
             initial_cluster: members.records().iter().map(named).collect(),
             name: format!("{id:x}"),

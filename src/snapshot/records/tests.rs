@@ -197,7 +197,7 @@ fn a_crash_anywhere_and_the_log_lead_to_the_same_state() {
             }
             let written = write(&mut disk.open(), &state.take_delta(), 0);
             match fault.fails {
-                Fails::Nothing => written.expect("nothing failed"),
+                Fails::Nothing => drop(written.expect("nothing failed")),
                 Fails::Sync => drop(written.expect_err("the sync failed")),
                 Fails::Write(_) => {}
             }

@@ -16,6 +16,7 @@ use crate::log::{
     HardState, Identity, Log, LogError, LogStore, Mark, MemoryDisk, MemoryLog, REACHES_UNKNOWN,
     Recovered,
 };
+use crate::pb::kvorumpb::member_change::Change;
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
 use crate::snapshot::records;
 use crate::startup::directories::OnDisk;
@@ -140,8 +141,9 @@ pub(crate) fn first_state(
         let cluster = bootstrap.running.as_ref().ok_or(OpenError::NoPeerAnswered)?;
         let Bootstrap { name, max_learners, .. } = bootstrap;
         let this = join::find(cluster, initial, name, *max_learners, &join::resolve)?;
+        join::check_version(cluster, &version)?;
         refuse_started(this, data_dir)?;
-        let MembersResponse { cluster_id, members } = cluster.clone();
+        let MembersResponse { cluster_id, members, .. } = cluster.clone();
         return Ok(StateMachine::joining(this.id, cluster_id, members, version));
     }
     let this = initial.iter().find(|(name, _)| *name == bootstrap.name);
@@ -152,7 +154,18 @@ pub(crate) fn first_state(
         ))
     })?;
     let id = member_id(peer_urls, &bootstrap.cluster_token);
-    let members = Members::bootstrap(initial, &bootstrap.cluster_token);
+    let mut named = initial.clone();
+    if bootstrap.unnamed {
+        named.iter_mut().for_each(|(name, _)| name.clear());
+    }
+    let mut members = Members::bootstrap(&named, &bootstrap.cluster_token);
+    if !bootstrap.own_peer_urls.is_empty()
+        && let Some(this) = members.get(id).cloned()
+    {
+        let peer_urls = bootstrap.own_peer_urls.clone();
+        // This cannot fail, because no other member has these URLs.
+        let _ = members.change(Change::Update(MemberRecord { peer_urls, ..this }));
+    }
     if let Some(cluster) = &bootstrap.running {
         if let Some(this) = cluster.members.iter().find(|member| member.id == id) {
             refuse_started(this, data_dir)?;

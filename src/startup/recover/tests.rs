@@ -48,7 +48,7 @@ fn running() -> MembersResponse {
         is_learner: true,
         ..MemberRecord::default()
     });
-    MembersResponse { cluster_id: CLUSTER, members }
+    MembersResponse { cluster_id: CLUSTER, members, ..MembersResponse::default() }
 }
 
 /// The flags of a fourth member, which joins the cluster.
@@ -124,6 +124,30 @@ fn assert_joining(recovery: &Recovery, is_new: bool) {
     members.sort_by_key(|member| member.id);
     assert_eq!(recovery.state.members().records(), members, "it knows whom to expect");
     assert_eq!(recovery.is_new, is_new);
+}
+
+#[test]
+fn the_data_of_a_later_cluster_is_refused() {
+    let dir = tempfile::tempdir().expect("a directory");
+    begin(dir.path(), &founder());
+    let with = |version: &str| Bootstrap { cluster_version: version.to_owned(), ..founder() };
+    let error = refusal(dir.path(), &with("3.6.0"));
+    assert!(
+        matches!(&error, OpenError::Later { cluster, own } if cluster == VERSION && own == "3.6.0")
+    );
+    for version in ["3.7.0", "3.8.0"] {
+        assert_eq!(begin(dir.path(), &with(version)).state.cluster_version(), VERSION);
+    }
+}
+
+#[test]
+fn a_joining_member_is_refused_during_a_downgrade() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let running = Some(MembersResponse { downgrade_target: "3.6.0".to_owned(), ..running() });
+    let error = refusal(dir.path(), &Bootstrap { running, ..joiner() });
+    assert!(matches!(error, OpenError::Join(JoinError::Downgrading { .. })), "{error}");
+    assert!(!dir.path().join("member").exists());
+    assert_joining(&begin(dir.path(), &joiner()), true);
 }
 
 #[test]

@@ -78,6 +78,8 @@ impl NewMember {
             installed: false,
             rolling_hash: rolling.0,
             token_key: bytes::Bytes::new(),
+            downgrade_target: String::new(),
+            versions_set_at: 0,
         }
     }
 }

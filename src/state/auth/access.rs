@@ -7,9 +7,11 @@
 //! Commands are checked when they are applied, with the state at that index: a permission that was
 //! revoked before a write is committed does not allow the write.
 
+use super::permissions::Permissions;
 use super::store::{AuthStore, ROOT, has_role};
 use crate::error::Error;
 use crate::lease::Lessor;
+use crate::pb::authpb::User;
 use crate::pb::etcdserverpb::request_op::Request as Operation;
 use crate::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, alarm_request::AlarmAction,
@@ -33,8 +35,6 @@ pub enum Access<'a> {
     WriteLease(i64),
     /// Reading all keys of the lease.
     ReadLease(i64),
-    /// Reading all keys of all leases.
-    ReadLeases,
     /// Being any user.
     User,
     /// Being this user, or having the role root.
@@ -66,6 +66,8 @@ pub fn required(request: &Request) -> Access<'_> {
         | Request::LeaseExpire(_)
         | Request::LeaseRemainders(_)
         | Request::AutoCompact(_)
+        | Request::ClusterVersionSet(_)
+        | Request::DowngradeInfoSet(_)
         | Request::MemberPublish(_) => Access::Root,
     }
 }
@@ -83,7 +85,11 @@ pub fn authorize(
     access: Access<'_>,
 ) -> Result<(), Error> {
     match identity {
-        Some(identity) if auth.is_enabled() => Check { auth, lessor, identity }.access(access),
+        Some(identity) if auth.is_enabled() => {
+            let user = auth.user(&identity.user).ok();
+            let permissions = auth.permissions(&identity.user);
+            Check { auth, lessor, identity, user, permissions }.access(access)
+        }
         _ => Ok(()),
     }
 }
@@ -92,6 +98,10 @@ struct Check<'a> {
     auth: &'a AuthStore,
     lessor: &'a Lessor,
     identity: &'a Identity,
+    /// The client's user, if it exists.
+    user: Option<&'a User>,
+    /// What the user's roles allow.
+    permissions: Option<&'a Permissions>,
 }
 
 impl Check<'_> {
@@ -103,8 +113,8 @@ impl Check<'_> {
             Access::ThisUser(name) if name == self.identity.user => self.authenticated(),
             Access::ThisUser(_) => self.root(),
             Access::Role(role) => self.root().or_else(|refused| {
-                let user = self.auth.user(&self.identity.user);
-                if user.is_ok_and(|user| has_role(user, role)) { Ok(()) } else { Err(refused) }
+                let has_role = self.user.is_some_and(|user| has_role(user, role));
+                if has_role { Ok(()) } else { Err(refused) }
             }),
             Access::Read(key, range_end) => self.keys(key, range_end, Use::Read),
             Access::Put(request) => self.put(request),
@@ -118,10 +128,6 @@ impl Check<'_> {
                 self.authenticated()?;
                 self.lease(id, Use::Read)
             }
-            Access::ReadLeases => {
-                self.authenticated()?;
-                self.lessor.iter().try_for_each(|lease| self.lease(lease.id(), Use::Read))
-            }
         }
     }
 
@@ -131,7 +137,7 @@ impl Check<'_> {
 
     fn root(&self) -> Result<(), Error> {
         self.authenticated()?;
-        let user = self.auth.user(&self.identity.user)?;
+        let user = self.user.ok_or(Error::UserNotFound)?;
         if has_role(user, ROOT) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
@@ -140,12 +146,11 @@ impl Check<'_> {
         if self.identity.auth_revision < self.auth.revision() {
             return Err(Error::AuthOldRevision);
         }
-        let user = self.auth.user(&self.identity.user).map_err(|_| Error::PermissionDenied)?;
+        let user = self.user.ok_or(Error::PermissionDenied)?;
         if has_role(user, ROOT) {
             return Ok(());
         }
-        let permissions = self.auth.permissions(&self.identity.user);
-        let is_allowed = permissions.is_some_and(|permissions| match usage {
+        let is_allowed = self.permissions.is_some_and(|permissions| match usage {
             Use::Read => permissions.may_read(key, range_end),
             Use::Write => permissions.may_write(key, range_end),
         });
@@ -193,7 +198,12 @@ impl Check<'_> {
         if self.root().is_ok() {
             return Ok(());
         }
-        lease.keys().try_for_each(|key| self.keys(key, b"", usage))
+        let mut keys = lease.keys();
+        let Some(first) = keys.next() else { return Ok(()) };
+        let after_last = [keys.next_back().unwrap_or(first).as_ref(), b"\0"].concat();
+        // Usually one permission covers them all. A lease can have many keys.
+        self.keys(first, &after_last, usage)
+            .or_else(|_| lease.keys().try_for_each(|key| self.keys(key, b"", usage)))
     }
 }
 

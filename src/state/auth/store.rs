@@ -158,7 +158,7 @@ impl AuthStore {
                     return Ok(changed);
                 }
                 self.enabled = false;
-                // All tokens become invalid.
+                // All simple tokens become invalid.
                 self.token_key = Bytes::new();
             }
             Change::TokenKey(key) => {

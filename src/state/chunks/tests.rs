@@ -2,6 +2,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::mvcc::Store;
+use crate::state::answer::Answer as _;
 
 const MAX_REQUEST_BYTES: usize = 1 << 20;
 
@@ -28,9 +29,9 @@ fn messages(store: &Store, request: RangeRequest, max_keys: usize) -> Vec<RangeR
     loop {
         match chunks.step(store, max_keys) {
             Ready::Nothing => {}
-            Ready::Message => messages.push(chunks.take()),
+            Ready::Message => messages.push(chunks.take().response().unwrap()),
             Ready::Last => {
-                messages.push(chunks.finish());
+                messages.push(chunks.finish().response().unwrap());
                 return messages;
             }
         }
@@ -49,7 +50,7 @@ fn sizes(store: &Store, request: &RangeRequest) -> Vec<usize> {
     merged.kvs = messages.iter().flat_map(|message| message.kvs.clone()).collect();
     let unary =
         RangeScan::new(request.clone(), store.revision(), store.compact_revision()).unwrap();
-    assert_eq!(merged, unary.run(store), "{request:?}");
+    assert_eq!(merged, unary.run(store).response().unwrap(), "{request:?}");
     messages.iter().map(|message| message.kvs.len()).collect()
 }
 

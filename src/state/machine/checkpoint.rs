@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::StateMachine;
 use super::leases::attach_lease;
+use super::versions::Versions;
 use crate::lease::Lessor;
 use crate::log::Mark;
 use crate::mvcc::{KeyRange, RangeEnd, Revision, Store};
@@ -76,14 +77,20 @@ impl StateMachine {
         let mut lessor = Lessor::restore(leases);
         let everything = KeyRange { start: Bytes::new(), end: RangeEnd::Open };
         store.scan(&everything, store.revision(), usize::MAX, usize::MAX, &mut |key, version| {
-            attach_lease(&mut lessor, &Bytes::copy_from_slice(key), &version.kv);
+            if version.lease != 0 {
+                attach_lease(&mut lessor, &Bytes::copy_from_slice(key), version.lease);
+            }
         });
         StateMachine {
             store,
             lessor,
             members: Members::restore(head.cluster_id, members, head.removed_members),
             member_id: head.member_id,
-            cluster_version: head.cluster_version,
+            versions: Versions {
+                cluster: head.cluster_version,
+                downgrade_target: head.downgrade_target,
+                set_at: head.versions_set_at,
+            },
             alarms: head.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect(),
             auth,
             applied: Mark { index: head.applied_index, term: head.applied_term },
@@ -122,12 +129,14 @@ impl StateMachine {
             compact_revision: self.store.compact_revision(),
             cluster_id: self.members.cluster_id(),
             member_id: self.member_id,
-            cluster_version: self.cluster_version.clone(),
+            cluster_version: self.versions.cluster.clone(),
             alarms: self.alarms(AlarmType::None),
             removed_members: self.members.removed(),
             installed: false,
             rolling_hash: self.rolling.0,
             token_key: self.auth.token_key().clone(),
+            downgrade_target: self.versions.downgrade_target.clone(),
+            versions_set_at: self.versions.set_at,
         }
     }
 }

@@ -3,10 +3,11 @@
 use prost::Message as _;
 
 use super::StateMachine;
+use crate::kv::ReadError;
 use crate::pb::etcdserverpb::AlarmType;
 
-/// The checksum of everything except the keys: leases, members, alarms, authentication rows and the
-/// cluster version.
+/// The checksum of everything except the keys: leases, members, alarms, authentication rows, the
+/// cluster version and the downgrade.
 #[derive(Debug)]
 pub struct RestHash {
     crc: u32,
@@ -28,15 +29,19 @@ impl RestHash {
 impl StateMachine {
     /// A checksum of the whole replicated state with all key versions. It is computed in one call:
     /// [`StateMachine::hash_of_rest`] allows steps.
-    pub fn hash(&self) -> u32 {
-        self.hash_of_rest().after(self.store.hash_kv(self.store.revision()))
+    ///
+    /// # Errors
+    /// A record cannot be read from disk.
+    pub fn hash(&self) -> Result<u32, ReadError> {
+        Ok(self.hash_of_rest().after(self.store.hash_kv(self.store.revision())?))
     }
 
     /// The part of [`StateMachine::hash`] without the keys. The hash of the keys can be computed in
     /// steps ([`crate::mvcc::Store::hash_kv_begin`]).
     pub fn hash_of_rest(&self) -> RestHash {
         let mut rest = RestHash { crc: 0, bytes: 0 };
-        rest.add(self.cluster_version.as_bytes());
+        rest.add(self.versions.cluster.as_bytes());
+        rest.add(self.versions.downgrade_target.as_bytes());
         for lease in self.lessor.iter() {
             rest.add(&lease.to_record().encode_to_vec());
         }

@@ -8,7 +8,6 @@ use crate::lease::{Lease, Lessor};
 use crate::mvcc::KeyRange;
 use crate::pb::etcdserverpb::{LeaseCheckpoint, LeaseGrantRequest, LeaseGrantResponse};
 use crate::state::response::{Effects, LeaseChange, Outcome, Response};
-use crate::state::txn;
 
 impl StateMachine {
     pub(super) fn grant(&mut self, request: LeaseGrantRequest, effects: &mut Effects) -> Outcome {
@@ -53,21 +52,18 @@ impl StateMachine {
     }
 }
 
-/// Updates the lease of `key` from its newest version `kv`.
-pub(super) fn attach_lease(lessor: &mut Lessor, key: &Bytes, kv: &Bytes) {
+/// Updates the lease of `key` to that of its newest version.
+pub(super) fn attach_lease(lessor: &mut Lessor, key: &Bytes, lease: i64) {
     // Puts with an unknown lease are refused. If a stored record has an unknown lease, the key is
     // treated as having none.
-    if lessor.attach(key, txn::decode(kv).lease).is_err() {
+    if lessor.attach(key, lease).is_err() {
         lessor.detach(key);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use prost::Message as _;
-
     use super::*;
-    use crate::pb::mvccpb::KeyValue;
 
     #[test]
     fn a_key_has_the_lease_of_its_newest_version() {
@@ -78,8 +74,7 @@ mod tests {
         let mut leases_after = |versions: &[(&'static str, i64)]| {
             for &(key, lease) in versions {
                 let key = Bytes::from_static(key.as_bytes());
-                let kv = KeyValue { key: key.clone(), lease, ..KeyValue::default() };
-                attach_lease(&mut lessor, &key, &Bytes::from(kv.encode_to_vec()));
+                attach_lease(&mut lessor, &key, lease);
             }
             ["a", "b", "c"].map(|key| lessor.lease_of(key.as_bytes()))
         };

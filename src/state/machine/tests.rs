@@ -9,7 +9,8 @@ use crate::pb::etcdserverpb::{
     LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
 };
 use crate::pb::kvorumpb::{
-    AutoCompact, LeaseExpire, LeaseRemainders, MemberChange, MemberPublish, member_change::Change,
+    AutoCompact, LeaseExpire, LeaseRemainders, MemberChange, MemberPublish, VersionsSet,
+    member_change::Change,
 };
 use crate::state::response::LeaseChange;
 
@@ -114,6 +115,12 @@ fn remainders(term: u64, left: &[(i64, i64)]) -> Request {
 
 fn change(change: Change) -> Request {
     Request::MemberChange(MemberChange { change: Some(change), ..MemberChange::default() })
+}
+
+/// Sets the cluster version and the target of a downgrade; without a target, none is enabled.
+fn versions(cluster: &str, target: &str, decided_at: u64) -> Request {
+    let (cluster_version, downgrade_target) = (cluster.to_owned(), target.to_owned());
+    Request::DowngradeInfoSet(VersionsSet { cluster_version, downgrade_target, decided_at })
 }
 
 /// A member to add.
@@ -391,6 +398,54 @@ fn alarms_are_answered_as_etcd_does() {
     assert_eq!(alarms(alarm(AlarmAction::Get, AlarmType::None)), [corrupt]);
 }
 
+#[test]
+fn the_cluster_version_and_a_downgrade_are_kept_in_the_checkpoint() {
+    let mut member = Member::new();
+    let plain = member.state.take_delta().head;
+    assert_eq!((plain.cluster_version.as_str(), plain.downgrade_target.as_str()), ("3.7.0", ""));
+    let hash = member.state.hash();
+    // Also while writes are refused.
+    member.done(alarm(AlarmAction::Activate, AlarmType::Nospace));
+    member.done(alarm(AlarmAction::Activate, AlarmType::Corrupt));
+    member.done(versions("3.6.0", "3.6.0", member.index));
+    assert!(!member.state.dirty().is_empty());
+    let set_at = member.index;
+    let delta = member.state.take_delta();
+    let (members, auth) = (delta.members, AuthStore::default());
+    let restored =
+        Restored { head: delta.head, members, leases: Vec::new(), auth, store: Store::new() };
+    member.state = StateMachine::restore(restored);
+    assert_eq!(member.state.cluster_version(), "3.6.0");
+    assert_eq!(member.state.downgrade_target(), Some("3.6.0"));
+    assert_eq!(member.state.versions_set_at(), set_at);
+    assert_ne!(member.state.hash(), hash);
+
+    member.done(versions("3.6.0", "", member.index));
+    assert_eq!((member.state.cluster_version(), member.state.downgrade_target()), ("3.6.0", None));
+    assert_eq!(member.state.take_delta().head.downgrade_target, "");
+}
+
+/// The leader waits for the members' answers before it lowers the cluster version. A client cancels
+/// the downgrade meanwhile.
+#[test]
+fn versions_that_were_decided_before_the_last_change_are_ignored() {
+    let mut member = Member::new();
+    member.done(versions("3.7.0", "3.6.0", member.index));
+    let decided_at = member.index;
+    let lowered = versions("3.6.0", "3.6.0", decided_at);
+    // Other entries do not matter.
+    member.done(put("a", 0));
+    member.done(versions("3.7.0", "", member.index));
+    assert_eq!(member.done(lowered.clone()), Response::Outdated);
+    assert_eq!((member.state.cluster_version(), member.state.downgrade_target()), ("3.7.0", None));
+
+    member.done(versions("3.7.0", "3.6.0", member.index));
+    let decided_at = member.index;
+    member.done(put("a", 0));
+    assert_eq!(member.done(versions("3.6.0", "3.6.0", decided_at)), Response::Done);
+    assert_eq!(member.state.cluster_version(), "3.6.0");
+}
+
 /// The first entry of a new leader is applied, but needs no new checkpoint.
 #[test]
 fn an_empty_entry_only_moves_the_applied_index() {
@@ -493,6 +548,19 @@ fn what_is_applied_differently_shows_in_the_rolling_hash() {
     }
 }
 
+/// Otherwise they would stop each other as corrupt during a rolling update.
+#[test]
+fn a_member_that_does_not_know_downgrades_has_the_same_rolling_hash() {
+    let (mut knows, mut ignores) = (Member::new(), Member::new());
+    let set = versions("3.7.0", "3.6.0", knows.index);
+    knows.done(set);
+    ignores.index += 1;
+    let entry = Mark { index: ignores.index, term: TERM };
+    // What such a member reads: a command without a request.
+    ignores.state.apply(entry, Command::default(), &mut Effects::default()).expect("ignored");
+    assert_eq!(knows.state.rolling_hash(), ignores.state.rolling_hash());
+}
+
 #[test]
 fn the_rolling_hash_goes_on_after_a_restart() {
     let mut member = Member::new();
@@ -512,4 +580,26 @@ fn the_rolling_hash_goes_on_after_a_restart() {
     }
     assert_ne!(member.state.rolling_hash(), 0);
     assert_eq!(member.state.rolling_hash(), restarted.state.rolling_hash());
+}
+
+#[test]
+fn an_entry_that_needs_a_damaged_value_does_not_count_as_applied() {
+    use crate::kv::{KvFile, Location};
+    let mut state = StateMachine::of_new_member();
+    let put = |state: &mut StateMachine, index, ignore_value| {
+        let put = crate::pb::etcdserverpb::PutRequest {
+            key: "k".into(),
+            ignore_value,
+            ..Default::default()
+        };
+        let command = Command { request: Some(Request::Put(put)), ..Command::default() };
+        state.apply(Mark { index, term: 1 }, command, &mut Effects::default())
+    };
+    put(&mut state, 2, false).unwrap();
+    let file = std::sync::Arc::new(KvFile::simulated("damaged".into()));
+    let place = Place::new(&file, Location::plain(0, b"written"));
+    state.store_mut().move_to(b"k", Revision::new(2, 0), place);
+    let before = state.head();
+    assert!(matches!(put(&mut state, 3, true), Err(Error::Unreadable(_))));
+    assert_eq!(state.head(), before);
 }

@@ -2,7 +2,8 @@
 
 use std::cmp::Ordering;
 
-use super::store::{Reads, decode};
+use super::store::{Reads, value_of};
+use crate::error::Error;
 use crate::mvcc::{KeyRange, RangeEnd, Version};
 use crate::pb::etcdserverpb::Compare;
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -12,7 +13,10 @@ pub(super) const COMPARE_STEP_KEYS: usize = 256;
 
 /// Whether a compare is true for every key in its range. If there are no keys, it is evaluated once
 /// for a missing key.
-pub(super) fn holds(store: &impl Reads, compare: &Compare) -> bool {
+///
+/// # Errors
+/// [`Error::Unreadable`]: a value is on disk and cannot be read.
+pub(super) fn holds(store: &impl Reads, compare: &Compare) -> Result<bool, Error> {
     let at = store.revision();
     let mut range = KeyRange::from_wire(compare.key.clone(), compare.range_end.clone());
     if range.end == RangeEnd::Single {
@@ -20,40 +24,42 @@ pub(super) fn holds(store: &impl Reads, compare: &Compare) -> bool {
     }
     let mut found = false;
     loop {
-        let mut all = true;
+        let mut all = Ok(true);
         let resume = store.scan(&range, at, COMPARE_STEP_KEYS, usize::MAX, &mut |_, version| {
             found = true;
-            all = all && holds_for(compare, Some(version));
+            if all == Ok(true) {
+                all = holds_for(compare, Some(version));
+            }
         });
         match resume {
-            _ if !all => return false,
+            _ if all != Ok(true) => return all,
             Some(key) => range.start = key,
-            None => return found || holds_for(compare, None),
+            None => return if found { all } else { holds_for(compare, None) },
         }
     }
 }
 
 /// All numbers of a missing key are 0. A value compare with a missing key is always false, even
 /// "not equal".
-fn holds_for(compare: &Compare, version: Option<&Version>) -> bool {
+fn holds_for(compare: &Compare, version: Option<&Version>) -> Result<bool, Error> {
     let compared =
         |number: fn(&Version) -> i64| version.map_or(0, number).cmp(&given_number(compare));
     let ordering = match CompareTarget::try_from(compare.target) {
         Ok(CompareTarget::Value) => {
-            let Some(version) = version else { return false };
+            let Some(version) = version else { return Ok(false) };
             let given = match &compare.target_union {
                 Some(TargetUnion::Value(value)) => &value[..],
                 _ => &[],
             };
-            decode(&version.kv).value[..].cmp(given)
+            value_of(version)?[..].cmp(given)
         }
-        Ok(CompareTarget::Lease) => compared(|version| decode(&version.kv).lease),
+        Ok(CompareTarget::Lease) => compared(|version| version.lease),
         Ok(CompareTarget::Create) => compared(|version| version.create_revision),
         Ok(CompareTarget::Mod) => compared(|version| version.revision.main),
         Ok(CompareTarget::Version) => compared(|version| version.version),
         Err(_) => Ordering::Equal,
     };
-    has_result(compare, ordering)
+    Ok(has_result(compare, ordering))
 }
 
 /// The number to compare with; 0 if it is missing or belongs to another target.

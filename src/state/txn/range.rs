@@ -4,13 +4,13 @@
 //! steps, because all steps read the same revision. The caller must keep this revision from being
 //! compacted.
 
-use bytes::Bytes;
-
 use super::rows::Rows;
 use super::store::Reads;
 use crate::error::Error;
+use crate::kv::Kv;
 use crate::mvcc::KeyRange;
-use crate::pb::etcdserverpb::{RangeRequest, RangeResponse};
+use crate::pb::etcdserverpb::RangeRequest;
+use crate::state::answer::RangeAnswer;
 use crate::state::header;
 
 /// Maximum number of changes that the store may examine to count the keys at an older revision. If
@@ -113,9 +113,9 @@ impl RangeScan {
         };
         let mut seen = 0_u64;
         let rows = &mut self.rows;
-        let resume = store.scan(&self.rest, self.at, max, max_keys.max(1), &mut |_, version| {
+        let resume = store.scan(&self.rest, self.at, max, max_keys.max(1), &mut |key, version| {
             seen = seen.saturating_add(1);
-            rows.offer(version);
+            rows.offer(key, version);
         });
         if !known {
             self.count = self.count.saturating_add(seen);
@@ -133,7 +133,7 @@ impl RangeScan {
     }
 
     /// Reads the whole range in one call.
-    pub(in crate::state) fn run(mut self, store: &impl Reads) -> RangeResponse {
+    pub(in crate::state) fn run(mut self, store: &impl Reads) -> RangeAnswer {
         while self.step(store, usize::MAX) == Step::More {}
         self.finish()
     }
@@ -144,20 +144,21 @@ impl RangeScan {
     }
 
     /// Takes the first `max` rows found so far, to send them before the rest. Use it only for a
-    /// range that passed [`crate::state::check::check_range_stream`]. For other ranges it returns
-    /// nothing until the range is finished.
-    pub fn take_kvs(&mut self, max: usize) -> Vec<Bytes> {
+    /// range that passed [`crate::state::check::check_range_stream`]. Other ranges are not sorted
+    /// yet.
+    pub fn take_kvs(&mut self, max: usize) -> Vec<Kv> {
         self.rows.take_kvs(max)
     }
 
     /// Returns the response, after the last step.
-    pub fn finish(self) -> RangeResponse {
-        let (kvs, more) = self.rows.finish();
-        RangeResponse {
+    pub fn finish(self) -> RangeAnswer {
+        let (kvs, more, by_value) = self.rows.finish();
+        RangeAnswer {
             header: header(self.header_revision),
             kvs,
             more,
             count: i64::try_from(self.count).unwrap_or(i64::MAX),
+            by_value,
         }
     }
 }

@@ -5,11 +5,12 @@
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::store::decode;
+use crate::kv::Kv;
 use crate::mvcc::Version;
 use crate::pb::etcdserverpb::RangeRequest;
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::mvccpb::KeyValue;
+use crate::state::by_value::ByValue;
 use crate::state::check::{has_default_order, has_revision_filters};
 
 /// Number of extra rows that a sorted range collects before it drops those that cannot be in the
@@ -27,10 +28,13 @@ pub(super) struct Rows {
     /// Number of accepted rows, including those that [`Rows::take_kvs`] has already returned.
     taken: usize,
     /// Without sorting: the rows of the response, at most `limit`.
-    pub(super) kvs: Vec<Bytes>,
+    pub(super) kvs: Vec<Kv>,
     /// With sorting: the rows that may still be among the first `limit`.
     pub(super) ranked: Vec<Ranked>,
     more: bool,
+    /// With sorting by value: the version of each row in `kvs`. They are sorted later, because values
+    /// may be on disk.
+    versions: Vec<Kv>,
 }
 
 /// How to sort the rows and apply the limit.
@@ -49,8 +53,7 @@ enum Order {
 #[derive(Debug)]
 pub(super) struct Ranked {
     number: i64,
-    value: Bytes,
-    kv: Bytes,
+    kv: Kv,
 }
 
 impl Rows {
@@ -80,6 +83,7 @@ impl Rows {
             kvs: Vec::new(),
             ranked: Vec::new(),
             more: false,
+            versions: Vec::new(),
         }
     }
 
@@ -100,7 +104,7 @@ impl Rows {
         }
     }
 
-    pub(super) fn offer(&mut self, version: &Version) {
+    pub(super) fn offer(&mut self, key: &[u8], version: &Version) {
         if self.request.count_only || self.more || self.is_filtered_out(version) {
             return;
         }
@@ -111,16 +115,16 @@ impl Rows {
                     return;
                 }
                 self.taken += 1;
-                self.kvs.push(version.kv.clone());
+                self.kvs.push(self.row(key, version));
             }
             Order::CutThenSort(target) => {
                 self.taken += 1;
-                self.ranked.push(Ranked::new(target, self.taken, version));
+                self.rank(target, key, version);
                 self.more = self.taken > self.limit;
             }
             Order::SortThenCut { target, .. } => {
                 self.taken = self.taken.saturating_add(1);
-                self.ranked.push(Ranked::new(target, self.taken, version));
+                self.rank(target, key, version);
                 let keep = self.limit.saturating_add(1);
                 if self.ranked.len() >= keep.saturating_mul(2).saturating_add(SORT_SLACK_ROWS) {
                     self.sort();
@@ -128,6 +132,27 @@ impl Rows {
                 }
             }
         }
+    }
+
+    /// The record for the response.
+    fn row(&self, key: &[u8], version: &Version) -> Kv {
+        if self.request.keys_only { without_value(key, version) } else { version.kv.clone() }
+    }
+
+    /// Adds a row that is to be sorted. Its place in key order is the number of accepted rows.
+    fn rank(&mut self, target: SortTarget, key: &[u8], version: &Version) {
+        let kv = self.row(key, version);
+        let number = match target {
+            SortTarget::Key => i64::try_from(self.taken).unwrap_or(i64::MAX),
+            SortTarget::Version => version.version,
+            SortTarget::Create => version.create_revision,
+            SortTarget::Mod => version.revision.main,
+            SortTarget::Value => {
+                self.kvs.push(kv);
+                return self.versions.push(version.kv.clone());
+            }
+        };
+        self.ranked.push(Ranked { number, kv });
     }
 
     fn is_filtered_out(&self, version: &Version) -> bool {
@@ -144,23 +169,35 @@ impl Rows {
                 ))
     }
 
+    fn is_descending(&self) -> bool {
+        matches!(self.order, Order::SortThenCut { descending: true, .. })
+    }
+
     /// Rows with equal sort keys stay in key order. (In etcd their order is undefined.)
     fn sort(&mut self) {
-        let descending = matches!(self.order, Order::SortThenCut { descending: true, .. });
+        let descending = self.is_descending();
         self.ranked.sort_by(|left, right| {
-            let ascending =
-                left.number.cmp(&right.number).then_with(|| left.value.cmp(&right.value));
+            let ascending = left.number.cmp(&right.number);
             if descending { ascending.reverse() } else { ascending }
         });
     }
 
-    pub(super) fn take_kvs(&mut self, max: usize) -> Vec<Bytes> {
+    pub(super) fn take_kvs(&mut self, max: usize) -> Vec<Kv> {
         let rest = self.kvs.split_off(max.min(self.kvs.len()));
-        let kvs = std::mem::replace(&mut self.kvs, rest);
-        if self.request.keys_only { kvs.iter().map(without_value).collect() } else { kvs }
+        std::mem::replace(&mut self.kvs, rest)
     }
 
-    pub(super) fn finish(mut self) -> (Vec<Bytes>, bool) {
+    /// The rows, whether there are more, and how they are yet to be sorted and cut.
+    pub(super) fn finish(mut self) -> (Vec<Kv>, bool, Option<Box<ByValue>>) {
+        if !self.versions.is_empty() {
+            let (descending, limit) = (self.is_descending(), self.limit);
+            let more = self.kvs.len() > limit;
+            return (
+                self.kvs,
+                more,
+                Some(Box::new(ByValue { versions: self.versions, descending, limit })),
+            );
+        }
         if self.order != Order::AsStored {
             self.sort();
             self.more = self.ranked.len() > self.limit;
@@ -168,31 +205,20 @@ impl Rows {
             self.kvs = std::mem::take(&mut self.ranked).into_iter().map(|row| row.kv).collect();
         }
         let kvs = self.take_kvs(usize::MAX);
-        (kvs, self.more)
+        (kvs, self.more, None)
     }
 }
 
-impl Ranked {
-    /// `place` is the row's position in key order.
-    fn new(target: SortTarget, place: usize, version: &Version) -> Ranked {
-        let mut value = Bytes::new();
-        let number = match target {
-            SortTarget::Key => i64::try_from(place).unwrap_or(i64::MAX),
-            SortTarget::Version => version.version,
-            SortTarget::Create => version.create_revision,
-            SortTarget::Mod => version.revision.main,
-            SortTarget::Value => {
-                value = decode(&version.kv).value;
-                0
-            }
-        };
-        Ranked { number, value, kv: version.kv.clone() }
-    }
-}
-
-/// A stored record without its value. (etcd 3.7 also drops the lease here; etcd up to 3.6 and
+/// The record of a version without its value. (etcd 3.7 also drops the lease here; etcd up to 3.6 and
 /// kvorum keep it.)
-fn without_value(kv: &Bytes) -> Bytes {
-    let record = KeyValue { value: Bytes::new(), ..decode(kv) };
-    record.encode_to_vec().into()
+fn without_value(key: &[u8], version: &Version) -> Kv {
+    let record = KeyValue {
+        key: Bytes::copy_from_slice(key),
+        create_revision: version.create_revision,
+        mod_revision: version.revision.main,
+        version: version.version,
+        value: Bytes::new(),
+        lease: version.lease,
+    };
+    Kv::Memory(record.encode_to_vec().into())
 }

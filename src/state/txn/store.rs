@@ -4,6 +4,8 @@
 use bytes::Bytes;
 use prost::Message as _;
 
+use crate::error::Error;
+use crate::kv::Kv;
 use crate::mvcc::{KeyRange, Store, Version, WriteTxn};
 use crate::pb::mvccpb::KeyValue;
 
@@ -39,9 +41,9 @@ pub trait Writes {
     /// The store, for reads. They see earlier writes.
     fn store(&self) -> &Self::Store;
     /// Puts a key and returns the previous version.
-    fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Option<Bytes>;
+    fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Option<Kv>;
     /// Deletes keys and returns their last versions in key order.
-    fn delete_range(&mut self, range: &KeyRange) -> Vec<Bytes>;
+    fn delete_range(&mut self, range: &KeyRange) -> Vec<Kv>;
 }
 
 impl Reads for Store {
@@ -80,11 +82,11 @@ impl Writes for WriteTxn<'_> {
         self.store()
     }
 
-    fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Option<Bytes> {
+    fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Option<Kv> {
         self.put(key, value, lease)
     }
 
-    fn delete_range(&mut self, range: &KeyRange) -> Vec<Bytes> {
+    fn delete_range(&mut self, range: &KeyRange) -> Vec<Kv> {
         self.delete_range(range)
     }
 }
@@ -95,4 +97,13 @@ pub(in crate::state) fn decode(kv: &Bytes) -> KeyValue {
     let record = KeyValue::decode(kv.clone());
     debug_assert!(record.is_ok(), "a stored record does not decode");
     record.unwrap_or_default()
+}
+
+/// Reads the value of a version. Blocks if it is on disk.
+///
+/// # Errors
+/// [`Error::Unreadable`].
+pub(super) fn value_of(version: &Version) -> Result<Bytes, Error> {
+    let kv = version.kv.read().map_err(|error| Error::Unreadable(error.to_string()))?;
+    Ok(decode(&kv).value)
 }

@@ -6,15 +6,48 @@ use prost::Message as _;
 use super::compare::COMPARE_STEP_KEYS;
 use super::rows::{Rows, SORT_SLACK_ROWS};
 use super::*;
+use crate::kv::Kv;
 use crate::mvcc::{RangeEnd, Revision, Store, Version};
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::pb::etcdserverpb::{Compare, RangeResponse};
+use crate::pb::etcdserverpb::response_op::Response;
+use crate::pb::etcdserverpb::{
+    Compare, DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse,
+};
 use crate::pb::mvccpb::KeyValue;
+use crate::state::answer::Answer;
 
 fn range(store: &impl Reads, request: &RangeRequest) -> Result<RangeResponse, Error> {
     let scan = RangeScan::new(request.clone(), store.revision(), store.compact_revision())?;
-    Ok(scan.run(store))
+    Ok(sent(scan.run(store)))
+}
+
+/// The message for the client.
+fn sent<A: Answer>(answer: A) -> A::Response {
+    answer.response().expect("records that can be read")
+}
+
+fn apply_put(
+    write: &mut impl Writes,
+    request: &PutRequest,
+    lease_exists: &dyn Fn(i64) -> bool,
+) -> Result<PutResponse, Error> {
+    super::apply_put(write, request, lease_exists).map(sent)
+}
+
+fn apply_delete_range(
+    write: &mut impl Writes,
+    request: &DeleteRangeRequest,
+) -> DeleteRangeResponse {
+    sent(super::apply_delete_range(write, request))
+}
+
+fn apply_txn(
+    write: &mut impl Writes,
+    request: &TxnRequest,
+    lease_exists: &dyn Fn(i64) -> bool,
+) -> Result<TxnResponse, Error> {
+    super::apply_txn(write, request, lease_exists).map(sent)
 }
 
 /// A simple store without optimizations, as a model.
@@ -102,7 +135,7 @@ impl Writes for Plain {
         self
     }
 
-    fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Option<Bytes> {
+    fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Option<Kv> {
         let revision = Revision::new(self.revision + 1, self.changes);
         let before = self.get(&key).cloned();
         let create_revision = before.as_ref().map_or(revision.main, |old| old.create_revision);
@@ -115,12 +148,12 @@ impl Writes for Plain {
             value,
             lease,
         };
-        let kv = record.encode_to_vec().into();
-        self.change(&key, Some(Version { revision, create_revision, version, kv }));
+        let kv = Kv::Memory(record.encode_to_vec().into());
+        self.change(&key, Some(Version { revision, create_revision, version, lease, kv }));
         before.map(|old| old.kv)
     }
 
-    fn delete_range(&mut self, range: &KeyRange) -> Vec<Bytes> {
+    fn delete_range(&mut self, range: &KeyRange) -> Vec<Kv> {
         let mut found = Vec::new();
         self.scan(range, self.revision(), usize::MAX, usize::MAX, &mut |key, version| {
             found.push((Bytes::copy_from_slice(key), version.kv.clone()));
@@ -130,6 +163,11 @@ impl Writes for Plain {
         }
         found.into_iter().map(|(_, kv)| kv).collect()
     }
+}
+
+/// The bytes of records.
+fn taken(kvs: Vec<Kv>) -> Vec<Bytes> {
+    kvs.iter().map(|kv| kv.read().unwrap()).collect()
 }
 
 fn no_lease(_: i64) -> bool {
@@ -230,7 +268,7 @@ fn a_put_keeps_what_it_is_told_to() {
     assert_eq!(store, Plain::new());
 
     apply_put(&mut store, &leased, &|id| id == 7).unwrap();
-    let stored = |store: &Plain| decode(&store.get(b"k").unwrap().kv);
+    let stored = |store: &Plain| decode(&store.get(b"k").unwrap().kv.read().unwrap());
     apply_put(&mut store, &ignoring, &no_lease).unwrap();
     assert_eq!((&stored(&store).value[..], stored(&store).lease), (&b"v"[..], 0));
     apply_put(&mut store, &leased, &|id| id == 7).unwrap();
@@ -444,7 +482,7 @@ fn compares_hold_as_in_etcd() {
         ),
     ];
     for (compare, expected) in table {
-        assert_eq!(holds(&store, &compare), expected, "{compare:?}");
+        assert_eq!(holds(&store, &compare), Ok(expected), "{compare:?}");
     }
 }
 
@@ -457,9 +495,9 @@ fn a_compare_over_many_keys_sees_the_last_one() {
     let mut request =
         compare("k", CompareTarget::Value, CompareResult::Equal, TargetUnion::Value(bytes("v")));
     request.range_end = bytes("l");
-    assert!(holds(&store, &request));
+    assert_eq!(holds(&store, &request), Ok(true));
     store.put(bytes("k99999"), bytes("w"), 0);
-    assert!(!holds(&store, &request));
+    assert_eq!(holds(&store, &request), Ok(false));
 }
 
 #[test]
@@ -634,7 +672,7 @@ fn a_read_only_transaction_answers_as_if_applied() {
             apply_put(&mut written, &put_request("z", "new"), &no_lease).unwrap();
         }
         assert_eq!(written.revision() > store.revision(), keys_per_step < usize::MAX);
-        assert_eq!(Ok(scan.finish()), applied);
+        assert_eq!(Ok(sent(scan.finish())), applied);
     }
     assert_eq!(applied.unwrap().responses.len(), 2);
     let request = TxnRequest {
@@ -655,7 +693,7 @@ fn a_limited_range_stops_where_it_has_enough() {
     let mut scan = RangeScan::new(request.clone(), store.revision, store.compacted).unwrap();
     assert_eq!(scan.step(&store, 8), Step::More);
     assert_eq!(scan.step(&store, 8), Step::Done);
-    let response = scan.finish();
+    let response = sent(scan.finish());
     assert_eq!((response.kvs.len(), response.count, response.more), (10, 1000, true));
 
     // If the count is unknown, the scan reads the whole range.
@@ -666,7 +704,7 @@ fn a_limited_range_stops_where_it_has_enough() {
         steps += 1;
     }
     assert_eq!(steps, 10);
-    assert_eq!(scan.finish(), response);
+    assert_eq!(sent(scan.finish()), response);
 }
 
 #[test]
@@ -677,9 +715,9 @@ fn a_range_in_steps_reads_one_revision() {
     apply_delete_range(&mut store, &delete_request("\0", "\0"));
     store.put(bytes("e"), bytes("!"), 0);
     store.commit();
-    assert_eq!(pairs(&scan.take_kvs(usize::MAX)), ["a=4"]);
+    assert_eq!(pairs(&taken(scan.take_kvs(usize::MAX))), ["a=4"]);
     while scan.step(&store, 1) == Step::More {}
-    let response = scan.finish();
+    let response = sent(scan.finish());
     assert_eq!(pairs(&response.kvs), ["b=2", "d=0"]);
     assert_eq!((response.count, response.header), (3, header(7)));
 }
@@ -693,7 +731,7 @@ fn plain_range(store: &Plain, request: &RangeRequest) -> RangeResponse {
         .keys()
         .filter(|key| span.contains(key))
         .filter_map(|key| store.at(key, at))
-        .map(|version| KeyValue::decode(version.kv.clone()).unwrap())
+        .map(|version| KeyValue::decode(version.kv.read().unwrap()).unwrap())
         .collect();
     let count = kvs.len() as i64;
     if request.count_only {
@@ -855,7 +893,7 @@ proptest! {
         prop_assert_eq!(range(&store, &request).unwrap(), expected.clone());
         let mut scan = RangeScan::new(request, store.revision, store.compacted).unwrap();
         while scan.step(&store, step) == Step::More {}
-        prop_assert_eq!(scan.finish(), expected);
+        prop_assert_eq!(sent(scan.finish()), expected);
     }
 
 }
@@ -868,6 +906,7 @@ proptest! {
         values in prop::collection::vec(0..50_u8, SORT_SLACK_ROWS..2 * SORT_SLACK_ROWS),
         limit in 1..20_i64,
         sort_order in 1..3_i32,
+        sort_target in prop::sample::select(vec![SortTarget::Value, SortTarget::Key]),
     ) {
         let mut store = Plain::new();
         for (number, value) in values.iter().enumerate() {
@@ -876,7 +915,7 @@ proptest! {
         store.commit();
         let request = RangeRequest {
             sort_order,
-            sort_target: SortTarget::Value as i32,
+            sort_target: sort_target as i32,
             limit,
             ..all()
         };
@@ -886,11 +925,13 @@ proptest! {
             store.revision,
             usize::MAX,
             usize::MAX,
-            &mut |_, version| rows.offer(version),
+            &mut |key, version| rows.offer(key, version),
         );
         prop_assert!(rows.ranked.len() < SORT_SLACK_ROWS + 2 * 21);
         let expected = plain_range(&store, &request);
-        prop_assert_eq!(rows.finish(), (expected.kvs, expected.more));
+        let (kvs, more, by_value) = rows.finish();
+        let kvs = by_value.map_or(Ok(kvs.clone()), |order| order.sort(kvs)).unwrap();
+        prop_assert_eq!((taken(kvs), more), (expected.kvs, expected.more));
     }
 
     #[test]
@@ -910,7 +951,7 @@ proptest! {
             let request = RangeRequest { revision, ..all() };
             let mut scan = RangeScan::new(request.clone(), store.revision(), -1).unwrap();
             while scan.step(&store, 2) == Step::More {}
-            prop_assert_eq!(scan.finish(), range(&plain, &request).unwrap());
+            prop_assert_eq!(sent(scan.finish()), range(&plain, &request).unwrap());
         }
     }
 }

@@ -169,14 +169,14 @@ fn keys() -> Vec<Case> {
     let compare = TxnRequest { compare: vec![compare], ..Default::default() };
     cases.extend(transactions(compare).map(|txn| case("KV/Txn", READ, txn)));
 
-    // Without operations, there is nothing to be allowed: etcd asks for no user. kvorum does if the
-    // transaction goes through the log, so that nobody fills the disk with them.
+    // Without operations, there is nothing to be allowed: nobody needs a user. In kvorum that is not so
+    // if the transaction goes through the log, so that nobody fills the disk with them.
     let old_is_refused =
         [Allowed, BadToken, BadToken, OldToken, Allowed, Allowed, Allowed, Allowed];
     let old_is_allowed = [Allowed, BadToken, BadToken, Allowed, Allowed, Allowed, Allowed, Allowed];
     let nested = txn(vec![Operation::RequestTxn(txn(vec![]))]);
     cases.extend([
-        case("KV/Txn", old_is_refused, txn(vec![])).but_kvorum(old_is_allowed),
+        case("KV/Txn", old_is_refused, txn(vec![])),
         case("KV/Txn", old_is_allowed, nested).but_kvorum(ANY_USER),
     ]);
 

@@ -6,17 +6,18 @@
 //!                                         bytes of the answer use link m2→m1
 //! ```
 //!
-//! Members advertise the address of the proxy. All connections come from 127.0.0.1, and the kernel
-//! shows which process opened them: `/proc/net/tcp` has the inode of the socket, and
-//! `/proc/<pid>/fd` has its owner. So neither root nor network namespaces are needed.
+//! Members advertise the address of the proxy. All connections come from 127.0.0.1, and `sender` finds
+//! out which process opened them. So neither root nor network namespaces are needed.
 //!
 //! A cut link forwards nothing and reports nothing, like a network that lost a route: connections
 //! stay open, and bytes that were already received are held. When the link is repaired, the caller
 //! chooses whether these bytes arrive late or the connections are reset.
 
+#[path = "../../../src/testing/process/sender.rs"]
+mod sender;
+
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -88,12 +89,8 @@ impl Links {
 
     /// The member whose socket this is.
     fn owner(&self, address: SocketAddr) -> Option<usize> {
-        let inode = inode_of(address)?;
-        let target = format!("socket:[{inode}]");
-        let pids = self.pids.iter().map(|pid| pid.load(Ordering::Relaxed));
-        pids.enumerate()
-            .find(|(_, pid)| *pid != 0 && holds(*pid, &target))
-            .map(|(member, _)| member)
+        let pids: Vec<u32> = self.pids.iter().map(|pid| pid.load(Ordering::Relaxed)).collect();
+        sender::find(address, &pids)
     }
 
     /// Passes connections on to `member`, until the task is dropped.
@@ -149,22 +146,4 @@ async fn pump(
         }
         output.write_all(&buffer[..length]).await?;
     }
-}
-
-/// The inode of the socket with this local address.
-fn inode_of(address: SocketAddr) -> Option<u64> {
-    let SocketAddr::V4(address) = address else { return None };
-    let ip = u32::from_ne_bytes(address.ip().octets());
-    let local = format!("{ip:08X}:{:04X}", address.port());
-    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-    let line = table.lines().find(|line| line.split_whitespace().nth(1) == Some(&local))?;
-    line.split_whitespace().nth(9)?.parse().ok().filter(|inode| *inode != 0)
-}
-
-/// Whether a process holds such a file.
-fn holds(pid: u32, target: &str) -> bool {
-    let Ok(files) = std::fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-    files
-        .flatten()
-        .any(|file| std::fs::read_link(file.path()).is_ok_and(|link| link == Path::new(target)))
 }

@@ -38,7 +38,10 @@ fn etcd_keeps_its_promises() {
         return;
     };
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("etcd-{}", std::process::id()));
-    let mut campaign = Command::new(env!("CARGO_BIN_EXE_kvorum-chaos"));
+    // Cargo has no variable with the path of an example, and `--test` does not build it.
+    let mut campaign = Command::new(env!("CARGO"));
+    campaign.args(["run", "--quiet", "--locked", "--example", "kvorum-chaos", "--target-dir"]);
+    campaign.arg(Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap()).arg("--");
     campaign.arg("--server").arg(server).arg("--dir").arg(&dir);
     campaign.args(["--keep", "--duration", SECONDS, "--without", "snapshot,replace"]);
     let output = campaign.output().unwrap();

@@ -52,12 +52,16 @@ impl Names {
         self.dns.len() + self.emails.len() + self.uris.len() + self.ips.len()
     }
 
+    /// The IP addresses. Those of IPv4 that are written as IPv6 are converted.
+    pub(super) fn ip_addresses(&self) -> Vec<IpAddr> {
+        self.ips.iter().filter_map(|ip| ip_address(ip)).collect()
+    }
+
     /// Whether the certificate is for this host name or IP address, as Go's `VerifyHostname`.
     pub(super) fn is_for(&self, host: &str) -> bool {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         if let Ok(address) = bare.parse::<IpAddr>() {
-            let address = address.to_canonical();
-            return self.ips.iter().any(|ip| ip_address(ip) == Some(address));
+            return self.ip_addresses().contains(&address.to_canonical());
         }
         let host = host.to_ascii_lowercase();
         let is_valid = is_hostname(host.strip_suffix('.').unwrap_or(&host), false);

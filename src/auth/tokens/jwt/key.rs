@@ -12,6 +12,9 @@ use x509_parser::pem::Pem;
 
 use crate::error::Error;
 
+/// Marks an encrypted key, in the label of a PEM block or in the headers of an old one.
+const ENCRYPTED: &[u8] = b"ENCRYPTED";
+
 /// A value of `sign-method`.
 #[derive(Clone, Copy)]
 pub(super) enum Method {
@@ -74,7 +77,17 @@ impl Key {
             Method::Ed25519 => &signature::ED25519,
         };
         let refused = |name| {
+            let is_encrypted = [private, public]
+                .into_iter()
+                .flatten()
+                .any(|pem| pem.windows(ENCRYPTED.len()).any(|part| part == ENCRYPTED));
             move |why| {
+                if is_encrypted {
+                    return format!(
+                        "the key in {name} is encrypted, and a server cannot ask for its password. \
+                         Decrypt it with `openssl pkey -in KEY -out PLAIN-KEY`"
+                    );
+                }
                 format!(
                     "{name} has no suitable key ({why}); use an unencrypted PEM file with a key for \
                      sign-method. RSA keys need 2048 to 8192 bits"

@@ -4,6 +4,8 @@
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::Instant;
 
 use aws_lc_rs::encoding::{AsDer, EcPrivateKeyRfc5915Der, Pkcs8V1Der, PublicKeyX509Der};
 use aws_lc_rs::rsa::KeySize;
@@ -14,6 +16,8 @@ use super::super::tests::{clock, mutated, parse_seconds, tampered};
 use super::*;
 
 const NOW: u64 = 1_800_000_000;
+/// How long a test waits for what must happen.
+const PATIENCE: Duration = Duration::from_secs(30);
 const METHODS: [&str; 13] = [
     "HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256",
     "ES384", "ES512", "EdDSA",
@@ -218,6 +222,9 @@ fn unsuitable_keys_are_refused() {
     let public = write(dir.path(), "public", &public[0]);
     let other = write(dir.path(), "other", &new_key("ES256").1[0]);
     let text = write(dir.path(), "text", "no key");
+    let label = "ENCRYPTED PRIVATE KEY";
+    let pem = format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n");
+    let encrypted = write(dir.path(), "encrypted", &pem);
     for (options, named) in [
         (
             format!("ES256,priv-key={private},pub-key={other}"),
@@ -226,6 +233,7 @@ fn unsuitable_keys_are_refused() {
         (format!("ES384,priv-key={private}"), "priv-key has no suitable key"),
         (format!("RS256,pub-key={public}"), "pub-key has no suitable key"),
         (format!("ES256,priv-key={public}"), "priv-key has no suitable key"),
+        (format!("EdDSA,priv-key={encrypted}"), "the key in priv-key is encrypted"),
         (format!("EdDSA,priv-key={text}"), "priv-key has no suitable key (no PEM block)"),
     ] {
         let error = load(&format!("sign-method={options}"), clock(NOW).1).err().unwrap();
@@ -241,7 +249,7 @@ fn changed_key_files_are_read_again() {
     let tokens = load(&format!("sign-method=ES256,priv-key={path}"), clock).unwrap();
     let old = tokens.issue("alice", 1).unwrap();
     let is_valid_later = |token: &str| {
-        now.fetch_add(1, Ordering::Relaxed);
+        tokens.keys.refresh();
         tokens.verify(token).is_some()
     };
 
@@ -249,7 +257,49 @@ fn changed_key_files_are_read_again() {
     assert!(is_valid_later(&old), "an invalid file leaves the old key");
     fs::remove_file(&path).unwrap();
     assert!(is_valid_later(&old), "a missing file leaves the old key");
-    fs::write(&path, &new_key("ES256").0[0]).unwrap();
+    // The kernel's clock for files can stand still for milliseconds, so each key is in a new file.
+    let replace = || {
+        let new = write(dir.path(), "new", &new_key("ES256").0[0]);
+        fs::rename(new, &path).unwrap();
+    };
+    replace();
     assert!(!is_valid_later(&old));
-    assert!(is_valid_later(&tokens.issue("alice", 1).unwrap()));
+    let new = tokens.issue("alice", 1).unwrap();
+    assert!(is_valid_later(&new));
+
+    // A request starts the check.
+    replace();
+    now.fetch_add(1, Ordering::Relaxed);
+    let deadline = Instant::now() + PATIENCE;
+    while tokens.verify(&new).is_some() {
+        assert!(Instant::now() < deadline, "the changed key is not in use");
+        thread::yield_now();
+    }
+}
+
+#[test]
+fn a_file_system_that_hangs_delays_nobody() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = write(dir.path(), "private", &new_key("ES256").0[0]);
+    let (now, clock) = clock(NOW);
+    let tokens = Arc::new(load(&format!("sign-method=ES256,priv-key={path}"), clock).unwrap());
+    let old = tokens.issue("alice", 1).unwrap();
+    // Whoever opens a pipe waits until another process writes to it.
+    fs::remove_file(&path).unwrap();
+    let made = std::process::Command::new("mkfifo").arg(&path).status().unwrap();
+    assert!(made.success());
+
+    let (answer, answers) = std::sync::mpsc::channel();
+    let caller = Arc::clone(&tokens);
+    thread::spawn(move || {
+        for _ in 0..3 {
+            now.fetch_add(1, Ordering::Relaxed);
+            answer.send(caller.verify(&old).is_some()).unwrap();
+        }
+    });
+    for _ in 0..3 {
+        assert_eq!(answers.recv_timeout(PATIENCE), Ok(true));
+    }
+    // Writing waits for the reader, which then sees an invalid key.
+    fs::write(&path, "no key").unwrap();
 }

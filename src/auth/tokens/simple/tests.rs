@@ -12,7 +12,7 @@ fn secret(_: &str) -> Option<Vec<u8>> {
 
 #[test]
 fn a_token_has_its_user_and_index() {
-    let tokens = SimpleTokens::new(TTL, clock(NOW).1);
+    let tokens = SimpleTokens::new(TTL, clock(NOW).1, clock(0).1);
     for (user, index) in [("root", 0), ("jörg.x", 17), ("", u64::MAX)] {
         let token = tokens.issue(user, index, b"secret").unwrap();
         assert_eq!(SimpleTokens::index_of(&token), Some(index));
@@ -25,14 +25,14 @@ fn a_token_has_its_user_and_index() {
 
 #[test]
 fn an_empty_secret_verifies_nothing() {
-    let tokens = SimpleTokens::new(TTL, clock(NOW).1);
+    let tokens = SimpleTokens::new(TTL, clock(NOW).1, clock(0).1);
     let token = tokens.issue("root", 1, b"").unwrap();
     assert_eq!(tokens.verify(&token, |_| Some(Vec::new())), None);
 }
 
 #[test]
 fn a_changed_token_is_refused() {
-    let tokens = SimpleTokens::new(TTL, clock(NOW).1);
+    let tokens = SimpleTokens::new(TTL, clock(NOW).1, clock(0).1);
     let token = tokens.issue("alice", 1234, b"secret").unwrap();
     for changed in tampered(&token) {
         assert_eq!(tokens.verify(&changed, secret), None, "{changed}");
@@ -44,7 +44,7 @@ fn a_changed_token_is_refused() {
 
 #[test]
 fn no_text_causes_a_panic() {
-    let tokens = SimpleTokens::new(TTL, clock(NOW).1);
+    let tokens = SimpleTokens::new(TTL, clock(NOW).1, clock(0).1);
     let token = tokens.issue("alice", 1234, b"secret").unwrap();
     for seed in 0..20_000 {
         let changed = mutated(&token, seed);
@@ -55,8 +55,8 @@ fn no_text_causes_a_panic() {
 
 #[test]
 fn the_ttl_begins_again_with_each_use() {
-    let (now, clock) = clock(NOW);
-    let tokens = SimpleTokens::new(TTL, clock);
+    let (now, monotonic) = clock(0);
+    let tokens = SimpleTokens::new(TTL, clock(NOW).1, monotonic);
     let token = tokens.issue("alice", 1, b"secret").unwrap();
     let unused = tokens.issue("bob", 1, b"secret").unwrap();
     for _ in 0..3 {
@@ -70,11 +70,44 @@ fn the_ttl_begins_again_with_each_use() {
 }
 
 #[test]
-fn a_token_from_the_future_counts_as_new() {
-    let ahead = SimpleTokens::new(TTL, clock(NOW + 1000).1);
+fn a_clock_that_is_set_ends_no_token() {
+    let (time, clock_of_day) = clock(NOW);
+    let tokens = SimpleTokens::new(TTL, clock_of_day, clock(0).1);
+    let token = tokens.issue("alice", 1, b"secret").unwrap();
+    time.fetch_add(1_000_000, Ordering::Relaxed);
+    assert!(tokens.verify(&token, secret).is_some());
+}
+
+/// Whether a member accepts a token that another one issued at `issued`, by clocks that both show.
+fn is_accepted_elsewhere(ttl: Duration, issued: u64, now: u64) -> bool {
+    let issuer = SimpleTokens::new(ttl, clock(issued).1, clock(0).1);
+    let token = issuer.issue("alice", 1, b"secret").unwrap();
+    SimpleTokens::new(ttl, clock(now).1, clock(0).1).verify(&token, secret).is_some()
+}
+
+#[test]
+fn the_clocks_of_members_may_differ() {
+    for (ttl_secs, later, accepted) in [
+        (300, 600, true),
+        (300, 601, false),
+        // A short TTL remains short, and a long one is not doubled.
+        (10, 20, true),
+        (10, 21, false),
+        (3600, 3900, true),
+        (3600, 3901, false),
+    ] {
+        let ttl = Duration::from_secs(ttl_secs);
+        assert_eq!(is_accepted_elsewhere(ttl, NOW, NOW + later), accepted, "{ttl_secs} {later}");
+    }
+    assert!(is_accepted_elsewhere(TTL, NOW + 1000, NOW));
+}
+
+#[test]
+fn a_token_from_the_future_ends_when_it_is_not_used() {
+    let ahead = SimpleTokens::new(TTL, clock(NOW + 1000).1, clock(0).1);
     let token = ahead.issue("alice", 1, b"secret").unwrap();
-    let (now, clock) = clock(NOW);
-    let tokens = SimpleTokens::new(TTL, clock);
+    let (now, monotonic) = clock(0);
+    let tokens = SimpleTokens::new(TTL, clock(NOW).1, monotonic);
     assert!(tokens.verify(&token, secret).is_some());
     now.fetch_add(301, Ordering::Relaxed);
     assert_eq!(tokens.verify(&token, secret), None);
@@ -82,8 +115,8 @@ fn a_token_from_the_future_counts_as_new() {
 
 #[test]
 fn the_oldest_uses_are_forgotten_first() {
-    let (now, clock) = clock(NOW);
-    let tokens = SimpleTokens::new(TTL, clock);
+    let (now, monotonic) = clock(0);
+    let tokens = SimpleTokens::new(TTL, clock(NOW).1, monotonic);
     let tag = |number: usize| {
         let mut tag = Tag::default();
         tag[..8].copy_from_slice(&number.to_be_bytes());
@@ -91,7 +124,7 @@ fn the_oldest_uses_are_forgotten_first() {
     };
     let issued = Duration::from_secs(NOW);
     for number in 0..=LAST_USES_MAX {
-        now.store(NOW + number as u64 / 1000, Ordering::Relaxed);
+        now.store(number as u64 / 1000, Ordering::Relaxed);
         assert!(tokens.used(tag(number), issued));
     }
     let last_uses = tokens.last_uses.lock();
@@ -101,7 +134,7 @@ fn the_oldest_uses_are_forgotten_first() {
 
 #[test]
 fn a_token_that_would_not_be_read_is_not_issued() {
-    let tokens = SimpleTokens::new(TTL, clock(NOW).1);
+    let tokens = SimpleTokens::new(TTL, clock(NOW).1, clock(0).1);
     let user = "u".repeat(TOKEN_BYTES_MAX);
     assert_eq!(tokens.issue(&user, 1, b"secret"), Err(Error::RequestTooLarge));
 }

@@ -15,6 +15,7 @@ use crate::pb::mvccpb::Event;
 use crate::runtime::apply_thread::CompactionPace;
 use crate::runtime::checkpoint_thread::Checkpointer;
 use crate::runtime::messages::{ApplyTask, CheckpointTask};
+use crate::runtime::resident::Resident;
 use crate::runtime::shared::Shared;
 use crate::runtime::waiters::Answer;
 use crate::snapshot::hashes::hasher;
@@ -65,7 +66,7 @@ impl Bench {
         let shared = Shared::of_new_member();
         let config =
             WatchConfig { progress_interval: Duration::MAX, max_request_bytes: 1 << 20, seed: 1 };
-        let history = StateHistory(Arc::clone(&shared.state));
+        let history = StateHistory::new(&shared.state, |error| panic!("{error}"));
         let header = Arc::new(|revision| crate::pb::etcdserverpb::ResponseHeader {
             revision,
             ..Default::default()
@@ -90,6 +91,7 @@ impl Bench {
                 0,
                 0,
             ),
+            resident: Resident::new(usize::MAX),
             pace: CompactionPace { keys_per_step: 1000, pause: Duration::from_millis(1) },
             slow_apply: Duration::MAX,
         };
@@ -201,7 +203,8 @@ async fn readers_go_on_or_are_told_and_proposers_are_told() {
     let before = at(65);
     let header: CommandHeader = bench.shared.waiters.next_header();
     let until = tokio::time::Instant::now() + Duration::from_secs(60);
-    let answer = bench.shared.waiters.register(&header, 10, 1, until).expect("there is space");
+    let answer =
+        bench.shared.waiters.register(&header, 10, 1, until, None).expect("there is space");
     bench.install(state_at(100, Some(60)));
     assert!(old.is_lost() && !new.is_lost());
     assert_eq!(at(65), before);

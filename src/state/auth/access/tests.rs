@@ -195,7 +195,6 @@ fn each_access_is_for_those_in_its_row() {
         (Access::ReadLease(2), "       + ? < + - - - - - +"),
         (Access::ReadLease(3), ANY_USER),
         (Access::ReadLease(9), ANY_USER),
-        (Access::ReadLeases, "         + ? < + - - - - - +"),
         (Access::WriteLease(1), "      + ? < + - - - + + +"),
         (Access::WriteLease(2), "      + ? < + - - - - - +"),
         (Access::WriteLease(3), ANY_USER),
@@ -206,11 +205,18 @@ fn each_access_is_for_those_in_its_row() {
 }
 
 #[test]
-fn leases_are_listed_for_those_who_may_read_all_their_keys() {
+fn the_keys_of_a_lease_can_need_several_permissions() {
+    let mut auth = auth();
+    let (key, range_end) = ("x".into(), "x\0".into());
+    let perm = Some(Permission { perm_type: Type::Read.into(), key, range_end });
+    let request = AuthRoleGrantPermissionRequest { name: "reader".to_owned(), perm };
+    auth.apply(Change::RoleGrantPermission(request)).expect("granted");
     let mut lessor = lessor();
-    lessor.revoke(2).expect("revoked");
-    let found = row(&auth(), &lessor, Access::ReadLeases);
-    assert_eq!(found, "+ ? < + - - + - + +");
+    //                                                          m n e r u P R W E *
+    assert_eq!(row(&auth, &lessor, Access::ReadLease(2)), "+ ? < + - - + - - +");
+    // Between the ranges.
+    lessor.attach(&Bytes::from("d"), 2).expect("attached");
+    assert_eq!(row(&auth, &lessor, Access::ReadLease(2)), "+ ? < + - - - - - +");
 }
 
 /// This includes `prev_kv`, the other keys of a put's lease, and both branches.
@@ -241,7 +247,7 @@ fn an_operation_needs_the_same_however_deeply_transactions_nest_it() {
 
 /// Every kind of command with default content.
 fn kinds_of_commands() -> impl Iterator<Item = Request> {
-    (1..1000).filter_map(|tag| {
+    (1..2000).filter_map(|tag| {
         let mut bytes = Vec::new();
         encode_key(tag, WireType::LengthDelimited, &mut bytes);
         bytes.push(0);
@@ -275,6 +281,8 @@ fn each_command_is_for_those_in_its_row() {
         (Request::LeaseRemainders(Default::default()), ROOT_ONLY),
         (Request::AutoCompact(Default::default()), ROOT_ONLY),
         (Request::MemberPublish(Default::default()), ROOT_ONLY),
+        (Request::ClusterVersionSet(Default::default()), ROOT_ONLY),
+        (Request::DowngradeInfoSet(Default::default()), ROOT_ONLY),
     ];
     for (command, expected) in &commands {
         assert_row(required(command), expected);
@@ -304,7 +312,6 @@ fn without_authentication_everyone_may_do_everything() {
         Access::DeleteRange(&deletes),
         Access::Txn(&txn),
         Access::ReadLease(2),
-        Access::ReadLeases,
         Access::WriteLease(2),
     ] {
         assert_eq!(row(&auth, &lessor, access), ALL.trim(), "{access:?}");
