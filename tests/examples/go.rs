@@ -1,0 +1,31 @@
+//! The service in Go, with etcd's own client.
+
+use std::process::Command;
+
+use super::{check, common};
+
+#[test]
+fn the_go_service_stops_when_its_lock_is_lost() {
+    if is_installed("the service in Go") {
+        check("go", |_| test());
+    }
+}
+
+/// Whether there is a Go. Otherwise, prints that `what` is skipped.
+pub(crate) fn is_installed(what: &str) -> bool {
+    let version = Command::new("go").arg("version").output();
+    if let Err(error) = &version {
+        common::skip(what, &format!("go does not start: {error}"));
+    }
+    version.is_ok()
+}
+
+/// A command that tests the package where it runs.
+pub(crate) fn test() -> Command {
+    let mut command = Command::new("go");
+    // Without -vet=off, go also analyses all dependencies, which takes longer than to build them.
+    command.args(["test", "-vet=off", "-count=1", "-timeout=2m", "."]);
+    // With the settings of tests/kubernetes/build.sh, go finds most packages in its cache.
+    command.env("CGO_ENABLED", "0").env("GOFLAGS", "-buildvcs=false -trimpath");
+    command
+}

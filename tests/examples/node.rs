@@ -1,0 +1,30 @@
+//! The service for Node.js, with its own test runner.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+
+use super::{check, common, install};
+
+#[test]
+fn the_node_service_stops_when_its_lock_is_lost() {
+    // Kept between runs: only the first one downloads the packages.
+    let packages = Path::new(env!("CARGO_TARGET_TMPDIR")).join("node-example");
+    let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/node");
+    fs::create_dir_all(&packages).unwrap();
+    for file in ["package.json", "package-lock.json"] {
+        fs::copy(example.join(file), packages.join(file)).unwrap();
+    }
+    let mut npm = Command::new("npm");
+    npm.args(["install", "--ignore-scripts", "--no-audit", "--no-fund"]).current_dir(&packages);
+    if let Err(why) = install(&mut npm) {
+        return common::skip("the service for Node.js", &why);
+    }
+    check("node", |copy| {
+        symlink(packages.join("node_modules"), copy.join("node_modules")).unwrap();
+        let mut command = Command::new("npm");
+        command.arg("test");
+        command
+    });
+}
