@@ -15,6 +15,9 @@ spec:
   hostNetwork: true
   priorityClassName: system-node-critical
   securityContext:
+    # kubeadm gives the data and the keys to root. The image has another user.
+    runAsUser: 0
+    runAsGroup: 0
     seccompProfile:
       type: RuntimeDefault
   containers:

@@ -1,0 +1,20 @@
+#!/bin/sh
+# Prints the man page, which contains the output of `kvorum help`.
+#
+#     packaging/man.sh BINARY VERSION
+set -eu
+
+cat <<END
+.TH KVORUM 1 "" "kvorum $2"
+.SH NAME
+kvorum, etcd, etcdctl \\- an etcd\\-compatible key\\-value store
+.SH DESCRIPTION
+kvorum serves the etcd v3 API, and accepts the flags, environment variables and configuration files of etcd.
+.PP
+The systemd unit kvorum.service reads its settings from /etc/default/kvorum and keeps its data in /var/lib/kvorum.
+.SH COMMANDS AND FLAGS
+.nf
+END
+# A period or an apostrophe at the beginning of a line would be a request.
+"$1" help | sed -e 's/\\/\\e/g' -e 's/-/\\-/g' -e "s/^[.']/\\\\\\&&/"
+echo .fi

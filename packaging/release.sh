@@ -1,0 +1,123 @@
+#!/usr/bin/env bash
+# Builds the files of a release for one Rust target, and writes them to target/release-artifacts/.
+#
+#     packaging/release.sh [TARGET]
+#
+# The default target is this machine; on Linux, a static binary for it. Linux gets an archive, packages
+# for Debian and RPM, and a container image. macOS gets an archive. Every target gets a software bill of
+# materials and SHA-256 checksums.
+#
+# The script needs Rust, a C compiler and Python 3.9. On Linux it also needs Go 1.25 for nfpm, which
+# writes the packages, and musl's C compiler (Debian: musl-tools). It runs the new binary, so it does not
+# build for another processor or system.
+#
+# Two runs on one commit with the same tools write the same bytes, in any directory.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+nfpm_version=v2.46.3
+
+fail() {
+    echo "release.sh: $*" >&2
+    exit 1
+}
+
+case ${1:-} in
+-*) fail "unknown flag $1: the only argument is a Rust target such as x86_64-unknown-linux-musl" ;;
+esac
+[ $# -le 1 ] || fail "expected at most one target, got $#"
+command -v cargo >/dev/null || fail "there is no cargo: install a Rust toolchain"
+command -v python3 >/dev/null || fail "there is no python3: install it"
+
+host=$(rustc -vV | sed -n 's/^host: //p')
+case $host in
+*-linux-*) target=${1:-${host%%-*}-unknown-linux-musl} ;;
+*) target=${1:-$host} ;;
+esac
+case $target in
+x86_64-*) arch=amd64 ;;
+aarch64-*) arch=arm64 ;;
+*) fail "there are no releases for $target: choose a target for x86_64 or aarch64" ;;
+esac
+case $target in
+*-linux-musl) system=linux ;;
+*-apple-darwin) system=darwin ;;
+*) fail "there are no releases for $target: choose a target that ends with linux-musl or apple-darwin" ;;
+esac
+case $host in
+"${target%%-*}"-*"$system"*) ;;
+*) fail "cannot build for $target on $host: the script runs the new binary. Run it on such a machine" ;;
+esac
+rustc --print target-libdir --target "$target" | xargs test -d ||
+    fail "Rust's standard library for $target is missing: run rustup target add $target"
+
+version=$(sed -n '/^\[package\]/,/^\[lib\]/s/^version = "\(.*\)"/\1/p' Cargo.toml)
+commit=$(git rev-parse HEAD) || fail "the release contains the ID of its commit: run this in a git clone"
+[ -z "$(git status --porcelain)" ] ||
+    echo "release.sh: warning: the release contains changes that are not committed" >&2
+SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
+export SOURCE_DATE_EPOCH
+
+# Build outside of the source tree if CARGO_TARGET_DIR says so.
+mkdir -p "${CARGO_TARGET_DIR:-target}"
+target_dir=$(cd "${CARGO_TARGET_DIR:-target}" && pwd)
+export CARGO_TARGET_DIR=$target_dir
+artifacts=$target_dir/release-artifacts
+name=kvorum-$version-$system-$arch
+# The contents of the archive and of the packages.
+staging=$target_dir/release-staging/$name
+rm -rf "$staging"
+mkdir -p "$artifacts" "$staging"
+
+# Replace the directories of this machine in the binary. aws-lc and mimalloc are written in C.
+cargo_home=$(cd "${CARGO_HOME:-$HOME/.cargo}" && pwd)
+mappings=("$cargo_home=/cargo" "$PWD=/kvorum" "$target_dir=/target")
+export RUSTFLAGS="${mappings[*]/#/--remap-path-prefix=}"
+export CFLAGS="${mappings[*]/#/-ffile-prefix-map=}"
+if [ $system = linux ]; then
+    command -v musl-gcc >/dev/null || fail "there is no musl-gcc: install musl-tools"
+    command -v go >/dev/null || fail "there is no go, which builds nfpm for the packages: install Go 1.25 or newer"
+fi
+
+# aws-lc and mimalloc are built again when SOURCE_DATE_EPOCH changes, so do not use the date of the commit.
+SOURCE_DATE_EPOCH=0 KVORUM_GIT_SHA=${commit:0:9} \
+    cargo rustc --locked --release --bin kvorum --target "$target" -- -C strip=symbols
+binary=$target_dir/$target/release/kvorum
+
+install -m 755 "$binary" "$staging/kvorum"
+ln -s kvorum "$staging/etcd"
+ln -s kvorum "$staging/etcdctl"
+install -m 644 LICENSE README.md config/kvorum.service config/kvorum.env "$staging"
+packaging/man.sh "$binary" "$version" >"$staging/kvorum.1"
+mkdir "$staging/completions"
+for shell in bash fish zsh; do
+    "$binary" completion $shell >"$staging/completions/kvorum.$shell"
+done
+python3 packaging/materials.py "$target" "$version" \
+    "$artifacts/$name.cdx.json" "$staging/THIRD-PARTY-LICENSES"
+python3 packaging/archive.py "$staging" "$artifacts/$name.tar.gz"
+
+if [ $system = linux ]; then
+    python3 packaging/image.py "$staging" "$version" "$arch" "$artifacts/$name-image.tar"
+
+    nfpm=$target_dir/tools/nfpm-$nfpm_version
+    if [ ! -x "$nfpm" ]; then
+        (
+            unset CFLAGS
+            GOBIN=$target_dir/tools CGO_ENABLED=0 go install -trimpath \
+                github.com/goreleaser/nfpm/v2/cmd/nfpm@$nfpm_version
+        )
+        mv "$target_dir/tools/nfpm" "$nfpm"
+    fi
+    gzip -9nk "$staging/kvorum.1"
+    for packager in deb rpm; do
+        STAGING=$staging VERSION=$version ARCH=$arch "$nfpm" package --config packaging/nfpm.yaml \
+            --packager $packager --target "$artifacts/$name.$packager"
+    done
+fi
+
+sums=SHA256SUMS-$system-$arch
+sha256() { if command -v sha256sum >/dev/null; then sha256sum "$@"; else shasum -a 256 "$@"; fi; }
+(cd "$artifacts" && sha256 "$name"?* >"$sums")
+echo "$artifacts:"
+cat "$artifacts/$sums"
