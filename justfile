@@ -1,7 +1,7 @@
 # `just check` does not change source files. `just fix` does.
 
 # Run all checks that CI runs.
-check: fmt lint doc deny test
+check: fmt lint features doc deny test
 
 # Check the formatting (rustfmt.toml).
 fmt:
@@ -10,6 +10,11 @@ fmt:
 # Run the lints of Cargo.toml and clippy.toml. Every warning is an error.
 lint:
     cargo clippy --workspace --all-targets -- -D warnings
+
+# Compile the library without its features, and with each one alone.
+features:
+    cargo clippy --lib --no-default-features -- -D warnings
+    for feature in discovery distributed-tracing gateway tls; do cargo check --lib --no-default-features --features $feature || exit 1; done
 
 # Build the documentation and check its links.
 doc:
@@ -32,49 +37,74 @@ fix:
     cargo update --workspace --manifest-path tests/third-party/Cargo.toml
     cargo fmt --manifest-path tests/chaos/Cargo.toml
 
-# Compare the performance with etcd. Takes minutes; `just bench --rounds 1` is faster.
+# Build the files of a release, in target/release-artifacts. packaging/release.sh lists what it needs.
+release *target:
+    packaging/release.sh {{target}}
+
+# Test the files of `just release`: in empty file systems, and on a minimal Debian. Needs root.
+release-test:
+    packaging/test.sh
+
+# Build the release again in another directory, and compare the checksums. Takes ten minutes.
+release-reproducible: release
+    packaging/test-reproducible.sh
+
+# Check the performance targets beside etcd. `--seconds 2 --skip beyond-memory` is faster.
 bench *flags: contestants
-    target/release/kvorum-bench compare {{flags}}
+    target/release/examples/kvorum-bench compare {{flags}}
+
+# Plot how cost grows with keys, watchers, connections and values, in docs/plots. Takes minutes.
+plots *flags: contestants
+    target/release/examples/kvorum-bench plots {{flags}}
 
 # Measure the throughput of clusters with three members, for etcd and kvorum.
 cluster *flags: contestants
-    target/release/kvorum-bench cluster {{flags}}
+    target/release/examples/kvorum-bench cluster {{flags}}
 
 # Kill leaders under load and measure how long writes fail. Takes ten minutes.
 failover *flags: contestants
-    target/release/kvorum-bench failover {{flags}}
+    target/release/examples/kvorum-bench failover {{flags}}
+
+# Start clusters of one and three members as tests do, and measure how long tests wait. Takes minutes.
+test-clusters *flags: contestants
+    tests/judge/build.sh target/judge clusters
+    target/release/examples/kvorum-bench test-clusters {{flags}}
 
 # Restart members in turn under load from etcd's Go client, and show which requests fail.
 rolling *flags: contestants
-    target/release/kvorum-bench rolling {{flags}}
+    target/release/examples/kvorum-bench rolling {{flags}}
 
 # Measure how long a member that is 1 GiB behind needs to catch up, and the cost for the leader.
 snapshot-catchup *flags: contestants
-    target/release/kvorum-bench snapshot-catchup {{flags}}
+    target/release/examples/kvorum-bench snapshot-catchup {{flags}}
+
+# Measure memory, starts, gets, and puts during a compaction with 1 GiB of values, or --size-mib.
+large *flags: contestants
+    target/release/examples/kvorum-bench large {{flags}}
 
 # Measure disk and memory use under puts and deletes: 30 minutes, or a few with --writes 1000000.
 sliding-window *flags: contestants
-    target/release/kvorum-bench sliding-window {{flags}}
+    target/release/examples/kvorum-bench sliding-window {{flags}}
 
 # Measure the defragmentation of 1 GiB under load.
 defragment *flags: contestants
-    target/release/kvorum-bench defragment {{flags}}
+    target/release/examples/kvorum-bench defragment {{flags}}
 
 # Measure saving and restoring snapshots of 1 GiB, alternating with etcd.
 snapshot *flags: contestants
-    target/release/kvorum-bench snapshot {{flags}}
+    target/release/examples/kvorum-bench snapshot {{flags}}
 
 # Let 1,000 clients authenticate at once, and measure what other clients notice.
 authenticate *flags: contestants
-    target/release/kvorum-bench authenticate {{flags}}
+    target/release/examples/kvorum-bench authenticate {{flags}}
 
 # Hold 10,000 idle connections and 1,000 watches that nobody reads: memory, and what others notice.
 idle *flags: contestants
-    target/release/kvorum-bench idle {{flags}}
+    target/release/examples/kvorum-bench idle {{flags}}
 
 # Build etcd and kvorum for the benchmarks.
 contestants: judges
-    cargo build --release --workspace
+    cargo build --release --workspace --bin kvorum --example kvorum-bench
 
 # Build etcd, etcdctl, etcdutl (also older minors) and a program with etcd's client, to compare with.
 judges:
@@ -86,6 +116,21 @@ kubernetes:
     cargo build --release
     tests/kubernetes/smoke.sh target/release/kvorum
 
+# Let kubeadm create, extend, upgrade and shrink a cluster of kvorum. Needs root.
+kubeadm:
+    cargo build --release
+    tests/kubernetes/kubeadm.sh target/release/kvorum
+
+# Run Patroni with two PostgreSQL servers on kvorum. Needs root.
+patroni:
+    cargo build --release
+    tests/replace/patroni.sh target/release/kvorum
+
+# Let CoreDNS answer from the records of kvorum. Needs root.
+coredns:
+    cargo build --release
+    tests/replace/coredns.sh target/release/kvorum
+
 # Run the storage tests of Kubernetes. `just kubernetes-storage -test.run=TestList` runs some.
 kubernetes-storage *flags:
     cargo build
@@ -94,7 +139,7 @@ kubernetes-storage *flags:
 # Inject faults into a kvorum cluster and check its consistency. docs/chaos.md lists the flags.
 chaos *flags:
     cargo build --release
-    cargo run --manifest-path tests/chaos/Cargo.toml --target-dir target/chaos -- --server target/release/kvorum {{flags}}
+    cargo run --manifest-path tests/chaos/Cargo.toml --target-dir target/chaos --example kvorum-chaos -- --server target/release/kvorum {{flags}}
 
 # Test that the chaos checks detect errors, and report none for etcd.
 chaos-test: judges

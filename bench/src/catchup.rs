@@ -20,7 +20,6 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior};
 
@@ -305,8 +304,7 @@ impl Shared {
         endpoint: &str,
         tick: &mut Interval,
     ) -> Result<Infallible, CallError> {
-        let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
-        let put = Template::put(KEY_BYTES, &value);
+        let put = Template::put(KEY_BYTES, VALUE_BYTES);
         let mut connection = Connection::open(endpoint).await?;
         let path = connection.path("etcdserverpb.KV/Put")?;
         loop {

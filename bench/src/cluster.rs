@@ -37,7 +37,7 @@ const STOP_PATIENCE: Duration = Duration::from_secs(60);
 /// How long a member may take to say how it is.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
 /// How long a member may take for work on all it has.
-const WORK_PATIENCE: Duration = Duration::from_secs(60);
+const WORK_PATIENCE: Duration = Duration::from_secs(300);
 const STATUS: &str = "etcdserverpb.Maintenance/Status";
 /// How often a condition is looked at.
 const POLL: Duration = Duration::from_millis(20);
@@ -89,7 +89,7 @@ pub fn seed(args: &mut Args) -> Result<u64, Failure> {
     Ok(seed)
 }
 
-/// Three members.
+/// Members, three if nothing else is said.
 pub struct Cluster {
     members: Vec<Member>,
     directory: PathBuf,
@@ -134,17 +134,31 @@ impl Cluster {
         parent: &Path,
         flags: &[&str],
     ) -> Result<Cluster, Failure> {
+        let mut cluster = Cluster::launch(MEMBERS, environment, program, parent, flags)?;
+        cluster.settled().await?;
+        Ok(cluster)
+    }
+
+    /// The same with so many members, at most [`MEMBERS`], and without waiting.
+    pub fn launch(
+        members: usize,
+        environment: &[(&'static str, String)],
+        program: &Path,
+        parent: &Path,
+        flags: &[&str],
+    ) -> Result<Cluster, Failure> {
         let ports: [u16; 2 * MEMBERS] = free_ports()?;
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let (clients, peers) = ports.split_at(MEMBERS);
         let all: Vec<String> = peers
             .iter()
+            .take(members)
             .enumerate()
             .map(|(index, port)| format!("member-{index}={}", url(*port)))
             .collect();
         let directory = parent.join(format!("cluster-{}", clients[0]));
         let mut cluster = Cluster { members: Vec::new(), directory };
-        for (index, (client, peer)) in clients.iter().zip(peers).enumerate() {
+        for (index, (client, peer)) in clients.iter().zip(peers).take(members).enumerate() {
             let name = format!("member-{index}");
             let directory = cluster.directory.join(&name);
             std::fs::create_dir_all(&directory)?;
@@ -171,10 +185,9 @@ impl Cluster {
                 environment: environment.to_vec(),
             });
         }
-        for index in 0..MEMBERS {
+        for index in 0..cluster.members.len() {
             cluster.restart(index)?;
         }
-        cluster.settled().await?;
         Ok(cluster)
     }
 
@@ -190,7 +203,7 @@ impl Cluster {
 
     /// The processes that run.
     pub fn pids(&self) -> Vec<u32> {
-        (0..MEMBERS).filter_map(|index| self.pid(index)).collect()
+        (0..self.members.len()).filter_map(|index| self.pid(index)).collect()
     }
 
     /// The process of member `index`, if it runs.

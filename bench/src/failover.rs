@@ -180,11 +180,10 @@ impl std::ops::Deref for Writers {
 
 impl Writers {
     fn start(endpoints: Vec<String>, timeout: Duration) -> Writers {
-        let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
         let shared = Rc::new(Shared {
             endpoints,
             timeout,
-            put: Template::put(KEY_BYTES, &value),
+            put: Template::put(KEY_BYTES, VALUE_BYTES),
             acknowledged: Cell::new(0),
             last_error: RefCell::default(),
             gap: Cell::new(None),

@@ -13,31 +13,57 @@
 //! encoded in advance ([`requests`]); what it costs is printed beside what the server
 //! costs, and a run in which the generator was the limit says so.
 //!
-//! [`compare`] measures single members, [`throughput`] clusters of three, and
+//! [`compare`] checks the [`targets`], [`throughput`] measures clusters of three, and
 //! [`failover`], [`rolling`] and [`catchup`] what happens to clusters whose members
-//! are killed, restarted, or left behind. [`window`] and [`defragment`] are about the disk,
-//! [`snapshot`] is about backups, and [`authenticate`] and [`idle`] are about what many clients
-//! do to others.
+//! are killed, restarted, or left behind. [`test_clusters`] is about how long tests wait for
+//! their clusters, [`window`] and [`defragment`] are about the disk, [`snapshot`] is about
+//! backups, and [`authenticate`] and [`idle`] are about what many clients do to others.
+//! [`plots`] shows how cost grows.
 
 mod args;
 mod authenticate;
+mod beyond_memory;
 mod catchup;
+mod cgroup;
 mod client;
 mod cluster;
 mod compare;
 mod crowd;
 mod defragment;
+mod empty_server;
 mod failover;
+mod figures;
+mod fill;
+mod growth;
+mod harness;
 mod histogram;
 mod idle;
+mod in_process;
+mod kubernetes;
+mod large;
+mod objects;
+mod physical;
+mod plan;
+mod plots;
+mod probe;
 mod process;
 mod puts;
 mod report;
 mod requests;
 mod rolling;
 mod server;
+mod single;
+mod slow_disk;
 mod snapshot;
+mod svg;
+mod tables;
+mod targets;
+mod test_clusters;
 mod throughput;
+mod values;
+mod verdicts;
+mod watch_stream;
+mod watchers;
 mod window;
 mod workload;
 
@@ -51,9 +77,11 @@ use workload::{Kind, Load};
 
 const USAGE: &str = "\
 kvorum-bench <workload> [flags]    load one server and print what it did
-kvorum-bench compare [flags]       run etcd and kvorum in turns and print a table
-kvorum-bench cluster [flags]       the same with three members each
+kvorum-bench compare [flags]       run etcd and kvorum in turns and print the table of targets
+kvorum-bench plots [flags]         plot how the cost of both grows
+kvorum-bench cluster [flags]       run three members of each in turns
 kvorum-bench failover [flags]      kill leaders; how long is nothing written?
+kvorum-bench test-clusters [flags] start clusters as tests do; how long until they are ready?
 kvorum-bench rolling [flags]       restart members in turns; which requests of etcd's Go client fail?
 kvorum-bench snapshot-catchup [flags]
                                    start a member that was left behind; what does that cost the leader?
@@ -63,6 +91,7 @@ kvorum-bench defragment [flags]    defragment under load: time, memory, and what
 kvorum-bench snapshot [flags]      save and restore in turns: time and memory
 kvorum-bench authenticate [flags]  many clients authenticate at once: what do puts notice?
 kvorum-bench idle [flags]          idle connections, and watches that nobody reads: memory, and puts
+kvorum-bench large [flags]         much data: memory, starts, gets, and puts during a compaction
 
 workloads
   put          put random keys of the key space
@@ -95,7 +124,30 @@ flags of compare
   --dir DIR                 where their data goes: one disk for both
   --rounds N                how often each measurement is repeated (3)
   --seconds S               how long each takes (5)
-  --only TEXT               only groups whose name contains it: put, small, large
+  --only A,B  --skip A,B    the groups to run or to leave out, by names or parts of names
+  --assert                  end with an error if a target is missed or cannot be compared
+  --scale F                 a trial with this part of the sizes, such as 0.01 (1)
+  --size-mib MIB            the values (20480; beyond-memory)
+  --limit-mib MIB           the memory limit (2048; beyond-memory)
+  --val-size B              bytes of a value (16384; beyond-memory)
+
+groups of compare
+  physical       fdatasync and an empty tonic server; also runs with put
+  put            puts by 1 to 1,000 clients
+  small          gets, transactions, leases and watches with 10,000 keys
+  large          memory, lists and gets with 100,000 keys of 1 KiB
+  watch          1,000 watchers at 50,000 events/s
+  cluster        three members
+  million        1,000,000 keys of 1 KiB: memory, starts, and puts during a compaction
+  kubernetes     5,000 nodes and 150,000 pods, as synthetic objects
+  slow-disk      250 ms on the leader's disk; the kvorum library in this program, without etcd
+  beyond-memory  more values than memory; one round; needs permission to create a cgroup
+
+flags of plots
+  --etcd, --kvorum, --dir, --scale
+  --only A,B  --skip A,B    watchers, connections, values, keys
+  --seconds S               how long each run takes (1.5)
+  --out DIR                 where the SVG files go (docs/plots)
 
 flags of cluster, failover, rolling and snapshot-catchup
   --etcd, --kvorum, --dir   as for compare
@@ -111,13 +163,21 @@ flags of cluster, failover, rolling and snapshot-catchup
   --write-rate N            writes per second meanwhile (200; snapshot-catchup)
   --send-bytes-per-sec N    how fast kvorum's leader sends it (unlimited; snapshot-catchup)
 
-flags of sliding-window, defragment and snapshot
+flags of test-clusters
+  --etcd, --kvorum, --dir, --assert
+  --rounds N                clusters of each size that everything starts (20)
+  --only TEXT               only what has this in its name, such as kvorum
+  --go-clusters PATH        the program of tests/judge/clusters (target/judge/clusters)
+  --seed N                  when to kill
+
+flags of sliding-window, defragment, snapshot and large
   --etcd, --kvorum, --dir, --assert, --only NAME (etcd or kvorum)
   --writes N                in all (10000000; sliding-window)
   --compact-every N         writes between two compactions (100000; sliding-window)
   --random                  put any of the keys, instead of a new one and delete the oldest
-  --size-mib MIB            the state (1024; defragment, snapshot)
-  --rate N                  puts per second meanwhile (500; defragment)
+  --size-mib MIB            the state (1024; defragment, snapshot, large)
+  --val-size B              bytes of a value (1024; large)
+  --rate N                  puts per second meanwhile (500; defragment, large)
   --rounds N                how often each is saved and restored (3; snapshot)
 
 flags of authenticate and idle
@@ -181,8 +241,14 @@ async fn run() -> Result<(), Box<dyn Error>> {
     }
     match command.as_str() {
         "compare" => return compare::run(args).await,
+        "plots" => return plots::run(args).await,
+        // What compare starts.
+        "empty-server" => return empty_server::run(args).await,
         "cluster" => return throughput::run(args).await,
         "failover" => return failover::run(args).await,
+        "test-clusters" => return test_clusters::run(args).await,
+        // What test-clusters starts.
+        "in-process" => return in_process::run(args).await,
         "rolling" => return rolling::run(args).await,
         "snapshot-catchup" => return catchup::run(args).await,
         "defragment" => return defragment::run(args).await,
@@ -190,6 +256,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
         "snapshot" => return snapshot::run(args).await,
         "authenticate" => return authenticate::run(args).await,
         "idle" => return idle::run(args).await,
+        "large" => return large::run(args).await,
         _ => {}
     }
     let kind =

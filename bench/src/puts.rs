@@ -8,7 +8,6 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use tokio::task::JoinSet;
 
 use crate::client::{CallError, Connection};
@@ -24,7 +23,7 @@ const CHANGING_KEYS: u64 = 1_000;
 /// Connections that share the puts.
 const CONNECTIONS: usize = 4;
 /// How late the timers of this process may be, by their own precision. That is not the server's.
-const TIMER: Duration = Duration::from_millis(1);
+pub const TIMER: Duration = Duration::from_millis(1);
 /// How many times its normal value kvorum's p99 may be while it does something else.
 const PROMISED_TIMES: f64 = 2.0;
 
@@ -140,7 +139,7 @@ impl Told {
         connections: &[Connection],
         rate: usize,
     ) -> Result<(), CallError> {
-        let put = Template::put(KEY_BYTES, &Bytes::from(vec![b'v'; VALUE_BYTES]));
+        let put = Template::put(KEY_BYTES, VALUE_BYTES);
         let every = Duration::from_secs(1) / rate as u32;
         let mut due = Instant::now();
         let mut under_way = JoinSet::new();

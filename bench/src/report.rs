@@ -224,6 +224,9 @@ pub fn number(value: f64) -> String {
     if value.abs() < 100.0 {
         return format!("{value:.1}");
     }
+    if value < 0.0 {
+        return format!("-{}", number(-value));
+    }
     let digits = format!("{value:.0}");
     let mut text = String::new();
     for (index, digit) in digits.chars().enumerate() {
@@ -235,6 +238,15 @@ pub fn number(value: f64) -> String {
     text
 }
 
+/// As [`number`], with three significant digits for small values too.
+pub fn precise(value: f64) -> String {
+    match value.abs() {
+        ..1.0 => format!("{value:.3}"),
+        ..10.0 => format!("{value:.2}"),
+        _ => number(value),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -243,6 +255,8 @@ mod tests {
     fn numbers_are_for_people() {
         assert_eq!(number(1_234_567.4), "1,234,567");
         assert_eq!(number(123.4), "123");
+        assert_eq!(number(-123.4), "-123");
+        assert_eq!(precise(0.1234), "0.123");
         assert_eq!(number(9.96), "10.0");
         assert_eq!(number(f64::NAN), "?");
         assert_eq!(median(&[3.0, 1.0, 2.0]), 2.0);

@@ -10,6 +10,7 @@ use kvorum::pb::etcdserverpb::{
 };
 
 use crate::client::frame;
+use crate::values;
 
 /// What every key begins with.
 pub const PREFIX: &[u8] = b"/bench/";
@@ -25,6 +26,8 @@ pub struct Template {
     frame: Vec<u8>,
     /// Where the digits are.
     at: Vec<usize>,
+    /// Bytes of the value that follows `frame`.
+    value_bytes: usize,
 }
 
 impl Template {
@@ -33,13 +36,17 @@ impl Template {
         let key = key(0, key_size);
         let starts = frame.windows(key.len()).enumerate().filter(|(_, window)| *window == key);
         let at = starts.map(|(start, _)| start + key.len() - DIGITS).collect();
-        Template { frame, at }
+        Template { frame, at, value_bytes: 0 }
     }
 
-    /// Puts a key.
-    pub fn put(key_size: usize, value: &Bytes) -> Template {
-        let put = PutRequest { key: key(0, key_size), value: value.clone(), ..Default::default() };
-        Template::new(&put, key_size)
+    /// Puts a key, with another value each time.
+    pub fn put(key_size: usize, value_bytes: usize) -> Template {
+        let value = values::next(value_bytes);
+        let put = PutRequest { key: key(0, key_size), value, ..Default::default() };
+        let mut template = Template { value_bytes, ..Template::new(&put, key_size) };
+        // The value is the last field.
+        template.frame.truncate(template.frame.len() - value_bytes);
+        template
     }
 
     /// Gets a key.
@@ -67,7 +74,9 @@ impl Template {
 
     /// The request for key `number`.
     pub fn with(&self, number: u64) -> Bytes {
-        let mut frame = self.frame.clone();
+        let mut frame = Vec::with_capacity(self.frame.len() + self.value_bytes);
+        frame.extend_from_slice(&self.frame);
+        values::append(&mut frame, self.value_bytes);
         for at in &self.at {
             write_digits(&mut frame[*at..*at + DIGITS], number);
         }
@@ -105,8 +114,13 @@ pub fn everything(serializable: bool) -> Bytes {
 /// creates (0) and updates an object.
 pub fn update(key: &Bytes, value: &Bytes, mod_revision: i64) -> Bytes {
     let put = PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
+    frame(&if_unchanged(key, mod_revision, Request::RequestPut(put)))
+}
+
+/// Makes `change` if the mod revision of `key` is `mod_revision`, else gets the key.
+pub fn if_unchanged(key: &Bytes, mod_revision: i64, change: Request) -> TxnRequest {
     let get = RangeRequest { key: key.clone(), ..Default::default() };
-    frame(&TxnRequest {
+    TxnRequest {
         compare: vec![Compare {
             result: compare::CompareResult::Equal as i32,
             target: compare::CompareTarget::Mod as i32,
@@ -114,9 +128,9 @@ pub fn update(key: &Bytes, value: &Bytes, mod_revision: i64) -> Bytes {
             range_end: Bytes::new(),
             target_union: Some(compare::TargetUnion::ModRevision(mod_revision)),
         }],
-        success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
+        success: vec![RequestOp { request: Some(change) }],
         failure: vec![RequestOp { request: Some(Request::RequestRange(get)) }],
-    })
+    }
 }
 
 /// How many events an encoded `WatchResponse` has, and whether it says that the
@@ -174,12 +188,13 @@ mod tests {
 
     #[test]
     fn a_template_is_the_request_for_its_key() {
-        let value = Bytes::from_static(b"value");
-        let frame = Template::put(32, &value).with(1_234_567);
+        let template = Template::put(32, 200);
+        assert_ne!(template.with(1), template.with(1));
+        let frame = template.with(1_234_567);
         let put = PutRequest::decode(&frame[FRAME_HEADER_BYTES..]).expect("a request");
         assert_eq!(put.key, key(1_234_567, 32));
         assert_eq!(put.key.len(), 32);
-        assert_eq!(put.value, value);
+        assert_eq!(put.value.len(), 200);
         assert_eq!(frame[1..5], (frame.len() as u32 - 5).to_be_bytes());
         let range = Template::page(20, 500, true).with(7);
         let range = RangeRequest::decode(&range[FRAME_HEADER_BYTES..]).expect("a request");

@@ -8,16 +8,21 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::cgroup::Cgroup;
 use crate::client::CallError;
 use crate::cluster::free_ports;
-use crate::workload;
+use crate::{process, workload};
 
-/// How long a server may take to start, with whatever it has to load.
-const START_PATIENCE: Duration = Duration::from_secs(120);
+/// How long a server may take to end, or to start with whatever it has to load.
+const START_PATIENCE: Duration = Duration::from_secs(300);
 /// How often a starting server is tried.
 const START_POLL: Duration = Duration::from_millis(2);
 /// Where etcd and kvorum keep their raft log, in `member`.
 const LOG: &str = "wal";
+/// More than any state here.
+const QUOTA_BYTES: &str = "68719476736";
 /// What the kernel counts the blocks of a file in.
 const BLOCK_BYTES: u64 = 512;
 
@@ -26,6 +31,8 @@ pub struct Place {
     directory: PathBuf,
     client: u16,
     peer: u16,
+    /// The file through which the server joins its cgroup.
+    cgroup: Option<PathBuf>,
 }
 
 impl Drop for Place {
@@ -40,7 +47,13 @@ impl Place {
         let [client, peer] = free_ports()?;
         let directory = parent.join(format!("server-{client}"));
         std::fs::create_dir_all(&directory)?;
-        Ok(Place { directory, client, peer })
+        Ok(Place { directory, client, peer, cgroup: None })
+    }
+
+    /// Lets the server run in `cgroup`.
+    pub fn within(mut self, cgroup: &Cgroup) -> Place {
+        self.cgroup = Some(cgroup.processes());
+        self
     }
 
     /// A file or directory in it.
@@ -79,36 +92,41 @@ impl Place {
         flags: &[&str],
         first: impl AsyncFn(&str) -> Result<(), CallError>,
     ) -> Result<Server, Box<dyn Error>> {
-        let log = File::create(self.path("log"))?;
-        let (peer_url, endpoint) = (self.peer_url(), format!("127.0.0.1:{}", self.client));
-        let client_url = format!("http://{endpoint}");
         let begun = Instant::now();
-        let child = Command::new(program)
+        let child = self.spawn(program, flags)?;
+        let endpoint = self.endpoint();
+        let mut server = Server { child, place: self, endpoint, startup: Duration::ZERO };
+        server.wait(begun, first).await?;
+        Ok(server)
+    }
+
+    fn endpoint(&self) -> String {
+        format!("127.0.0.1:{}", self.client)
+    }
+
+    fn spawn(&self, program: &Path, flags: &[&str]) -> Result<Child, Box<dyn Error>> {
+        let log = File::create(self.path("log"))?;
+        let (peer_url, client_url) = (self.peer_url(), format!("http://{}", self.endpoint()));
+        let mut command = Command::new(program);
+        if let Some(processes) = &self.cgroup {
+            // It joins before the program starts, which may size its caches by the limit.
+            command = Command::new("sh");
+            command.args(["-c", r#"echo $$ > "$0" && exec "$@""#]).arg(processes).arg(program);
+        }
+        let child = command
             .args(self.member())
             .arg("--data-dir")
             .arg(self.data())
             .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
             .args(["--listen-peer-urls", &peer_url])
-            .args(["--quota-backend-bytes", "8589934592", "--log-level", "error"])
+            .args(["--quota-backend-bytes", QUOTA_BYTES, "--log-level", "error"])
             .args(flags)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn()
             .map_err(|error| format!("{} does not start: {error}", program.display()))?;
-        let mut server = Server { child, place: self, endpoint, startup: Duration::ZERO };
-        while let Err(error) = first(&server.endpoint).await {
-            if let Some(status) = server.child.try_wait()? {
-                let log = std::fs::read_to_string(server.place.path("log"))?;
-                return Err(format!("{} ended with {status}:\n{log}", program.display()).into());
-            }
-            if begun.elapsed() > START_PATIENCE {
-                return Err(format!("{} does not answer: {error}", program.display()).into());
-            }
-            tokio::time::sleep(START_POLL).await;
-        }
-        server.startup = begun.elapsed();
-        Ok(server)
+        Ok(child)
     }
 }
 
@@ -138,6 +156,48 @@ impl Server {
         Place::below(parent)?.start(program, flags, workload::first_put).await
     }
 
+    /// Ends the process with this signal, starts `program` with the same data, and waits until its
+    /// first put succeeds.
+    pub async fn restart(
+        &mut self,
+        program: &Path,
+        flags: &[&str],
+        signal: Signal,
+    ) -> Result<(), Box<dyn Error>> {
+        kill_process(Pid::from_child(&self.child), signal)?;
+        // A server may wait for its clients, whose connections are served by this thread.
+        let signalled = Instant::now();
+        while self.child.try_wait()?.is_none() {
+            if signalled.elapsed() > START_PATIENCE {
+                return Err(format!("the server has not ended after {START_PATIENCE:?}").into());
+            }
+            tokio::time::sleep(START_POLL).await;
+        }
+        let begun = Instant::now();
+        self.child = self.place.spawn(program, flags)?;
+        self.wait(begun, workload::first_put).await
+    }
+
+    /// Waits until `first` succeeds.
+    async fn wait(
+        &mut self,
+        begun: Instant,
+        first: impl AsyncFn(&str) -> Result<(), CallError>,
+    ) -> Result<(), Box<dyn Error>> {
+        while let Err(error) = first(&self.endpoint).await {
+            if let Some(status) = self.child.try_wait()? {
+                let log = std::fs::read_to_string(self.place.path("log"))?;
+                return Err(format!("the server ended with {status}:\n{log}").into());
+            }
+            if begun.elapsed() > START_PATIENCE {
+                return Err(format!("the server does not answer: {error}").into());
+            }
+            tokio::time::sleep(START_POLL).await;
+        }
+        self.startup = begun.elapsed();
+        Ok(())
+    }
+
     /// Where it is.
     pub fn place(&self) -> &Place {
         &self.place
@@ -151,6 +211,11 @@ impl Server {
     /// The process.
     pub fn pid(&self) -> u32 {
         self.child.id()
+    }
+
+    /// Its memory without the pages of files, in bytes.
+    pub fn anonymous_bytes(&self) -> Result<u64, CallError> {
+        Ok(process::anonymous_bytes(self.pid()).ok_or("the server has ended")?)
     }
 
     /// From its start to the answer to its first request.

@@ -16,10 +16,18 @@ use std::time::Duration;
 
 use crate::args::Args;
 use crate::cluster::{Cluster, Options, PATIENCE};
-use crate::process;
-use crate::report::{self, Summary, median, number};
+use crate::figures::{self, Figures};
+use crate::plan::Plan;
+use crate::report::{self, Summary, number};
+use crate::tables;
 use crate::workload::{self, Kind, Load, Outcome};
 
+pub const PUT_1: &str = "put, 1 client, of a follower";
+pub const PUT_100: &str = "put, 100 clients";
+pub const MEMORY: &str = "memory of three, after all runs";
+pub const MEMORY_FIXED: &str = "memory of three, after 50,000 puts";
+
+const FIXED_PUTS: usize = 50_000;
 /// How often a run is repeated because leadership moved, before that is an error.
 const ATTEMPTS: usize = 3;
 /// How long a cluster is left alone before its idle memory is looked at.
@@ -33,22 +41,15 @@ enum To {
 }
 
 const RUNS: [(&str, Kind, usize, To); 8] = [
-    ("put, 1 client, of a follower", Kind::Put, 1, To::All),
+    (PUT_1, Kind::Put, 1, To::All),
     ("put, 10 clients", Kind::Put, 10, To::All),
-    ("put, 100 clients", Kind::Put, 100, To::All),
+    (PUT_100, Kind::Put, 100, To::All),
     ("put, 1,000 clients", Kind::Put, 1_000, To::All),
     ("put, 1 client, of the leader", Kind::Put, 1, To::Leader),
     ("put, 100 clients, of the leader", Kind::Put, 100, To::Leader),
     ("put, 1,000 clients, of the leader", Kind::Put, 1_000, To::Leader),
     ("get, linearizable, 100 clients", Kind::Range, 100, To::All),
 ];
-const MEMORY: [&str; 2] = ["memory of three, idle", "memory of three, after all that"];
-
-/// What a round measured of one cluster.
-struct Round {
-    outcomes: Vec<Outcome>,
-    memory: [u64; MEMORY.len()],
-}
 
 /// `kvorum-bench cluster`.
 pub async fn run(mut args: Args) -> Result<(), Box<dyn Error>> {
@@ -62,29 +63,38 @@ pub async fn run(mut args: Args) -> Result<(), Box<dyn Error>> {
         for side in order {
             let program = &options.programs[side];
             eprintln!("round {} of {rounds}, {}", round + 1, ["etcd", "kvorum"][side]);
-            let measured = measure(program, &options.directory, seconds).await;
-            sides[side].push(measured.map_err(|error| format!("{}: {error}", program.display()))?);
+            let mut figures = Figures::default();
+            let measured = measure(program, &options.directory, seconds, &mut figures).await;
+            measured.map_err(|error| format!("{}: {error}", program.display()))?;
+            sides[side].push(figures);
         }
     }
     println!("Clusters of three: {}", report::header(&options.programs, (rounds, seconds)));
     let mut broken_promises = Vec::new();
-    print!("{}", report::THROUGHPUT_HEADER);
-    for (index, (name, kind, ..)) in RUNS.iter().enumerate() {
-        let [etcd, kvorum] = sides
-            .each_ref()
-            .map(|rounds| Summary::of(rounds.iter().filter_map(|round| round.outcomes.get(index))));
-        print!("{}", report::throughput_row(name, &etcd, &kvorum));
-        broken_promises.extend(broken(name, *kind, &etcd, &kvorum));
-    }
-    println!("\n| | etcd MiB | kvorum MiB | ratio |\n|---|---|---|---|");
-    for (index, name) in MEMORY.iter().enumerate() {
-        let [etcd, kvorum] = sides.each_ref().map(|rounds| {
-            let all = rounds.iter().map(|round| round.memory[index] as f64 / f64::from(1 << 20));
-            median(&all.collect::<Vec<_>>())
-        });
-        println!("| {name} | {} | {} | {:.2} |", number(etcd), number(kvorum), kvorum / etcd);
+    print!("{}", tables::render(&sides));
+    for (name, kind, ..) in RUNS {
+        let [etcd, kvorum] =
+            sides.each_ref().map(|rounds| Summary::of(figures::runs(rounds, name)));
+        broken_promises.extend(broken(name, kind, &etcd, &kvorum));
     }
     report::verdict(options.assert, &broken_promises)
+}
+
+/// A round as a group of `compare`. The faster cluster holds more versions after runs of the same
+/// time. So memory is also measured in a new cluster, after the same number of puts.
+pub async fn with_fixed_puts(
+    plan: &Plan,
+    side: usize,
+    figures: &mut Figures,
+) -> Result<(), Box<dyn Error>> {
+    let (program, parent) = (plan.program(side), &plan.options.directory);
+    measure(program, parent, plan.duration.as_secs_f64(), figures).await?;
+    let cluster = Cluster::start(program, parent, &[]).await?;
+    let total = Some(plan.scaled(FIXED_PUTS) as u64);
+    let puts = Load { total, ..load(&cluster, Kind::Put, 100, To::All, 0, 0.0) };
+    let pids = cluster.pids();
+    figures.run("50,000 puts, 100 clients", workload::run_within(PATIENCE, &puts, &pids).await?)?;
+    figures.memory(MEMORY_FIXED, &pids)
 }
 
 /// What kvorum promised and did not keep.
@@ -105,21 +115,23 @@ fn broken(name: &str, kind: Kind, etcd: &Summary, kvorum: &Summary) -> Vec<Strin
     broken
 }
 
-async fn measure(program: &Path, parent: &Path, seconds: f64) -> Result<Round, Box<dyn Error>> {
+async fn measure(
+    program: &Path,
+    parent: &Path,
+    seconds: f64,
+    figures: &mut Figures,
+) -> Result<(), Box<dyn Error>> {
     let mut cluster = Cluster::start(program, parent, &[]).await?;
     let pids = cluster.pids();
-    let memory =
-        || process::resident_bytes_of_all(&pids).ok_or("the processes of the members have gone");
     tokio::time::sleep(IDLE).await;
-    let idle = memory()?;
-    let mut outcomes = Vec::new();
+    figures.memory("memory of three, idle", &pids)?;
     let preload = Load { kind: Kind::Load, ..load(&cluster, Kind::Put, 100, To::All, 0, seconds) };
     workload::run_within(PATIENCE, &preload, &[]).await?;
     for (name, kind, clients, to) in RUNS {
         let outcome = settled_run(&mut cluster, kind, clients, to, seconds).await;
-        outcomes.push(outcome.map_err(|error| format!("{name}: {error}"))?);
+        figures.run(name, outcome.map_err(|error| format!("{name}: {error}"))?)?;
     }
-    Ok(Round { outcomes, memory: [idle, memory()?] })
+    figures.memory(MEMORY, &pids)
 }
 
 /// A run with the same leader from beginning to end.

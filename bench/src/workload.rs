@@ -11,22 +11,24 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kvorum::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, PutRequest, RangeRequest,
-    RangeResponse, TxnResponse, WatchCreateRequest, WatchRequest, response_op::Response,
-    watch_request::RequestUnion,
+    RangeResponse, TxnResponse, WatchCreateRequest, response_op::Response,
 };
+use kvorum::pb::health::HealthCheckRequest;
 use kvorum::pb::mvccpb::KeyValue;
 use prost::Message as _;
 use tokio::sync::{Barrier, Notify};
+use tokio::task::JoinSet;
 
 use crate::client::{CallError, Connection, Path, Stream, frame};
 use crate::histogram::Histogram;
 use crate::process;
 use crate::requests::{self, Template, scan_watch};
+use crate::values;
+use crate::watch_stream::{self, EVENT_PATIENCE, WATCHERS_PER_STREAM};
 
-/// Watchers that share a stream, as the watches of one client do.
-const WATCHERS_PER_STREAM: usize = 10;
-/// How long an event may take to reach a watcher before the run gives up.
-const EVENT_PATIENCE: Duration = Duration::from_secs(30);
+/// The usual sizes of a key and of a value.
+pub const KEY_BYTES: usize = 32;
+pub const VALUE_BYTES: usize = 256;
 /// Longer than any run: leases are to live.
 const LEASE_TTL_SECONDS: i64 = 3_600;
 
@@ -43,6 +45,8 @@ pub enum Kind {
     Kubernetes,
     Load,
     Window,
+    /// A health check, which has no content.
+    Empty,
 }
 
 impl Kind {
@@ -139,6 +143,44 @@ impl Outcome {
     }
 }
 
+/// Measures the time of a run, and what it costs the servers and the generator.
+pub struct Meter {
+    pids: Vec<u32>,
+    cpu: Option<Duration>,
+    own_cpu: Duration,
+    start: Instant,
+}
+
+impl Meter {
+    /// Begins now; `pids` are the servers.
+    pub fn start(pids: &[u32]) -> Meter {
+        let own_cpu = process::cpu(std::process::id()).unwrap_or_default();
+        Meter {
+            pids: pids.to_vec(),
+            cpu: process::cpu_of_all(pids),
+            own_cpu,
+            start: Instant::now(),
+        }
+    }
+
+    /// Ends a run whose operations took `latencies`.
+    pub fn finish(self, latencies: Histogram) -> Outcome {
+        let elapsed = self.start.elapsed();
+        let cpu = self.cpu.zip(process::cpu_of_all(&self.pids));
+        Outcome {
+            latencies,
+            elapsed,
+            errors: 0,
+            first_error: None,
+            bytes: 0,
+            events: 0,
+            server_cpu: cpu.map(|(before, after)| after - before),
+            own_cpu: process::cpu(std::process::id()).unwrap_or_default() - self.own_cpu,
+            server_resident_bytes: process::resident_bytes_of_all(&self.pids),
+        }
+    }
+}
+
 /// What the clients share.
 struct Shared {
     load: Load,
@@ -202,41 +244,33 @@ pub async fn run(load: &Load, pids: &[u32]) -> Result<Outcome, CallError> {
     } else {
         None
     };
-    let mut tasks = Vec::new();
+    // The clients end with a run that is given up.
+    let mut tasks = JoinSet::new();
     for index in 0..clients {
         let connection = connections[index % connections.len()].clone();
         let mut client = Client::new(index, connection, &shared)?;
         client.watchers = watchers.clone();
-        tasks.push(tokio::task::spawn_local(client.run()));
+        tasks.spawn_local(client.run());
     }
     // Everyone has done it once; now it counts.
     shared.ready.wait().await;
-    let cpu = process::cpu_of_all(pids);
-    let own_cpu = process::cpu(std::process::id()).unwrap_or_default();
-    let start = Instant::now();
-    shared.start.set(Some(start));
+    let meter = Meter::start(pids);
+    shared.start.set(Some(meter.start));
     shared.ready.wait().await;
-    for task in tasks {
-        task.await?;
+    while let Some(ended) = tasks.join_next().await {
+        ended?;
     }
-    let elapsed = start.elapsed();
-    let server_cpu = cpu.zip(process::cpu_of_all(pids)).map(|(before, after)| after - before);
-    let own_cpu = process::cpu(std::process::id()).unwrap_or_default() - own_cpu;
-    let latencies = shared.latencies.borrow().clone();
+    let outcome = meter.finish(shared.latencies.take());
     let first_error = shared.first_error.borrow().clone();
-    if latencies.count() == 0 {
+    if outcome.latencies.count() == 0 {
         return Err(first_error.unwrap_or_else(|| "nothing was done".to_owned()).into());
     }
     Ok(Outcome {
-        latencies,
-        elapsed,
         errors: shared.errors.get(),
         first_error,
         bytes: shared.bytes.get(),
         events: shared.events.get(),
-        server_cpu,
-        own_cpu,
-        server_resident_bytes: process::resident_bytes_of_all(pids),
+        ..outcome
     })
 }
 
@@ -257,7 +291,6 @@ struct Client {
     connection: Connection,
     shared: Rc<Shared>,
     random: u64,
-    value: Bytes,
     put: Template,
     get: Template,
     page: Template,
@@ -276,24 +309,23 @@ struct Paths {
     txn: Path,
     grant: Path,
     keep_alive: Path,
+    health: Path,
 }
 
 impl Client {
     fn new(index: usize, connection: Connection, shared: &Rc<Shared>) -> Result<Client, CallError> {
         let load = &shared.load;
-        let mut random = 0x9e37_79b9_7f4a_7c15 ^ (index as u64);
-        let value: Bytes = (0..load.val_size).map(|_| next(&mut random) as u8).collect();
+        let random = 0x9e37_79b9_7f4a_7c15 ^ (index as u64);
         // Key i belongs to client i modulo the number of clients.
         let own = (load.keys + load.clients - 1 - index.min(load.keys - 1)) / load.clients;
         Ok(Client {
             index,
             shared: Rc::clone(shared),
             random,
-            put: Template::put(load.key_size, &value),
+            put: Template::put(load.key_size, load.val_size),
             get: Template::get(load.key_size, load.serializable),
             page: Template::page(load.key_size, load.limit, load.serializable),
             delete: Template::delete(load.key_size),
-            value,
             own: vec![0; own.max(1)],
             lease: None,
             watchers: None,
@@ -304,6 +336,7 @@ impl Client {
                 txn: connection.path("etcdserverpb.KV/Txn")?,
                 grant: connection.path("etcdserverpb.Lease/LeaseGrant")?,
                 keep_alive: connection.path("etcdserverpb.Lease/LeaseKeepAlive")?,
+                health: connection.path("grpc.health.v1.Health/Check")?,
             },
             connection,
         })
@@ -346,6 +379,10 @@ impl Client {
                 }
                 let request = self.delete.with(oldest);
                 self.connection.unary(&self.paths.delete, request).await.map(drop)
+            }
+            Kind::Empty => {
+                let request = frame(&HealthCheckRequest::default());
+                self.connection.unary(&self.paths.health, request).await.map(drop)
             }
             Kind::Range => self.get().await,
             Kind::List => self.list().await,
@@ -408,7 +445,7 @@ impl Client {
         let key = requests::key(number, load.key_size);
         // Not known, or changed by another workload's write: the answer tells.
         loop {
-            let request = requests::update(&key, &self.value, self.own[slot]);
+            let request = requests::update(&key, &values::next(load.val_size), self.own[slot]);
             let answer = self.connection.unary(&self.paths.txn, request).await?;
             let answer = TxnResponse::decode(answer)?;
             if answer.succeeded {
@@ -478,26 +515,12 @@ impl Watchers {
         });
         let create =
             WatchCreateRequest { key: requests::key(0, load.key_size), ..Default::default() };
-        let create = RequestUnion::CreateRequest(create);
-        let create = frame(&WatchRequest { request_union: Some(create) });
         let mut left = load.watchers;
         for index in 0..load.watchers.div_ceil(WATCHERS_PER_STREAM) {
-            let mut connection = connections[index % connections.len()].clone();
-            let path = connection.path("etcdserverpb.Watch/Watch")?;
-            let mut stream = connection.open_stream(&path, create.clone()).await?;
+            let connection = &connections[index % connections.len()];
             let here = left.min(WATCHERS_PER_STREAM);
             left -= here;
-            for _ in 1..here {
-                stream.send(create.clone())?;
-            }
-            let mut created = 0;
-            while created < here {
-                let scan = scan_watch(&stream.next().await?).ok_or("not a WatchResponse")?;
-                if scan.canceled {
-                    return Err("the server refuses the watchers".into());
-                }
-                created += usize::from(scan.created);
-            }
+            let stream = watch_stream::open(connection, &create, here).await?;
             tokio::task::spawn_local(Rc::clone(&watchers).receive(stream));
         }
         Ok(watchers)

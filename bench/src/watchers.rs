@@ -1,0 +1,125 @@
+//! Watchers of one key that get events at a steady rate: how long from a put to each event?
+//!
+//! A value begins with the time at which its put was due. Puts do not wait for events or for each
+//! other, so a slow server gets the same load as a fast one.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use kvorum::pb::etcdserverpb::{PutRequest, WatchCreateRequest, WatchResponse};
+use kvorum::pb::mvccpb::Event;
+use prost::Message as _;
+use tokio::task::JoinSet;
+
+use crate::client::{CallError, Connection, Stream, frame};
+use crate::figures::Figures;
+use crate::histogram::Histogram;
+use crate::plan::Plan;
+use crate::puts::TIMER;
+use crate::server::Server;
+use crate::watch_stream::{self, WATCHERS_PER_STREAM};
+use crate::workload::{KEY_BYTES, Meter, Outcome, VALUE_BYTES};
+use crate::{requests, values};
+
+pub const EVENTS: &str = "put to event, 1,000 watchers at 50,000 events/s";
+
+const WATCHERS: usize = 1_000;
+const EVENTS_PER_SECOND: f64 = 50_000.0;
+const CONNECTIONS: usize = 10;
+/// Limits for very many and very few watchers.
+const PUTS_MIN: u32 = 2;
+const PUTS_PER_SECOND_MAX: f64 = 500.0;
+
+/// Measures [`WATCHERS`] watchers on an empty server.
+pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), CallError> {
+    let server = plan.server(side).await?;
+    let mut watchers = Watchers::connect(&server).await?;
+    watchers.grow_to(plan.scaled(WATCHERS)).await?;
+    // The first events allocate buffers.
+    watchers.run(Duration::ZERO).await?;
+    figures.run(EVENTS, watchers.run(plan.duration).await?)?;
+    figures.memory("memory, 1,000 watchers", &[server.pid()])
+}
+
+/// Watchers, until this goes out of scope.
+pub struct Watchers<'a> {
+    server: &'a Server,
+    connections: Vec<Connection>,
+    count: usize,
+    /// What the times in values are counted from.
+    epoch: Instant,
+    latencies: Rc<RefCell<Histogram>>,
+    tasks: JoinSet<Result<(), CallError>>,
+}
+
+impl<'a> Watchers<'a> {
+    /// Connections without watchers.
+    pub async fn connect(server: &'a Server) -> Result<Watchers<'a>, CallError> {
+        let mut connections = Vec::new();
+        for _ in 0..CONNECTIONS {
+            connections.push(Connection::open(server.endpoint()).await?);
+        }
+        Ok(Watchers {
+            server,
+            connections,
+            count: 0,
+            epoch: Instant::now(),
+            latencies: Rc::default(),
+            tasks: JoinSet::new(),
+        })
+    }
+
+    /// Adds watchers until there are so many.
+    pub async fn grow_to(&mut self, count: usize) -> Result<(), CallError> {
+        let create = WatchCreateRequest { key: requests::key(0, KEY_BYTES), ..Default::default() };
+        while self.count < count {
+            let connection = &self.connections[self.count / WATCHERS_PER_STREAM % CONNECTIONS];
+            let here = WATCHERS_PER_STREAM.min(count - self.count);
+            let stream = watch_stream::open(connection, &create, here).await?;
+            self.tasks.spawn_local(receive(stream, self.epoch, Rc::clone(&self.latencies)));
+            self.count += here;
+        }
+        Ok(())
+    }
+
+    /// Puts for so long, and waits for all events. Each event is an operation of the outcome.
+    pub async fn run(&mut self, duration: Duration) -> Result<Outcome, CallError> {
+        let rate = (EVENTS_PER_SECOND / self.count as f64).min(PUTS_PER_SECOND_MAX);
+        let puts = ((rate * duration.as_secs_f64()) as u32).max(PUTS_MIN);
+        let connection = Connection::open(self.server.endpoint()).await?;
+        let path = connection.path("etcdserverpb.KV/Put")?;
+        let (meter, begun) = (Meter::start(&[self.server.pid()]), Instant::now());
+        for number in 1..=puts {
+            let due = begun + Duration::from_secs_f64(f64::from(number) / rate);
+            tokio::time::sleep_until(due.into()).await;
+            let since = Instant::now().min(due + TIMER) - self.epoch;
+            let mut value = (since.as_nanos() as u64).to_le_bytes().to_vec();
+            values::append(&mut value, VALUE_BYTES - size_of::<u64>());
+            let key = requests::key(0, KEY_BYTES);
+            let put = frame(&PutRequest { key, value: value.into(), ..Default::default() });
+            let (mut connection, path) = (connection.clone(), path.clone());
+            self.tasks.spawn_local(async move { connection.unary(&path, put).await.map(drop) });
+        }
+        let expected = u64::from(puts) * self.count as u64;
+        watch_stream::wait(&mut self.tasks, expected, || self.latencies.borrow().count()).await?;
+        Ok(meter.finish(self.latencies.take()))
+    }
+}
+
+async fn receive(
+    mut stream: Stream,
+    epoch: Instant,
+    latencies: Rc<RefCell<Histogram>>,
+) -> Result<(), CallError> {
+    loop {
+        let response = WatchResponse::decode(stream.next().await?)?;
+        let now = epoch.elapsed();
+        for event in response.events {
+            let kv = Event::decode(event)?.kv.ok_or("an event without a key")?;
+            let since =
+                u64::from_le_bytes(*kv.value.first_chunk().ok_or("a value without a time")?);
+            latencies.borrow_mut().record(now.saturating_sub(Duration::from_nanos(since)));
+        }
+    }
+}
