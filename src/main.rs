@@ -100,9 +100,7 @@ fn bytes_per_sec(value: &OsStr) -> Result<u64, String> {
 }
 
 fn run(mut config: Config) -> Result<(), Box<dyn std::error::Error>> {
-    if config.exit_with_parent {
-        parent::exit_with_it()?;
-    }
+    let parent = config.exit_with_parent.then(parent::find);
     let sockets = socket_activation::take_sockets(&mut config)?;
     #[cfg(target_os = "linux")]
     if config.memory_mlock {
@@ -122,15 +120,22 @@ fn run(mut config: Config) -> Result<(), Box<dyn std::error::Error>> {
     // Tokio workers (one per processor, or TOKIO_WORKER_THREADS) serve the client requests. Raft,
     // log, apply and checkpoint have their own threads.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let ended = runtime.block_on(serve(config, sockets));
+    let ended = runtime.block_on(serve(config, sockets, parent));
     // After an orderly shutdown no task is left. After a second signal the process must end at
     // once.
     runtime.shutdown_background();
     ended
 }
 
-async fn serve(config: Config, sockets: OpenSockets) -> Result<(), Box<dyn std::error::Error>> {
+async fn serve(
+    config: Config,
+    sockets: OpenSockets,
+    parent: Option<parent::Parent>,
+) -> Result<(), Box<dyn std::error::Error>> {
     let mut signals = signals::Signals::listen()?;
+    if let Some(parent) = parent {
+        parent::exit_with(parent)?;
+    }
     let urls_file = config.listen_urls_file.as_deref().map(ReadyFile::prepare).transpose();
     let mut urls_file = urls_file.map_err(|error| format!("--listen-urls-file: {error}"))?;
     let server = tokio::select! {

@@ -16,12 +16,20 @@ const INTERVAL: Duration = Duration::from_millis(50);
 /// is too slow can be killed. Together with [`INTERVAL`] this is less than a second.
 const SHUTDOWN_MAX: Duration = Duration::from_millis(800);
 
-/// Starts a thread that sends this process a SIGTERM when its parent ends, and later a SIGKILL.
+/// The process that started this one.
+pub(crate) struct Parent(Option<Pid>);
+
+/// Reads the ID of the parent. Call this early, while the parent is likely to run.
+pub(crate) fn find() -> Parent {
+    Parent(getppid())
+}
+
+/// Starts a thread that sends this process a SIGTERM when its parent ends, and later a SIGKILL. Handle
+/// SIGTERM first, or the process can end before its log has the reason.
 ///
 /// # Errors
 /// The thread cannot be started.
-pub(crate) fn exit_with_it() -> io::Result<()> {
-    let parent = getppid();
+pub(crate) fn exit_with(Parent(parent): Parent) -> io::Result<()> {
     thread::Builder::new().name("parent".to_owned()).spawn(move || {
         if !parent.is_some_and(is_stranger) {
             while getppid() == parent {
@@ -39,7 +47,8 @@ pub(crate) fn exit_with_it() -> io::Result<()> {
 
 /// Whether the parent is a process that adopted this one, because the process that started it had
 /// ended before this code ran. A process begins in the session of the one that starts it. It can leave
-/// it only by creating a session of its own, and then this remains unknown.
+/// it only by creating a session of its own, and then this remains unknown. It also remains unknown
+/// if the adopting process is in the same session: the system keeps no record of the first parent.
 fn is_stranger(parent: Pid) -> bool {
     let own = getpid().as_raw_nonzero().get();
     match (session("self"), session(&parent.to_string())) {

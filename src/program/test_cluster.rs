@@ -53,16 +53,15 @@ pub(crate) struct Options {
 /// # Errors
 /// The text says what to change.
 pub(crate) fn run(options: &Options) -> Result<String, String> {
-    let thread = |error| format!("cannot start a thread: {error}; check the limit on processes");
+    let parent = parent::find();
     let config = Config { log_level: options.log_level, ..Config::default() };
     // Must be dropped last: the members write to it.
     let _log = logging::install(&config)?;
-    parent::exit_with_it().map_err(thread)?;
     open_files::allow_all()
         .unwrap_or_else(|error| tracing::warn!(%error, "cannot raise the limit of open files"));
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let runtime = runtime.map_err(thread)?;
-    let ended = runtime.block_on(serve(options));
+    let runtime = runtime.map_err(no_thread)?;
+    let ended = runtime.block_on(serve(options, parent));
     runtime.shutdown_background();
     match (ended?, &options.report) {
         (None, _) => Ok(String::new()),
@@ -71,9 +70,14 @@ pub(crate) fn run(options: &Options) -> Result<String, String> {
     }
 }
 
+fn no_thread(error: std::io::Error) -> String {
+    format!("cannot start a thread: {error}; check the limit on processes")
+}
+
 /// Returns what the schedule did, if there is one.
-async fn serve(options: &Options) -> Result<Option<Timeline>, String> {
+async fn serve(options: &Options, parent: parent::Parent) -> Result<Option<Timeline>, String> {
     let mut signals = Signals::listen().map_err(|error| format!("cannot get signals: {error}"))?;
+    parent::exit_with(parent).map_err(no_thread)?;
     let mut output = options.output.as_deref().map(ReadyFile::prepare).transpose()?;
     let mut builder = Cluster::builder().members(options.members).fail_without_majority();
     if let Some(program) = &options.program {

@@ -163,8 +163,15 @@ fn a_server_ends_with_the_process_that_started_it() {
 #[test]
 fn a_server_whose_parent_has_already_ended_ends_too() {
     let directory = tempfile::tempdir().unwrap();
-    let flags = [&FLAGS[..], &["--exit-with-parent"]].concat();
-    let (mut shell, pid) = start_below_shell(directory.path(), &flags, "exit 0");
-    shell.ended();
+    // The server starts when the shell has ended. It recognizes the process that adopts it by the
+    // session, so the shell needs its own: in a container, all processes can share one.
+    let script = r#"(while kill -0 $$; do sleep 0.01; done; exec "$@") & echo $! > pid"#;
+    let program = kvorum().display().to_string();
+    let words = [&["sh", "-c", script, "sh", &program, "--exit-with-parent"], &FLAGS[..]].concat();
+    let mut shell = Process::start(Path::new("setsid"), directory.path(), &strings(&words));
+    assert!(shell.ended().success());
+    let pid = std::fs::read_to_string(directory.path().join("pid")).unwrap();
+    let pid = pid.trim().parse().unwrap();
+    shell.wait_for_log("the process that started this one has ended");
     soon_gone("the end of the server", || has_ended(pid));
 }
