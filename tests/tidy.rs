@@ -50,9 +50,15 @@ const DOCUMENTS: &[&str] = &[
     "CHANGELOG.md",
     "docs/chaos.md",
     "docs/compatibility.md",
+    "docs/downgrade.md",
     "docs/flags.md",
+    "docs/installation.md",
+    "docs/large-data.md",
     "docs/limits.md",
     "docs/performance.md",
+    "docs/replace-etcd.md",
+    "docs/testing.md",
+    "docs/tracing.md",
 ];
 
 /// Impure names outside tests.
@@ -318,7 +324,10 @@ fn the_readmes_commands_are_what_ci_runs() {
             "README.md does not give the command `{command}`"
         );
     }
-    assert!(ci.lines().any(|line| line.trim() == "cargo test --workspace"), ".ci/run runs others");
+    assert!(
+        ci.lines().any(|line| line == "cargo test --workspace --no-fail-fast"),
+        ".ci/run runs others"
+    );
 }
 
 // The checks themselves, on what must not pass.
