@@ -13,6 +13,8 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "this is test code")]
 
 mod common;
+#[path = "etcdctl/restarts.rs"]
+mod restarts;
 #[path = "etcdctl/users.rs"]
 mod users;
 

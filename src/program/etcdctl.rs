@@ -15,6 +15,7 @@
 //! | 5 | the server ended a watch |
 //! | 128 | wrong arguments |
 
+mod acquire;
 mod client;
 mod encoded;
 mod endpoint;

@@ -41,6 +41,8 @@ const REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024;
 const REPEATABLE: &[&str] = &[
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.KV/RangeStream",
+    "/etcdserverpb.Lease/LeaseGrant",
+    "/etcdserverpb.Lease/LeaseRevoke",
     "/etcdserverpb.Lease/LeaseTimeToLive",
     "/etcdserverpb.Lease/LeaseLeases",
     "/etcdserverpb.Cluster/MemberList",
@@ -217,6 +219,8 @@ impl Client {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
+        // The server cancels a watch whose token has expired, and the call itself succeeds.
+        self.token.replace(None);
         self.attempt(method, None, async |sender: &mut Sender| {
             let (requests, waiting) = mpsc::channel(STREAM_REQUESTS_MAX.max(first.len()));
             for request in first {
@@ -252,7 +256,7 @@ impl Client {
                 };
                 let token = match self.login(channel).await {
                     Ok(token) => Ok(token),
-                    Err(status) if is_unsent(&status) => Err(status),
+                    Err(status) if is_repeatable(&status) => Err(status),
                     Err(status) => {
                         let message = message(url, &status);
                         return Err(Failure { message, exit_code: EXIT_BAD_CONNECTION });
@@ -337,7 +341,7 @@ impl Client {
     }
 }
 
-fn decode<A: Message + Default>(response: Bytes) -> Result<A, Failure> {
+pub(super) fn decode<A: Message + Default>(response: Bytes) -> Result<A, Failure> {
     A::decode(response).map_err(|error| {
         Failure::new(format!(
             "invalid response: {error}; check that --endpoints names an etcd server"

@@ -1,7 +1,7 @@
 //! `lock` and `elect`.
 //!
-//! Both hold a key that belongs to a lease. The server's Lock and Election services create it. The
-//! lease is renewed until the command ends, and is then revoked, which deletes the key.
+//! Both hold a key that belongs to a lease. The lease is renewed until the command ends,
+//! and is then revoked, which deletes the key.
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
@@ -12,13 +12,13 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse};
-use kvorum::pb::v3electionpb::{CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse};
-use kvorum::pb::v3lockpb::{LockRequest, LockResponse};
+use kvorum::pb::etcdserverpb::RangeResponse;
+use kvorum::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 use prost::Message as _;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use super::acquire::{acquire, first_key};
 use super::client::message;
 use super::kv::bytes;
 use super::lease::{grant_lease, renew, revoke_lease};
@@ -80,16 +80,6 @@ impl Session {
             Ok(_) => Ok(()),
         }
     }
-
-    /// Prints a key with its value.
-    async fn print(&self, call: &Call, key: Bytes) -> Result<(), Failure> {
-        let request = RangeRequest { key, ..RangeRequest::default() };
-        let found: RangeResponse = self.client.send("/etcdserverpb.KV/Range", request).await?;
-        if found.kvs.is_empty() {
-            return Err(Failure::new("lock lost on init"));
-        }
-        call.print(&found)
-    }
 }
 
 fn signals() -> Result<Signals, Failure> {
@@ -105,17 +95,19 @@ fn lock(call: &Call) -> Result<(), Failure> {
     session.client.block_on(async {
         let mut signals = signals()?;
         let mut lost = pin!(session.lost());
-        let request = LockRequest { name: bytes(name), lease: session.lease };
+        let acquired = acquire(&session.client, name.as_bytes(), session.lease, Bytes::new());
         let held = async {
             let locked = tokio::select! {
-                locked = session.client.send("/v3lockpb.Lock/Lock", request) => locked,
+                locked = acquired => locked,
                 () = &mut lost => Err(Failure::new("mutex: session is expired")),
                 _ = signals.next() => Err(Failure::new("context canceled")),
             };
-            let locked: LockResponse = locked?;
+            let locked = locked?;
+            let own =
+                first_key(&locked)?.ok_or_else(|| Failure::new("mutex: session is expired"))?;
             if let [program, arguments @ ..] = command {
                 // The program also gets the signals of the terminal. The lock is held until it ends.
-                let mut running = pin!(execute(program, arguments, &locked));
+                let mut running = pin!(execute(program, arguments, &own, &locked));
                 return tokio::select! {
                     ended = &mut running => ended,
                     () = &mut lost => {
@@ -128,7 +120,7 @@ fn lock(call: &Call) -> Result<(), Failure> {
                     }
                 };
             }
-            session.print(call, locked.key).await?;
+            call.print(&locked)?;
             tokio::select! {
                 _ = signals.next() => Ok(()),
                 () = &mut lost => Err(Failure::new("session expired")),
@@ -143,13 +135,14 @@ fn lock(call: &Call) -> Result<(), Failure> {
 async fn execute(
     program: &OsString,
     arguments: &[OsString],
-    locked: &LockResponse,
+    key: &[u8],
+    locked: &RangeResponse,
 ) -> Result<(), Failure> {
     let revision = locked.header.unwrap_or_default().revision;
     let mut command = std::process::Command::new(program);
     command
         .args(arguments)
-        .env("ETCD_LOCK_KEY", std::ffi::OsStr::from_bytes(&locked.key))
+        .env("ETCD_LOCK_KEY", std::ffi::OsStr::from_bytes(key))
         .env("ETCD_LOCK_REV", revision.to_string())
         .stdin(Stdio::null());
     let ended = spawn_blocking(move || command.status()).await;
@@ -189,15 +182,17 @@ fn campaign(call: &Call, name: Bytes, value: Bytes) -> Result<(), Failure> {
     session.client.block_on(async {
         let mut signals = signals()?;
         let mut lost = pin!(session.lost());
-        let request = CampaignRequest { name, lease: session.lease, value };
         let led = async {
             let won = tokio::select! {
-                won = session.client.send("/v3electionpb.Election/Campaign", request) => won,
+                won = acquire(&session.client, &name, session.lease, value) => won,
                 () = &mut lost => Err(Failure::new("elect: session expired")),
                 _ = signals.next() => Err(Failure::new("context canceled")),
             };
-            let won: CampaignResponse = won?;
-            session.print(call, won.leader.unwrap_or_default().key).await?;
+            let won = won?;
+            if won.kvs.is_empty() {
+                return Err(Failure::new("elect: session expired"));
+            }
+            call.print(&won)?;
             tokio::select! {
                 _ = signals.next() => Ok(()),
                 () = &mut lost => Err(Failure::new("elect: session expired")),
