@@ -116,7 +116,7 @@ impl Cluster {
     }
 
     /// Whether the network lets one of these members lead the other, or both are the same.
-    fn are_connected(&self, one: usize, other: usize) -> bool {
+    pub(super) fn are_connected(&self, one: usize, other: usize) -> bool {
         one == other || self.network.connects(one, other, self.leader_delay_max)
     }
 

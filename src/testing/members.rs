@@ -57,7 +57,8 @@ impl Cluster {
     }
 
     /// Adds a member, starts it, and returns its index. If the future is dropped, this still happens,
-    /// unless it has not begun. A member that does not start is down, and counts for majorities.
+    /// unless it has not begun. A member that does not start is down, and counts for majorities. In a
+    /// partition, it is on the leader's side.
     ///
     /// # Errors
     /// [`Error::NoLeader`], [`Error::Refused`], [`Error::Io`], [`Error::Start`], [`Error::Ended`].
@@ -76,6 +77,7 @@ impl Cluster {
         let name = config.name.clone();
         let urls = urls.iter().map(|url| url.as_str().to_owned()).collect();
         let member = self.settings.create(prepared, &self.network);
+        self.network.change(|rules| rules.copy_cuts(leader.index(), index));
         let members = Arc::clone(&self.members);
         complete(async move {
             let _change = change;
@@ -106,7 +108,9 @@ impl Cluster {
         if leader == index {
             let members = self.all();
             let mut others = members.iter().filter(|other| other.index() != index);
-            if let Some(next) = others.find(|other| other.state() == State::Running) {
+            if let Some(next) = others.find(|other| {
+                other.state() == State::Running && self.are_connected(index, other.index())
+            }) {
                 self.move_leader(next.index()).await?;
                 leader = next.index();
             }

@@ -43,6 +43,14 @@ pub(super) struct Rules {
 }
 
 impl Rules {
+    /// Cuts the member `new` off from the same members as `of`.
+    pub(super) fn copy_cuts(&mut self, of: usize, new: usize) {
+        let replace = |member| if member == of { new } else { member };
+        let copies: Vec<_> =
+            self.cuts.iter().map(|&(from, to)| (replace(from), replace(to))).collect();
+        self.cuts.extend(copies);
+    }
+
     fn is_open(&self, from: usize, to: usize) -> bool {
         let is_paused = self.paused.contains(&from) || self.paused.contains(&to);
         !is_paused && !self.cuts.contains(&(from, to))

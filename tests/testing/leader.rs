@@ -7,7 +7,7 @@ use kvorum::testing::{Action, Cluster, Error};
 use tokio::time::timeout;
 
 use super::wait::soon;
-use super::{SILENCE, followers};
+use super::{SILENCE, followers, steady};
 
 /// Far less than a wait for an election may take, and more than an answer takes on a busy machine.
 const AT_ONCE: Duration = Duration::from_secs(10);
@@ -40,6 +40,7 @@ async fn a_leader_that_is_cut_off_from_a_majority_is_no_leader() {
         cluster.heal().await.unwrap();
     }
     // One lost follower is no majority.
+    let cluster = steady(3).await;
     let leader = cluster.leader().await.unwrap();
     cluster.isolate(followers(&cluster, leader)[0]).await.unwrap();
     assert_eq!(cluster.leader().await.unwrap(), leader);
