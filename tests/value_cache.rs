@@ -200,10 +200,10 @@ async fn damaged(directory: &Path) -> Server {
     let member = directory.join("member");
     let damaged = std::fs::read_dir(member).unwrap().any(|entry| {
         let file = entry.unwrap().path().join("frozen");
-        let Ok(mut content) = std::fs::read(&file) else { return false };
+        let Ok(content) = std::fs::read(&file) else { return false };
         let at = content.windows(secret.len()).position(|bytes| bytes == secret.as_bytes());
-        content[at.unwrap()] ^= 1;
-        std::fs::write(&file, content).unwrap();
+        let file = std::fs::File::options().write(true).open(file).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(&file, &[0], at.unwrap() as u64).unwrap();
         true
     });
     assert!(damaged, "there is a version file");

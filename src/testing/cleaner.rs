@@ -192,7 +192,11 @@ mod tests {
         let _used = lock(&used).unwrap();
         drop(lock(&abandoned).unwrap());
         drop(lock(&other).unwrap());
-        remove_abandoned(parent.path());
+        // A process that another test starts can inherit the lock for a moment.
+        let began = std::time::Instant::now();
+        while abandoned.exists() && began.elapsed().as_secs() < 10 {
+            remove_abandoned(parent.path());
+        }
         assert!(used.exists() && without_lock.exists() && other.exists());
         assert!(!abandoned.exists());
     }
