@@ -59,7 +59,8 @@ overrides:
     depends: [passwd]
   rpm:
     conflicts: [etcd, etcdctl]
-    depends: [shadow-utils]
+    # The name of its package differs between distributions.
+    depends: [/usr/sbin/useradd]
 
 rpm:
   # The default is the name of the machine that builds the package.
