@@ -1,6 +1,6 @@
 # `just check` does not change source files. `just fix` does.
 
-# Run all checks that CI runs.
+# Run the checks of CI, except kubernetes-storage.
 check: fmt lint features doc deny test
 
 # Check the formatting (rustfmt.toml).
