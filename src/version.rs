@@ -6,7 +6,7 @@
 
 /// The etcd release whose API, flags and behaviour this build implements. `/version`,
 /// `Status.version` and `--version` report it.
-pub const ETCD_VERSION: &str = "3.7.4";
+pub const ETCD_VERSION: &str = "3.7.5";
 
 /// The cluster and storage version of [`ETCD_VERSION`].
 pub const ETCD_STORAGE_VERSION: &str = "3.7.0";

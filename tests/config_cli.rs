@@ -34,7 +34,7 @@ fn version_has_etcds_four_lines() {
     assert_eq!(output.status.code(), Some(0));
     let stdout = text(&output.stdout);
     let lines: Vec<&str> = stdout.lines().collect();
-    assert_eq!(lines[0], "etcd Version: 3.7.4");
+    assert_eq!(lines[0], "etcd Version: 3.7.5");
     let keys: Vec<&str> = lines.iter().map(|line| line.split_once(": ").unwrap().0).collect();
     assert_eq!(keys, ["etcd Version", "Git SHA", "Go Version", "Go OS/Arch"]);
     assert!(lines[3].ends_with("/amd64") || lines[3].ends_with("/arm64"), "{}", lines[3]);

@@ -83,7 +83,7 @@ fn plain_endpoints_answer_as_etcd_does_on_both_listeners() {
     assert_eq!(body("/health"), r#"{"health":"true","reason":""}"#);
     assert_eq!(body("/livez"), "ok\n");
     let version: Value = serde_json::from_str(&body("/version")).unwrap();
-    let version_etcd = json!({ "etcdserver": "3.7.4", "etcdcluster": "3.7.0", "storage": "3.7.0" });
+    let version_etcd = json!({ "etcdserver": "3.7.5", "etcdcluster": "3.7.0", "storage": "3.7.0" });
     assert_eq!(version, version_etcd);
     for address in [&clients[1], &metrics[1]] {
         let scrape = http::get(address, "/metrics").unwrap();

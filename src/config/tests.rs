@@ -83,7 +83,7 @@ fn from_yaml(text: &str) -> Config {
     accepted(run_with(&["--config-file=x.yml"], &[], Some(text))).0
 }
 
-/// The flags of etcd 3.7.4, without deprecated ones.
+/// The flags of etcd 3.7.5, without deprecated ones.
 const ETCD_FLAGS: &str = "
 advertise-client-urls auth-token auth-token-ttl auto-compaction-mode auto-compaction-retention auto-tls
 backend-batch-interval backend-batch-limit backend-bbolt-freelist-type bcrypt-cost
@@ -685,7 +685,7 @@ fn help_version_and_commands() {
     let Outcome::Print(version) = run_with(&["--version"], &[("ETCD_NAME", "x")], None) else {
         panic!("no version")
     };
-    assert_eq!(version.lines().next(), Some("etcd Version: 3.7.4"));
+    assert_eq!(version.lines().next(), Some("etcd Version: 3.7.5"));
     assert_eq!(version.lines().count(), 4);
     accepted(run_with(&["--version", "--version=false"], &[], None));
     for command in ["gateway", "grpc-proxy"] {

@@ -32,7 +32,7 @@ const (
 	// What the cluster begins with, and what it is upgraded to. kubeadm compares the tags of the
 	// images as versions.
 	oldTag = "3.6.8-0"
-	newTag = "3.7.4-0"
+	newTag = "3.7.5-0"
 )
 
 func main() {
