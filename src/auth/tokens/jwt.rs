@@ -10,6 +10,7 @@ mod key_files;
 mod tests;
 
 use std::sync::Arc;
+use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -31,6 +32,8 @@ pub struct JwtTokens {
     ttl: Duration,
     clock: Clock,
     keys: Arc<KeyFiles>,
+    /// Keeps the thread running that checks the key files.
+    _checking: Sender<()>,
 }
 
 impl JwtTokens {
@@ -53,8 +56,9 @@ impl JwtTokens {
             })
         })?;
         let (private, public) = (options.take("priv-key"), options.take("pub-key"));
-        let keys = Arc::new(KeyFiles::load(method, private, public, clock())?);
-        Ok(JwtTokens { method: name.to_owned(), ttl, clock, keys })
+        let keys = Arc::new(KeyFiles::load(method, private, public)?);
+        let _checking = keys.check_regularly()?;
+        Ok(JwtTokens { method: name.to_owned(), ttl, clock, keys, _checking })
     }
 
     /// Issues a token for a user at a revision of users and roles.
@@ -65,7 +69,7 @@ impl JwtTokens {
         let claims = json!({"username": user, "revision": revision, "exp": expires_secs});
         let [header, claims] = [header, claims].map(|part| BASE64.encode(part.to_string()));
         let message = format!("{header}.{claims}");
-        let signature = self.keys.current(now).sign(message.as_bytes())?;
+        let signature = self.keys.current().sign(message.as_bytes())?;
         checked_length(format!("{message}.{}", BASE64.encode(signature)))
     }
 
@@ -79,7 +83,7 @@ impl JwtTokens {
         let now = (self.clock)();
         let header: Value = serde_json::from_slice(&BASE64.decode(header).ok()?).ok()?;
         let is_authentic = header.get("alg")?.as_str()? == self.method
-            && self.keys.current(now).verify(message.as_bytes(), &BASE64.decode(signature).ok()?);
+            && self.keys.current().verify(message.as_bytes(), &BASE64.decode(signature).ok()?);
         if !is_authentic {
             return None;
         }

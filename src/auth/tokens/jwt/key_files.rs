@@ -4,6 +4,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::Duration;
 
@@ -12,21 +13,16 @@ use parking_lot::Mutex;
 use super::key::{Key, Method};
 use crate::auth::tokens::TokenOptionError;
 
-/// Minimum time between two checks for changed files.
+/// Time between two checks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct KeyFiles {
     method: Method,
     private: Option<String>,
     public: Option<String>,
-    current: Mutex<Current>,
+    current: Mutex<Arc<Key>>,
     /// Locked while the files are read. This can take long, for example on a network file system.
     last_read: Mutex<LastRead>,
-}
-
-struct Current {
-    key: Arc<Key>,
-    checked: Duration,
 }
 
 struct LastRead {
@@ -45,37 +41,43 @@ impl KeyFiles {
         method: Method,
         private: Option<&str>,
         public: Option<&str>,
-        now: Duration,
     ) -> Result<KeyFiles, TokenOptionError> {
         let [private, public] = [private, public].map(|path| path.map(str::to_owned));
         // Before the files are read: if they change meanwhile, they are read again.
         let versions = [&private, &public].map(version);
-        let key = Arc::new(read(method, &private, &public)?);
-        let current = Mutex::new(Current { key, checked: now });
+        let current = Mutex::new(Arc::new(read(method, &private, &public)?));
         let last_read = Mutex::new(LastRead { versions, error: None });
         Ok(KeyFiles { method, private, public, current, last_read })
     }
 
-    /// The current key. If the last check of the files is long ago, starts another one and does not
-    /// wait for it.
-    pub(super) fn current(self: &Arc<Self>, now: Duration) -> Arc<Key> {
-        let mut current = self.current.lock();
-        if now.abs_diff(current.checked) >= CHECK_INTERVAL {
-            current.checked = now;
-            let this = Arc::clone(self);
-            // A thread of the runtime would keep the runtime from ending if the file system hangs. If
-            // no thread can be started, the next check is soon.
-            let thread = thread::Builder::new().name("token-keys".to_owned());
-            let _ = thread.spawn(move || this.refresh());
-        }
-        Arc::clone(&current.key)
+    /// Starts the thread that checks the files, also while no token is used: otherwise the first request
+    /// after a quiet time would be verified with a key that was replaced long ago. The thread ends when
+    /// the result is dropped.
+    pub(super) fn check_regularly(self: &Arc<Self>) -> Result<Sender<()>, TokenOptionError> {
+        let (running, stopped) = mpsc::channel();
+        let this = Arc::clone(self);
+        // A thread of the runtime would keep the runtime from ending if the file system hangs.
+        let thread = thread::Builder::new().name("token-keys".to_owned()).spawn(move || {
+            while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                this.refresh();
+            }
+        });
+        thread.map(|_| running).map_err(|error| {
+            TokenOptionError(format!(
+                "cannot start the thread that checks the key files: {error}; raise the limit of \
+                 threads"
+            ))
+        })
+    }
+
+    pub(super) fn current(&self) -> Arc<Key> {
+        Arc::clone(&self.current.lock())
     }
 
     /// Reads the files if they have changed. If they are invalid or cannot be read, the last key stays
     /// in use, and the next check reads them again.
     pub(super) fn refresh(&self) {
-        // The last check may not have ended.
-        let Some(mut last) = self.last_read.try_lock() else { return };
+        let mut last = self.last_read.lock();
         let versions = [&self.private, &self.public].map(version);
         if versions == last.versions {
             last.error = None;
@@ -83,7 +85,7 @@ impl KeyFiles {
         }
         match read(self.method, &self.private, &self.public) {
             Ok(new) => {
-                self.current.lock().key = Arc::new(new);
+                *self.current.lock() = Arc::new(new);
                 *last = LastRead { versions, error: None };
                 tracing::info!("read the changed keys of --auth-token");
             }

@@ -245,7 +245,7 @@ fn unsuitable_keys_are_refused() {
 fn changed_key_files_are_read_again() {
     let dir = tempfile::tempdir().unwrap();
     let path = write(dir.path(), "private", &new_key("ES256").0[0]);
-    let (now, clock) = clock(NOW);
+    let (_, clock) = clock(NOW);
     let tokens = load(&format!("sign-method=ES256,priv-key={path}"), clock).unwrap();
     let old = tokens.issue("alice", 1).unwrap();
     let is_valid_later = |token: &str| {
@@ -267,12 +267,20 @@ fn changed_key_files_are_read_again() {
     let new = tokens.issue("alice", 1).unwrap();
     assert!(is_valid_later(&new));
 
-    // A request starts the check.
+    // The check needs no request, so the first one after a quiet time already finds the new key.
+    let replaced = tokens.keys.current();
     replace();
-    now.fetch_add(1, Ordering::Relaxed);
     let deadline = Instant::now() + PATIENCE;
-    while tokens.verify(&new).is_some() {
+    while Arc::ptr_eq(&replaced, &tokens.keys.current()) {
         assert!(Instant::now() < deadline, "the changed key is not in use");
+        thread::sleep(Duration::from_millis(10));
+    }
+    assert_eq!(tokens.verify(&new), None);
+
+    let keys = Arc::downgrade(&tokens.keys);
+    drop(tokens);
+    while keys.strong_count() > 0 {
+        assert!(Instant::now() < deadline, "the thread does not end");
         thread::yield_now();
     }
 }
@@ -281,25 +289,17 @@ fn changed_key_files_are_read_again() {
 fn a_file_system_that_hangs_delays_nobody() {
     let dir = tempfile::tempdir().unwrap();
     let path = write(dir.path(), "private", &new_key("ES256").0[0]);
-    let (now, clock) = clock(NOW);
-    let tokens = Arc::new(load(&format!("sign-method=ES256,priv-key={path}"), clock).unwrap());
+    let (_, clock) = clock(NOW);
+    let tokens = load(&format!("sign-method=ES256,priv-key={path}"), clock).unwrap();
     let old = tokens.issue("alice", 1).unwrap();
     // Whoever opens a pipe waits until another process writes to it.
     fs::remove_file(&path).unwrap();
     let made = std::process::Command::new("mkfifo").arg(&path).status().unwrap();
     assert!(made.success());
 
+    // This returns when the check has opened the pipe. The check then waits for its content.
+    let _writer = fs::File::options().write(true).open(&path).unwrap();
     let (answer, answers) = std::sync::mpsc::channel();
-    let caller = Arc::clone(&tokens);
-    thread::spawn(move || {
-        for _ in 0..3 {
-            now.fetch_add(1, Ordering::Relaxed);
-            answer.send(caller.verify(&old).is_some()).unwrap();
-        }
-    });
-    for _ in 0..3 {
-        assert_eq!(answers.recv_timeout(PATIENCE), Ok(true));
-    }
-    // Writing waits for the reader, which then sees an invalid key.
-    fs::write(&path, "no key").unwrap();
+    thread::spawn(move || answer.send(tokens.verify(&old).is_some()));
+    assert_eq!(answers.recv_timeout(PATIENCE), Ok(true));
 }
