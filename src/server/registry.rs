@@ -30,6 +30,7 @@ use crate::api::connector::{CLIENT_PING_INTERVAL, Dial, PING_TIMEOUT, connector_
 use crate::api::tls::client::ClientTls;
 use crate::api::tls::{Side, TlsSettings};
 use crate::config::{Config, Url};
+use crate::error::Error;
 use crate::net::{Connector, refusal};
 use crate::pb::etcdserverpb::auth_client::AuthClient;
 use crate::pb::etcdserverpb::kv_client::KvClient;
@@ -313,6 +314,8 @@ impl Registry {
                     self.prefix
                 ),
             ),
+            // Users or roles have changed since the login. The next attempt logs in again.
+            _ if status.message() == Error::AuthOldRevision.to_string() => Failure::Retry(reason),
             Code::InvalidArgument => {
                 give_up(reason, "check --discovery-user and --discovery-password")
             }

@@ -12,7 +12,8 @@
 //! - A member whose host name has no address yet belongs to the cluster. etcd leaves it out, so the
 //!   first member that starts may create a cluster without the others.
 //! - If a host and port have a record of both kinds, only the kind of this member's own URLs counts.
-//! - If this member has no record yet, it asks again for `LOOKUPS_FOR`.
+//!   That is refused if members of both kinds remain, because they would choose differently.
+//! - If this member has no record yet, or one of the two lookups fails, it asks again for `LOOKUPS_FOR`.
 //! - A member with several records is refused. The records do not tell the other members that they
 //!   belong together. In etcd this member counts them as one member and the others count each, so
 //!   they create different clusters.
@@ -134,14 +135,26 @@ impl Search {
         loop {
             let [tls, plain] = self.services.clone();
             let (tls, plain) = tokio::join!(look_up(tls), look_up(plain));
+            let failed = tls.as_ref().err().or(plain.as_ref().err()).cloned();
             let (search, resolve) = (self.clone(), resolve.clone());
             let reason = match blocking(move || search.cluster([tls, plain], &resolve)).await? {
-                Ok(cluster) => return Ok(cluster),
-                Err(reason) => reason,
+                Ok(cluster) => match failed {
+                    None => return Ok(cluster),
+                    // The missing answer may have more members.
+                    Some(error) if began.elapsed() < LOOKUPS_FOR => error,
+                    // Some name servers answer with an error for every name without records.
+                    Some(error) => {
+                        tracing::warn!(
+                            error,
+                            "one of the two SRV lookups still fails; starting with the members of \
+                             the other. Check that `etcdctl member list` shows all members"
+                        );
+                        return Ok(cluster);
+                    }
+                },
+                Err(reason) if began.elapsed() < LOOKUPS_FOR => reason,
+                Err(reason) => return Err(NotInDns(reason).into()),
             };
-            if began.elapsed() >= LOOKUPS_FOR {
-                return Err(NotInDns(reason).into());
-            }
             // Log only new reasons, because the member asks every second.
             if told != reason {
                 tracing::warn!(reason, "failed to resolve during SRV discovery; retrying");
@@ -177,7 +190,7 @@ impl Search {
                  or correct --discovery-srv and --discovery-srv-name"
             ));
         }
-        let records = self.without_twins(records);
+        let records = self.without_twins(records)?;
         let own = self.own(&records, &answered, resolve)?;
         let others = records.iter().filter(|record| *record != own);
         let others = others.map(|record| (record.url(), vec![record.url()]));
@@ -224,6 +237,14 @@ impl Search {
                 list(&own),
             ));
         };
+        if self.advertised.len() > 1 {
+            return Err(format!(
+                "local etcd member {:?} has several peer URLs, and the other members know only {}. \
+                 {LATER_URLS}",
+                self.name,
+                record.url(),
+            ));
+        }
         let is_other_kind = |url: &&Url| url.scheme().is_tls() != record.is_tls;
         if let Some(url) = self.advertised.iter().find(is_other_kind) {
             return Err(format!(
@@ -240,7 +261,7 @@ impl Search {
 
     /// Sorts the records and removes duplicates. If a host and port have a record of both kinds,
     /// keeps the kind of this member's URLs.
-    fn without_twins(&self, mut records: Vec<Record>) -> Vec<Record> {
+    fn without_twins(&self, mut records: Vec<Record>) -> Result<Vec<Record>, String> {
         records.sort_unstable();
         records.dedup();
         let has_tls = self.advertised.iter().any(|url| url.scheme().is_tls());
@@ -248,7 +269,15 @@ impl Search {
             let twin = Record { is_tls: has_tls, ..record.clone() };
             record.is_tls != has_tls && records.contains(&twin)
         };
-        records.iter().filter(|record| !is_twin(record)).cloned().collect()
+        let (twins, kept): (Vec<_>, Vec<_>) = records.iter().cloned().partition(is_twin);
+        match twins.first() {
+            Some(twin) if kept.iter().any(|record| record.is_tls != has_tls) => Err(format!(
+                "{} has SRV records for both http and https, and the cluster has members of both \
+                 kinds: keep only the record that matches its --initial-advertise-peer-urls",
+                twin.address()
+            )),
+            _ => Ok(kept),
+        }
     }
 }
 
@@ -324,9 +353,6 @@ mod tests {
         for own in ["http://10.0.0.2:2380", "http://N2.test:2380", "http://n2.test.:2380"] {
             assert_eq!(cluster(&[own], records(&[]), found.clone()), expected, "{own}");
         }
-        // Two URLs may have one record.
-        let both = cluster(&["http://n2.test:1", "http://10.0.0.2:1"], records(&[]), found);
-        assert_eq!(both.expect("it is found").remove(0), "this=http://n2.test:1");
     }
 
     #[test]
@@ -339,6 +365,7 @@ mod tests {
                 "found local etcd member \"this\" more than once in SRV records _ssl (no such \
                  host) and _plain (4 found): http://n1.test:1, http://n2.test:2. The other members",
             ),
+            (&["http://n1.test:1", "http://10.0.0.1:1"], "has several peer URLs, and the other"),
             (&["http://n2.test:1"], "(4 found): http://n02.test:1, http://n2.test:1. The other"),
             (
                 &["http://n1.test:1", "http://n3.test:1"],
@@ -355,15 +382,35 @@ mod tests {
     fn all_members_find_the_same_cluster() {
         // One host has no address yet, one has records of both kinds, and one record is there twice.
         let tls = records(&["n1.test:1", "later.test:1", "n3.test:1", "n3.test:1"]);
-        let plain = records(&["n1.test:1", "n2.test:1"]);
-        let expected = ["http://n2.test:1", "https://later.test:1", "https://n3.test:1"];
-        let found = cluster(&["https://10.0.0.1:1"], tls.clone(), plain.clone());
+        let plain = records(&["n1.test:1"]);
+        let expected = ["https://later.test:1", "https://n3.test:1"];
+        let found = cluster(&["https://10.0.0.1:1"], tls.clone(), plain);
         let mut found = found.expect("it is found");
         assert_eq!(found.remove(0), "this=https://n1.test:1");
         assert_eq!(found, expected.map(|url| format!("{url}={url}")));
-        // A failed lookup of the other kind does not matter.
-        let alone = cluster(&["https://10.0.0.1:1"], records(&["n1.test:1"]), Err("x".to_owned()));
-        assert_eq!(alone, urls(&["this=https://n1.test:1"]));
+        // n2 would take n1 for a member without TLS.
+        for own in ["https://n1.test:1", "http://n2.test:1"] {
+            let mixed = cluster(&[own], tls.clone(), records(&["n1.test:1", "n2.test:1"]));
+            assert!(
+                mixed.expect_err("it is refused").contains("n1.test:1 has SRV records for both")
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_lookup_is_repeated_before_its_members_are_left_out() {
+        for (fails_for, members) in [(PAUSE, 2), (2 * LOOKUPS_FOR, 1)] {
+            let began = Instant::now();
+            let look_up = |service: String| async move {
+                match service.as_str() {
+                    "_ssl" => records(&["n1.test:1"]),
+                    _ if began.elapsed() < fails_for => Err("timed out".to_owned()),
+                    _ => records(&["n2.test:1"]),
+                }
+            };
+            let found = search(&["https://n1.test:1"]).run(look_up, resolve).await;
+            assert_eq!(found.expect("it is found").len(), members);
+        }
     }
 
     #[test]

@@ -149,6 +149,11 @@ async fn guarded(directory: &Path) -> TestServer {
     service.plain_port = Some(free_port());
     service.serve();
     set_size(&service, "t", "1").await;
+    enable_auth(&service).await;
+    service
+}
+
+async fn enable_auth(service: &TestServer) {
     let mut auth = AuthClient::new(service.channel());
     let text = |text: &str| text.to_owned();
     for name in ["root", "guest"] {
@@ -160,7 +165,6 @@ async fn guarded(directory: &Path) -> TestServer {
     let grant = pb::AuthUserGrantRoleRequest { user: text("root"), role: text("root") };
     auth.user_grant_role(grant).await.unwrap();
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
-    service
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -188,4 +192,30 @@ async fn a_service_may_need_certificates_and_a_password() {
     let mut member = members(&kvorum(), directory.path(), &[free_port()], &flags).remove(0);
     member.serve();
     assert_eq!(identity(&member).await.expect("it is healthy").members.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_member_logs_in_again_after_a_change_of_roles() {
+    let directory = TempDir::new().unwrap();
+    let key = directory.path().join("key");
+    std::fs::write(&key, "secret").unwrap();
+    let tokens = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display());
+    let service = TestServer::start(&kvorum(), &["--bcrypt-cost=4", &tokens]);
+    set_size(&service, "t", "2").await;
+    enable_auth(&service).await;
+    let flags = flags(&[&service.client_url()]);
+    let flags = [flags[0].as_str(), &flags[1], "--discovery-user=root:secret"];
+    let mut members = members(&kvorum(), directory.path(), &[0; 2].map(|_| free_port()), &flags);
+    members[0].spawn();
+    members[0].wait_for_log("waiting for peers from discovery service");
+
+    let mut auth = AuthClient::new(service.channel());
+    let login = pb::AuthenticateRequest { name: "root".to_owned(), password: "secret".to_owned() };
+    let token = auth.authenticate(login).await.unwrap().into_inner().token;
+    let mut add = tonic::Request::new(pb::AuthRoleAddRequest { name: "later".to_owned() });
+    add.metadata_mut().insert("token", token.parse().unwrap());
+    auth.role_add(add).await.unwrap();
+
+    members[1].spawn();
+    members.iter_mut().for_each(TestServer::wait_until_healthy);
 }
