@@ -6,8 +6,8 @@
 //!
 //! A request never waits for the collector: if the queue is full, its spans are discarded. The limits
 //! are etcd's, and so are the variables that change them: `OTEL_BSP_MAX_QUEUE_SIZE`,
-//! `OTEL_BSP_MAX_EXPORT_BATCH_SIZE`, `OTEL_BSP_SCHEDULE_DELAY`, and those of the exporter
-//! (`OTEL_EXPORTER_OTLP_TIMEOUT`, `OTEL_EXPORTER_OTLP_HEADERS`).
+//! `OTEL_BSP_MAX_EXPORT_BATCH_SIZE`, `OTEL_BSP_SCHEDULE_DELAY`, `OTEL_BSP_EXPORT_TIMEOUT`, and those of
+//! the exporter (`OTEL_EXPORTER_OTLP_TIMEOUT`, `OTEL_EXPORTER_OTLP_HEADERS`).
 //!
 //! The SDK has such a queue too. Its thread cannot be stopped while the collector does not answer.
 
@@ -97,8 +97,8 @@ impl Export {
             spans,
             discarded: Arc::clone(&discarded),
             batch_spans: batch_spans.min(limit),
-            batch_interval: variable("OTEL_BSP_SCHEDULE_DELAY")
-                .map_or(BATCH_INTERVAL, |delay| Duration::from_millis(delay as u64)),
+            batch_interval: milliseconds("OTEL_BSP_SCHEDULE_DELAY").unwrap_or(BATCH_INTERVAL),
+            send_max: milliseconds("OTEL_BSP_EXPORT_TIMEOUT").unwrap_or(SEND_MAX),
             is_failing: false,
         };
         let (stopping, stopped) = watch::channel(false);
@@ -119,6 +119,10 @@ fn variable(name: &str) -> Option<usize> {
     std::env::var(name).ok()?.trim().parse().ok().filter(|number| *number > 0)
 }
 
+fn milliseconds(name: &str) -> Option<Duration> {
+    variable(name).map(|number| Duration::from_millis(number as u64))
+}
+
 struct Sender {
     address: String,
     exporter: SpanExporter,
@@ -126,6 +130,7 @@ struct Sender {
     discarded: Arc<AtomicU64>,
     batch_spans: usize,
     batch_interval: Duration,
+    send_max: Duration,
     /// Whether the last batch was lost. Only the first one is logged.
     is_failing: bool,
 }
@@ -184,11 +189,11 @@ impl Sender {
 
     async fn send(&mut self, batch: Vec<SpanData>) {
         let spans = batch.len();
-        let sent = timeout(SEND_MAX, self.exporter.export(batch)).await;
+        let sent = timeout(self.send_max, self.exporter.export(batch)).await;
         let error = match sent {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(error.to_string()),
-            Err(_) => Some(format!("no answer for {SEND_MAX:?}")),
+            Err(_) => Some(format!("no answer for {:?}", self.send_max)),
         };
         match &error {
             Some(error) if !self.is_failing => tracing::warn!(
