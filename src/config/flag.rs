@@ -175,7 +175,6 @@ const CLIENT_URL: &str = "http://localhost:2379";
 const ROTATION: &str =
     r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
 
-const PINGED: &str = "a peer that reads nothing answers no pings either, and --raft-read-timeout closes its connection";
 const NO_BBOLT: &str = "there is no bbolt database";
 
 flags! {
@@ -243,8 +242,9 @@ flags! {
         /// Time without an answer from a peer after which its connection is closed. Less than 5s
         /// has no effect.
         "raft-read-timeout" raft_read_timeout: Duration = Duration::from_secs(5), Absent, Works;
-        /// Write timeout of a connection to a peer; never less than 5s.
-        "raft-write-timeout" raft_write_timeout: Duration = Duration::from_secs(5), Absent, Nothing(PINGED);
+        /// Time for which a peer may read nothing before its connection is closed. The longer of
+        /// this and `--raft-read-timeout` applies to both.
+        "raft-write-timeout" raft_write_timeout: Duration = Duration::from_secs(5), Absent, Works;
         /// Feature gates, as `Gate=true,OtherGate=false`. Gates:
         "feature-gates" feature_gates: FeatureGates = FeatureGates::default(), Same, Works;
     }

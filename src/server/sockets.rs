@@ -16,7 +16,7 @@ use crate::net::Connector;
 /// Interval between keepalive pings on a connection from a peer, and the time limit for the answer.
 /// A peer that vanished opens a new connection when it returns; its old ones must not accumulate.
 const PEER_KEEPALIVE: Duration = Duration::from_secs(5);
-/// `--raft-read-timeout` has no effect above this: the kernel refuses a timeout of a month.
+/// [`peer_silence`] is at most this: the kernel refuses a timeout of a month.
 const PEER_SILENCE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The bound listeners, except those for peers. They are bound before anything is written to disk,
@@ -268,10 +268,15 @@ pub(super) fn grpc_serve_options(config: &Config) -> ServeOptions {
     }
 }
 
-/// The time that a peer has for the answer to a ping, on a connection to it. `--raft-read-timeout`
-/// can only make it longer.
+/// How long a peer may be silent. A peer that reads nothing answers no pings either, so the longer of
+/// `--raft-read-timeout` and `--raft-write-timeout` applies to both directions.
+fn peer_silence(config: &Config) -> Duration {
+    config.raft_read_timeout.max(config.raft_write_timeout).clamp(PEER_KEEPALIVE, PEER_SILENCE_MAX)
+}
+
+/// The time that a peer has for the answer to a ping, on a connection to it.
 fn peer_ping_timeout(config: &Config) -> Duration {
-    let silence = config.raft_read_timeout.min(PEER_SILENCE_MAX);
+    let silence = peer_silence(config);
     if silence > PEER_KEEPALIVE { silence - PING_INTERVAL } else { PING_TIMEOUT }
 }
 
@@ -279,7 +284,7 @@ fn peer_ping_timeout(config: &Config) -> Duration {
 pub(super) fn peer_serve_options(config: &Config) -> ServeOptions {
     ServeOptions {
         keepalive_interval: PEER_KEEPALIVE,
-        keepalive_timeout: config.raft_read_timeout.clamp(PEER_KEEPALIVE, PEER_SILENCE_MAX),
+        keepalive_timeout: peer_silence(config),
         ..ServeOptions::default()
     }
 }

@@ -380,3 +380,32 @@ async fn the_time_left_of_a_lease_is_told_while_leaders_change() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn raft_timeouts_keep_the_connection_to_a_silent_member() {
+    /// Longer than both timeouts are by default.
+    const SILENCE: Duration = Duration::from_secs(7);
+    let is_disconnected = async |flags: &[&str]| {
+        let mut cluster = Cluster::start(flags).await;
+        let leader = cluster.leader().await;
+        let [silent, _] = others(leader);
+        cluster[silent].put("k", "v").await.unwrap();
+        cluster[silent].freeze();
+        tokio::time::sleep(SILENCE).await;
+        let has_lost = async || {
+            let (_, metrics) = cluster[leader].get("/metrics").await.unwrap();
+            let is_count = |line: &&str| line.starts_with("etcd_network_disconnected_peers_total");
+            metrics.lines().filter(is_count).any(|line| !line.ends_with(" 0"))
+        };
+        if flags.is_empty() {
+            until("the end of the connection", || async { has_lost().await.then_some(()) }).await;
+        }
+        has_lost().await
+    };
+    let found = tokio::join!(
+        is_disconnected(&[]),
+        is_disconnected(&["--raft-read-timeout=5m"]),
+        is_disconnected(&["--raft-write-timeout=5m"]),
+    );
+    assert_eq!(found, (true, false, false));
+}
