@@ -147,3 +147,42 @@ async fn what_a_follower_or_a_learner_saves_under_load_is_restored() {
     stop.store(true, Ordering::Relaxed);
     loading.await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn certificates_and_signed_tokens_work_after_a_restart_and_a_restore() {
+    if judge::find("certificates and signed tokens after a restore").is_none() {
+        return;
+    }
+    let flags = ["--bcrypt-cost=4", "--auth-token=jwt,sign-method=ES256,priv-key=server.key"];
+    let mut source = Cluster::encrypted(&server::kvorum(), &flags).await;
+    for line in [
+        "put mine/k v",
+        "user add root:secret",
+        // The name in etcdctl's certificate.
+        "user add client --no-password",
+        "role add client",
+        "role grant-permission client read mine/ --prefix",
+        "user grant-role client client",
+        "auth enable",
+        "--user=root:secret snapshot save saved",
+    ] {
+        source.etcdctl_until(0, &line.split(' ').collect::<Vec<_>>()).await;
+    }
+    source.members.iter_mut().for_each(|member| member.kill());
+    let restored = Cluster::new(&server::kvorum(), 3, &flags, true);
+    for at in 0..3 {
+        restore(&restored, at, source.directory.path().join("saved")).await;
+    }
+    for mut cluster in [source, restored] {
+        for member in &mut cluster.members {
+            member.spawn();
+        }
+        for at in 0..3 {
+            assert_eq!(cluster.etcdctl_until(at, &["get", "mine/k"]).await.out, "mine/k\nv\n");
+            let put = ["--user=root:secret", "put", "other", "v"];
+            let refused = cluster.etcdctl(at, &put[1..]).await;
+            assert_eq!(refused.error(), "Error: etcdserver: permission denied");
+            assert_eq!(cluster.etcdctl(at, &put).await.out, "OK\n");
+        }
+    }
+}

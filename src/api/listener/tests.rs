@@ -461,6 +461,7 @@ async fn a_warning_about_the_limit_does_not_hide_one_about_accepting() {
     server.task.abort();
 }
 
+// etcd GHSA-6vch: a client that never completes its TLS handshake held its connection.
 #[tokio::test]
 async fn a_client_that_says_nothing_is_closed() {
     let options = ServeOptions {
