@@ -217,6 +217,10 @@ pub trait Storage: Send {
         None
     }
 
+    /// Continues to use the [`Storage::kv_file`] that this checkpoint had before it was opened again.
+    /// All places in a file must share one: it counts the readers, and collects their errors.
+    fn keep_kv_file(&mut self, _earlier: Option<Arc<KvFile>>) {}
+
     /// The last key in [`Table::Mvcc`] that cannot be changed or removed.
     fn last_version(&self) -> Option<Bytes>;
 

@@ -191,12 +191,44 @@ async fn answers_do_not_depend_on_what_is_in_memory() {
     warm.shutdown().await.unwrap();
 }
 
-/// A server whose key `k` is damaged on disk.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_reader_outlasts_the_first_rewrite_after_a_restart() {
+    const VALUE_BYTES: usize = 1 << 20;
+    let directory = tempfile::tempdir().unwrap();
+    let server = cold(directory.path()).await;
+    for number in 0..KEYS {
+        server.engine().put(put(number, VALUE_BYTES)).await.unwrap();
+    }
+    forget(&server).await;
+    server.shutdown().await.unwrap();
+
+    let server = cold(directory.path()).await;
+    let engine = server.engine();
+    let mut messages = engine.range_stream(all()).await.unwrap();
+    // The stream needs versions that the new checkpoint lacks.
+    let delete = DeleteRangeRequest { key: key(0), range_end: key(KEYS), prev_kv: false };
+    engine.delete_range(delete).await.unwrap();
+    let revision = engine.put(put(0, 1)).await.unwrap().header.unwrap().revision;
+    engine.compact(CompactionRequest { revision, physical: false }).await.unwrap();
+    engine.defragment().await.unwrap();
+    // The checkpoint thread frees unused files before it writes a delta.
+    forget(&server).await;
+    let mut read = 0;
+    while let Some(message) = messages.recv().await {
+        read += message.unwrap().range_response.unwrap().kvs.len();
+    }
+    assert_eq!(read, KEYS);
+    server.shutdown().await.unwrap();
+}
+
+/// A server that was restarted, and whose key `k` was damaged on disk afterwards.
 async fn damaged(directory: &Path) -> Server {
     let server = cold(directory).await;
     let secret = "a value that is easy to find";
     server.client().put("k", secret).await.unwrap();
     forget(&server).await;
+    server.shutdown().await.unwrap();
+    let server = cold(directory).await;
     let member = directory.join("member");
     let damaged = std::fs::read_dir(member).unwrap().any(|entry| {
         let file = entry.unwrap().path().join("frozen");

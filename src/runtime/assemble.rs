@@ -214,7 +214,7 @@ pub fn assemble(
             catch_up_entries: settings.catch_up_entries,
             snapshots,
             retired: Vec::new(),
-            opened_twice: false,
+            closed_file: None,
             rewrite: None,
         },
         leases: LeaseDuty {

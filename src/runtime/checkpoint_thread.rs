@@ -108,10 +108,8 @@ pub struct CheckpointThread {
     pub snapshots: VecDeque<Mark>,
     /// The version files of earlier checkpoints, from which versions may still be read.
     pub retired: Vec<Arc<KvFile>>,
-    /// Whether the current version file was opened again after its disk was full. Versions may then be
-    /// read through either descriptor, so this thread cannot tell when its space can be freed in steps.
-    /// The file system frees it when both are closed.
-    pub opened_twice: bool,
+    /// The version file of the current checkpoint, while `storage` is `None`.
+    pub closed_file: Option<Arc<KvFile>>,
     /// The rewrite in progress. Each turn continues it.
     pub rewrite: Option<Rewrite>,
 }
@@ -298,6 +296,7 @@ impl CheckpointThread {
             "the checkpoint's disk is full; free space on the disk of --data-dir"
         );
         if let Some(mut storage) = self.storage.take() {
+            self.closed_file = storage.kv_file();
             self.reopen = storage.may_be_reopened();
         }
     }
@@ -307,9 +306,9 @@ impl CheckpointThread {
     fn has_storage(&mut self) -> Result<bool, StorageError> {
         if self.storage.is_none() && self.reopen {
             match self.generations.reopen() {
-                Ok(storage) => {
+                Ok(mut storage) => {
+                    storage.keep_kv_file(self.closed_file.take());
                     self.storage = Some(storage);
-                    self.opened_twice = true;
                 }
                 Err(error) => {
                     tracing::warn!(

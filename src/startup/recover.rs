@@ -275,8 +275,10 @@ impl OnDisk<'_> {
         let state = StateMachine::restore(restored);
         check_cluster_version(&state, &bootstrap.cluster_version)?;
         // Opening the checkpoint again frees the memory in which sled cached what was read.
+        let kv_file = storage.kv_file();
         drop(storage);
-        let storage = generations.reopen()?;
+        let mut storage = generations.reopen()?;
+        storage.keep_kv_file(kv_file);
         let applied = state.applied().index;
         if !Log::exists(&self.log_dir)? {
             let problem = format!(

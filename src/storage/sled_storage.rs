@@ -469,6 +469,12 @@ impl Storage for SledStorage {
         self.frozen.as_ref().map(|frozen| Arc::clone(frozen.reader()))
     }
 
+    fn keep_kv_file(&mut self, earlier: Option<Arc<KvFile>>) {
+        if let Some((frozen, earlier)) = self.frozen.as_mut().zip(earlier) {
+            frozen.set_reader(earlier);
+        }
+    }
+
     fn may_be_reopened(&mut self) -> bool {
         // This descriptor has been open since before the first write, so it reports every page that
         // did not reach the disk.

@@ -181,6 +181,11 @@ impl VersionFile {
         &self.reader
     }
 
+    /// Replaces [`VersionFile::reader`] by one of the same file.
+    pub(super) fn set_reader(&mut self, reader: Arc<KvFile>) {
+        self.reader = reader;
+    }
+
     /// The key of the last record.
     pub(super) fn last(&self) -> &[u8] {
         &self.last

@@ -36,10 +36,7 @@ impl CheckpointThread {
     /// Uses another checkpoint from now on.
     pub(super) fn replace_storage(&mut self, next: Box<dyn Storage>) {
         let old = self.storage.replace(next);
-        let file = old.and_then(|old| old.kv_file());
-        if !std::mem::take(&mut self.opened_twice) {
-            self.retired.extend(file);
-        }
+        self.retired.extend(old.and_then(|old| old.kv_file()).or(self.closed_file.take()));
     }
 
     /// Tells the apply thread where the versions are in the new checkpoint.

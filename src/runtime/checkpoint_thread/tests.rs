@@ -60,7 +60,7 @@ impl Bench {
             catch_up_entries: 0,
             snapshots: VecDeque::new(),
             retired: Vec::new(),
-            opened_twice: false,
+            closed_file: None,
             rewrite: None,
         };
         Bench { thread, tasks, log }
