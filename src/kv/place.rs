@@ -174,8 +174,10 @@ fn read_neighbours(places: &[Wanted], found: &mut [Bytes]) -> Result<(), ReadErr
     let buffer = first.file.read(start, (end - start) as usize)?;
     // Slices keep the whole buffer in memory, so they are copied if most of it is gaps.
     let is_sparse = places.iter().map(|(_, place)| place.len()).sum::<usize>() < buffer.len() / 2;
-    let is_same =
-        |(_, one): &Wanted, (_, next): &Wanted| one.location.offset() == next.location.offset();
+    // An empty version at the end of a block has the same offset as the next block.
+    let is_same = |(_, one): &Wanted, (_, next): &Wanted| {
+        one.location.within().is_some() && one.location.offset() == next.location.offset()
+    };
     for block in places.chunk_by(is_same) {
         let Some((_, first)) = block.first() else { continue };
         let at = first.location;

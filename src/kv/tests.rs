@@ -58,6 +58,18 @@ fn neighbours_are_read_at_once_and_in_any_order() {
     assert!(read_all(places).unwrap_err().to_string().contains("wrong checksum"));
 }
 
+/// `snapshot restore --bump-revision` writes an empty version.
+#[test]
+fn an_empty_version_is_no_part_of_the_compressed_block_after_it() {
+    let content = [7; 1000];
+    let (block, is_compressed) = block::encode(0, &content, true).unwrap();
+    assert!(is_compressed);
+    let within = Location::compressed(0, block.len() as u32, 10, &content[10..]);
+    let file = Arc::new(KvFile::simulated(block.into()));
+    let kvs = [Location::plain(0, b""), within].map(|at| Kv::Disk(Place::new(&file, at)));
+    assert_eq!(read_all(kvs.to_vec()).unwrap(), [&[][..], &content[10..]]);
+}
+
 #[test]
 fn the_cache_keeps_what_is_read_often_within_its_limit() {
     let content = Bytes::from_iter((0..200_000_u32).flat_map(u32::to_le_bytes));
