@@ -60,6 +60,7 @@ impl Node {
         }
         match message.get_msg_type() {
             MessageType::MsgAppend if self.has_backlog() => return Ok(()),
+            MessageType::MsgAppend => skip_committed(&mut message, self.committed()),
             MessageType::MsgTimeoutNow if !self.may_campaign() => {
                 // The leader cancels the transfer after an election timeout.
                 let until = self.ticks + self.election_timeout.election_ticks as u64;
@@ -125,6 +126,16 @@ impl Node {
                 messages.push(message);
             }
         }
+    }
+}
+
+/// Removes the committed entries from an append that also has later ones. raft-rs (like etcd) would
+/// ignore all of it, and reject the next append. Both responses wait for this member's disk, and so would
+/// its clients. A new leader sends such an append after [`Node::end_probing`].
+fn skip_committed(append: &mut eraftpb::Message, committed: u64) {
+    if let Some(entry) = append.entries.iter().find(|entry| entry.index == committed) {
+        (append.index, append.log_term) = (entry.index, entry.term);
+        append.entries.retain(|entry| entry.index > committed);
     }
 }
 
