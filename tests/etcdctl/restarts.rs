@@ -1,9 +1,11 @@
-//! Commands that wait continue after their server was killed, in kvorum's etcdctl as in the original.
+//! Commands continue if a server is killed, hangs or cannot serve them, in kvorum's etcdctl as in the original.
 
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use super::common::judge;
+use super::common::ports::free_port;
 use super::common::process::{Process, strings};
 use super::common::server::{TestServer, kvorum};
 use super::common::wait::until_blocking;
@@ -58,5 +60,65 @@ fn a_watch_whose_token_has_expired_continues_after_a_restart() {
         server.restart();
         output(&etcdctl, &server, "--user=root:secret put key second");
         watch.wait_for_log("second");
+    }
+}
+
+#[test]
+fn an_observer_of_an_election_continues_after_a_restart() {
+    for etcdctl in clients("an_observer_of_an_election_continues_after_a_restart") {
+        let mut server = TestServer::start(&kvorum(), &[]);
+        output(&etcdctl, &server, "put name/leader first");
+        let observer = start(&etcdctl, &server, "elect --listen name");
+        observer.wait_for_log("first");
+        server.restart();
+        output(&etcdctl, &server, "put name/leader second");
+        observer.wait_for_log("second");
+        assert_eq!(observer.log().matches("first").count(), 1, "{}", observer.log());
+    }
+}
+
+#[test]
+fn an_endpoint_that_hangs_is_skipped() {
+    let [hanging, server] = [(); 2].map(|()| TestServer::start(&kvorum(), &[]));
+    hanging.freeze();
+    for etcdctl in clients("an_endpoint_that_hangs_is_skipped") {
+        let endpoints = format!("--endpoints={},{}", hanging.client_url(), server.client_url());
+        let mut put = Command::new(etcdctl);
+        let put =
+            put.args([&endpoints, "--command-timeout=10s", "put", "k", "v"]).output().unwrap();
+        assert_eq!(put.stdout, b"OK\n", "{put:?}");
+    }
+}
+
+#[test]
+fn a_learner_is_skipped() {
+    let voter = TestServer::start(&kvorum(), &[]);
+    let mut learner = TestServer::new(&kvorum(), voter.directory(), "learner", &[]);
+    (learner.name, learner.peer_port) = ("learner".to_owned(), free_port());
+    let (first, second) = (voter.peer_url(), learner.peer_url());
+    let add = format!("member add learner --learner --peer-urls={second}");
+    output(&judge::own_etcdctl(), &voter, &add);
+    let members = format!("--initial-cluster=default={first},learner={second}");
+    learner.spawn_with(&[&members, "--initial-cluster-state=existing"]);
+    learner.wait_until_healthy();
+    for etcdctl in clients("a_learner_is_skipped") {
+        let line = format!("--endpoints={} put k v", voter.client_url());
+        assert!(output(&etcdctl, &learner, &line).ends_with("OK\n"));
+    }
+}
+
+#[test]
+fn a_watch_ends_when_nobody_reads_its_output() {
+    for etcdctl in clients("a_watch_ends_when_nobody_reads_its_output") {
+        let server = TestServer::start(&kvorum(), &[]);
+        let mut watch = Command::new(&etcdctl);
+        watch.args(["--endpoints", &server.client_url(), "watch", "--rev=1", "k"]);
+        let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
+        drop(watch.stdout.take());
+        let ended = until_blocking("the end of the watch", || {
+            output(&etcdctl, &server, "put k v");
+            watch.try_wait().unwrap()
+        });
+        assert!(!ended.success());
     }
 }

@@ -143,6 +143,10 @@ impl Settings {
             || tls.trusted_ca_file.is_some()
             || tls.cert_file.is_some()
             || tls.skip_verify;
+        if let Some((scheme @ ("unix" | "unixs"), path)) = endpoint.split_once(':') {
+            let path = path.strip_prefix("//").unwrap_or(path);
+            return format!("{}://{path}", if is_secure { "unixs" } else { scheme });
+        }
         match endpoint.contains("://") {
             true => endpoint.to_owned(),
             false if is_secure => format!("https://{endpoint}"),

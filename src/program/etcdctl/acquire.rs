@@ -3,8 +3,6 @@
 //! The server's Lock and Election services do the same in one call. That call cannot continue on another
 //! member: the first one deletes the key when it notices the broken connection.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use kvorum::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
@@ -14,12 +12,10 @@ use kvorum::pb::etcdserverpb::{
 };
 use kvorum::pb::mvccpb::KeyValue;
 
-use super::client::decode;
+use super::client::{RETRY_PAUSE, decode};
 use super::{Client, Failure};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
-/// Pause after a watch has ended without an event.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Creates the key of a new `lease` below `name`, and reads it when no older one is left. The response has
 /// no key if it was deleted meanwhile.

@@ -2,6 +2,8 @@
 //!
 //! A request goes to the endpoint that answered last. If that cannot be reached, it goes to the next
 //! one, until `--command-timeout` ends. A request that may have changed something is sent only once.
+//! So if there are several endpoints, one must first answer a health check: a member that hangs still
+//! accepts connections.
 //!
 //! The methods of commands that only need an answer block: [`Client::call`]. Others run their own
 //! future with [`Client::block_on`].
@@ -13,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
+use kvorum::Error;
 use kvorum::server::client_urls;
 use prost::Message;
 use tokio::runtime::Runtime;
@@ -31,7 +34,9 @@ use super::{Arguments, EXIT_BAD_CONNECTION, Failure, Settings, bad_arguments};
 use crate::program::cli::connection::{Credentials, is_unsent, transport_error};
 
 /// Pause after no endpoint could be reached.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// Time for the answer to a health check. It grows by this much after each round of all endpoints.
+const CHECK_PATIENCE: Duration = Duration::from_millis(500);
 /// Requests of a stream that wait for the connection.
 const STREAM_REQUESTS_MAX: usize = 16;
 /// The size limit for requests, as in etcdctl.
@@ -244,15 +249,21 @@ impl Client {
         send: impl AsyncFn(&mut Sender) -> Result<A, Status>,
     ) -> Result<A, Failure> {
         let problem = RefCell::new(None);
+        let has_password = matches!(self.settings.credentials, Some(Credentials::Password { .. }));
         let attempts = async {
             let (mut is_login_renewed, mut is_told) = (false, false);
-            for at in self.at.get().. {
-                let at = at % self.endpoints.len();
+            let count = self.endpoints.len();
+            for (tried, at) in (self.at.get()..).enumerate() {
+                let at = at % count;
                 let Some((url, channel)) = self.endpoints.get(at) else { continue };
+                if count > 1 && self.hangs(channel, tried / count).await {
+                    problem.replace(Some(format!("{url} does not answer; check that it runs")));
+                    continue;
+                }
                 let is_repeatable = |status: &Status| {
-                    let is_lost =
-                        status.code() == Code::Unavailable && REPEATABLE.contains(&method);
-                    is_unsent(status) || is_lost
+                    is_unsent(status)
+                        || (is_lost(status) && REPEATABLE.contains(&method))
+                        || (count > 1 && status.message() == Error::LearnerUnsupported.to_string())
                 };
                 let token = match self.login(channel).await {
                     Ok(token) => Ok(token),
@@ -280,14 +291,12 @@ impl Client {
                 let is_login_old =
                     ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old"]
                         .contains(&status.message());
-                let has_password =
-                    matches!(self.settings.credentials, Some(Credentials::Password { .. }));
                 if is_login_old && has_password && !is_login_renewed {
                     is_login_renewed = true;
                     self.token.replace(None);
                 } else if !is_repeatable(&status) {
-                    let is_lost = transport_error(url, &status).is_some();
-                    return Err(Failure::new(match is_lost {
+                    let is_broken = transport_error(url, &status).is_some();
+                    return Err(Failure::new(match is_broken {
                         true => format!(
                             "lost the connection to {url} before the response: the request may have \
                              been executed"
@@ -301,7 +310,7 @@ impl Client {
                         let _ = writeln!(io::stderr(), "{text}; waiting for a server");
                     }
                     problem.replace(Some(text));
-                    if at + 1 == self.endpoints.len() {
+                    if at + 1 == count {
                         tokio::time::sleep(RETRY_PAUSE).await;
                     }
                 }
@@ -311,8 +320,25 @@ impl Client {
         let Some(limit) = limit.filter(|limit| !limit.is_zero()) else { return attempts.await };
         tokio::time::timeout(limit, attempts).await.unwrap_or_else(|_| {
             let problem = problem.borrow().as_ref().map(|text| format!(": {text}"));
-            Err(Failure::new(format!("context deadline exceeded{}", problem.unwrap_or_default())))
+            let message = format!("context deadline exceeded{}", problem.unwrap_or_default());
+            // The original logs in while it connects.
+            Err(match has_password && self.token.borrow().is_none() {
+                true => Failure { message, exit_code: EXIT_BAD_CONNECTION },
+                false => Failure::new(message),
+            })
         })
+    }
+
+    /// Whether a health check gets neither an answer nor an error, after so many `rounds` of all
+    /// endpoints.
+    async fn hangs(&self, channel: &Channel, rounds: usize) -> bool {
+        let check = async |sender: &mut Sender| {
+            let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
+            sender.unary(Request::new(Bytes::new()), path, Encoded).await
+        };
+        let patience = CHECK_PATIENCE.saturating_mul(u32::try_from(rounds + 1).unwrap_or(u32::MAX));
+        let checked = self.send_once(channel, Token::default(), &check);
+        tokio::time::timeout(patience, checked).await.is_err()
     }
 
     async fn send_once<A>(
@@ -339,6 +365,11 @@ impl Client {
         self.token.replace(Some(token.clone()));
         Ok(token)
     }
+}
+
+/// Whether the connection broke, or the server cannot answer now.
+pub(super) fn is_lost(status: &Status) -> bool {
+    status.code() == Code::Unavailable || std::error::Error::source(status).is_some()
 }
 
 pub(super) fn decode<A: Message + Default>(response: Bytes) -> Result<A, Failure> {

@@ -19,7 +19,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::acquire::{acquire, first_key};
-use super::client::message;
+use super::client::{RETRY_PAUSE, is_lost, message};
 use super::kv::bytes;
 use super::lease::{grant_lease, renew, revoke_lease};
 use super::{Call, Client, Command, Failure, bad_arguments};
@@ -27,7 +27,7 @@ use crate::program::cli::arguments::{string, switch};
 use crate::program::signals::Signals;
 
 /// The TTL of a candidate's lease, as in etcdctl.
-const ELECTION_TTL_SECS: i64 = 60;
+const DEFAULT_TTL_SECS: i64 = 60;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
@@ -57,8 +57,10 @@ struct Session {
 impl Session {
     fn begin(call: &Call, ttl_secs: i64) -> Result<Session, Failure> {
         let mut client = call.connect()?;
+        let ttl_secs = if ttl_secs > 0 { ttl_secs } else { DEFAULT_TTL_SECS };
         let lease = grant_lease(&client, ttl_secs)?.id;
-        let limit = client.settings.command_timeout;
+        let limit = Some(client.settings.command_timeout).filter(|limit| !limit.is_zero());
+        let limit = limit.unwrap_or(Duration::MAX);
         // The lock may be free after any time.
         client.settings.command_timeout = Duration::MAX;
         Ok(Session { client, lease, limit })
@@ -178,7 +180,7 @@ fn elect(call: &Call) -> Result<(), Failure> {
 }
 
 fn campaign(call: &Call, name: Bytes, value: Bytes) -> Result<(), Failure> {
-    let session = Session::begin(call, ELECTION_TTL_SECS)?;
+    let session = Session::begin(call, DEFAULT_TTL_SECS)?;
     session.client.block_on(async {
         let mut signals = signals()?;
         let mut lost = pin!(session.lost());
@@ -213,15 +215,27 @@ fn observe(call: &Call, name: Bytes) -> Result<(), Failure> {
         let leaders = async {
             let request = LeaderRequest { name };
             let method = "/v3electionpb.Election/Observe";
-            let mut leaders = client.download::<_, LeaderResponse>(method, request).await?;
-            let failed = |status| Failure::new(message("the server", &status));
-            while let Some(LeaderResponse { header, kv }) =
-                leaders.message().await.map_err(failed)?
-            {
-                let kvs = kv.iter().map(|kv| kv.encode_to_vec().into()).collect();
-                call.print(&RangeResponse { header, kvs, ..RangeResponse::default() })?;
+            let mut last = None;
+            loop {
+                let mut leaders = client.download(method, request.clone()).await?;
+                let status = loop {
+                    match leaders.message().await {
+                        // A new stream begins with the current leader.
+                        Ok(Some(LeaderResponse { kv, .. })) if kv == last => {}
+                        Ok(Some(LeaderResponse { header, kv })) => {
+                            let kvs = kv.iter().map(|kv| kv.encode_to_vec().into()).collect();
+                            call.print(&RangeResponse { header, kvs, ..RangeResponse::default() })?;
+                            last = kv;
+                        }
+                        Ok(None) => break None,
+                        Err(status) => break Some(status),
+                    }
+                };
+                if let Some(status) = status.filter(|status| !is_lost(status)) {
+                    return Err(Failure::new(message("the server", &status)));
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
-            Err(Failure::new("elect: observer lost"))
         };
         tokio::select! {
             ended = leaders => ended,

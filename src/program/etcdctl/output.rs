@@ -137,14 +137,20 @@ impl Output {
     }
 }
 
+/// What shells report for a program that SIGPIPE has ended.
+const EXIT_BROKEN_PIPE: i32 = 141;
+
 /// A flag has a value that is not supported.
 pub(super) fn unsupported(message: &str) -> Failure {
     Failure { message: message.to_owned(), exit_code: EXIT_BAD_FEATURE }
 }
 
-/// Writes to standard output at once.
+/// Writes to standard output at once. Ends the program if that is a closed pipe, as SIGPIPE ends the
+/// original: `etcdctl watch key | head -1` must end.
 pub(super) fn write(bytes: &[u8]) {
     let mut stdout = io::stdout().lock();
-    // Standard output may be a closed pipe. Then nobody waits for the text.
-    let _ = stdout.write_all(bytes).and_then(|()| stdout.flush());
+    let written = stdout.write_all(bytes).and_then(|()| stdout.flush());
+    if written.is_err_and(|error| error.kind() == io::ErrorKind::BrokenPipe) {
+        std::process::exit(EXIT_BROKEN_PIPE);
+    }
 }
