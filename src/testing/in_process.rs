@@ -295,8 +295,8 @@ impl Member for InProcess {
     }
 
     fn client(&self) -> Client {
-        #[expect(clippy::expect_used, reason = "a cluster only has members that were started")]
-        Client::new(self.engine().expect("each member was started"))
+        // A new member has no engine until its first start has succeeded.
+        self.engine().map_or_else(|| Client::remote(self.channel()), Client::new)
     }
 
     fn simulated(&self) -> Option<&dyn Simulated> {
