@@ -50,7 +50,7 @@ pub(super) use next_protocol::NextProtocol;
 pub(super) use routes::is_grpc;
 pub use routes::{Grpc, Routes};
 pub(super) use socket::unix_path;
-pub use socket::{Io, Listener, SocketOptions};
+pub use socket::{Io, Listener, SocketOptions, is_listening};
 
 /// File descriptors that client connections cannot use. They are reserved for the raft log, the
 /// checkpoint and peers.

@@ -8,6 +8,7 @@
 
 use std::os::fd::{BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
 
+use kvorum::api::listener::is_listening;
 use kvorum::config::Config;
 use kvorum::server::OpenSockets;
 use rustix::io::{FdFlags, fcntl_getfd, fcntl_setfd};
@@ -132,7 +133,7 @@ fn take(descriptor: RawFd) -> Option<OwnedFd> {
     // SAFETY: it is borrowed for these checks only. If it is not open, they fail.
     let borrowed = unsafe { BorrowedFd::borrow_raw(descriptor) };
     fcntl_getfd(borrowed).ok()?;
-    if !SockRef::from(&borrowed).is_listener().ok()? {
+    if !is_listening(&SockRef::from(&borrowed)).ok()? {
         return None;
     }
     // Other programs that this process starts must not inherit it.

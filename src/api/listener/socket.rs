@@ -48,6 +48,17 @@ pub(super) struct Addresses {
     pub(super) local: Option<SocketAddr>,
 }
 
+/// Whether a socket accepts connections. macOS does not tell, so there every socket without a peer does.
+///
+/// # Errors
+/// The descriptor is no socket.
+pub fn is_listening(socket: &RawSocket) -> io::Result<bool> {
+    #[cfg(target_os = "linux")]
+    return socket.is_listener();
+    #[cfg(not(target_os = "linux"))]
+    socket.r#type().map(|_| socket.peer_addr().is_err())
+}
+
 /// A bound socket that does not accept connections yet. Dropping it closes the socket.
 #[derive(Debug)]
 pub struct Listener {
@@ -151,7 +162,7 @@ impl Listener {
             let text = format!("cannot use an inherited socket: {reason}");
             io::Error::new(io::ErrorKind::InvalidInput, text)
         };
-        let is_listener = socket.is_listener().map_err(|error| explain(&error))?;
+        let is_listener = is_listening(&socket).map_err(|error| explain(&error))?;
         if !is_listener || socket.r#type().ok() != Some(Type::STREAM) {
             return Err(explain(&"it does not listen for TCP or Unix connections"));
         }
