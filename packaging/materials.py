@@ -8,6 +8,7 @@ scripts and no macros.
 
 import datetime
 import json
+import os
 import re
 import subprocess
 import sys
@@ -17,6 +18,7 @@ from pathlib import Path
 from archive import epoch
 
 LICENCE_FILE = re.compile(r"(LICEN[CS]E|COPYING|COPYRIGHT|NOTICE|UNLICENSE)([-_.](?!rs$).*)?", re.IGNORECASE)
+LGPL_FILES = ["/usr/share/common-licenses/LGPL-2.1", "/usr/share/licenses/glibc/COPYING.LIB"]
 MIT = """Permission is hereby granted, free of charge, to any person obtaining a copy of this software and
 associated documentation files (the "Software"), to deal in the Software without restriction, including
 without limitation the rights to use, copy, modify, merge, publish, distribute, sublicense, and/or sell
@@ -71,11 +73,20 @@ def expression(package):
 
 
 def toolchain(target):
-    """Returns what the compiler adds to the binary: (name, version, licence, copyright)."""
+    """Returns what the compiler adds to the binary: (name, version, licence, text of the licence)."""
     release = subprocess.run(["rustc", "--version"], check=True, stdout=subprocess.PIPE, text=True).stdout.split()[1]
-    yield "rust-std", release, "MIT OR Apache-2.0", "Copyright (c) The Rust Project Contributors"
+    yield "rust-std", release, "MIT OR Apache-2.0", f"Copyright (c) The Rust Project Contributors\n\n{MIT}"
     if target.endswith("musl"):
-        yield "musl", "", "MIT", "Copyright © 2005-2020 Rich Felker, et al."
+        yield "musl", "", "MIT", f"Copyright © 2005-2020 Rich Felker, et al.\n\n{MIT}"
+    if target.endswith("gnu"):
+        lgpl = next((path for path in map(Path, LGPL_FILES) if path.exists()), None)
+        if not lgpl:
+            sys.exit(f"materials.py: the licence of glibc is in none of {', '.join(LGPL_FILES)}: "
+                     "add its path to LGPL_FILES in packaging/materials.py, or build with musl")
+        notice = ("Copyright (C) Free Software Foundation, Inc.\nSource: https://sourceware.org/glibc/\n"
+                  "To link kvorum with another glibc, run packaging/release.sh in kvorum's source.")
+        release = os.confstr("CS_GNU_LIBC_VERSION").split()[1]
+        yield "glibc", release, "LGPL-2.1-or-later", f"{notice}\n\n{lgpl.read_text().rstrip()}"
 
 
 def bill(target, version, crates, described):
@@ -141,8 +152,8 @@ def licences(target, version, crates, described):
             texts = [standard_text(crate, package)]
         for text in texts:
             users.setdefault(text, []).append(f"{crate[0]} {crate[1]} ({expression(package)})")
-    for name, release, licence, copyright in toolchain(target):
-        users.setdefault(f"{copyright}\n\n{MIT}", []).append(" ".join(filter(None, [name, release, f"({licence})"])))
+    for name, release, licence, text in toolchain(target):
+        users.setdefault(text, []).append(" ".join(filter(None, [name, release, f"({licence})"])))
     sections = ("\n".join(names) + "\n\n" + text for text, names in users.items())
     return "kvorum contains the following software.\n\n" + ("\n\n" + "=" * 80 + "\n\n").join(sections) + "\n"
 

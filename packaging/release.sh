@@ -8,8 +8,10 @@
 # materials and SHA-256 checksums.
 #
 # The script needs Rust, a C compiler and Python 3.9. On Linux it also needs Go 1.25 for nfpm, which
-# writes the packages, and musl's C compiler (Debian: musl-tools). It runs the new binary, so it does not
-# build for another processor or system.
+# writes the packages. It runs the new binary, so it does not build for another processor or system.
+#
+# Published binaries contain musl, which needs Rust's target for it and its C compiler (Debian:
+# musl-tools). Without them, the binary contains the glibc of this machine.
 #
 # Two runs on one commit with the same tools write the same bytes, in any directory.
 set -euo pipefail
@@ -30,26 +32,26 @@ command -v cargo >/dev/null || fail "there is no cargo: install a Rust toolchain
 command -v python3 >/dev/null || fail "there is no python3: install it"
 
 host=$(rustc -vV | sed -n 's/^host: //p')
-case $host in
-*-linux-*) target=${1:-${host%%-*}-unknown-linux-musl} ;;
-*) target=${1:-$host} ;;
-esac
+has_target() { [ -d "$(rustc --print target-libdir --target "$1")" ]; }
+target=${1:-$host}
+if [ $# = 0 ] && [[ $host = *-linux-gnu ]] && has_target "${host%gnu}musl" && command -v musl-gcc >/dev/null; then
+    target=${host%gnu}musl
+fi
 case $target in
 x86_64-*) arch=amd64 ;;
 aarch64-*) arch=arm64 ;;
 *) fail "there are no releases for $target: choose a target for x86_64 or aarch64" ;;
 esac
 case $target in
-*-linux-musl) system=linux ;;
+*-linux-musl | *-linux-gnu) system=linux ;;
 *-apple-darwin) system=darwin ;;
-*) fail "there are no releases for $target: choose a target that ends with linux-musl or apple-darwin" ;;
+*) fail "there are no releases for $target: choose a target that ends with linux-musl, linux-gnu or apple-darwin" ;;
 esac
 case $host in
 "${target%%-*}"-*"$system"*) ;;
 *) fail "cannot build for $target on $host: the script runs the new binary. Run it on such a machine" ;;
 esac
-rustc --print target-libdir --target "$target" | xargs test -d ||
-    fail "Rust's standard library for $target is missing: run rustup target add $target"
+has_target "$target" || fail "Rust's standard library for $target is missing: run rustup target add $target"
 
 version=$(sed -n '/^\[package\]/,/^\[lib\]/s/^version = "\(.*\)"/\1/p' Cargo.toml)
 commit=$(git rev-parse HEAD) || fail "the release contains the ID of its commit: run this in a git clone"
@@ -74,8 +76,15 @@ cargo_home=$(cd "${CARGO_HOME:-$HOME/.cargo}" && pwd)
 mappings=("$cargo_home=/cargo" "$PWD=/kvorum" "$target_dir=/target")
 export RUSTFLAGS="${mappings[*]/#/--remap-path-prefix=}"
 export CFLAGS="${mappings[*]/#/-ffile-prefix-map=}"
+case $target in
+*-musl) command -v musl-gcc >/dev/null || fail "there is no musl-gcc: install musl-tools" ;;
+*-gnu)
+    echo "release.sh: note: the binary contains glibc, whose licence is the LGPL. For musl, install" \
+        "musl-tools and run rustup target add ${target%gnu}musl" >&2
+    RUSTFLAGS+=" -C target-feature=+crt-static"
+    ;;
+esac
 if [ $system = linux ]; then
-    command -v musl-gcc >/dev/null || fail "there is no musl-gcc: install musl-tools"
     command -v go >/dev/null || fail "there is no go, which builds nfpm for the packages: install Go 1.25 or newer"
 fi
 

@@ -8,6 +8,8 @@ pub(crate) mod logging;
 pub(crate) mod memory;
 #[cfg(target_os = "linux")]
 pub(crate) mod memory_lock;
+#[cfg(all(target_os = "linux", target_env = "gnu", target_feature = "crt-static"))]
+pub(crate) mod name_lookup;
 pub(crate) mod open_files;
 pub(crate) mod parent;
 pub(crate) mod ready_file;
