@@ -1,6 +1,6 @@
 # `just check` does not change source files. `just fix` does.
 
-# Run the checks of CI, except kubernetes-storage.
+# Run the checks of CI, except kubernetes-storage and readme.
 check: fmt lint features doc deny test
 
 # Check the formatting (rustfmt.toml).
@@ -36,6 +36,10 @@ fix:
     KVORUM_REGENERATE=1 cargo test --test proto
     cargo update --workspace --manifest-path tests/third-party/Cargo.toml
     cargo fmt --manifest-path tests/chaos/Cargo.toml
+
+# Run the commands of README.md in a new clone. Needs root.
+readme:
+    tests/readme.sh
 
 # Build the files of a release, in target/release-artifacts. packaging/release.sh lists what it needs.
 release *target:
