@@ -90,8 +90,8 @@ fi
 
 # aws-lc and mimalloc are built again when SOURCE_DATE_EPOCH changes, so do not use the date of the commit.
 SOURCE_DATE_EPOCH=0 KVORUM_GIT_SHA=${commit:0:9} \
-    cargo rustc --locked --release --bin kvorum --target "$target" -- -C strip=symbols
-binary=$target_dir/$target/release/kvorum
+    cargo build --locked --profile dist --bin kvorum --target "$target"
+binary=$target_dir/$target/dist/kvorum
 
 install -m 755 "$binary" "$staging/kvorum"
 ln -s kvorum "$staging/etcd"
