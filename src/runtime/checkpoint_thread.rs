@@ -342,10 +342,10 @@ impl CheckpointThread {
         if let Some(storage) = &self.storage {
             self.shared.published.checkpoint_bytes.send_replace(storage.size_uncompressed()?);
         }
-        if reason == CheckpointReason::Snapshot {
+        if reason != CheckpointReason::Dirty {
             self.shared.metrics.debugging_snap_save_total_duration_seconds.observe(took);
             tracing::info!(snapshot_index = index, "saved snapshot");
-            self.truncate(Mark { index, term: delta.head.applied_term });
+            self.truncate(Mark { index, term: delta.head.applied_term }, reason);
         }
         Ok(())
     }
@@ -353,13 +353,15 @@ impl CheckpointThread {
     /// Called when a snapshot is durable. Truncates the log to the newest snapshot that is at least
     /// `catch_up_entries` behind it, so that members slightly behind can still catch up from the
     /// log.
-    fn truncate(&mut self, snapshot: Mark) {
+    fn truncate(&mut self, snapshot: Mark, reason: CheckpointReason) {
+        let previous = self.snapshots.back().filter(|_| reason == CheckpointReason::LargeLog);
+        let previous = previous.map_or(0, |previous| previous.index);
         self.snapshots.push_back(snapshot);
         // A disk that is low on space keeps no entries for members that are behind. They are sent a
         // snapshot.
         let catch_up_entries =
             if self.shared.shortage.is_tight() { 0 } else { self.catch_up_entries };
-        let keep = snapshot.index.saturating_sub(catch_up_entries);
+        let keep = snapshot.index.saturating_sub(catch_up_entries).max(previous);
         let mut to = None;
         while let Some(mark) = self.snapshots.front().filter(|mark| mark.index <= keep) {
             to = Some(*mark);

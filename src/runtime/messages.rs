@@ -190,6 +190,9 @@ pub enum CheckpointReason {
     /// More than `--snapshot-count` entries were applied since the last snapshot. The log is
     /// truncated after it.
     Snapshot,
+    /// A snapshot because the entries since the last one are large. The log is truncated to the last
+    /// one, whatever `--snapshot-catchup-entries` is.
+    LargeLog,
 }
 
 /// A received snapshot that raft decided to install.

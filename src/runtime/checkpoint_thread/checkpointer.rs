@@ -18,6 +18,9 @@ use crate::state::StateMachine;
 const DIRTY_AGE_MAX: Duration = Duration::from_secs(1);
 /// Changes of this size are written without waiting for that age.
 const DIRTY_BYTES_SOON: usize = 4 * 1024 * 1024;
+/// Changes of this size cause a snapshot before `--snapshot-count` does. A start reads the whole log
+/// into memory.
+const SNAPSHOT_BYTES: usize = 256 * 1024 * 1024;
 /// While there are changes, the apply thread checks this often whether a delta has become due
 /// because a disk is low on space.
 const SHORTAGE_POLL: Duration = Duration::from_millis(100);
@@ -100,7 +103,7 @@ impl Checkpointer {
             return;
         }
         let delta = Box::new(state.write().take_delta());
-        if reason == CheckpointReason::Snapshot {
+        if reason != CheckpointReason::Dirty {
             tracing::info!(
                 snapshot_index = self.snapshot_index,
                 applied_index = delta.head.applied_index,
@@ -130,12 +133,30 @@ impl Checkpointer {
 
     fn reason_now(&self) -> Option<CheckpointReason> {
         let log_bytes = self.delta_bytes.saturating_add(self.dirty_bytes);
-        if self.applied_index.saturating_sub(self.snapshot_index) > self.snapshot_count
+        if log_bytes > SNAPSHOT_BYTES {
+            Some(CheckpointReason::LargeLog)
+        } else if self.applied_index.saturating_sub(self.snapshot_index) > self.snapshot_count
             || self.shortage.is_log_too_long(log_bytes)
         {
             Some(CheckpointReason::Snapshot)
         } else {
             (self.dirty_bytes >= DIRTY_BYTES_SOON).then_some(CheckpointReason::Dirty)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_large_entries_cause_a_snapshot() {
+        let (tasks, _) = std::sync::mpsc::channel();
+        let mut checkpointer =
+            Checkpointer::new(tasks, Arc::default(), Arc::default(), 10_000, 0, 300);
+        checkpointer.delta_bytes = SNAPSHOT_BYTES;
+        assert_eq!(checkpointer.reason_now(), None);
+        checkpointer.dirty_bytes = 1;
+        assert_eq!(checkpointer.reason_now(), Some(CheckpointReason::LargeLog));
     }
 }

@@ -110,6 +110,21 @@ fn the_log_is_truncated_to_a_snapshot_that_is_durable() {
     assert_eq!((bench.thread.durable_index, bench.truncations()), (1, 1));
 }
 
+#[test]
+fn a_large_log_keeps_only_the_entries_after_the_previous_snapshot() {
+    let mut bench = Bench::new(Some(Box::new(MemoryStorage::new())), Box::new(MemoryGenerations));
+    bench.thread.catch_up_entries = 5000;
+    let reasons =
+        [CheckpointReason::Snapshot, CheckpointReason::Snapshot, CheckpointReason::LargeLog];
+    for (index, reason) in (1..).zip(reasons) {
+        bench.apply(index, put("k", 0));
+        bench.tell(CheckpointTask::Write(bench.take_delta(), reason));
+    }
+    bench.work();
+    assert!(matches!(bench.log.try_recv(), Ok(LogTask::Truncate(Mark { index: 2, .. }))));
+    assert_eq!(bench.truncations(), 0);
+}
+
 /// The server stops while the disk is full. The delta is dropped, and only the log holds the
 /// acknowledged writes.
 #[test]
