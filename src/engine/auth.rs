@@ -62,10 +62,16 @@ changes! {
         RoleDelete(|request| request.role.clone());
     /// Grants a permission to a role.
     role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse =
-        RoleGrantPermission(|request| request.name.clone());
+        RoleGrantPermission(|request| {
+            let permission = request.perm.clone().unwrap_or_default();
+            let keys = range(&permission.key, &permission.range_end);
+            format!("{} on {keys} to role {}", permission.perm_type().as_str_name(), request.name)
+        });
     /// Revokes a permission from a role.
     role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse =
-        RoleRevokePermission(|request| request.role.clone());
+        RoleRevokePermission(|request| {
+            format!("{} from role {}", range(&request.key, &request.range_end), request.role)
+        });
 }
 
 impl Engine {
@@ -277,4 +283,12 @@ impl Engine {
 
 fn text(name: &Bytes) -> String {
     String::from_utf8_lossy(name).into_owned()
+}
+
+/// The keys of a permission, for the audit log.
+fn range(key: &[u8], end: &[u8]) -> String {
+    match end {
+        [] => key.escape_ascii().to_string(),
+        _ => format!("[{}, {})", key.escape_ascii(), end.escape_ascii()),
+    }
 }

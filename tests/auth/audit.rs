@@ -4,6 +4,8 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use kvorum::pb::authpb::Permission;
 use kvorum::pb::etcdserverpb::*;
 use kvorum::{Config, Error, Server};
 use parking_lot::Mutex;
@@ -83,6 +85,24 @@ async fn each_change_and_each_denied_request_has_a_line_with_its_user() {
         let line = log.line(&format!("change=\"{change}\""));
         assert!(line.contains("user=\"root\"") && line.contains("remote="), "{line}");
     }
+    server.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_line_of_a_permission_has_its_type_and_range() {
+    let log = Log::default();
+    let _logged = log.start();
+    let server = start().await;
+    let (engine, role) = (server.engine(), || "app".to_owned());
+    engine.role_add(AuthRoleAddRequest { name: role() }).await.unwrap();
+    let (key, range_end) = (Bytes::from("a/"), Bytes::from("a0"));
+    let perm = Some(Permission { perm_type: 2, key: key.clone(), range_end: range_end.clone() });
+    let grant = AuthRoleGrantPermissionRequest { name: role(), perm };
+    engine.role_grant_permission(grant).await.unwrap();
+    let revoke = AuthRoleRevokePermissionRequest { role: role(), key, range_end };
+    engine.role_revoke_permission(revoke).await.unwrap();
+    log.line("subject=\"READWRITE on [a/, a0) to role app\"");
+    log.line("subject=\"[a/, a0) from role app\"");
     server.shutdown().await.unwrap();
 }
 

@@ -90,7 +90,8 @@ impl Key {
                 }
                 format!(
                     "{name} has no suitable key ({why}); use an unencrypted PEM file with a key for \
-                     sign-method. RSA keys need 2048 to 8192 bits"
+                     sign-method. RSA keys need 2048 to 8192 bits; ES256, ES384 and ES512 need the \
+                     curves P-256, P-384 and P-521"
                 )
             }
         };
