@@ -20,8 +20,9 @@ use opentelemetry::{Context, InstrumentationScope};
 use opentelemetry_otlp::ExporterBuildError;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
-use opentelemetry_sdk::resource::EnvResourceDetector;
+use opentelemetry_sdk::resource::{EnvResourceDetector, ResourceDetector as _};
 use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider};
+use percent_encoding::percent_decode_str;
 
 use super::Settings;
 use super::export::Export;
@@ -76,8 +77,14 @@ impl Tracer {
     /// The address is invalid.
     pub fn start(settings: &Settings) -> Result<(Tracer, Export), ExporterBuildError> {
         let instance = Some(&settings.instance_id).filter(|id| !id.is_empty());
+        // Go decodes the values of OTEL_RESOURCE_ATTRIBUTES, as the specification demands.
+        let given = EnvResourceDetector::new().detect();
+        let given = given.iter().map(|(key, value)| {
+            let value = percent_decode_str(&value.as_str()).decode_utf8_lossy().into_owned();
+            KeyValue::new(key.clone(), value)
+        });
         let resource = Resource::builder_empty()
-            .with_detector(Box::new(EnvResourceDetector::new()))
+            .with_attributes(given)
             .with_service_name(settings.service_name.clone())
             .with_attributes(instance.map(|id| KeyValue::new("service.instance.id", id.clone())))
             .build();
