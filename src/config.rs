@@ -59,6 +59,8 @@ pub use closest::closest;
 #[doc(hidden)]
 pub use duration::parse as parse_duration;
 pub use effective::AutoCompaction;
+#[doc(hidden)]
+pub use encoding::decode as decode_text;
 pub use features::{FeatureGates, Gate, Stage};
 pub use flag::Config;
 pub use go_number::parse_int;

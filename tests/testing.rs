@@ -361,6 +361,7 @@ async fn a_paused_leader_is_replaced_and_then_follows() {
     let status = cluster.members()[old].clone();
     assert!(status.state == State::Paused && status.is_leader, "it has not noticed: {status:?}");
     let new = cluster.wait_for_leader_other_than(old).await.unwrap();
+    assert!(!cluster.members()[old].is_leader, "only the new leader is listed as one");
     cluster.client(new).put("key", "value").await.unwrap();
     // The connection stays open, and nobody answers.
     let mut waiting = tokio::spawn(async move { kv.range(range).await });

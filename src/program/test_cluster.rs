@@ -63,11 +63,16 @@ pub(crate) fn run(options: &Options) -> Result<String, String> {
     let runtime = runtime.map_err(no_thread)?;
     let ended = runtime.block_on(serve(options, parent));
     runtime.shutdown_background();
-    match (ended?, &options.report) {
-        (None, _) => Ok(String::new()),
-        (Some(timeline), None) => Ok(timeline.to_string()),
-        (Some(timeline), Some(report)) => report.write(&timeline).map(|()| String::new()),
+    let Some(timeline) = ended? else { return Ok(String::new()) };
+    match &options.report {
+        None => write_line(timeline.to_string().trim_end()),
+        Some(report) => report.write(&timeline)?,
     }
+    // Otherwise a test would pass although its fault never happened.
+    let failed = timeline.actions().iter().find_map(|one| Some((one, one.error.as_ref()?)));
+    failed.map_or(Ok(String::new()), |(one, error)| {
+        Err(format!("the action `{}` of the schedule failed: {error}", one.action))
+    })
 }
 
 fn no_thread(error: std::io::Error) -> String {

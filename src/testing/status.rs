@@ -23,7 +23,7 @@ pub struct MemberStatus {
     pub client_url: String,
     /// What it does.
     pub state: State,
-    /// Whether it takes itself for the leader. A paused or isolated member may be wrong.
+    /// Whether it takes itself for the leader, and no member knows a later leader.
     pub is_leader: bool,
     /// The last term that it knows.
     pub term: u64,
@@ -66,6 +66,8 @@ impl Cluster {
         let (members, rules) = (self.all(), self.network.rules());
         let present = members.iter().filter(|member| member.state() != State::Removed);
         let present: Vec<usize> = present.map(|member| member.index()).collect();
+        let views = members.iter().filter_map(|member| member.view());
+        let led_term = views.filter(|view| view.leader != 0).map(|view| view.term).max();
         let status = |member: &dyn Member| {
             let (identity, state) = (member.identity(), member.state());
             let view = member.view().unwrap_or_default();
@@ -82,7 +84,7 @@ impl Cluster {
                 id: view.id,
                 client_url: identity.client_url.clone(),
                 state,
-                is_leader: is_up && view.is_leader,
+                is_leader: is_up && view.is_leader && Some(view.term) >= led_term,
                 term: view.term,
                 faults,
             }

@@ -70,3 +70,18 @@ fn an_empty_schedule_starts_no_cluster() {
         assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
     }
 }
+
+#[test]
+fn an_action_that_fails_is_an_error_after_the_report() {
+    let directory = tempfile::tempdir().unwrap();
+    // As PowerShell saves it.
+    let schedule = "\u{feff}at 100ms: kill m1, pause m1\r\n".encode_utf16();
+    let schedule: Vec<u8> = schedule.flat_map(u16::to_le_bytes).collect();
+    std::fs::write(directory.path().join("faults.txt"), schedule).unwrap();
+    let output = run(directory.path(), &["--schedule=faults.txt", "--report=report.json"]);
+    assert!(error(&output).contains("`pause m1` of the schedule failed: "), "{output:?}");
+    assert!(!output.status.success() && directory.path().join("report.json").exists());
+
+    let output = run(directory.path(), &["--schedule=fault.txt"]);
+    assert!(error(&output).contains("fault.txt: there is no such file"), "{output:?}");
+}

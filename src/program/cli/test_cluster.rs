@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use kvorum::config::LogLevel;
+use kvorum::config::{LogLevel, decode_text};
 use kvorum::testing::{Action, Error, MEMBERS_MAX, Schedule};
 
 use super::arguments::{Arguments, Flag, did_you_mean, string, uint};
@@ -130,9 +130,17 @@ fn run(arguments: &Arguments) -> Result<String, Failure> {
 
 /// Reads `--schedule`: a file with this name, or the text itself.
 fn schedule(given: &str, members: usize) -> Result<Schedule, Failure> {
-    let unreadable = |error| Failure::new(format!("cannot read the schedule {given}: {error}"));
+    let unreadable =
+        |error: String| Failure::new(format!("cannot read the schedule {given}: {error}"));
     let text = match Path::new(given).is_file() {
-        true => std::fs::read_to_string(given).map_err(unreadable)?,
+        true => {
+            let bytes = std::fs::read(given).map_err(|error| unreadable(error.to_string()))?;
+            decode_text(&bytes).map_err(|error| unreadable(format!("{error}; save it as UTF-8")))?
+        }
+        // Every step has several words.
+        false if given.split_whitespace().count() == 1 && !given.contains(':') => {
+            return Err(unreadable("there is no such file; check the path".to_owned()));
+        }
         false => given.to_owned(),
     };
     let schedule: Schedule = text.parse().map_err(Failure::usage)?;
