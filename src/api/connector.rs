@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+#[cfg(target_os = "linux")]
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
 use tonic::transport::{Channel, Endpoint, Uri};
