@@ -81,7 +81,8 @@ case $target in
 *-gnu)
     echo "release.sh: note: the binary contains glibc, whose licence is the LGPL. For musl, install" \
         "musl-tools and run rustup target add ${target%gnu}musl" >&2
-    RUSTFLAGS+=" -C target-feature=+crt-static"
+    # The getrandom crate would look for its function in a shared library, and then use /dev/urandom.
+    RUSTFLAGS+=' -C target-feature=+crt-static --cfg getrandom_backend="linux_getrandom"'
     ;;
 esac
 if [ $system = linux ]; then
