@@ -239,6 +239,7 @@ impl ApplyThread {
             progress.entries.drain(..progress.entries.len().min(ENTRIES_PER_LOCK)).collect();
         let mut decoded = VecDeque::with_capacity(batch.len());
         for entry in batch {
+            self.checkpointer.count(entry.data.len());
             decoded.push_back(decode(entry)?);
         }
         self.prefetch(&decoded);

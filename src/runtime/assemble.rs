@@ -130,6 +130,8 @@ pub fn assemble(
     // often would never take a snapshot.
     let snapshot_index =
         applied.index.min(start.start.index.saturating_add(settings.catch_up_entries));
+    let applied_entries = start.entries.iter().take_while(|entry| entry.index <= applied.index);
+    let applied_bytes = applied_entries.map(|entry| entry.data.len()).sum();
     let recovered_index = start.entries.last().map_or(start.start.index, |entry| entry.index);
     shared.metrics.kvorum_raft_log_first_index.set(start.start.index as i64 + 1);
     let checkpoint_bytes =
@@ -155,7 +157,7 @@ pub fn assemble(
         election_timeout: settings.election_timeout,
     });
     let busy = Arc::new(AtomicBool::new(false));
-    let checkpointer = Checkpointer::new(
+    let mut checkpointer = Checkpointer::new(
         to_checkpoint.clone(),
         Arc::clone(&busy),
         Arc::clone(&shared.shortage),
@@ -163,6 +165,7 @@ pub fn assemble(
         snapshot_index,
         applied.index,
     );
+    checkpointer.count(applied_bytes);
     Ok(Assembled {
         raft: RaftParts {
             node,

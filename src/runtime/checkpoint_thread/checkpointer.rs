@@ -18,7 +18,7 @@ use crate::state::StateMachine;
 const DIRTY_AGE_MAX: Duration = Duration::from_secs(1);
 /// Changes of this size are written without waiting for that age.
 const DIRTY_BYTES_SOON: usize = 4 * 1024 * 1024;
-/// Changes of this size cause a snapshot before `--snapshot-count` does. A start reads the whole log
+/// Entries of this size cause a snapshot before `--snapshot-count` does. A start reads the whole log
 /// into memory.
 const SNAPSHOT_BYTES: usize = 256 * 1024 * 1024;
 /// While there are changes, the apply thread checks this often whether a delta has become due
@@ -39,6 +39,8 @@ pub struct Checkpointer {
     dirty_bytes: usize,
     /// Size of the deltas since the last snapshot.
     delta_bytes: usize,
+    /// Size of the applied entries since the last [`CheckpointReason::LargeLog`].
+    entry_bytes: usize,
     dirty_since: Option<Instant>,
     shortage: Arc<Shortage>,
 }
@@ -63,6 +65,7 @@ impl Checkpointer {
             applied_index,
             dirty_bytes: 0,
             delta_bytes: 0,
+            entry_bytes: 0,
             dirty_since: None,
         }
     }
@@ -76,6 +79,11 @@ impl Checkpointer {
         if !dirty.is_empty() && self.dirty_since.is_none() {
             self.dirty_since = Some(Instant::now());
         }
+    }
+
+    /// Counts entries of the log, also those that change nothing, and those from before the start.
+    pub fn count(&mut self, entry_bytes: usize) {
+        self.entry_bytes += entry_bytes;
     }
 
     /// When to call [`Checkpointer::checkpoint_if_due`] again if nothing else happens.
@@ -103,6 +111,9 @@ impl Checkpointer {
             return;
         }
         let delta = Box::new(state.write().take_delta());
+        if reason == CheckpointReason::LargeLog {
+            self.entry_bytes = 0;
+        }
         if reason != CheckpointReason::Dirty {
             tracing::info!(
                 snapshot_index = self.snapshot_index,
@@ -126,6 +137,7 @@ impl Checkpointer {
     /// The state was replaced by one whose checkpoint is durable, which counts as a snapshot.
     pub fn replaced(&mut self, state: &StateMachine) {
         self.snapshot_index = state.applied().index;
+        self.entry_bytes = 0;
         self.delta_bytes = 0;
         self.dirty_since = None;
         self.note(state);
@@ -133,7 +145,7 @@ impl Checkpointer {
 
     fn reason_now(&self) -> Option<CheckpointReason> {
         let log_bytes = self.delta_bytes.saturating_add(self.dirty_bytes);
-        if log_bytes > SNAPSHOT_BYTES {
+        if self.entry_bytes > SNAPSHOT_BYTES {
             Some(CheckpointReason::LargeLog)
         } else if self.applied_index.saturating_sub(self.snapshot_index) > self.snapshot_count
             || self.shortage.is_log_too_long(log_bytes)
@@ -154,9 +166,9 @@ mod tests {
         let (tasks, _) = std::sync::mpsc::channel();
         let mut checkpointer =
             Checkpointer::new(tasks, Arc::default(), Arc::default(), 10_000, 0, 300);
-        checkpointer.delta_bytes = SNAPSHOT_BYTES;
+        checkpointer.count(SNAPSHOT_BYTES);
         assert_eq!(checkpointer.reason_now(), None);
-        checkpointer.dirty_bytes = 1;
+        checkpointer.count(1);
         assert_eq!(checkpointer.reason_now(), Some(CheckpointReason::LargeLog));
     }
 }
