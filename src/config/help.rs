@@ -47,6 +47,9 @@ pub(super) const USAGE: &str = "Usage:
   kvorum snapshot save|status|restore
     Save, inspect or restore a snapshot, like etcdctl and etcdutl.
 
+  kvorum etcdctl COMMAND [flags]
+    Send requests to a server, like etcdctl. `kvorum etcdctl help` lists the commands.
+
   kvorum test-cluster [--members 3] | ACTION
     Start a cluster for tests, with faults on demand, or apply an action to it.
 

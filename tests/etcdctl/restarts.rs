@@ -122,3 +122,19 @@ fn a_watch_ends_when_nobody_reads_its_output() {
         assert!(!ended.success());
     }
 }
+
+#[test]
+fn a_script_may_omit_the_host_and_pipe_the_password() {
+    let server = TestServer::start(&kvorum(), &["--bcrypt-cost=4"]);
+    for line in ["user add root:secret", "auth enable"] {
+        output(&judge::own_etcdctl(), &server, line);
+    }
+    for etcdctl in clients("a_script_may_omit_the_host_and_pipe_the_password") {
+        // Without a terminal, also if the test has one.
+        let script = "echo secret | setsid --wait \"$0\" --endpoints=:$1 --user=root put k v";
+        let mut put = Command::new("sh");
+        put.args(["-c", script]).arg(etcdctl).arg(server.client_port.to_string());
+        let put = put.output().unwrap();
+        assert!(put.stdout.ends_with(b"OK\n"), "{put:?}");
+    }
+}

@@ -147,11 +147,11 @@ impl Settings {
             let path = path.strip_prefix("//").unwrap_or(path);
             return format!("{}://{path}", if is_secure { "unixs" } else { scheme });
         }
-        match endpoint.contains("://") {
-            true => endpoint.to_owned(),
-            false if is_secure => format!("https://{endpoint}"),
-            false => format!("http://{endpoint}"),
-        }
+        let default = (if is_secure { "https" } else { "http" }, endpoint);
+        let (scheme, address) = endpoint.split_once("://").unwrap_or(default);
+        // For Go, `:2379` is on this machine.
+        let host = if address.starts_with(':') { "127.0.0.1" } else { "" };
+        format!("{scheme}://{host}{address}")
     }
 
     /// Returns a channel that connects when it is used. Call it within a tokio runtime.

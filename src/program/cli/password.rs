@@ -3,7 +3,7 @@
 //! The terminal passes each key on, also Ctrl-C, so that this module can restore the terminal before
 //! the command ends.
 
-use std::io::{self, BufRead, IsTerminal as _, Write as _};
+use std::io::{self, BufRead, IsTerminal as _, Read as _, Write as _};
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
@@ -14,12 +14,14 @@ const CTRL_D: u8 = 4;
 const CTRL_U: u8 = 21;
 const BACKSPACE: [u8; 2] = [8, 127];
 
-/// Asks for the password of `--user`. Standard input must be a terminal.
+/// Asks for the password of `--user`. Without a terminal, it is the first line of standard input.
 pub(super) fn ask() -> Result<String, Failure> {
     if !io::stdin().is_terminal() {
         let message = "--user has no password: use --user name:password, add --password or set \
                        ETCDCTL_PASSWORD";
-        return Err(Failure::new(message));
+        let piped =
+            read_line(io::stdin().lock().chain(&b"\n"[..])).ok().filter(|line| !line.is_empty());
+        return piped.ok_or_else(|| Failure::new(message));
     }
     answer_to("Password: ")
 }

@@ -1,7 +1,8 @@
 //! Sends requests to one of several servers.
 //!
 //! A request goes to the endpoint that answered last. If that cannot be reached, it goes to the next
-//! one, until `--command-timeout` ends. A request that may have changed something is sent only once.
+//! one, until `--command-timeout` ends. A request that may have changed something is sent only once,
+//! except for those in [`REPEATABLE`], as in Go's client.
 //! So if there are several endpoints, one must first answer a health check: a member that hangs still
 //! accepts connections.
 //!
@@ -202,6 +203,8 @@ impl Client {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
+        // An expired token would end the stream, after the call has succeeded.
+        self.token.replace(None);
         let limit = Some(self.settings.command_timeout);
         self.attempt(method, limit, async |sender: &mut Sender| {
             let path = PathAndQuery::from_static(method);

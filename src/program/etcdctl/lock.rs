@@ -12,11 +12,13 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum::Error;
 use kvorum::pb::etcdserverpb::RangeResponse;
 use kvorum::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 use prost::Message as _;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
+use tonic::Status;
 
 use super::acquire::{acquire, first_key};
 use super::client::{RETRY_PAUSE, is_lost, message};
@@ -205,6 +207,12 @@ fn campaign(call: &Call, name: Bytes, value: Bytes) -> Result<(), Failure> {
     })
 }
 
+/// Whether a new stream may work. The Election service reports all errors with the code `Unknown`.
+fn is_temporary(status: &Status) -> bool {
+    let temporary = [Error::NoLeader, Error::LeaderChanged, Error::Timeout, Error::Stopped];
+    is_lost(status) || temporary.iter().any(|error| status.message() == error.to_string())
+}
+
 /// Prints each leader until a signal.
 fn observe(call: &Call, name: Bytes) -> Result<(), Failure> {
     let mut client = call.connect()?;
@@ -231,7 +239,7 @@ fn observe(call: &Call, name: Bytes) -> Result<(), Failure> {
                         Err(status) => break Some(status),
                     }
                 };
-                if let Some(status) = status.filter(|status| !is_lost(status)) {
+                if let Some(status) = status.filter(|status| !is_temporary(status)) {
                     return Err(Failure::new(message("the server", &status)));
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
