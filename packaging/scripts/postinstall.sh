@@ -17,6 +17,7 @@ configure)
         [ ! -d /run/systemd/system ] || systemctl daemon-reload || true
         echo "kvorum: not started, because /var/lib/etcd contains data of etcd. To use the data of a single etcd 3.5 to 3.7:"
         echo "    cp -r /var/lib/etcd/default/member /var/lib/kvorum/ && chown -R kvorum:kvorum /var/lib/kvorum"
+        echo "Copy your settings from /etc/default/etcd to /etc/default/kvorum, except ETCD_DATA_DIR."
         echo "Then, or to start without data: systemctl enable --now kvorum"
         exit 0
     fi
