@@ -78,6 +78,11 @@ pub const STREAM_RESPONSES: usize = 4096;
 /// behind. The last response may exceed it.
 pub const STREAM_BYTES: usize = 2 << 20;
 
+/// For a remote client, the queue also counts as full when responses of so many revisions were added
+/// since the last read. Filling the rest for a client that has stopped reading would only cost memory and
+/// time. etcd queues 128 responses.
+pub const UNREAD_REVISIONS: usize = 128;
+
 /// Approximate size of a queued response in addition to its events, in bytes.
 const RESPONSE_OVERHEAD_BYTES: usize = 256;
 
@@ -222,6 +227,9 @@ impl HubHandle {
             stream: StreamId(self.shared.next_stream.fetch_add(1, Ordering::Relaxed)),
             responses: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
+            revision: AtomicI64::new(0),
+            unread: AtomicUsize::new(0),
+            unread_max: AtomicUsize::new(usize::MAX),
             blocked: AtomicBool::new(false),
             attention: AtomicBool::new(false),
             control: self.control.clone(),
@@ -289,6 +297,11 @@ pub struct Responses {
 }
 
 impl Responses {
+    /// Applies [`UNREAD_REVISIONS`]. A remote client also has the buffers of its connection.
+    pub(crate) fn set_remote(&self) {
+        self.gate.unread_max.store(UNREAD_REVISIONS, Ordering::SeqCst);
+    }
+
     /// The next response; `None` when the hub was closed. Cancel-safe.
     pub async fn recv(&mut self) -> Option<WatchResponse> {
         std::future::poll_fn(|context| self.poll_recv(context)).await
@@ -337,6 +350,11 @@ struct Gate {
     stream: StreamId,
     responses: AtomicUsize,
     bytes: AtomicUsize,
+    /// The revision of the last response.
+    revision: AtomicI64,
+    /// How often that has changed since the reader last took a response.
+    unread: AtomicUsize,
+    unread_max: AtomicUsize,
     /// The hub found the queue full and waits for space.
     blocked: AtomicBool,
     /// The hub was notified about the stream, but has not handled it yet.
@@ -351,6 +369,7 @@ impl Gate {
         let Limits { responses, bytes } = self.shared.limits;
         self.responses.load(Ordering::SeqCst) < responses.div_ceil(part)
             && self.bytes.load(Ordering::SeqCst) < bytes.div_ceil(part)
+            && self.unread.load(Ordering::SeqCst) < self.unread_max.load(Ordering::SeqCst)
     }
 
     /// Whether enough space is free to make a turn of the hub worthwhile.
@@ -372,6 +391,7 @@ impl Gate {
         self.shared.stats.pending_events.fetch_sub(events, Ordering::Relaxed);
         self.responses.fetch_sub(1, Ordering::SeqCst);
         self.bytes.fetch_sub(queued.bytes, Ordering::SeqCst);
+        self.unread.store(0, Ordering::SeqCst);
         // The hub sets `blocked` and then reads the counts. This side updates the counts and then
         // reads `blocked`. So at least one of them sees the other's change.
         if self.blocked.load(Ordering::SeqCst)
@@ -411,6 +431,10 @@ impl Outbox for Lane {
         gate.shared.stats.pending_events.fetch_add(events, Ordering::Relaxed);
         gate.responses.fetch_add(1, Ordering::SeqCst);
         gate.bytes.fetch_add(bytes, Ordering::SeqCst);
+        // Counted before it is sent, so that the read of this response resets the count.
+        if gate.revision.swap(revision, Ordering::Relaxed) != revision {
+            gate.unread.fetch_add(1, Ordering::SeqCst);
+        }
         if let Err(unsent) = self.queue.send(Queued { response, bytes }) {
             // The reader is gone, and the message that closes the stream is on its way to the hub.
             gate.passed(unsent.0);

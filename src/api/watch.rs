@@ -63,6 +63,7 @@ impl Responses {
         S: Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static,
     {
         let WatchStream { requests, responses } = stream;
+        responses.set_remote();
         let (failed, failure) = oneshot::channel();
         let pump = tokio::spawn(pump(inbound, requests, failed, spans.clone()));
         Responses { responses, failure: Some(failure), pump, spans }

@@ -189,6 +189,20 @@ async fn a_slow_reader_costs_a_queue_and_loses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_remote_client_that_stops_reading_gets_a_short_queue_and_loses_nothing() {
+    let member = Member::start(1);
+    let mut stream = member.watch(watch("a", 0)).await;
+    stream.responses.set_remote();
+    for _ in 0..3 * UNREAD_REVISIONS {
+        member.put("a", b"");
+        idle().await;
+    }
+    assert_eq!(member.hub.stats().pending_events.load(Ordering::Relaxed), UNREAD_REVISIONS);
+    let last = member.revision();
+    assert_eq!(read_through(&mut stream, last).await, Vec::from_iter(2..=last));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_queue_is_bounded_by_bytes_too() {
     let member = Member::start(5);
     let mut slow = member.watch(watch("a", 0)).await;
