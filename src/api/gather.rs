@@ -2,10 +2,10 @@
 //!
 //! Responses that become ready together, for example those of one raft batch or of many keepalives,
 //! are written by the task of their connection. This task wakes up for the first response. If it
-//! flushed immediately, each response would be sent separately. The first flush therefore yields
-//! once, so that other tasks that are ready can add their responses. If there are none, almost no
-//! time is lost. gRPC's transport in Go, and therefore etcd, does the same (`loopyWriter.run` in
-//! internal/transport/controlbuf.go yields when it has little to write).
+//! flushed immediately, each response would be sent separately. The first flush therefore returns
+//! `Pending` once, so that the calls of the connection run again and add their responses. If there are
+//! none, almost no time is lost. gRPC's transport in Go, and therefore etcd, does similarly
+//! (`loopyWriter.run` in internal/transport/controlbuf.go yields when it has little to write).
 
 use std::io;
 use std::pin::Pin;
@@ -17,11 +17,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Size limit of the buffer in bytes. Larger writes are neither delayed nor copied.
 const GATHERED_BYTES_MAX: usize = 16 << 10;
 
-/// A stream that buffers small writes until the other ready tasks have run.
+/// A stream that buffers small writes until the second flush.
 pub(super) struct Gather<S> {
     stream: S,
     gathered: BytesMut,
-    /// Whether a flush has already yielded to other tasks.
+    /// Whether a flush has already returned `Pending`.
     yielded: bool,
 }
 
@@ -92,7 +92,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.gathered.is_empty() && !self.yielded {
             self.yielded = true;
-            // A task that wakes itself is queued behind the tasks that are ready.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }

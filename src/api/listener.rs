@@ -24,6 +24,7 @@ mod connection;
 mod next_protocol;
 mod rejections;
 mod routes;
+mod self_wakes;
 mod sniffed;
 mod socket;
 #[cfg(test)]

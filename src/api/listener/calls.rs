@@ -12,6 +12,8 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
+use super::self_wakes::absorb_self_wakes;
+
 /// The methods that run in the task of their connection. `Range` starts a task itself if it reads more
 /// than one key.
 const SHORT: [&str; 7] = [
@@ -46,7 +48,7 @@ impl Executor {
     /// Runs the connection and its short calls, until the connection ends.
     pub(super) async fn run<T>(&self, mut connection: Pin<&mut impl Future<Output = T>>) -> T {
         let mut calls = FuturesUnordered::new();
-        std::future::poll_fn(|cx| {
+        absorb_self_wakes(|cx| {
             // The calls come first, so that the connection sends all their responses together.
             advance(&mut calls, cx);
             let ended = connection.as_mut().poll(cx);

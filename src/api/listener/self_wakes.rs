@@ -1,0 +1,128 @@
+//! Polls a task again at once when it wakes itself.
+//!
+//! A connection and its calls share one task and wake each other several times per request. tokio
+//! queues a task that wakes itself, and wakes an idle worker thread to take it. That costs
+//! context switches, and the other worker has nothing else to do.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+
+use futures_util::task::AtomicWaker;
+
+/// Polls in a row, after which the other tasks get their turn.
+const POLLS_MAX: usize = 4;
+
+/// The task waits for its waker.
+const WAITING: u8 = 0;
+/// The task is being polled.
+const POLLING: u8 = 1;
+/// Another poll follows.
+const WOKEN: u8 = 2;
+
+#[derive(Default)]
+struct Task {
+    /// Each change also reads it, so a poll sees the writes of everyone who woke the task before.
+    state: AtomicU8,
+    waker: AtomicWaker,
+}
+
+impl Wake for Task {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if self.state.swap(WOKEN, Ordering::AcqRel) == WAITING {
+            self.waker.wake();
+        }
+    }
+}
+
+/// Like [`std::future::poll_fn`]. A wake-up during a poll causes another poll without the scheduler.
+pub(super) async fn absorb_self_wakes<T>(mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> T {
+    let task = Arc::new(Task::default());
+    let waker = Waker::from(Arc::clone(&task));
+    std::future::poll_fn(|cx| {
+        task.waker.register(cx.waker());
+        for _ in 0..POLLS_MAX {
+            task.state.swap(POLLING, Ordering::AcqRel);
+            let result = poll(&mut Context::from_waker(&waker));
+            let wait = || {
+                task.state.compare_exchange(POLLING, WAITING, Ordering::AcqRel, Ordering::Acquire)
+            };
+            if result.is_ready() || wait().is_ok() {
+                return result;
+            }
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::{Cell, RefCell};
+    use std::pin::pin;
+    use std::sync::atomic::AtomicUsize;
+
+    use super::*;
+
+    /// Counts the wake-ups that reach it.
+    #[derive(Default)]
+    struct Scheduler(AtomicUsize);
+
+    impl Wake for Scheduler {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn only_other_tasks_and_a_busy_task_reach_the_scheduler() {
+        let scheduler = Arc::new(Scheduler::default());
+        let waker = Waker::from(Arc::clone(&scheduler));
+        let (self_wakes, polls, kept) = (Cell::new(0), Cell::new(0), RefCell::new(None));
+        let mut task = pin!(absorb_self_wakes(|cx| {
+            kept.replace(Some(cx.waker().clone()));
+            if polls.replace(polls.get() + 1) < self_wakes.get() {
+                cx.waker().wake_by_ref();
+            }
+            Poll::<()>::Pending
+        }));
+        let wakes = || scheduler.0.swap(0, Ordering::Relaxed);
+        let mut poll = |times| {
+            self_wakes.set(times);
+            assert!(task.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+            (polls.take(), wakes())
+        };
+        assert_eq!(poll(2), (3, 0));
+        kept.take().unwrap().wake();
+        assert_eq!(wakes(), 1);
+        assert_eq!(poll(usize::MAX), (POLLS_MAX, 1));
+        assert_eq!(poll(0), (1, 0));
+        kept.take().unwrap().wake();
+        assert_eq!(wakes(), 1);
+    }
+
+    /// A lost wake-up would end the exchange.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn wake_ups_from_another_thread_are_not_lost() {
+        const MESSAGES: usize = 20_000;
+        let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
+        let thread = std::thread::spawn(move || {
+            (0..MESSAGES).for_each(|_| sender.blocking_send(()).unwrap());
+        });
+        let mut received = 0;
+        let receive = absorb_self_wakes(|cx| {
+            while std::task::ready!(receiver.poll_recv(cx)).is_some() {
+                received += 1;
+            }
+            Poll::Ready(())
+        });
+        tokio::time::timeout(std::time::Duration::from_secs(60), receive).await.unwrap();
+        thread.join().unwrap();
+        assert_eq!(received, MESSAGES);
+    }
+}
