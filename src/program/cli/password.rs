@@ -3,7 +3,7 @@
 //! The terminal passes each key on, also Ctrl-C, so that this module can restore the terminal before
 //! the command ends.
 
-use std::io::{self, BufRead, IsTerminal as _, Read as _, Write as _};
+use std::io::{self, BufRead, IsTerminal as _, Write as _};
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
@@ -19,8 +19,7 @@ pub(super) fn ask() -> Result<String, Failure> {
     if !io::stdin().is_terminal() {
         let message = "--user has no password: use --user name:password, add --password or set \
                        ETCDCTL_PASSWORD";
-        let piped =
-            read_line(io::stdin().lock().chain(&b"\n"[..])).ok().filter(|line| !line.is_empty());
+        let piped = first_line(io::stdin().lock()).map_err(unreadable)?;
         return piped.ok_or_else(|| Failure::new(message));
     }
     answer_to("Password: ")
@@ -47,7 +46,6 @@ pub(crate) fn ask_twice(user: &str) -> Result<String, Failure> {
 
 /// Asks on standard error, and reads a line from the terminal.
 fn answer_to(question: &str) -> Result<String, Failure> {
-    let unreadable = |error| Failure::new(format!("cannot read the password: {error}"));
     let raw = Raw::begin().map_err(unreadable)?;
     // Without the question, the terminal still waits for the password.
     let _ = write!(io::stderr(), "{question}");
@@ -55,6 +53,17 @@ fn answer_to(question: &str) -> Result<String, Failure> {
     drop(raw);
     let _ = writeln!(io::stderr());
     read.map_err(unreadable)
+}
+
+fn unreadable(error: io::Error) -> Failure {
+    Failure::new(format!("cannot read the password: {error}"))
+}
+
+/// The first line of a file or pipe, without a byte-order mark. `None` if it is empty.
+fn first_line(input: impl BufRead) -> io::Result<Option<String>> {
+    let line = input.lines().next().transpose()?.unwrap_or_default();
+    let line = line.trim_start_matches('\u{feff}');
+    Ok((!line.is_empty()).then(|| line.to_owned()))
 }
 
 /// Reads the keys up to Enter.
@@ -105,6 +114,15 @@ impl Drop for Raw {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_piped_password_is_not_edited() {
+        let first = |input: &str| first_line(input.as_bytes()).unwrap();
+        assert_eq!(first("\u{feff}a\u{8}b\r\nc\n").unwrap(), "a\u{8}b");
+        assert_eq!(first("secret").unwrap(), "secret");
+        assert_eq!((first(""), first("\n")), (None, None));
+        assert_eq!(first_line(&b"\xff\n"[..]).unwrap_err().kind(), io::ErrorKind::InvalidData);
+    }
 
     #[test]
     fn keys_edit_the_password() {
