@@ -20,7 +20,7 @@ use prost::Message as _;
 use tokio::sync::mpsc;
 use tonic::Code;
 
-use super::client::{Client, message};
+use super::client::{Client, is_lost, message};
 use super::json::{Json, array, object, string as json_string};
 use super::notation::{quote, split};
 use super::output::{Reply, Text, write};
@@ -330,9 +330,8 @@ impl Session<'_> {
 
 /// Returns whether a new stream would fail in the same way.
 fn is_final(status: &tonic::Status) -> bool {
-    let is_lost = std::error::Error::source(status).is_some()
-        || [Code::Unavailable, Code::Internal, Code::Cancelled].contains(&status.code());
-    !is_lost || status.message() == "etcdserver: no leader"
+    let is_broken = is_lost(status) || [Code::Internal, Code::Cancelled].contains(&status.code());
+    !is_broken || status.message() == "etcdserver: no leader"
 }
 
 /// Waits for a line of standard input, or forever if the command is not interactive.
