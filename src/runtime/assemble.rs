@@ -216,6 +216,7 @@ pub fn assemble(
             full_retry: settings.full_retry,
             catch_up_entries: settings.catch_up_entries,
             snapshots,
+            large_log_index: applied.index,
             retired: Vec::new(),
             closed_file: None,
             rewrite: None,

@@ -106,6 +106,9 @@ pub struct CheckpointThread {
     /// Snapshots that the log still reaches back to, oldest first. The log is truncated at one of
     /// them.
     pub snapshots: VecDeque<Mark>,
+    /// The index of the last snapshot for [`CheckpointReason::LargeLog`], or of the checkpoint at the
+    /// start. The next such snapshot removes the entries up to it, however few are left.
+    pub large_log_index: u64,
     /// The version files of earlier checkpoints, from which versions may still be read.
     pub retired: Vec<Arc<KvFile>>,
     /// The version file of the current checkpoint, while `storage` is `None`.
@@ -354,8 +357,12 @@ impl CheckpointThread {
     /// `catch_up_entries` behind it, so that members slightly behind can still catch up from the
     /// log.
     fn truncate(&mut self, snapshot: Mark, reason: CheckpointReason) {
-        let previous = self.snapshots.back().filter(|_| reason == CheckpointReason::LargeLog);
-        let previous = previous.map_or(0, |previous| previous.index);
+        let previous = match reason {
+            CheckpointReason::LargeLog => {
+                std::mem::replace(&mut self.large_log_index, snapshot.index)
+            }
+            _ => 0,
+        };
         self.snapshots.push_back(snapshot);
         // A disk that is low on space keeps no entries for members that are behind. They are sent a
         // snapshot.

@@ -190,8 +190,8 @@ pub enum CheckpointReason {
     /// More than `--snapshot-count` entries were applied since the last snapshot. The log is
     /// truncated after it.
     Snapshot,
-    /// A snapshot because the entries since the last one are large. The log is truncated to the last
-    /// one, whatever `--snapshot-catchup-entries` is.
+    /// A snapshot because the entries since the last one of this kind are large. The log is truncated to the last
+    /// snapshot of this kind, whatever `--snapshot-catchup-entries` is.
     LargeLog,
 }
 

@@ -162,6 +162,7 @@ impl Bench {
             full_retry: Duration::ZERO,
             catch_up_entries: 0,
             snapshots: VecDeque::new(),
+            large_log_index: 0,
             retired: Vec::new(),
             closed_file: None,
             rewrite: None,

@@ -59,6 +59,7 @@ impl Bench {
             full_retry: FULL_RETRY,
             catch_up_entries: 0,
             snapshots: VecDeque::new(),
+            large_log_index: 0,
             retired: Vec::new(),
             closed_file: None,
             rewrite: None,
@@ -111,17 +112,17 @@ fn the_log_is_truncated_to_a_snapshot_that_is_durable() {
 }
 
 #[test]
-fn a_large_log_keeps_only_the_entries_after_the_previous_snapshot() {
+fn a_large_log_keeps_only_the_entries_after_the_previous_snapshot_of_that_kind() {
     let mut bench = Bench::new(Some(Box::new(MemoryStorage::new())), Box::new(MemoryGenerations));
     bench.thread.catch_up_entries = 5000;
     let reasons =
-        [CheckpointReason::Snapshot, CheckpointReason::Snapshot, CheckpointReason::LargeLog];
+        [CheckpointReason::LargeLog, CheckpointReason::Snapshot, CheckpointReason::LargeLog];
     for (index, reason) in (1..).zip(reasons) {
         bench.apply(index, put("k", 0));
         bench.tell(CheckpointTask::Write(bench.take_delta(), reason));
     }
     bench.work();
-    assert!(matches!(bench.log.try_recv(), Ok(LogTask::Truncate(Mark { index: 2, .. }))));
+    assert!(matches!(bench.log.try_recv(), Ok(LogTask::Truncate(Mark { index: 1, .. }))));
     assert_eq!(bench.truncations(), 0);
 }
 
