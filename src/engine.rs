@@ -238,6 +238,11 @@ impl Engine {
         self.parts.shared.published.role.borrow().leader != 0
     }
 
+    /// Whether this member leads and has no other members.
+    pub(crate) fn is_lone_leader(&self) -> bool {
+        self.parts.shared.published.is_lone_leader()
+    }
+
     /// Whether this member is a learner.
     pub fn is_learner(&self) -> bool {
         self.parts.shared.published.is_learner()

@@ -33,12 +33,14 @@ pub enum Passage {
 pub struct Gate {
     threads: Arc<(Mutex<Passage>, Condvar)>,
     tasks: watch::Sender<Passage>,
+    /// The number of threads that are blocked in [`Gate::wait`] or [`Gate::sleep`].
+    blocked: watch::Sender<usize>,
 }
 
 impl Default for Gate {
     fn default() -> Gate {
         let threads = Arc::new((Mutex::new(Passage::Open), Condvar::new()));
-        Gate { threads, tasks: watch::Sender::new(Passage::Open) }
+        Gate { threads, tasks: watch::Sender::new(Passage::Open), blocked: watch::Sender::new(0) }
     }
 }
 
@@ -57,7 +59,10 @@ impl Gate {
     /// Blocks the thread while the gate is held.
     pub fn wait(&self) {
         let (passage, changed) = &*self.threads;
-        changed.wait_while(&mut passage.lock(), |passage| *passage == Passage::Held);
+        let mut passage = passage.lock();
+        while *passage == Passage::Held {
+            self.block(|| changed.wait(&mut passage));
+        }
     }
 
     /// Blocks the thread for this time, or until the gate is closed. Returns how long it was blocked.
@@ -71,9 +76,21 @@ impl Gate {
             if left.is_zero() {
                 break;
             }
-            changed.wait_for(&mut passage, left);
+            self.block(|| _ = changed.wait_for(&mut passage, left));
         }
         began.elapsed()
+    }
+
+    fn block(&self, wait: impl FnOnce()) {
+        self.blocked.send_modify(|count| *count += 1);
+        wait();
+        self.blocked.send_modify(|count| *count -= 1);
+    }
+
+    /// Waits until a thread is blocked here while `condition` holds.
+    pub(crate) async fn blocks_a_thread(&self, condition: impl Fn() -> bool) {
+        // The sender lives as long as `self`, so this does not fail.
+        let _ = self.blocked.subscribe().wait_for(|count| *count > 0 && condition()).await;
     }
 
     /// Lets threads in [`Gate::sleep`] look at their time again.

@@ -292,6 +292,38 @@ async fn a_disk_is_filled_and_freed_during_a_pause() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_member_reads_and_is_paused_while_a_write_waits_for_its_disk() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let client = cluster.client(0);
+    client.put("key", "1").await.unwrap();
+    cluster.delay_disk(0, Duration::from_secs(3600)).await.unwrap();
+    let mut put = Box::pin(async { client.put("key", "2").await });
+    assert!(timeout(SILENCE / 4, &mut put).await.is_err());
+    assert_eq!(soon("a read", client.get("key").into_future()).await.unwrap().unwrap().value, "1");
+    soon("the pause", cluster.pause(0)).await.unwrap();
+    cluster.delay_disk(0, Duration::ZERO).await.unwrap();
+    assert!(timeout(SILENCE / 4, &mut put).await.is_err(), "the member is paused");
+    cluster.resume(0).await.unwrap();
+    soon("the write", put).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_member_is_paused_between_any_two_writes() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let client = cluster.client(0);
+    for _ in 0..200 {
+        let pause = async {
+            cluster.pause(0).await?;
+            cluster.resume(0).await
+        };
+        let both = async { tokio::join!(async { client.put("key", "1").await }, pause) };
+        let (put, paused) = soon("a write and a pause", both).await;
+        put.unwrap();
+        paused.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_delay_of_a_disk_ends_when_it_is_shortened_and_with_a_kill() {
     const LONG: Duration = Duration::from_secs(3600);
     let cluster = Cluster::start(1).await.unwrap();

@@ -11,7 +11,7 @@
 //!                     │ Node │ ──────────▶  messages  → other members
 //!                     └──────┘              wanted    → create a snapshot, then offer_snapshot(to)
 //!                                           install   → checkpoint thread, then persisted(number)
-//!                                           append    → log thread, then persisted(number)
+//!                                           append    → the log, then persisted(number)
 //!                                           committed → apply thread, then applied(index)
 //!                                           reads     → the caller that sent that context
 //! ```

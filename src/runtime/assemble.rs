@@ -15,6 +15,7 @@ use super::checkpoint_thread::{CheckpointThread, Checkpointer};
 use super::fault::Fatal;
 use super::lease_duty::LeaseDuty;
 use super::log_thread::LogThread;
+use super::log_writer::LogWriter;
 use super::messages::{CheckpointTask, RaftInput};
 use super::proposer::{Forwarder, Proposer};
 use super::raft_thread::{Outbox, RaftParts};
@@ -166,12 +167,15 @@ pub fn assemble(
         applied.index,
     );
     checkpointer.count(applied_bytes);
+    let sync_times = SyncTimes::new(settings.heartbeat, settings.election_timeout);
+    let writer = LogWriter::new(log, sync_times, has_peers, Arc::clone(&shared.metrics));
     Ok(Assembled {
         raft: RaftParts {
             node,
             mailbox,
             outbox,
             log: to_log.clone(),
+            writer: Arc::clone(&writer),
             apply: to_apply.clone(),
             checkpoint: to_checkpoint.clone(),
             shared: shared.clone(),
@@ -179,12 +183,10 @@ pub fn assemble(
             election_timeout: settings.election_timeout,
         },
         log: LogThread {
-            log,
+            writer,
             tasks: log_tasks,
             raft: to_raft.clone(),
             fault: shared.fault.clone(),
-            sync_times: SyncTimes::new(settings.heartbeat, settings.election_timeout),
-            has_peers,
             metrics: Arc::clone(&shared.metrics),
         },
         apply: ApplyThread {

@@ -126,6 +126,8 @@ pub enum LogTask {
     /// Make these entries durable, then report them as persisted. The spans of the sampled commands
     /// among them end then.
     Append(Append, Vec<Span>),
+    /// The raft thread has written the log itself: write the proof later, or report the failure.
+    Written,
     /// Everything up to this entry is in a durable checkpoint: truncate the log.
     Truncate(Mark),
     /// The current checkpoint holds an installed snapshot. Restart the log after it, then report

@@ -19,7 +19,8 @@
 //!
 //! Each mutable part has one owner: the raft thread owns the node, the log thread the log, the
 //! apply thread the state (others read it under a shared lock), the checkpoint thread the store,
-//! and the hub the watchers.
+//! and the hub the watchers. There is one exception: while a member is alone, its raft thread appends to
+//! the log itself, under the lock of the [`log_writer`].
 //!
 //! Threads are stopped in this order: raft, then log and apply, then checkpoint. A thread reports a
 //! fatal error to [`fault`], which stops the server.
@@ -35,6 +36,7 @@ pub mod gauges;
 pub mod lease_duty;
 pub mod leases;
 pub mod log_thread;
+pub mod log_writer;
 pub mod membership_watch;
 pub mod messages;
 pub mod outbox;

@@ -2,7 +2,8 @@
 //!
 //! It takes the messages from its mailbox, passes them to the node, and carries out the effects:
 //! messages go to other members, appends to the log thread, committed entries to the apply thread.
-//! It never waits for any of them, so ticks and elections do not depend on the disk or the network.
+//! In a cluster it never waits for any of them, so ticks and elections do not depend on the disk or the
+//! network.
 //!
 //! ```text
 //!   engine ──Propose, ReadIndex──▶┐             ┌──▶ outbox ─▶ other members
@@ -13,12 +14,16 @@
 //!                                 └◀─────────────────────────────────────────────┘
 //! ```
 //!
+//! **A member that is alone** has no elections and no messages that a slow disk could delay. So this
+//! thread writes the log itself, which saves two wake-ups per write. The proposals that arrive meanwhile
+//! form the next write. It begins to do so when reads no longer need this thread.
+//!
 //! Mailboxes are unbounded channels. Other limits bound their content:
 //! [`Waiters`](super::waiters::Waiters) limits proposals; proposals limit appends, entries and
 //! their reports; the listeners' request limit bounds reads; and the senders' in-flight limits
 //! bound messages.
 //!
-//! **A blocked disk** does not stop the ticks, so a leader would keep leading although it then
+//! **A blocked disk** in a cluster does not stop the ticks, so a leader would keep leading although it then
 //! needs one more follower for a majority. When its oldest write has waited for an election timeout, the leader
 //! transfers leadership. If no member takes over within another election timeout, it stops sending
 //! messages, and the others elect a new leader. A leader whose disk is only slow transfers leadership
@@ -35,6 +40,7 @@ use std::time::{Duration, Instant};
 use self::reads::Reads;
 use self::slow_disk::SlowDisk;
 use self::traces::Traces;
+use super::log_writer::SharedLogWriter;
 use super::messages::{
     ApplyTask, CheckpointTask, Flow, Install, LogTask, Proposal, RaftInput, Traced,
 };
@@ -42,7 +48,9 @@ use super::shared::Shared;
 use crate::error::Error;
 use crate::net::snapshot::Arrived;
 use crate::pb::kvorumpb::Refusal;
-use crate::raft::{self, Effects, Kind, Malformed, Node, Outgoing, RaftError, Refused, Role};
+use crate::raft::{
+    self, Append, Effects, Kind, Malformed, Node, Outgoing, RaftError, Refused, Role,
+};
 
 /// Maximum number of mailbox messages handled in one turn, so that a flood of proposals cannot
 /// delay effects and ticks.
@@ -71,6 +79,8 @@ pub struct RaftParts {
     pub outbox: Box<dyn Outbox>,
     /// Receives appends.
     pub log: Sender<LogTask>,
+    /// The log, for appends while this member is alone.
+    pub writer: SharedLogWriter,
     /// Receives committed entries.
     pub apply: Sender<ApplyTask>,
     /// Installs received snapshots.
@@ -109,7 +119,7 @@ pub struct RaftThread {
     parts: RaftParts,
     reads: Reads,
     next_tick: Instant,
-    /// Writes that are not durable yet, with the time at which each was sent to the log thread.
+    /// Writes that are not durable yet, with the time at which each began.
     unsynced: VecDeque<(u64, Instant)>,
     /// Whether this leader has tried to transfer leadership because of a blocked disk.
     resigns: bool,
@@ -421,7 +431,7 @@ impl RaftThread {
     /// to them is lost only if they failed. In that case the fault is already reported.
     fn carry_out(&mut self, now: Instant) -> Result<(), RaftFailure> {
         while let Some(effects) = self.parts.node.effects()? {
-            let Effects { role, messages, snapshots_wanted, install, append, committed, reads } =
+            let Effects { role, messages, snapshots_wanted, install, mut append, committed, reads } =
                 effects;
             if let Some(role) = role {
                 self.publish_role(role);
@@ -438,7 +448,10 @@ impl RaftThread {
             if let Some(install) = install {
                 self.install(install);
             }
-            if let Some(append) = append {
+            // Appends that the log thread still has must reach the log first.
+            let writes_here =
+                self.parts.shared.published.is_lone_leader() && self.unsynced.is_empty();
+            if let Some(append) = append.take_if(|_| !writes_here) {
                 self.unsynced.push_back((append.number, now));
                 let traced = self.traces.take_writing();
                 let _ = self.parts.log.send(LogTask::Append(append, traced));
@@ -462,8 +475,30 @@ impl RaftThread {
                     self.parts.shared.published.set_confirmed(Some(asked_at));
                 }
             }
+            // Comes last, so that the other effects do not wait for the disk.
+            if let Some(append) = append {
+                self.write(&append, now);
+            }
         }
         Ok(())
+    }
+
+    /// Makes an append durable on this thread. Blocks.
+    fn write(&mut self, append: &Append, now: Instant) {
+        let _traced = self.traces.take_writing();
+        let mut writer = self.parts.writer.lock();
+        let is_log_thread_idle = writer.is_proven();
+        let is_durable = writer.append(append).and_then(|()| writer.sync()).is_ok();
+        drop(writer);
+        if is_durable {
+            self.parts.node.persisted(append.number);
+        } else {
+            // It never becomes durable, so later appends go to the log thread, which refuses them.
+            self.unsynced.push_back((append.number, now));
+        }
+        if is_log_thread_idle || !is_durable {
+            let _ = self.parts.log.send(LogTask::Written);
+        }
     }
 
     /// Everything up to `applied` is applied. A leader that is the only member can read without

@@ -48,8 +48,12 @@ impl Server {
         let (arrived, there) = oneshot::channel();
         if let Some(threads) = &self.stop.threads {
             // An error means that the thread has ended. Then there is nothing to wait for.
-            let _ = threads.raft.send(RaftInput::Wait { gate, arrived });
-            let _ = there.await;
+            let _ = threads.raft.send(RaftInput::Wait { gate: gate.clone(), arrived });
+            tokio::select! {
+                _ = there => {}
+                // The raft thread of a member that is alone writes the log, and may wait there.
+                () = gate.blocks_a_thread(|| self.engine.is_lone_leader()) => {}
+            }
         }
     }
 

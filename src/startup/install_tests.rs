@@ -22,6 +22,7 @@ use crate::raft::Node;
 use crate::runtime::boot_clock::BootClock;
 use crate::runtime::checkpoint_thread::CheckpointThread;
 use crate::runtime::log_thread::LogThread;
+use crate::runtime::log_writer::LogWriter;
 use crate::runtime::messages::{ApplyTask, Install, RaftInput};
 use crate::runtime::shared::Shared;
 use crate::runtime::timing::SyncTimes;
@@ -123,13 +124,17 @@ impl Bench {
         let shared = Shared::new(state, 1, BootClock::System, metrics);
         let (raft, persisted) = mpsc::channel();
         let (log_sender, tasks) = mpsc::channel();
+        let sync_times = SyncTimes::new(Duration::from_secs(1), Duration::from_secs(10));
         let log_thread = LogThread {
-            log,
+            writer: LogWriter::new(
+                log,
+                sync_times,
+                Box::new(|| false),
+                Arc::clone(&shared.metrics),
+            ),
             tasks,
             raft,
             fault: shared.fault.clone(),
-            sync_times: SyncTimes::new(Duration::from_secs(1), Duration::from_secs(10)),
-            has_peers: Box::new(|| false),
             metrics: Arc::clone(&shared.metrics),
         };
         let (apply_sender, apply_tasks) = mpsc::channel();

@@ -11,7 +11,7 @@ const REPLICATING_MAX: usize = 10_000;
 
 #[derive(Default)]
 pub(super) struct Traces {
-    /// Commands that are not handed to the log thread yet.
+    /// Commands that are not handed to the log yet.
     writing: Vec<Span>,
     /// Commands that are not committed, by index.
     replicating: VecDeque<(u64, Span)>,

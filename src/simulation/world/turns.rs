@@ -191,6 +191,7 @@ impl World {
         let boot = life.boot;
         let (raft, log) = (life.raft_has_work(), life.log_has_work());
         let checkpoint = life.checkpoint_has_work();
+        let is_alone = life.shared.published.is_lone_leader();
         let sent = mem::take(&mut *life.sent.lock());
         let forwards = mem::take(&mut *life.forwards.lock());
         let mut refusals = Vec::new();
@@ -203,7 +204,11 @@ impl World {
         });
         let slowness = machine.slowness;
         if raft {
-            let after = self.random.below(MS / 2);
+            let mut after = self.random.below(MS / 2);
+            if is_alone {
+                // The turn includes the write of the log.
+                after += (1 + self.random.below(self.nature.fsync_us)) * slowness;
+            }
             self.turn_later(member, Turn::Raft, after);
         }
         if log {

@@ -1,0 +1,119 @@
+//! Writes the raft log, for the log thread and for the raft thread of a member that is alone.
+//!
+//! A failed write or sync is never retried: the content of the disk is unknown then. Every later call
+//! returns the same error, and the log thread stops the member.
+//!
+//! Each write proves that the previous one was synced. If no write follows for a moment, an empty
+//! one is added. Otherwise, damage to the last write could be taken for a write that a crash
+//! interrupted.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::timing::SyncTimes;
+use crate::log::{LogError, LogStore};
+use crate::metrics::Metrics;
+use crate::raft::Append;
+
+/// Idle time after which an empty write proves that the last write was synced.
+const ATTEST_AFTER: Duration = Duration::from_millis(10);
+
+/// The writer of a member. The lock is held for a whole write with its sync.
+pub type SharedLogWriter = Arc<Mutex<LogWriter>>;
+
+/// See the module documentation.
+pub struct LogWriter {
+    log: Box<dyn LogStore>,
+    failure: Option<LogError>,
+    /// Stays set if a change panics. The other thread must not write then.
+    is_changing: bool,
+    /// When the last write ended; `None` if there is proof of it.
+    unproven_since: Option<Instant>,
+    sync_times: SyncTimes,
+    has_peers: Box<dyn Fn() -> bool + Send>,
+    metrics: Arc<Metrics>,
+}
+
+impl LogWriter {
+    /// A writer for `log`. It warns of slow syncs only while `has_peers`, because a single member has no
+    /// elections to lose.
+    pub fn new(
+        log: Box<dyn LogStore>,
+        sync_times: SyncTimes,
+        has_peers: Box<dyn Fn() -> bool + Send>,
+        metrics: Arc<Metrics>,
+    ) -> SharedLogWriter {
+        let unproven_since = Some(Instant::now());
+        let writer = LogWriter {
+            log,
+            failure: None,
+            is_changing: false,
+            unproven_since,
+            sync_times,
+            has_peers,
+            metrics,
+        };
+        Arc::new(Mutex::new(writer))
+    }
+
+    /// Returns the error of an earlier call.
+    pub(super) fn check(&self) -> Result<(), LogError> {
+        if self.is_changing {
+            return Err(LogError::Misuse("a write did not finish; please report this bug".into()));
+        }
+        self.failure.clone().map_or(Ok(()), Err)
+    }
+
+    /// Whether no call of [`LogWriter::attest_if_idle`] is needed until the next write.
+    pub(super) fn is_proven(&self) -> bool {
+        self.unproven_since.is_none()
+    }
+
+    /// Changes the log, unless an earlier change has failed.
+    pub(super) fn change<T>(
+        &mut self,
+        change: impl FnOnce(&mut dyn LogStore) -> Result<T, LogError>,
+    ) -> Result<T, LogError> {
+        self.check()?;
+        self.is_changing = true;
+        let result = change(self.log.as_mut());
+        self.is_changing = false;
+        self.failure = result.as_ref().err().cloned();
+        self.unproven_since = Some(Instant::now());
+        result
+    }
+
+    /// Adds entries, which are durable after the next [`LogWriter::sync`].
+    pub(super) fn append(&mut self, append: &Append) -> Result<(), LogError> {
+        self.change(|log| log.append(&append.entries, append.hard_state)).map(drop)
+    }
+
+    /// Makes all appended entries durable. Blocks.
+    pub(super) fn sync(&mut self) -> Result<(), LogError> {
+        let stats = self.change(|log| log.sync())?;
+        let metrics = &self.metrics;
+        metrics.disk_wal_fsync_duration_seconds.observe(stats.fsync_duration.as_secs_f64());
+        metrics.disk_wal_write_duration_seconds.observe(stats.write_duration.as_secs_f64());
+        metrics.disk_wal_write_bytes_total.add(stats.bytes as i64);
+        if (self.has_peers)()
+            && let Some(advice) = self.sync_times.note(stats.fsync_duration, Instant::now())
+        {
+            tracing::warn!("{advice}");
+        }
+        Ok(())
+    }
+
+    /// Writes the proof of the last write if it is due. If it is due later, returns the time until then.
+    pub(super) fn attest_if_idle(&mut self, now: Instant) -> Result<Option<Duration>, LogError> {
+        let Some(since) = self.unproven_since else { return Ok(None) };
+        let wait = (since + ATTEST_AFTER).saturating_duration_since(now);
+        if !wait.is_zero() {
+            return Ok(Some(wait));
+        }
+        self.change(|log| log.attest())?;
+        self.unproven_since = None;
+        Ok(None)
+    }
+}
