@@ -1,5 +1,7 @@
 //! `kill -9` at random times, repeatedly on the same directory.
 
+use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +24,20 @@ pub(crate) fn arguments(rng: &mut Rng) -> Vec<String> {
         format!("--snapshot-catchup-entries={kept}"),
         "--compaction-sleep-interval=1ms".to_owned(),
         format!("--compaction-batch-limit={}", rng.pick(&[5, 50, 1000])),
+        // With a small cache, values are read from the checkpoint.
+        format!("--value-cache-bytes={}", rng.pick(&[0, 1, 20_000])),
     ]
+}
+
+/// Removes the index of each checkpoint. The next start then rewrites the checkpoint in the background,
+/// as it does with one of an earlier format.
+fn remove_indexes(data_dir: &Path) {
+    for entry in fs::read_dir(data_dir.join("member")).unwrap() {
+        let index = entry.unwrap().path().join("index");
+        if index.exists() {
+            fs::remove_file(index).unwrap();
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -51,6 +66,9 @@ async fn nothing_acknowledged_is_lost() {
         println!("round {round}: {} acknowledged, at {}", history.acknowledged(), history.seen());
         assert!(!node.log().contains("panicked"), "{}", node.log_tail());
         assert!(!follower.is_finished(), "the watcher has failed");
+        if rng.chance(30) {
+            remove_indexes(&directory.path().join("data"));
+        }
     }
     node.serve();
     history.verify(node.channel(), &mut rng).await;
