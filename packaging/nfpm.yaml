@@ -43,6 +43,24 @@ contents:
     expand: true
     packager: rpm
     file_info: { mode: 0o644 }
+  - src: ${STAGING}/completions/etcdctl.bash
+    dst: /usr/share/bash-completion/completions/etcdctl
+    expand: true
+    file_info: { mode: 0o644 }
+  - src: ${STAGING}/completions/etcdctl.fish
+    dst: /usr/share/fish/vendor_completions.d/etcdctl.fish
+    expand: true
+    file_info: { mode: 0o644 }
+  - src: ${STAGING}/completions/etcdctl.zsh
+    dst: /usr/share/zsh/vendor-completions/_etcdctl
+    expand: true
+    packager: deb
+    file_info: { mode: 0o644 }
+  - src: ${STAGING}/completions/etcdctl.zsh
+    dst: /usr/share/zsh/site-functions/_etcdctl
+    expand: true
+    packager: rpm
+    file_info: { mode: 0o644 }
   - { src: LICENSE, dst: /usr/share/doc/kvorum/copyright, file_info: { mode: 0o644 } }
   - src: ${STAGING}/THIRD-PARTY-LICENSES
     dst: /usr/share/doc/kvorum/THIRD-PARTY-LICENSES

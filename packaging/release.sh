@@ -102,6 +102,7 @@ packaging/man.sh "$binary" "$version" >"$staging/kvorum.1"
 mkdir "$staging/completions"
 for shell in bash fish zsh; do
     "$binary" completion $shell >"$staging/completions/kvorum.$shell"
+    "$binary" etcdctl completion $shell >"$staging/completions/etcdctl.$shell"
 done
 python3 packaging/materials.py "$target" "$version" \
     "$artifacts/$name.cdx.json" "$staging/THIRD-PARTY-LICENSES"

@@ -138,6 +138,10 @@ test_package() {
     [ $((SECONDS - started)) -le 10 ] || fail "the first put took longer than ten seconds"
     [ "$(stat -c %a "$root/var/lib/kvorum")" = 700 ] || fail "others can read /var/lib/kvorum"
     [ -d "$root/var/lib/kvorum/member" ] || fail "the data is not in /var/lib/kvorum"
+    for command in kvorum etcdctl; do
+        grep -q "^complete .* $command\$" "$root/usr/share/bash-completion/completions/$command" ||
+            fail "the $kind package has no completion for $command"
+    done
     pass "$kind: first put after the installation"
     stop
 
