@@ -19,8 +19,7 @@ pub(super) fn ask() -> Result<String, Failure> {
     if !io::stdin().is_terminal() {
         let message = "--user has no password: use --user name:password, add --password or set \
                        ETCDCTL_PASSWORD";
-        let piped = first_line(io::stdin().lock()).map_err(unreadable)?;
-        return piped.ok_or_else(|| Failure::new(message));
+        return piped()?.ok_or_else(|| Failure::new(message));
     }
     answer_to("Password: ")
 }
@@ -46,6 +45,7 @@ pub(crate) fn ask_twice(user: &str) -> Result<String, Failure> {
 
 /// Asks on standard error, and reads a line from the terminal.
 fn answer_to(question: &str) -> Result<String, Failure> {
+    let unreadable = |error| Failure::new(format!("cannot read the password: {error}"));
     let raw = Raw::begin().map_err(unreadable)?;
     // Without the question, the terminal still waits for the password.
     let _ = write!(io::stderr(), "{question}");
@@ -55,14 +55,20 @@ fn answer_to(question: &str) -> Result<String, Failure> {
     read.map_err(unreadable)
 }
 
-fn unreadable(error: io::Error) -> Failure {
-    Failure::new(format!("cannot read the password: {error}"))
+/// Reads a password from the first line of standard input. `None` if that line is empty.
+pub(crate) fn piped() -> Result<Option<String>, Failure> {
+    first_line(io::stdin().lock()).map_err(|error| {
+        Failure::new(format!(
+            "cannot read the password: {error}; write it to standard input as one line of UTF-8"
+        ))
+    })
 }
 
-/// The first line of a file or pipe, without a byte-order mark. `None` if it is empty.
-fn first_line(input: impl BufRead) -> io::Result<Option<String>> {
-    let line = input.lines().next().transpose()?.unwrap_or_default();
-    let line = line.trim_start_matches('\u{feff}');
+/// The first line, without a byte-order mark and a line end. `None` if it is empty.
+fn first_line(mut input: impl BufRead) -> io::Result<Option<String>> {
+    let mut line = String::new();
+    input.read_line(&mut line)?;
+    let line = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
     Ok((!line.is_empty()).then(|| line.to_owned()))
 }
 

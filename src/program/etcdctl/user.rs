@@ -1,7 +1,5 @@
 //! `user add`, `delete`, `get`, `grant-role`, `list`, `passwd` and `revoke-role`, and `auth`.
 
-use std::io;
-
 use kvorum::pb::authpb::UserAddOptions;
 use kvorum::pb::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
@@ -133,14 +131,9 @@ fn new_password(call: &Call, user: &str) -> Result<String, Failure> {
     if call.arguments.is_set("interactive") {
         return password::ask_twice(user).map_err(with_etcdctls_code);
     }
-    let mut line = String::new();
-    let read = io::stdin().read_line(&mut line);
-    read.map_err(|error| Failure::new(format!("cannot read the password: {error}")))?;
-    match line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
-        // Otherwise, a failed command before a pipe would set an empty password.
-        "" => Err(bad_arguments("empty password: write the password to standard input")),
-        password => Ok(password.to_owned()),
-    }
+    // Otherwise, a failed command before a pipe would set an empty password.
+    password::piped()?
+        .ok_or_else(|| bad_arguments("empty password: write the password to standard input"))
 }
 
 fn delete(call: &Call) -> Result<(), Failure> {
