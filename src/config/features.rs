@@ -95,7 +95,7 @@ impl Gate {
                 Some("a defragmentation never blocks requests in this server")
             }
             Gate::RaftAsyncStorageWrites => {
-                Some("raft never waits for the log to be written in a cluster of this server")
+                Some("this server writes the raft log asynchronously unless it is the only member")
             }
             _ => Some(
                 "the feature of this gate is always enabled in this server, or does not exist in it",

@@ -61,7 +61,8 @@ impl LogWriter {
     /// Returns the error of an earlier call.
     pub(super) fn check(&self) -> Result<(), LogError> {
         if self.is_changing {
-            return Err(LogError::Misuse("a write did not finish; please report this bug".into()));
+            let text = "an earlier write panicked; restart this member and report this bug";
+            return Err(LogError::Misuse(text.into()));
         }
         self.failure.clone().map_or(Ok(()), Err)
     }
