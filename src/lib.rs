@@ -189,6 +189,8 @@ pub mod startup;
 pub mod state;
 #[doc(hidden)]
 pub mod storage;
+#[cfg(test)]
+mod test_ports;
 #[doc(hidden)]
 pub mod trace;
 #[doc(hidden)]

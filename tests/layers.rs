@@ -38,6 +38,7 @@ const LEVELS: &[&[&str]] = &[
         "localhost",
         "memory",
         "pb",
+        "test_ports",
         "trace",
         "version",
     ],

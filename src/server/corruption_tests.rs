@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
 
@@ -17,19 +18,15 @@ use crate::pb::etcdserverpb::{
 use crate::pb::kvorumpb::{Command, command::Request};
 use crate::pb::mvccpb::KeyValue;
 use crate::state::Effects;
+use crate::test_ports::free_port;
 
 /// Time limit for steps that hang. It is far longer than any step takes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Configurations for the members of a new cluster, in memory unless directories are set.
 pub(super) fn configs(count: usize) -> Vec<Config> {
-    // Keep all listeners open until every port is known, so that all ports are different.
-    let listeners: Vec<_> =
-        (0..count).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    let url = |listener: &std::net::TcpListener| -> Url {
-        format!("http://{}", listener.local_addr().unwrap()).parse().unwrap()
-    };
-    let peers: Vec<Url> = listeners.iter().map(url).collect();
+    let url = |_| -> Url { format!("http://127.0.0.1:{}", free_port()).parse().unwrap() };
+    let peers: Vec<Url> = (0..count).map(url).collect();
     let cluster: std::collections::BTreeMap<String, Vec<Url>> = peers
         .iter()
         .enumerate()
@@ -46,13 +43,9 @@ pub(super) fn configs(count: usize) -> Vec<Config> {
 }
 
 pub(super) async fn start(configs: &[Config]) -> Vec<Server> {
-    let starting: Vec<_> =
-        configs.iter().map(|config| tokio::spawn(Server::start(config.clone()))).collect();
-    let mut servers = Vec::new();
-    for server in starting {
-        servers.push(timeout(PATIENCE, server).await.expect("in time").unwrap().expect("started"));
-    }
-    servers
+    // The others may wait for a member that failed, so report its error at once.
+    let starting = try_join_all(configs.iter().map(|config| Server::start(config.clone())));
+    timeout(PATIENCE, starting).await.expect("in time").expect("started")
 }
 
 pub(super) async fn put(server: &Server, key: &str) -> Result<(), Error> {

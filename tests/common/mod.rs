@@ -27,6 +27,7 @@ pub(crate) mod grpc;
 pub(crate) mod http;
 pub(crate) mod judge;
 pub(crate) mod mask;
+#[path = "../../src/test_ports.rs"]
 pub(crate) mod ports;
 pub(crate) mod process;
 pub(crate) mod rng;

@@ -7,6 +7,7 @@ use kvorum::config::Url;
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::{Config, Server};
 
+use crate::common::ports::free_port;
 pub(crate) use crate::common::wait::soon;
 
 /// A server without sockets for clients, in a directory.
@@ -16,13 +17,8 @@ pub(crate) fn config(data_dir: &Path) -> Config {
 
 /// The configurations of a new cluster's members below `dir`, whose logs are truncated soon.
 pub(crate) fn configs(count: usize, dir: &Path) -> Vec<Config> {
-    // Kept open until all are known, so that no two are the same.
-    let listeners: Vec<_> =
-        (0..count).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    let url = |listener: &std::net::TcpListener| -> Url {
-        format!("http://{}", listener.local_addr().unwrap()).parse().unwrap()
-    };
-    let peers: Vec<Url> = listeners.iter().map(url).collect();
+    let url = |_| -> Url { format!("http://127.0.0.1:{}", free_port()).parse().unwrap() };
+    let peers: Vec<Url> = (0..count).map(url).collect();
     let cluster: Vec<(String, Vec<Url>)> = peers
         .iter()
         .enumerate()

@@ -19,6 +19,7 @@ use crate::net::{BULK_QUEUE_BYTES, Connector, Lane, PeerEvent, Peers};
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::refusal::Reason;
 use crate::pb::kvorumpb::{MemberRecord, RollingHash, SnapshotProgress, snapshot_chunk};
+use crate::test_ports::free_port;
 
 /// Longer than any operation in these tests takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -147,7 +148,8 @@ struct Server {
 
 impl Server {
     fn start() -> Server {
-        Server::at("http://127.0.0.1:0", None)
+        // Some tests stop a server and start it again at its address.
+        Server::at(&format!("http://127.0.0.1:{}", free_port()), None)
     }
 
     fn at(url: &str, tls: Option<Tls>) -> Server {
@@ -386,8 +388,7 @@ async fn a_peer_that_comes_back_is_reached_again() {
 
 #[tokio::test]
 async fn all_urls_are_tried_and_calls_follow() {
-    // No process listens on this address, because the listener is closed immediately.
-    let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let nobody = format!("127.0.0.1:{}", free_port());
     let mut server = Server::start();
     let url = server.url.to_string();
     let urls = ["no url", &format!("http://{nobody}"), &url];

@@ -8,11 +8,13 @@ package testserver
 
 import (
 	"context"
+	"math/rand"
 	"net"
 	"net/url"
 	"os"
 	"os/exec"
 	"strconv"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -95,12 +97,26 @@ func run(t testing.TB, flags []string) {
 	})
 }
 
-// loopback is a URL with a port that was free a moment ago.
+// The ports of servers are below those that the kernel gives to outgoing connections, so nothing
+// takes one before its server starts.
+const firstPort, ports = 10000, 22000
+
+var (
+	portOffset = rand.Intn(ports)
+	portsTried atomic.Int32
+)
+
+// loopback is a URL with a free port that no other test of this process gets.
 func loopback(t testing.TB) url.URL {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
-	defer listener.Close()
-	return url.URL{Scheme: "http", Host: listener.Addr().String()}
+	for range ports {
+		address := "127.0.0.1:" + strconv.Itoa(firstPort+(portOffset+int(portsTried.Add(1)))%ports)
+		if listener, err := net.Listen("tcp", address); err == nil {
+			must(t, listener.Close())
+			return url.URL{Scheme: "http", Host: address}
+		}
+	}
+	t.Fatal("no port is free")
+	return url.URL{}
 }
 
 func must(t testing.TB, err error) {
