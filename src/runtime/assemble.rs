@@ -11,7 +11,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
 
 use super::apply_thread::{ApplyThread, CompactionPace};
-use super::checkpoint_thread::{CheckpointThread, Checkpointer};
+use super::checkpoint_thread::{CheckpointThread, Checkpointer, large_log_mark};
 use super::fault::Fatal;
 use super::lease_duty::LeaseDuty;
 use super::log_thread::LogThread;
@@ -125,14 +125,17 @@ pub fn assemble(
         let state = shared.state.read();
         (state.applied(), state.store().revision())
     };
-    let snapshots = places_to_truncate(&start, applied, settings.catch_up_entries);
+    let applied_entries = start.entries.iter().filter(|entry| entry.index <= applied.index);
+    let applied_entries = applied_entries
+        .map(|entry| (Mark { index: entry.index, term: entry.term }, entry.data.len()));
+    let applied_bytes = applied_entries.clone().map(|(_, bytes)| bytes).sum();
+    let large_log = large_log_mark(applied_entries);
+    let snapshots = places_to_truncate(&start, applied, settings.catch_up_entries, large_log);
     // The index of the last snapshot is not stored, but the log was truncated after it, so its
     // start is used instead. If the count started at the current index, a member that restarts
     // often would never take a snapshot.
     let snapshot_index =
         applied.index.min(start.start.index.saturating_add(settings.catch_up_entries));
-    let applied_entries = start.entries.iter().take_while(|entry| entry.index <= applied.index);
-    let applied_bytes = applied_entries.map(|entry| entry.data.len()).sum();
     let recovered_index = start.entries.last().map_or(start.start.index, |entry| entry.index);
     shared.metrics.kvorum_raft_log_first_index.set(start.start.index as i64 + 1);
     let checkpoint_bytes =
@@ -218,7 +221,7 @@ pub fn assemble(
             full_retry: settings.full_retry,
             catch_up_entries: settings.catch_up_entries,
             snapshots,
-            large_log_index: applied.index,
+            large_log_index: large_log.map_or(0, |mark| mark.index),
             retired: Vec::new(),
             closed_file: None,
             rewrite: None,
@@ -249,11 +252,19 @@ fn header_source(shared: &Shared) -> crate::watch_hub::HeaderSource {
 }
 
 /// The entries at which the next snapshots may truncate the log of a starting member: the entry
-/// `catch_up_entries` before the checkpoint, and the checkpoint itself. The log is truncated there
-/// only after the next snapshot is durable.
-fn places_to_truncate(start: &Start, applied: Mark, catch_up_entries: u64) -> VecDeque<Mark> {
+/// `catch_up_entries` before the checkpoint, `large_log`, and the checkpoint itself. The log is
+/// truncated there only after the next snapshot is durable.
+fn places_to_truncate(
+    start: &Start,
+    applied: Mark,
+    catch_up_entries: u64,
+    large_log: Option<Mark>,
+) -> VecDeque<Mark> {
     let behind = applied.index.saturating_sub(catch_up_entries);
     let entry = start.entries.iter().find(|entry| entry.index == behind);
     let behind = entry.map(|entry| Mark { index: entry.index, term: entry.term });
-    behind.into_iter().chain((applied.index > start.start.index).then_some(applied)).collect()
+    let checkpoint = (applied.index > start.start.index).then_some(applied);
+    let mut places: Vec<Mark> = [behind, large_log, checkpoint].into_iter().flatten().collect();
+    places.sort_by_key(|mark| mark.index);
+    places.into()
 }

@@ -40,7 +40,7 @@ use tokio::sync::oneshot;
 // The same as std's, except in tests that control time.
 use tokio::time::Instant;
 
-pub use self::checkpointer::Checkpointer;
+pub use self::checkpointer::{Checkpointer, large_log_mark};
 pub(crate) use self::install::Installing;
 pub use self::rewrite::Rewrite;
 use super::messages::{ApplyTask, CheckpointReason, CheckpointTask, Flow, LogTask};
@@ -106,8 +106,9 @@ pub struct CheckpointThread {
     /// Snapshots that the log still reaches back to, oldest first. The log is truncated at one of
     /// them.
     pub snapshots: VecDeque<Mark>,
-    /// The index of the last snapshot for [`CheckpointReason::LargeLog`], or of the checkpoint at the
-    /// start. The next such snapshot removes the entries up to it, however few are left.
+    /// The index of the last snapshot that was installed or taken for [`CheckpointReason::LargeLog`];
+    /// after a start, that of [`large_log_mark`]. The next snapshot for that reason removes the
+    /// entries up to it, however few are left.
     pub large_log_index: u64,
     /// The version files of earlier checkpoints, from which versions may still be read.
     pub retired: Vec<Arc<KvFile>>,
@@ -242,6 +243,12 @@ impl CheckpointThread {
         if !is_superseded {
             self.tell(delta, *reason, since.elapsed())?;
         }
+        // A rewrite has made a superseded delta durable too. An installed snapshot has removed its
+        // entries already.
+        let mark = Mark { index: delta.head.applied_index, term: delta.head.applied_term };
+        if *reason != CheckpointReason::Dirty && mark.index >= self.large_log_index {
+            self.truncate(mark, *reason);
+        }
         Ok(true)
     }
 
@@ -348,7 +355,6 @@ impl CheckpointThread {
         if reason != CheckpointReason::Dirty {
             self.shared.metrics.debugging_snap_save_total_duration_seconds.observe(took);
             tracing::info!(snapshot_index = index, "saved snapshot");
-            self.truncate(Mark { index, term: delta.head.applied_term }, reason);
         }
         Ok(())
     }

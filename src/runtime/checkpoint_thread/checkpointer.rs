@@ -10,6 +10,7 @@ use parking_lot::RwLock;
 // The same as std's, except in tests that control time.
 use tokio::time::Instant;
 
+use crate::log::Mark;
 use crate::runtime::messages::{CheckpointReason, CheckpointTask};
 use crate::runtime::space::Shortage;
 use crate::state::StateMachine;
@@ -27,6 +28,20 @@ const SHORTAGE_POLL: Duration = Duration::from_millis(100);
 /// While a delta is due but the previous one is still being written, the apply thread checks again
 /// after this time.
 const BUSY_RETRY: Duration = Duration::from_millis(10);
+
+/// The entry up to which a starting member truncates a large log: the newest one after which
+/// `SNAPSHOT_BYTES` remain for followers. `applied` are the applied entries of the log with their
+/// sizes, oldest first. `None` if there are not that many.
+pub fn large_log_mark(applied: impl DoubleEndedIterator<Item = (Mark, usize)>) -> Option<Mark> {
+    let mut kept_bytes = 0;
+    for (mark, bytes) in applied.rev() {
+        if kept_bytes >= SNAPSHOT_BYTES {
+            return Some(mark);
+        }
+        kept_bytes += bytes;
+    }
+    None
+}
 
 /// See the module documentation.
 pub struct Checkpointer {
@@ -160,6 +175,15 @@ impl Checkpointer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_start_with_a_large_log_keeps_entries_for_followers() {
+        let index = |count| {
+            let entries = (1..=count).map(|index| (Mark { index, term: 1 }, SNAPSHOT_BYTES / 4));
+            large_log_mark(entries).map(|mark| mark.index)
+        };
+        assert_eq!([0, 4, 5, 9].map(index), [None, None, Some(1), Some(5)]);
+    }
 
     #[test]
     fn few_large_entries_cause_a_snapshot() {

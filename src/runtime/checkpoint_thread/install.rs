@@ -70,6 +70,7 @@ impl CheckpointThread {
         self.replace_storage(next);
         self.reopen = false;
         self.snapshots.clear();
+        self.large_log_index = mark.index;
         self.overhead_bytes = 0;
         self.durable_index = mark.index;
         self.durable_revision = state.store().revision();

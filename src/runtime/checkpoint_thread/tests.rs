@@ -126,6 +126,19 @@ fn a_large_log_keeps_only_the_entries_after_the_previous_snapshot_of_that_kind()
     assert_eq!(bench.truncations(), 0);
 }
 
+#[test]
+fn a_snapshot_that_a_rewrite_overtakes_still_truncates_the_log() {
+    let mut bench = Bench::new(Some(Box::new(MemoryStorage::new())), Box::new(MemoryGenerations));
+    bench.apply(1, put("k", 0));
+    let older = bench.take_delta();
+    bench.apply(2, put("k", 0));
+    let _answer = bench.ask_for_rewrite();
+    bench.tell(CheckpointTask::Write(older, CheckpointReason::LargeLog));
+    bench.work();
+    assert_eq!((bench.thread.durable_index, bench.thread.large_log_index), (2, 1));
+    assert!(matches!(bench.log.try_recv(), Ok(LogTask::Truncate(Mark { index: 1, .. }))));
+}
+
 /// The server stops while the disk is full. The delta is dropped, and only the log holds the
 /// acknowledged writes.
 #[test]
