@@ -41,7 +41,7 @@ fn main() -> ExitCode {
     if let Some(exit_code) = other_program(std::env::args_os()) {
         return exit_code;
     }
-    if let Some(exit_code) = cli::run(std::env::args_os().skip(1)) {
+    if let Some(exit_code) = cli::run(std::env::args_os().skip(1), etcdctl::contexts) {
         return exit_code;
     }
     match config::parse(std::env::args_os().skip(1), std::env::vars_os()) {
@@ -82,7 +82,7 @@ fn other_program(mut arguments: impl Iterator<Item = OsString>) -> Option<ExitCo
     let tool = called.map(OsString::from).or_else(named)?;
     Some(match tool == "etcdctl" {
         true => etcdctl::run(arguments),
-        false => cli::etcdutl(arguments),
+        false => cli::etcdutl(arguments, etcdctl::contexts),
     })
 }
 

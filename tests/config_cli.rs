@@ -119,37 +119,6 @@ fn help_version_and_completion_are_commands() {
     }
 }
 
-/// What bash offers behind these words.
-fn completed(words: &[&str]) -> Vec<String> {
-    let script = text(&kvorum(&["completion", "bash"]).stdout);
-    let ask = format!(
-        "{script}\nCOMP_WORDS=(\"$@\"); COMP_CWORD=$(($# - 1)); _kvorum; printf '%s\\n' \"${{COMPREPLY[@]}}\""
-    );
-    let mut bash = Command::new("bash");
-    let output = bash.args(["--norc", "-c", &ask, "bash", "kvorum"]).args(words).output().unwrap();
-    assert_eq!(text(&output.stderr), "");
-    text(&output.stdout).split_whitespace().map(str::to_owned).collect()
-}
-
-#[test]
-fn bash_completes_commands_flags_and_values() {
-    for (words, expected) in [
-        (&["snap"][..], &["snapshot"][..]),
-        (&["--snapshot-co"], &["--snapshot-count"]),
-        (&["--name", "a", "--wal"], &["--wal-dir"]),
-        (&["--log-format", ""], &["json", "console"]),
-        // Bash takes the = for a word.
-        (&["--log-format", "="], &["json", "console"]),
-        (&["--log-format", "=", "c"], &["console"]),
-        (&["--data-dir", "=", "/"], &[]),
-        (&["snapshot", "s"], &["save", "status"]),
-        (&["snapshot", "restore", "file", "--skip"], &["--skip-hash-check"]),
-        (&["completion", "b"], &["bash"]),
-    ] {
-        assert_eq!(completed(words), expected, "{words:?}");
-    }
-}
-
 #[test]
 fn a_variable_conflicts_with_its_flag() {
     let output = command(Path::new(env!("CARGO_BIN_EXE_kvorum")), &["--name=a"])

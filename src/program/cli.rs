@@ -132,14 +132,17 @@ const COMMANDS: &[Command] = &[
     },
 ];
 
+/// Lists the commands of `etcdctl` for shell completion. That module uses this one.
+type Etcdctl = fn() -> Vec<completion::Context>;
+
 /// Runs a command. Returns `None` if the command line does not name one.
-pub(crate) fn run(arguments: impl Iterator<Item = OsString>) -> Option<ExitCode> {
+pub(crate) fn run(arguments: impl Iterator<Item = OsString>, etcdctl: Etcdctl) -> Option<ExitCode> {
     let arguments: Vec<OsString> = arguments.collect();
-    Some(print(answer(&arguments)?))
+    Some(print(answer(&arguments, etcdctl)?))
 }
 
 /// Runs a command of `etcdutl`: `snapshot status`, `snapshot restore`, `version` or `completion`.
-pub(crate) fn etcdutl(arguments: impl Iterator<Item = OsString>) -> ExitCode {
+pub(crate) fn etcdutl(arguments: impl Iterator<Item = OsString>, etcdctl: Etcdctl) -> ExitCode {
     let arguments: Vec<OsString> = arguments.collect();
     let unknown = || {
         let written = arguments.first().map_or_else(String::new, |word| format!(" {word:?}"));
@@ -149,7 +152,11 @@ pub(crate) fn etcdutl(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let is_help = arguments
         .first()
         .is_none_or(|word| ["help", "--help", "-h"].iter().any(|help| word == *help));
-    print(if is_help { Ok(help_of_all()) } else { answer(&arguments).unwrap_or_else(unknown) })
+    print(if is_help {
+        Ok(help_of_all())
+    } else {
+        answer(&arguments, etcdctl).unwrap_or_else(unknown)
+    })
 }
 
 /// Prints the result of a command.
@@ -168,7 +175,7 @@ fn print(result: Result<String, Failure>) -> ExitCode {
 }
 
 /// Returns the output of a command, or `None` if the command line starts a server.
-fn answer(arguments: &[OsString]) -> Option<Result<String, Failure>> {
+fn answer(arguments: &[OsString], etcdctl: Etcdctl) -> Option<Result<String, Failure>> {
     let (first, rest) = arguments.split_first()?;
     if first == test_cluster::COMMAND.name {
         let rest = rest.iter().cloned().map(without_line_end).collect::<Result<_, _>>();
@@ -187,7 +194,7 @@ fn answer(arguments: &[OsString]) -> Option<Result<String, Failure>> {
         ("help", words) => help_on(words),
         (_, [.., "--help" | "-help" | "-h"]) => Ok(help_of_topic(topic)),
         ("version", []) => server(&["--version"]),
-        ("completion", [shell]) => completion::script(shell),
+        ("completion", [shell]) => completion::script(shell, etcdctl()),
         _ => Err(Failure::usage(format!(
             "wrong number of arguments for {:?}\n\n{}",
             topic.0,
@@ -334,7 +341,7 @@ mod tests {
     fn what_is_no_server_answers() {
         let answer = |text: &str| {
             let arguments: Vec<OsString> = text.split(' ').map(OsString::from).collect();
-            answer(&arguments)
+            answer(&arguments, Vec::new)
         };
         let printed = |text: &str| answer(text).expect(text).expect(text);
         assert_eq!(printed("help"), server(&["--help"]).unwrap());
@@ -399,7 +406,8 @@ mod tests {
             let first = command_first(&split(arguments)).map(Iterator::collect::<Vec<_>>);
             assert_eq!(first, expected.map(split), "{arguments}");
         }
-        let failure = run(["--name=a", "snapshot", "destroy"].map(OsString::from).into_iter());
+        let failure =
+            run(["--name=a", "snapshot", "destroy"].map(OsString::from).into_iter(), Vec::new);
         assert!(failure.is_some(), "it is no server");
     }
 }

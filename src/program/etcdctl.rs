@@ -42,6 +42,7 @@ use std::process::ExitCode;
 
 use self::client::Client;
 use self::output::{Output, Reply};
+pub(crate) use self::utility::contexts;
 use super::cli::arguments::{self, Arguments, Flag, did_you_mean};
 use super::cli::connection::{self, Settings};
 use super::cli::{EXIT_USAGE, Failure, flags_len, help_of_flags, variable};

@@ -58,6 +58,15 @@ pub(crate) const WRITE_OUT: Flag = string(
     "set the output format (fields, json, simple, table); -w for short",
 );
 
+/// The letters of the short flags, with their long names.
+pub(super) const SHORT_NAMES: [(&str, &str); 5] = [
+    ("d", "discovery-srv"),
+    ("h", "help"),
+    ("i", "interactive"),
+    ("l", "listen"),
+    ("w", WRITE_OUT.name),
+];
+
 /// The parsed flags and arguments.
 #[derive(Debug, Default)]
 pub(crate) struct Arguments {
@@ -124,18 +133,17 @@ pub(crate) fn name_and_value(argument: &str) -> (&str, Option<&str>) {
         Some((written, value)) => (written, Some(value)),
         None => (argument, None),
     };
-    match written.strip_prefix("--") {
-        Some(name) => (name, value),
-        None if written == "-h" => ("help", value),
-        None if written == "-l" => ("listen", value),
-        None if written == "-i" => ("interactive", value),
-        None if written == "-d" => ("discovery-srv", value),
-        // `-w json`, `-wjson` and `-w=json` are the same.
-        None => match written.strip_prefix("-w") {
-            Some("") => (WRITE_OUT.name, value),
-            attached @ Some(_) => (WRITE_OUT.name, attached),
-            None => (written, value),
-        },
+    if let Some(name) = written.strip_prefix("--") {
+        return (name, value);
+    }
+    let letters = written.strip_prefix('-');
+    if let Some((_, name)) = SHORT_NAMES.iter().find(|(short, _)| Some(*short) == letters) {
+        return (name, value);
+    }
+    // `-wjson` is the same as `-w json` and `-w=json`.
+    match written.strip_prefix("-w") {
+        attached @ Some(_) => (WRITE_OUT.name, attached),
+        None => (written, value),
     }
 }
 

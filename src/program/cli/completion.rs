@@ -2,14 +2,19 @@
 //!
 //! The script is generated from the tables of commands and flags, so it matches the program that
 //! printed it. Bash gets a word list for each command. Fish and zsh also show the help texts.
+//!
+//! Flags may stand before a command. So each script skips flags and their values, and takes a word
+//! for a command if a [`Context`] has it.
+
+use std::collections::BTreeSet;
 
 use kvorum::config::{FlagHelp, Values, flags};
 
-use super::arguments::Flag;
+use super::arguments::{Flag, SHORT_NAMES};
 use super::{COMMANDS, Failure, TOPICS, test_cluster};
 
 /// Generates the script of one shell.
-type Writer = fn(&[Context]) -> String;
+type Writer = fn(&str, &[Context]) -> String;
 
 const SHELLS: [(&str, Writer); 3] = [("bash", bash), ("fish", fish), ("zsh", zsh)];
 
@@ -20,6 +25,8 @@ pub(crate) struct Context {
     /// Commands with their help texts.
     commands: Vec<(&'static str, &'static str)>,
     flags: Vec<FlagHelp>,
+    /// The server has `--discovery-srv` too, but no `-d`.
+    has_short_flags: bool,
 }
 
 impl Context {
@@ -43,7 +50,12 @@ impl Context {
             words: words.to_owned(),
             commands,
             flags: flags.map(flag).chain([help()]).collect(),
+            has_short_flags: true,
         }
+    }
+
+    fn short(&self, name: &str) -> Option<&'static str> {
+        short(name).filter(|_| self.has_short_flags)
     }
 }
 
@@ -51,9 +63,14 @@ fn help() -> FlagHelp {
     FlagHelp { name: "help", help: "Show the help.".to_owned(), values: Values::None }
 }
 
-/// Returns the completion script of the `kvorum` program for a shell.
-pub(super) fn script(shell: &str) -> Result<String, Failure> {
-    script_of("kvorum", shell, &contexts())
+/// Returns the completion script of the `kvorum` program for a shell. `etcdctl` are the contexts of
+/// that tool.
+pub(super) fn script(shell: &str, etcdctl: Vec<Context>) -> Result<String, Failure> {
+    let below = etcdctl.into_iter().map(|context| Context {
+        words: format!("etcdctl {}", context.words).trim_end().to_owned(),
+        ..context
+    });
+    script_of("kvorum", shell, &contexts().into_iter().chain(below).collect::<Vec<_>>())
 }
 
 /// Returns the completion script of a program for a shell.
@@ -67,25 +84,31 @@ pub(crate) fn script_of(
     let (_, write) = found.ok_or_else(|| {
         Failure::usage(format!("unsupported shell {shell:?}; use one of {names}"))
     })?;
-    // The writers name kvorum.
-    Ok(write(contexts).replace("kvorum", program))
+    Ok(write(program, contexts))
 }
 
 fn contexts() -> Vec<Context> {
     let server = Context {
         words: String::new(),
-        commands: TOPICS.map(|(name, _, help)| (name, help)).to_vec(),
+        commands: TOPICS
+            .map(|(name, _, help)| (name, help))
+            .into_iter()
+            .chain([("etcdctl", "Runs a command of etcdctl")])
+            .collect(),
         flags: flags().chain([help()]).collect(),
+        has_short_flags: false,
     };
     let snapshot = Context {
         words: "snapshot".to_owned(),
         commands: COMMANDS.iter().map(|command| (command.name, command.help)).collect(),
         flags: vec![help()],
+        has_short_flags: true,
     };
     let help_of = Context {
         words: "help".to_owned(),
         commands: TOPICS.map(|(name, _, help)| (name, help)).to_vec(),
         flags: Vec::new(),
+        has_short_flags: false,
     };
     let completion = Context {
         words: "completion".to_owned(),
@@ -93,6 +116,7 @@ fn contexts() -> Vec<Context> {
             .map(|(name, _)| (name, "Print the completion script for this shell"))
             .to_vec(),
         flags: vec![help()],
+        has_short_flags: true,
     };
     let commands = COMMANDS.iter().chain([&test_cluster::COMMAND]).map(|command| {
         let below = match command.name == test_cluster::COMMAND.name {
@@ -124,31 +148,74 @@ fn with_words(contexts: &[Context]) -> Vec<(&'static str, String)> {
     words
 }
 
-fn bash(contexts: &[Context]) -> String {
-    let mut script =
-        r#"# Completion of kvorum for bash. Load it with: source <(kvorum completion bash)
-_kvorum() {
-    local cur=${COMP_WORDS[COMP_CWORD]} flag=${COMP_WORDS[COMP_CWORD-1]} words= i
-    # Bash takes the = of --flag=value for a word.
-    if [[ $cur == = ]]; then cur=; elif [[ $flag == = ]]; then flag=${COMP_WORDS[COMP_CWORD-2]}; fi
+/// The letter of a flag that has a short form, as in `-w`.
+fn short(name: &str) -> Option<&'static str> {
+    SHORT_NAMES.iter().find(|(_, long)| *long == name).map(|(short, _)| *short)
+}
+
+/// The ways to write a flag.
+fn spellings(name: &str) -> impl Iterator<Item = String> {
+    [format!("--{name}")].into_iter().chain(short(name).map(|short| format!("-{short}")))
+}
+
+/// The flags that take the next word as their value in every command that has them.
+fn with_values(contexts: &[Context]) -> Vec<String> {
+    let flags = contexts.iter().flat_map(|context| &context.flags);
+    let names = |is_switch| -> BTreeSet<&str> {
+        let flags = flags.clone().filter(|flag| matches!(flag.values, Values::None) == is_switch);
+        flags.map(|flag| flag.name).collect()
+    };
+    names(false).difference(&names(true)).flat_map(|name| spellings(name)).collect()
+}
+
+/// The words of all contexts, each in quotes.
+fn known(contexts: &[Context]) -> Vec<String> {
+    let commands = contexts.iter().filter(|context| !context.words.is_empty());
+    commands.map(|context| format!("'{}'", context.words)).collect()
+}
+
+/// A loop for bash and zsh over `typed`, the words before the one to complete. It sets `context`,
+/// and `flag` if the next word is the value of that flag.
+fn find_context(contexts: &[Context]) -> String {
+    let (with_values, known) = (with_values(contexts).join("|"), known(contexts).join("|"));
+    format!(
+        r#"    local context= flag= word
+    for word in "${{typed[@]}}"; do
+        if [[ -n $flag ]]; then flag=; continue; fi
+        case $word in {with_values}) flag=$word ;; esac
+        word=${{context:+$context }}$word
+        case $word in {known}) context=$word ;; esac
+    done
+"#
+    )
+}
+
+fn bash(program: &str, contexts: &[Context]) -> String {
+    let find_context = find_context(contexts);
+    let mut script = format!(
+        r#"# Completion of {program} for bash. Load it with: source <({program} completion bash)
+_{program}() {{
+    # Bash splits COMP_WORDS at each = and :, also within a URL.
+    local line=${{COMP_LINE:0:COMP_POINT}} typed
+    local cur=${{line##*[[:space:]]}}
+    read -ra typed <<<"${{line%"$cur"}}"
+    typed=("${{typed[@]:1}}")
+{find_context}    if [[ $cur == -*=* ]]; then flag=${{cur%%=*}} cur=${{cur#*=}}; fi
     case $flag in
 "#
-        .to_owned();
+    );
     for (name, words) in with_words(contexts) {
+        let pattern = spellings(name).collect::<Vec<_>>().join("|");
         script.push_str(&format!(
-            "    --{name}) COMPREPLY=($(compgen -W '{words}' -- \"$cur\")); return ;;\n"
+            "    {pattern}) COMPREPLY=($(compgen -W '{words}' -- \"$cur\")); return ;;\n"
         ));
     }
     script.push_str(
-        r#"    esac
-    # File names, which bash completes when there is nothing else.
-    if [[ $flag == --* && ${COMP_WORDS[COMP_CWORD-1]} == = ]]; then return; fi
-    for ((i = 1; i < COMP_CWORD && i < 3; i++)); do
-        [[ ${COMP_WORDS[i]} == -* ]] && break
-        words+="${words:+ }${COMP_WORDS[i]}"
-    done
-    case $words in
-"#,
+        r"    # File names, which bash completes when there is nothing else.
+    ?*) return ;;
+    esac
+    case $context in
+",
     );
     for context in contexts {
         script.push_str(&format!(
@@ -157,8 +224,7 @@ _kvorum() {
             names(context)
         ));
     }
-    script.push_str("    esac\n}\ncomplete -o default -F _kvorum kvorum\n");
-    script
+    script + &format!("    esac\n}}\ncomplete -o default -F _{program} {program}\n")
 }
 
 /// Escapes a text for single quotes in zsh and fish.
@@ -166,14 +232,17 @@ fn quoted(text: &str) -> String {
     text.replace('\\', "").replace('\'', "’")
 }
 
-fn zsh(contexts: &[Context]) -> String {
-    let mut script = "#compdef kvorum\n\
-        # Completion of kvorum for zsh. Load it with: source <(kvorum completion zsh)\n\
-        _kvorum() {\n    local -a commands flags\n    local context=\n    local word\n    \
-        for word in ${words[2,CURRENT-1]}; do\n        \
-        [[ $word == -* || $context == *' '* ]] && break\n        context+=\"${context:+ }$word\"\n    done\n    \
-        case $context in\n"
-        .to_owned();
+fn zsh(program: &str, contexts: &[Context]) -> String {
+    let find_context = find_context(contexts);
+    let mut script = format!(
+        r#"#compdef {program}
+# Completion of {program} for zsh. Load it with: source <({program} completion zsh)
+_{program}() {{
+    local -a commands flags typed
+    typed=("${{(@)words[2,CURRENT-1]}}")
+{find_context}    case $context in
+"#
+    );
     for context in contexts {
         script.push_str(&format!("    '{}')\n        commands=(\n", context.words));
         for (name, help) in &context.commands {
@@ -183,40 +252,55 @@ fn zsh(contexts: &[Context]) -> String {
         for flag in &context.flags {
             // In a zsh spec, brackets and colons end the help text.
             let help = quoted(&flag.help).replace(['[', ']'], "").replace(':', "\\:");
-            let name = flag.name;
-            let spec = match &flag.values {
-                Values::None => format!("--{name}[{help}]"),
-                Values::Words(words) => format!("--{name}=[{help}]:value:({})", words.join(" ")),
-                Values::Path => format!("--{name}=[{help}]:file:_files"),
-                Values::Any => format!("--{name}=[{help}]:value:"),
+            let rest = match &flag.values {
+                Values::None => format!("[{help}]"),
+                Values::Words(words) => format!("=[{help}]:value:({})", words.join(" ")),
+                Values::Path => format!("=[{help}]:file:_files"),
+                Values::Any => format!("=[{help}]:value:"),
             };
-            script.push_str(&format!("            '{spec}'\n"));
+            let short = context.short(flag.name).map(|short| format!("-{short}"));
+            for name in [format!("--{}", flag.name)].into_iter().chain(short) {
+                script.push_str(&format!("            '{name}{rest}'\n"));
+            }
         }
         script.push_str("        ) ;;\n");
     }
-    script.push_str(
-        "    esac\n    \
-         if (( $#commands && CURRENT == ${(w)#context} + 2 )) && [[ $PREFIX != -* ]]; then\n        \
-         _describe command commands\n    else\n        \
-         _arguments $flags '*:file:_files'\n    fi\n}\n\
-         if [[ $funcstack[1] == _kvorum ]]; then _kvorum; else compdef _kvorum kvorum; fi\n",
-    );
     script
+        + &format!(
+            r"    esac
+    if (( $#commands )) && [[ -z $flag && $PREFIX != -* ]]; then
+        _describe command commands
+    else
+        _arguments $flags '*:file:_files'
+    fi
+}}
+if [[ $funcstack[1] == _{program} ]]; then _{program}; else compdef _{program} {program}; fi
+"
+        )
 }
 
-fn fish(contexts: &[Context]) -> String {
-    let mut script =
-        "# Completion of kvorum for fish. Load it with: kvorum completion fish | source\n\
-        function __kvorum_words\n    \
-        set -l words\n    \
-        for word in (commandline -opc)[2..-1]\n        \
-        string match -q -- '-*' $word; and break\n        \
-        test (count $words) -ge 2; and break\n        \
-        set -a words $word\n    end\n    \
-        test \"$words\" = \"$argv\"\nend\n"
-            .to_owned();
+fn fish(program: &str, contexts: &[Context]) -> String {
+    let (with_values, known) = (with_values(contexts).join(" "), known(contexts).join(" "));
+    let mut script = format!(
+        r#"# Completion of {program} for fish. Load it with: {program} completion fish | source
+function __{program}_words
+    set -l context
+    set -l flag
+    for word in (commandline -opc)[2..-1]
+        if test -n "$flag"
+            set flag
+        else if contains -- $word {with_values}
+            set flag $word
+        else if contains -- (string join -- ' ' $context $word) {known}
+            set -a context $word
+        end
+    end
+    test "$context" = "$argv"
+end
+"#
+    );
     for context in contexts {
-        let condition = format!("complete -c kvorum -n '__kvorum_words {}'", context.words);
+        let condition = format!("complete -c {program} -n '__{program}_words {}'", context.words);
         for (name, help) in &context.commands {
             script.push_str(&format!("{condition} -f -a {name} -d '{}'\n", quoted(help)));
         }
@@ -227,8 +311,10 @@ fn fish(contexts: &[Context]) -> String {
                 Values::Path => " -r -F".to_owned(),
                 Values::Any => " -x".to_owned(),
             };
-            let help = quoted(&flag.help);
-            script.push_str(&format!("{condition} -l {}{values} -d '{help}'\n", flag.name));
+            let short =
+                context.short(flag.name).map(|short| format!(" -s {short}")).unwrap_or_default();
+            let (name, help) = (flag.name, quoted(&flag.help));
+            script.push_str(&format!("{condition} -l {name}{short}{values} -d '{help}'\n"));
         }
     }
     script

@@ -33,6 +33,12 @@ fn version(_: &Call) -> Result<(), Failure> {
 fn completion(call: &Call) -> Result<(), Failure> {
     let shell = call.arguments.only("completion command needs 1 argument: bash, fish or zsh");
     let shell = shell.map_err(with_etcdctls_code)?.to_string_lossy();
+    output::write(script_of("etcdctl", &shell, &contexts())?.as_bytes());
+    Ok(())
+}
+
+/// What may follow each command, for shell completion.
+pub(crate) fn contexts() -> Vec<Context> {
     // Some first words, such as `member`, have several commands.
     let mut first: Vec<(&str, &str)> = Vec::new();
     let mut contexts = Vec::new();
@@ -55,6 +61,5 @@ fn completion(call: &Call) -> Result<(), Failure> {
         contexts.push(Context::new(word, below.collect(), connection::FLAGS.iter()));
     }
     contexts.push(Context::new("", first, connection::FLAGS.iter()));
-    output::write(script_of("etcdctl", &shell, &contexts)?.as_bytes());
-    Ok(())
+    contexts
 }

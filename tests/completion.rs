@@ -1,0 +1,101 @@
+//! The completion scripts, run by bash, fish and zsh.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod common;
+
+use std::process::Command;
+
+/// Command lines, and what a shell offers at their end.
+const CASES: &[(&str, &[&str])] = &[
+    ("kvorum snap", &["snapshot"]),
+    ("kvorum --snapshot-co", &["--snapshot-count"]),
+    ("kvorum --name snapshot --wal", &["--wal-dir"]),
+    ("kvorum --log-format ", &["console", "json"]),
+    ("kvorum --log-format=", &["console", "json"]),
+    ("kvorum --log-format=c", &["console"]),
+    ("kvorum --name snap", &[]),
+    ("kvorum snapshot s", &["save", "status"]),
+    ("kvorum snapshot restore file --skip", &["--skip-hash-check"]),
+    ("kvorum completion b", &["bash"]),
+    ("kvorum etc", &["etcdctl"]),
+    ("kvorum etcdctl member li", &["list"]),
+    ("kvorum etcdctl member add m --lear", &["--learner"]),
+    ("etcdctl mem", &["member"]),
+    ("etcdctl --endpoints=http://localhost:2379 member li", &["list"]),
+    ("etcdctl --endpoints localhost:2379 --debug member a", &["add"]),
+    ("etcdctl --user member get key --keys", &["--keys-only"]),
+    ("etcdctl member -w json pro", &["promote"]),
+    ("etcdctl endpoint status -w t", &["table"]),
+    ("etcdctl get key --write-out=j", &["json"]),
+];
+
+/// Each script prints the offers for the line in `$LINE`, after it has read the file `$SCRIPT`.
+const BASH: &str = r#"source "$SCRIPT"
+COMP_LINE=$LINE COMP_POINT=${#LINE}
+"_${LINE%% *}"
+printf '%s\n' "${COMPREPLY[@]}""#;
+
+const FISH: &str = r#"source "$SCRIPT"; complete -C "$LINE" | string split -f1 \t"#;
+
+/// Zsh completes only on a terminal. The inner `compadd` lists the matches instead of showing them.
+const ZSH: &str = r#"zmodload zsh/zpty
+cat >.zshrc <<'END'
+autoload compinit; compinit -u -D; source $SCRIPT
+compadd() {
+    if [[ ${@[1,(i)(-|--)]} == *-[OAD]\ * ]]; then builtin compadd "$@"; return; fi
+    local -a matches; builtin compadd -O matches "$@"; print -rl -- $matches >>offers
+    builtin compadd "$@"
+}
+try() { BUFFER=$LINE CURSOR=$#LINE; zle complete-word; exit }
+zle -N zle-line-init try
+END
+: >offers
+zpty shell "ZDOTDIR=. zsh -d -i"
+while zpty -r shell >/dev/null; do :; done
+cat offers"#;
+
+fn check(shell: &str, arguments: &[&str]) {
+    if Command::new(shell).arg("--version").output().is_err() {
+        return common::skip(shell, "the shell is not installed");
+    }
+    let directory = tempfile::tempdir().unwrap();
+    for (line, expected) in CASES {
+        let tool = line.starts_with("etcdctl").then_some("etcdctl");
+        let mut kvorum = Command::new(env!("CARGO_BIN_EXE_kvorum"));
+        let script = kvorum.args(tool).args(["completion", shell]).output().unwrap().stdout;
+        let path = directory.path().join("completion");
+        std::fs::write(&path, script).unwrap();
+        let output = Command::new(shell)
+            .args(arguments)
+            .current_dir(directory.path())
+            .env("HOME", directory.path())
+            .env("SCRIPT", path)
+            .env("LINE", line)
+            .output()
+            .unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stderr), "", "{line}");
+        let offers = String::from_utf8(output.stdout).unwrap();
+        // Fish prints a value together with its flag.
+        let mut offers: Vec<&str> =
+            offers.split_whitespace().filter_map(|offer| offer.rsplit('=').next()).collect();
+        offers.sort_unstable();
+        offers.dedup();
+        assert_eq!(offers, *expected, "{line}");
+    }
+}
+
+#[test]
+fn bash_completes_commands_flags_and_values() {
+    check("bash", &["--norc", "-c", BASH]);
+}
+
+#[test]
+fn fish_completes_commands_flags_and_values() {
+    check("fish", &["--no-config", "-c", FISH]);
+}
+
+#[test]
+fn zsh_completes_commands_flags_and_values() {
+    check("zsh", &["-f", "-c", ZSH]);
+}
