@@ -97,7 +97,9 @@ binary=$target_dir/$target/dist/kvorum
 install -m 755 "$binary" "$staging/kvorum"
 ln -s kvorum "$staging/etcd"
 ln -s kvorum "$staging/etcdctl"
-install -m 644 LICENSE README.md config/kvorum.service config/kvorum.env "$staging"
+install -m 644 LICENSE config/kvorum.service config/kvorum.env "$staging"
+# The manual, and the files that it links to.
+git -c tar.umask=022 archive HEAD '*.md' config docs examples ':!tests' ':!bench' | tar -xp -C "$staging"
 packaging/man.sh "$binary" "$version" >"$staging/kvorum.1"
 mkdir "$staging/completions"
 for shell in bash fish zsh; do
