@@ -62,6 +62,7 @@ mod test_clusters;
 mod throughput;
 mod values;
 mod verdicts;
+mod waits;
 mod watch_stream;
 mod watchers;
 mod window;
@@ -287,7 +288,10 @@ async fn run() -> Result<(), Box<dyn Error>> {
     if preload {
         workload::run(&Load { kind: Kind::Load, total: None, ..load.clone() }, pids).await?;
     }
+    let before = waits::Counters::read(&load.endpoints[0]).await;
     let outcome = workload::run(&load, pids).await?;
+    let after = waits::Counters::read(&load.endpoints[0]).await;
     println!("{}", report::one(&load, &outcome));
+    print!("{}", after.since(&before, outcome.latencies.count()));
     Ok(())
 }

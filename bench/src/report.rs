@@ -101,8 +101,15 @@ fn version(program: &Path) -> String {
     let output = Command::new(program).arg("--version").output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
     let text = text.unwrap_or_default();
-    let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    format!("{name} ({})", text.lines().next().unwrap_or("unknown version"))
+    product(&text).unwrap_or_else(|| format!("{} (unknown version)", program.display()))
+}
+
+/// The name and the version in the output of `--version`. kvorum prints etcd's version too.
+fn product(text: &str) -> Option<String> {
+    if let Some((_, rest)) = text.split_once("(kvorum ") {
+        return Some(format!("kvorum {}", rest.split_once(',')?.0));
+    }
+    Some(format!("etcd {}", text.lines().next()?.strip_prefix("etcd Version: ")?))
 }
 
 /// The rounds of one measurement on one side.
@@ -250,6 +257,14 @@ pub fn precise(value: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn kvorum_is_not_named_by_etcds_version() {
+        let named = |go: &str| product(&format!("etcd Version: 3.7.5\nGo Version: {go}\n"));
+        assert_eq!(named("go1.26").as_deref(), Some("etcd 3.7.5"));
+        assert_eq!(named("none (kvorum 0.1.0, Rust)").as_deref(), Some("kvorum 0.1.0"));
+        assert_eq!(product(""), None);
+    }
 
     #[test]
     fn numbers_are_for_people() {
