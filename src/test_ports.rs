@@ -4,11 +4,10 @@ use std::net::TcpListener;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// A port nobody listens on, below the range the kernel gives to outgoing connections, so that
-/// nothing takes it between this look and the server's bind; nor another test of this process,
-/// which is given another one.
+/// Returns a free port that no other test of this process gets. It is below the range from which the
+/// kernel assigns ports, so no connection takes it before the server starts.
 pub(crate) fn free_port() -> u16 {
-    // Where a process begins is by chance; then one after the other.
+    // Each process starts at a random port, so processes rarely try the same ones.
     static NEXT: LazyLock<AtomicU16> =
         LazyLock::new(|| AtomicU16::new(getrandom::u32().unwrap_or_default() as u16));
     loop {

@@ -16,6 +16,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"math/rand"
 	"net"
 	"net/url"
 	"os"
@@ -152,17 +153,24 @@ func startEmbedded(count int) (cluster, error) {
 	return c, nil
 }
 
+// The ports are below those that the kernel assigns, so no connection takes one before its member starts.
+const firstPort, ports = 10000, 22000
+
+var nextPort = rand.Intn(ports)
+
 // URLs with ports that nobody listens on.
 func freeURLs(count int) ([]url.URL, error) {
 	var urls []url.URL
-	for range count {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			return nil, err
+	for tried := 0; len(urls) < count; tried++ {
+		if tried == ports {
+			return nil, errors.New("too few ports are free")
 		}
-		// Held until there are enough, so that none comes twice.
-		defer listener.Close()
-		urls = append(urls, url.URL{Scheme: "http", Host: listener.Addr().String()})
+		nextPort = (nextPort + 1) % ports
+		address := "127.0.0.1:" + strconv.Itoa(firstPort+nextPort)
+		if listener, err := net.Listen("tcp", address); err == nil {
+			listener.Close()
+			urls = append(urls, url.URL{Scheme: "http", Host: address})
+		}
 	}
 	return urls, nil
 }
