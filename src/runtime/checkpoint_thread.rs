@@ -243,8 +243,8 @@ impl CheckpointThread {
         if !is_superseded {
             self.tell(delta, *reason, since.elapsed())?;
         }
-        // A rewrite has made a superseded delta durable too. An installed snapshot has removed its
-        // entries already.
+        // A delta that a rewrite has superseded is durable too. Only a delta from before an installed
+        // snapshot is below `large_log_index`, and the log does not have its entries any more.
         let mark = Mark { index: delta.head.applied_index, term: delta.head.applied_term };
         if *reason != CheckpointReason::Dirty && mark.index >= self.large_log_index {
             self.truncate(mark, *reason);

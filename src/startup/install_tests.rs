@@ -20,10 +20,10 @@ use crate::pb::etcdserverpb::PutRequest;
 use crate::pb::kvorumpb::{Command, command::Request};
 use crate::raft::Node;
 use crate::runtime::boot_clock::BootClock;
-use crate::runtime::checkpoint_thread::CheckpointThread;
+use crate::runtime::checkpoint_thread::{CheckpointThread, UnderWay};
 use crate::runtime::log_thread::LogThread;
 use crate::runtime::log_writer::LogWriter;
-use crate::runtime::messages::{ApplyTask, Install, RaftInput};
+use crate::runtime::messages::{ApplyTask, CheckpointReason, CheckpointTask, Install, RaftInput};
 use crate::runtime::shared::Shared;
 use crate::runtime::timing::SyncTimes;
 use crate::snapshot::records;
@@ -227,7 +227,23 @@ fn a_crash_at_any_step_leaves_the_old_state_or_the_new() {
 }
 
 #[test]
-fn an_snapshot_that_is_not_what_raft_was_told_changes_nothing() {
+fn a_delta_from_before_an_installed_snapshot_does_not_truncate_the_log() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut bench = Bench::new(dir.path(), Works::ApplyAndLog);
+    let older = Box::new(bench.thread.shared.state.write().take_delta());
+    let (install, _) = install_of(received_of(other_state(50)), 50);
+    assert!(bench.thread.install(install).expect("installed"));
+    let (to_log, log_tasks) = mpsc::channel();
+    bench.thread.log = to_log;
+    let write = CheckpointTask::Write(older, CheckpointReason::LargeLog);
+    bench.thread.turn(Ok(write), &mut UnderWay::default()).expect("ignored");
+    assert_eq!(log_tasks.try_iter().count(), 0);
+    bench.end();
+    assert_recovers(dir.path(), 50, &other_state(50));
+}
+
+#[test]
+fn a_snapshot_that_is_not_what_raft_was_told_changes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut bench = Bench::new(dir.path(), Works::ApplyAndLog);
     let (install, _) = install_of(received_of(other_state(50)), 49);

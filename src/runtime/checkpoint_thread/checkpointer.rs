@@ -29,8 +29,8 @@ const SHORTAGE_POLL: Duration = Duration::from_millis(100);
 /// after this time.
 const BUSY_RETRY: Duration = Duration::from_millis(10);
 
-/// The entry up to which a starting member truncates a large log: the newest one after which
-/// `SNAPSHOT_BYTES` remain for followers. `applied` are the applied entries of the log with their
+/// The entry up to which a starting member truncates its log because of its size: the newest one that
+/// `SNAPSHOT_BYTES` follow. `applied` are the applied entries of the log with their
 /// sizes, oldest first. `None` if there are not that many.
 pub fn large_log_mark(applied: impl DoubleEndedIterator<Item = (Mark, usize)>) -> Option<Mark> {
     let mut kept_bytes = 0;

@@ -97,7 +97,7 @@ fn assert_equal(left: &StateMachine, right: &StateMachine) {
 /// The snapshot shows the state at its start, whatever happens while it is produced. The receiver's
 /// state is equal to the sender's at that moment, except for the member ID.
 #[test]
-fn an_snapshot_is_read_back_as_the_state_it_was_begun_with() {
+fn a_snapshot_is_read_back_as_the_state_it_was_begun_with() {
     let state = state_with_everything();
     let pins = Arc::default();
     let undisturbed = all(&mut Source::new(1, &state, &pins));
@@ -183,7 +183,7 @@ fn versions_out_of_order_are_refused_and_a_stop_is_heeded() {
 /// With records, versions of one key, and keys that come and go between steps: the bytes are the
 /// same however the walk is split into steps.
 #[test]
-fn an_snapshot_that_is_begun_again_is_the_same_bytes() {
+fn a_snapshot_that_is_begun_again_is_the_same_bytes() {
     let state = Arc::new(RwLock::new(StateMachine::of_new_member()));
     let value = "v".repeat(10_000);
     for index in 0..30 {
@@ -208,7 +208,7 @@ fn an_snapshot_that_is_begun_again_is_the_same_bytes() {
 }
 
 #[test]
-fn what_is_not_an_snapshot_of_this_cluster_is_refused() {
+fn what_is_not_a_snapshot_of_this_cluster_is_refused() {
     let state = state_with_everything();
     let intact = all(&mut Source::new(1, &state, &Arc::default()));
     for at in (0..intact.len()).step_by(97) {
