@@ -51,8 +51,14 @@ try() { BUFFER=$LINE CURSOR=$#LINE; zle complete-word; exit }
 zle -N zle-line-init try
 END
 : >offers
-zpty shell "ZDOTDIR=. zsh -d -i"
-while zpty -r shell >/dev/null; do :; done
+zpty shell "TERM=vt100 ZDOTDIR=. zsh -d -i"
+while zpty -t shell; do
+    (( SECONDS < 60 )) || { print -u2 "zsh does not end: $screen"; exit 1 }
+    if zpty -rt shell part; then screen+=$part; else sleep 0.01; fi
+done
+while zpty -rt shell part; do screen+=$part; done
+# An error begins with the name of a function or a file, and a line number.
+[[ $screen != *[a-z]:<->:\ * ]] || print -u2 -r -- $screen
 cat offers"#;
 
 fn check(shell: &str, arguments: &[&str]) {

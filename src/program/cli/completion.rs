@@ -3,8 +3,8 @@
 //! The script is generated from the tables of commands and flags, so it matches the program that
 //! printed it. Bash gets a word list for each command. Fish and zsh also show the help texts.
 //!
-//! Flags may stand before a command. So each script skips flags and their values, and takes a word
-//! for a command if a [`Context`] has it.
+//! Flags may stand before a command. So each script skips flags and their values, and treats a word
+//! as a command if a [`Context`] has it.
 
 use std::collections::BTreeSet;
 
