@@ -99,7 +99,10 @@ ln -s kvorum "$staging/etcd"
 ln -s kvorum "$staging/etcdctl"
 install -m 644 LICENSE config/kvorum.service config/kvorum.env "$staging"
 # The manual, and the files that it links to.
-git -c tar.umask=022 archive HEAD '*.md' config docs examples ':!tests' ':!bench' | tar -xp -C "$staging"
+git ls-files ':(glob)*.md' config docs examples | while IFS= read -r file; do
+    mkdir -p "$staging/$(dirname "$file")"
+    install -m "$([ -x "$file" ] && echo 755 || echo 644)" "$file" "$staging/$file"
+done
 packaging/man.sh "$binary" "$version" >"$staging/kvorum.1"
 mkdir "$staging/completions"
 for shell in bash fish zsh; do
