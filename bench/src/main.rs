@@ -292,6 +292,10 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let outcome = workload::run(&load, pids).await?;
     let after = waits::Counters::read(&load.endpoints[0]).await;
     println!("{}", report::one(&load, &outcome));
-    print!("{}", after.since(&before, outcome.latencies.count()));
+    // Other loads have no sync for most operations, or take long to prepare.
+    if kind == Kind::Put {
+        // The counters include the first put of each client, which is not measured.
+        print!("{}", after.since(&before, outcome.latencies.count() + clients as u64));
+    }
     Ok(())
 }

@@ -29,7 +29,7 @@ impl Counters {
         Counters { at: Instant::now(), processors: processors(&stat), syncs }
     }
 
-    /// Describes the time since `before`, in which there were so many `operations`.
+    /// Describes the time since `before`, in which the server did `operations`.
     pub fn since(&self, before: &Counters, operations: u64) -> String {
         let grown = |now: Option<[f64; 2]>, before: Option<[f64; 2]>| {
             let ([first, second], before) = (now?, before?);
