@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_snapshot_that_is_offered_arrives_from_its_beginning() {
+    async fn a_snapshot_that_is_offered_arrives_from_its_beginning() {
         let held = Arc::new(());
         let mut pulled =
             pull_of(offer(pieces(), 0, Arc::clone(&held)), true).await.expect("it arrives");

@@ -158,7 +158,7 @@ impl ByHand {
 }
 
 #[tokio::test]
-async fn an_snapshot_arrives_and_is_done_when_it_is_in_force() {
+async fn a_snapshot_arrives_and_is_done_when_it_is_in_force() {
     let dir = tempfile::tempdir().expect("a directory");
     for dir in [None, Some(dir.path())] {
         let (incoming, mut arrived) = receiver(dir);
@@ -179,7 +179,7 @@ async fn an_snapshot_arrives_and_is_done_when_it_is_in_force() {
 }
 
 #[tokio::test]
-async fn an_snapshot_is_refused_and_given_up_when_the_disk_has_no_room_for_it() {
+async fn a_snapshot_is_refused_and_given_up_when_the_disk_has_no_room_for_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let has_room = |bytes| bytes <= 1000;
     let deliver = |_| panic!("it is not whole");
@@ -194,7 +194,7 @@ async fn an_snapshot_is_refused_and_given_up_when_the_disk_has_no_room_for_it() 
 
 /// After a new snapshot, the receiver has less to catch up with than after the old one.
 #[tokio::test]
-async fn an_snapshot_is_not_sent_again_from_its_beginning_to_who_has_nothing_of_it() {
+async fn a_snapshot_is_not_sent_again_from_its_beginning_to_who_has_nothing_of_it() {
     let (incoming, mut arrived) = receiver(None);
     let mut snapshot = Made::new(7, 20);
     snapshot.offset = 1;
@@ -249,7 +249,7 @@ async fn what_is_not_as_it_was_made_is_not_delivered_and_not_kept() {
 }
 
 #[tokio::test]
-async fn an_snapshot_that_is_lost_or_not_installed_is_an_error() {
+async fn a_snapshot_that_is_lost_or_not_installed_is_an_error() {
     let (incoming, mut arrived) = receiver(None);
     let mut snapshot = Made { lost_at: 500, ..Made::new(1, 100) };
     let error = send_to(&incoming, &mut snapshot).await.expect_err("lost");
