@@ -27,6 +27,8 @@ const CASES: &[(&str, &[&str])] = &[
     ("etcdctl --user member get key --keys", &["--keys-only"]),
     ("etcdctl member -w json pro", &["promote"]),
     ("etcdctl endpoint status -w t", &["table"]),
+    ("etcdctl get key --sort-by=MO", &["MODIFY"]),
+    ("etcdctl completion z", &["zsh"]),
     ("etcdctl get key --write-out=j", &["json"]),
 ];
 

@@ -42,6 +42,11 @@ impl Context {
             values: match (flag.kind, flag.name) {
                 ("", _) => Values::None,
                 (_, "write-out") => Values::Words(vec!["fields", "json", "simple", "table"]),
+                (_, "consistency") => Values::Words(vec!["l", "s"]),
+                (_, "order") => Values::Words(vec!["ASCEND", "DESCEND"]),
+                (_, "sort-by") => {
+                    Values::Words(vec!["CREATE", "KEY", "MODIFY", "VALUE", "VERSION"])
+                }
                 (_, "cacert" | "cert" | "data-dir" | "key" | "output" | "wal-dir") => Values::Path,
                 _ => Values::Any,
             },
@@ -57,6 +62,11 @@ impl Context {
     fn short(&self, name: &str) -> Option<&'static str> {
         short(name).filter(|_| self.has_short_flags)
     }
+}
+
+/// The words that may follow `completion`.
+pub(crate) fn shells() -> Vec<(&'static str, &'static str)> {
+    SHELLS.map(|(name, _)| (name, "Print the completion script for this shell")).to_vec()
 }
 
 fn help() -> FlagHelp {
@@ -112,9 +122,7 @@ fn contexts() -> Vec<Context> {
     };
     let completion = Context {
         words: "completion".to_owned(),
-        commands: SHELLS
-            .map(|(name, _)| (name, "Print the completion script for this shell"))
-            .to_vec(),
+        commands: shells(),
         flags: vec![help()],
         has_short_flags: true,
     };

@@ -3,7 +3,7 @@
 use kvorum::version::{ETCD_VERSION, Minor};
 
 use super::{Call, Command, Failure, commands, output, with_etcdctls_code};
-use crate::program::cli::completion::{Context, script_of};
+use crate::program::cli::completion::{Context, script_of, shells};
 use crate::program::cli::connection;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -45,7 +45,8 @@ pub(crate) fn contexts() -> Vec<Context> {
     for command in commands() {
         let (word, second) = command.words.split_once(' ').unwrap_or((command.words, ""));
         let flags = command.flags.iter().chain(connection::FLAGS);
-        contexts.push(Context::new(command.words, Vec::new(), flags));
+        let words = if command.words == "completion" { shells() } else { Vec::new() };
+        contexts.push(Context::new(command.words, words, flags));
         if first.iter().any(|(known, _)| *known == word) {
             continue;
         }
