@@ -161,9 +161,9 @@ fn short(name: &str) -> Option<&'static str> {
     SHORT_NAMES.iter().find(|(_, long)| *long == name).map(|(short, _)| *short)
 }
 
-/// The ways to write a flag.
-fn spellings(name: &str) -> impl Iterator<Item = String> {
-    [format!("--{name}")].into_iter().chain(short(name).map(|short| format!("-{short}")))
+/// The ways to write a flag with this name and this letter.
+fn spellings(name: &str, short: Option<&str>) -> impl Iterator<Item = String> {
+    [format!("--{name}")].into_iter().chain(short.map(|short| format!("-{short}")))
 }
 
 /// The flags that take the next word as their value in every command that has them.
@@ -173,7 +173,7 @@ fn with_values(contexts: &[Context]) -> Vec<String> {
         let flags = flags.clone().filter(|flag| matches!(flag.values, Values::None) == is_switch);
         flags.map(|flag| flag.name).collect()
     };
-    names(false).difference(&names(true)).flat_map(|name| spellings(name)).collect()
+    names(false).difference(&names(true)).flat_map(|name| spellings(name, short(name))).collect()
 }
 
 /// The words of all contexts, each in quotes.
@@ -213,7 +213,7 @@ _{program}() {{
 "#
     );
     for (name, words) in with_words(contexts) {
-        let pattern = spellings(name).collect::<Vec<_>>().join("|");
+        let pattern = spellings(name, short(name)).collect::<Vec<_>>().join("|");
         script.push_str(&format!(
             "    {pattern}) COMPREPLY=($(compgen -W '{words}' -- \"$cur\")); return ;;\n"
         ));
@@ -266,8 +266,7 @@ _{program}() {{
                 Values::Path => format!("=[{help}]:file:_files"),
                 Values::Any => format!("=[{help}]:value:"),
             };
-            let short = context.short(flag.name).map(|short| format!("-{short}"));
-            for name in [format!("--{}", flag.name)].into_iter().chain(short) {
+            for name in spellings(flag.name, context.short(flag.name)) {
                 script.push_str(&format!("            '{name}{rest}'\n"));
             }
         }
