@@ -288,12 +288,15 @@ async fn run() -> Result<(), Box<dyn Error>> {
     if preload {
         workload::run(&Load { kind: Kind::Load, total: None, ..load.clone() }, pids).await?;
     }
-    let before = waits::Counters::read(&load.endpoints[0]).await;
-    let outcome = workload::run(&load, pids).await?;
-    let after = waits::Counters::read(&load.endpoints[0]).await;
-    println!("{}", report::one(&load, &outcome));
     // Other loads have no sync for most operations, or take long to prepare.
-    if kind == Kind::Put {
+    let before = match kind {
+        Kind::Put => Some(waits::Counters::read(&load.endpoints[0]).await),
+        _ => None,
+    };
+    let outcome = workload::run(&load, pids).await?;
+    println!("{}", report::one(&load, &outcome));
+    if let Some(before) = before {
+        let after = waits::Counters::read(&load.endpoints[0]).await;
         // The counters include the first put of each client, which is not measured.
         print!("{}", after.since(&before, outcome.latencies.count() + clients as u64));
     }
