@@ -63,30 +63,35 @@ while zpty -rt shell part; do screen+=$part; done
 [[ $screen != *[a-z]:<->:\ * ]] || print -u2 -r -- $screen
 cat offers"#;
 
+/// What a shell offers at the end of a line, in its own order.
+fn offers(shell: &str, arguments: &[&str], line: &str) -> Vec<String> {
+    let directory = tempfile::tempdir().unwrap();
+    let tool = line.starts_with("etcdctl").then_some("etcdctl");
+    let mut kvorum = Command::new(env!("CARGO_BIN_EXE_kvorum"));
+    let script = kvorum.args(tool).args(["completion", shell]).output().unwrap().stdout;
+    let path = directory.path().join("completion");
+    std::fs::write(&path, script).unwrap();
+    let output = Command::new(shell)
+        .args(arguments)
+        .current_dir(directory.path())
+        .env("HOME", directory.path())
+        .env("SCRIPT", path)
+        .env("LINE", line)
+        .output()
+        .unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stderr), "", "{line}");
+    let printed = String::from_utf8(output.stdout).unwrap();
+    // Fish prints a value together with its flag.
+    let offers = printed.split_whitespace().filter_map(|offer| offer.rsplit('=').next());
+    offers.map(str::to_owned).collect()
+}
+
 fn check(shell: &str, arguments: &[&str]) {
     if Command::new(shell).arg("--version").output().is_err() {
         return common::skip(shell, "the shell is not installed");
     }
-    let directory = tempfile::tempdir().unwrap();
     for (line, expected) in CASES {
-        let tool = line.starts_with("etcdctl").then_some("etcdctl");
-        let mut kvorum = Command::new(env!("CARGO_BIN_EXE_kvorum"));
-        let script = kvorum.args(tool).args(["completion", shell]).output().unwrap().stdout;
-        let path = directory.path().join("completion");
-        std::fs::write(&path, script).unwrap();
-        let output = Command::new(shell)
-            .args(arguments)
-            .current_dir(directory.path())
-            .env("HOME", directory.path())
-            .env("SCRIPT", path)
-            .env("LINE", line)
-            .output()
-            .unwrap();
-        assert_eq!(String::from_utf8_lossy(&output.stderr), "", "{line}");
-        let offers = String::from_utf8(output.stdout).unwrap();
-        // Fish prints a value together with its flag.
-        let mut offers: Vec<&str> =
-            offers.split_whitespace().filter_map(|offer| offer.rsplit('=').next()).collect();
+        let mut offers = offers(shell, arguments, line);
         offers.sort_unstable();
         offers.dedup();
         assert_eq!(offers, *expected, "{line}");
@@ -95,7 +100,13 @@ fn check(shell: &str, arguments: &[&str]) {
 
 #[test]
 fn bash_completes_commands_flags_and_values() {
-    check("bash", &["--norc", "-c", BASH]);
+    let arguments = ["--norc", "-c", BASH];
+    check("bash", &arguments);
+    for line in ["kvorum --log-format ", "kvorum --log-format="] {
+        assert_eq!(offers("bash", &arguments, line), ["json", "console"], "{line}");
+    }
+    // Without an offer, bash completes file names itself.
+    assert_eq!(offers("bash", &arguments, "kvorum --data-dir=/"), [""; 0]);
 }
 
 #[test]
