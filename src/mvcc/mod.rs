@@ -43,7 +43,7 @@ use crate::kv::Kv;
 pub use by_revision::RevisionWalk;
 pub use hash::HashKv;
 pub use record::{Record, StoredRecord, key_of, read_records, record_bytes};
-pub use restore::{Restore, RestoreError, check as check_record};
+pub use restore::{Checked, Checker, Restore, RestoreError, check as check_record};
 pub use store::{CompactStep, Store, WriteTxn};
 
 /// Identifies a change: the write, and the change's position within that write.

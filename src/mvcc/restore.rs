@@ -60,11 +60,50 @@ pub enum RestoreError {
     },
 }
 
+/// Checks the records of one store, in revision order. It can run on another thread than its
+/// [`Restore`].
+#[derive(Debug, Clone)]
+pub struct Checker {
+    revision: i64,
+    last: Revision,
+}
+
+/// A record that passed the [`Checker`].
+pub struct Checked {
+    key: Bytes,
+    version: Version,
+}
+
+impl Checker {
+    /// Checks and decodes the next record. [`Restore::add`] describes the arguments.
+    ///
+    /// # Errors
+    /// The record is invalid or out of order.
+    pub fn check(
+        &mut self,
+        (found, tombstone, kv): Record,
+        place: Option<Place>,
+    ) -> Result<Checked, RestoreError> {
+        let last = self.last;
+        if found <= last {
+            return Err(RestoreError::OutOfOrder { found, last });
+        }
+        if found.main > self.revision {
+            return Err(RestoreError::Future { found, revision: self.revision });
+        }
+        self.last = found;
+        let (key, mut version) = decode(found, tombstone, kv)?;
+        if let Some(place) = place.filter(|_| !tombstone) {
+            version.kv = Kv::Disk(place);
+        }
+        Ok(Checked { key, version })
+    }
+}
+
 /// Builds a store from its records, which are added one at a time.
 pub struct Restore {
-    revision: i64,
+    checker: Checker,
     compact_revision: i64,
-    last: Revision,
     tree: Tree<Chain>,
     history: History,
     size_bytes: u64,
@@ -79,11 +118,9 @@ impl Restore {
         if !(1..=NUMBER_MAX).contains(&revision) || compact_revision > revision {
             return Err(RestoreError::Revision { revision, compact_revision });
         }
-        let last = Revision::default();
         Ok(Restore {
-            revision,
+            checker: Checker { revision, last: Revision::default() },
             compact_revision,
-            last,
             tree: Tree::new(),
             history: History::new(),
             size_bytes: 0,
@@ -96,39 +133,34 @@ impl Restore {
     ///
     /// # Errors
     /// The record is invalid or out of order.
-    pub fn add(
-        &mut self,
-        (found, tombstone, kv): Record,
-        place: Option<Place>,
-    ) -> Result<(), RestoreError> {
-        let last = self.last;
-        if found <= last {
-            return Err(RestoreError::OutOfOrder { found, last });
-        }
-        if found.main > self.revision {
-            return Err(RestoreError::Future { found, revision: self.revision });
-        }
-        self.last = found;
-        let (key, mut version) = decode(found, tombstone, kv)?;
-        if let Some(place) = place.filter(|_| !tombstone) {
-            version.kv = Kv::Disk(place);
-        }
+    pub fn add(&mut self, record: Record, place: Option<Place>) -> Result<(), RestoreError> {
+        self.checker.check(record, place).map(|record| self.insert(record))
+    }
+
+    /// A checker for the records that follow. Pass all its results to [`Restore::insert`] in order,
+    /// and do not use [`Restore::add`] any more.
+    pub fn checker(&self) -> Checker {
+        self.checker.clone()
+    }
+
+    /// Adds the next record from [`Restore::checker`].
+    pub fn insert(&mut self, Checked { key, version }: Checked) {
         self.size_bytes += size_bytes(&key, &version);
+        let is_recent = version.revision.main >= self.compact_revision;
         self.tree.upsert(&key, |key, chain| {
             // Add changes that belong to the history, or that `compact_step` must process.
-            if found.main >= self.compact_revision || tombstone || chain.is_some() {
+            if is_recent || version.is_tombstone() || chain.is_some() {
                 let replaced = chain.as_deref().and_then(Chain::live);
                 self.history.push(Entry::new(key, &version, replaced));
             }
             (Chain::extend(chain, version), ())
         });
-        Ok(())
     }
 
     /// Returns the store.
     pub fn finish(self) -> Store {
-        let Restore { revision, compact_revision, tree, history, size_bytes, .. } = self;
-        Store::from_parts(tree, history, revision, compact_revision, size_bytes)
+        let Restore { checker, compact_revision, tree, history, size_bytes } = self;
+        Store::from_parts(tree, history, checker.revision, compact_revision, size_bytes)
     }
 }
 

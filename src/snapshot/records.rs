@@ -10,6 +10,8 @@
 //!
 //! Numbers are big-endian, so records are in revision order.
 
+mod load;
+
 use std::collections::VecDeque;
 use std::fs;
 use std::ops::ControlFlow;
@@ -327,22 +329,27 @@ pub fn has_head(storage: &dyn Storage) -> Result<bool, StorageError> {
 /// # Errors
 /// The store fails, or does not hold a valid checkpoint.
 pub fn recover(storage: &dyn Storage) -> Result<Restored, RecoverError> {
+    recover_with(storage, |restore| load::alone(storage, restore))
+}
+
+/// Like [`recover`], with a second thread.
+pub(crate) fn recover_in_parallel(
+    storage: &(dyn Storage + Sync),
+) -> Result<Restored, RecoverError> {
+    recover_with(storage, |restore| load::in_parallel(storage, restore))
+}
+
+fn recover_with(
+    storage: &dyn Storage,
+    add_versions: impl FnOnce(&mut Restore) -> Result<(), RecoverError>,
+) -> Result<Restored, RecoverError> {
     let head = storage.get(Table::Head, HEAD)?.ok_or_else(|| RecoverError::Record {
         table: Table::Head,
         reason: "the table is empty".to_owned(),
     })?;
     let head: CheckpointHead = decode(Table::Head, head)?;
-    let bad = |reason: String| RecoverError::Record { table: Table::Mvcc, reason };
-    let mut store = Restore::new(head.revision, head.compact_revision)
-        .map_err(|error| bad(error.to_string()))?;
-    let mut added = Ok(());
-    storage.scan_versions(&mut |key, value, place| {
-        added = version(key, value)
-            .map_err(str::to_owned)
-            .and_then(|record| store.add(record, place).map_err(|e| e.to_string()));
-        if added.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    })?;
-    added.map_err(bad)?;
+    let mut store = Restore::new(head.revision, head.compact_revision).map_err(load::invalid)?;
+    add_versions(&mut store)?;
     let store = store.finish();
     let members: Vec<MemberRecord> = decode_all(storage, Table::Member)?;
     let leases: Vec<Lease> = decode_all(storage, Table::Lease)?;

@@ -270,7 +270,7 @@ impl OnDisk<'_> {
             "server has already been initialized; the flags --initial-* are ignored"
         );
         let (mut generations, storage) = DiskGenerations::open(&self.member_dir)?;
-        let restored = records::recover(&storage)?;
+        let restored = records::recover_in_parallel(&storage)?;
         let installed = restored.head.installed;
         let state = StateMachine::restore(restored);
         check_cluster_version(&state, &bootstrap.cluster_version)?;
