@@ -5,16 +5,74 @@
 //! alone takes 0.2 ms: a sync of 8 MiB of another file delays it by 20 ms. Freeing 1 GiB at once
 //! delays it by 130 ms if the disk is mounted with `discard`. In small steps, each synced before
 //! the next, neither causes a noticeable delay, and writing takes half as long.
+//!
+//! On such a fast disk, even these steps make the slowest puts two or three times as slow. So work
+//! that is not urgent takes [`ShortSteps`].
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::Path;
 use std::thread::{Builder, JoinHandle};
+use std::time::{Duration, Instant};
 
 /// Number of bytes to write between two syncs.
 pub(crate) const SYNC_EVERY_BYTES: u64 = 512 << 10;
 /// Number of bytes to free between two syncs.
 const SHRINK_STEP_BYTES: u64 = 4 << 20;
+/// [`SYNC_EVERY_BYTES`] in a short step.
+const SHORT_SYNC_EVERY_BYTES: u64 = 128 << 10;
+/// [`SHRINK_STEP_BYTES`] in a short step.
+const SHORT_SHRINK_STEP_BYTES: u64 = 256 << 10;
+/// A sync that takes longer is slow.
+const FAST_SYNC_MAX: Duration = Duration::from_millis(2);
+/// A disk is slow if its last syncs were all slow, and took this long together.
+const SLOW_SYNCS_MAX: Duration = Duration::from_millis(8);
+
+/// Chooses the size of steps. They are short if the owner wants that and the disk is fast. On a slow
+/// disk, a short step takes as long as a normal one, so the work would only last longer.
+#[derive(Debug, Default)]
+pub(crate) struct ShortSteps {
+    are_wanted: bool,
+    /// The total time of the syncs since the last fast one.
+    slow: Duration,
+}
+
+impl ShortSteps {
+    /// Assumes a fast disk. Normal steps may be slow on any disk, so long work should create a new one
+    /// regularly, which tries short steps again.
+    pub(crate) fn new(are_wanted: bool) -> ShortSteps {
+        ShortSteps { are_wanted, slow: Duration::ZERO }
+    }
+
+    /// Number of bytes to write before the next sync.
+    pub(crate) fn write_bytes(&self) -> u64 {
+        if self.are_used() { SHORT_SYNC_EVERY_BYTES } else { SYNC_EVERY_BYTES }
+    }
+
+    /// Number of bytes to free before the next sync.
+    fn shrink_bytes(&self) -> u64 {
+        if self.are_used() { SHORT_SHRINK_STEP_BYTES } else { SHRINK_STEP_BYTES }
+    }
+
+    /// Ends a step. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// Returns the error of the file system.
+    pub(crate) fn sync(&mut self, file: &File) -> io::Result<()> {
+        let began = Instant::now();
+        file.sync_data()?;
+        self.note(began.elapsed());
+        Ok(())
+    }
+
+    fn note(&mut self, sync: Duration) {
+        self.slow = if sync > FAST_SYNC_MAX { self.slow + sync } else { Duration::ZERO };
+    }
+
+    fn are_used(&self) -> bool {
+        self.are_wanted && self.slow < SLOW_SYNCS_MAX
+    }
+}
 
 /// Removes a file. The caller frees its space through the returned [`Unlinked`].
 ///
@@ -57,7 +115,7 @@ impl Unlinked {
 
     fn give_back_while(self, may_take_time: impl Fn() -> bool) {
         // After an error, closing the file frees the remaining space.
-        let _ = self.0.as_ref().map_or(Ok(()), |file| empty_while(file, may_take_time));
+        let _ = self.0.as_ref().map_or(Ok(()), |file| empty_while(file, may_take_time, || false));
     }
 }
 
@@ -66,17 +124,27 @@ impl Unlinked {
 /// # Errors
 /// Returns the error of the file system. The file may already be shorter.
 pub(crate) fn empty(file: &File) -> io::Result<()> {
-    empty_while(file, || true)
+    empty_while(file, || true, || false)
 }
 
-/// Like [`empty`], but ends early when `may_take_time` returns `false`.
-pub(crate) fn empty_while(file: &File, may_take_time: impl Fn() -> bool) -> io::Result<()> {
-    let mut len = file.metadata()?.len();
+/// Like [`empty`], but ends early when `may_take_time` returns `false`, and takes [`ShortSteps`] while
+/// `wants_short_steps` returns `true`.
+pub(crate) fn empty_while(
+    file: &File,
+    may_take_time: impl Fn() -> bool,
+    wants_short_steps: impl Fn() -> bool,
+) -> io::Result<()> {
+    let (mut len, mut steps) = (file.metadata()?.len(), ShortSteps::default());
     while len > 0 && may_take_time() {
-        len = len.saturating_sub(SHRINK_STEP_BYTES);
-        file.set_len(len)?;
-        // This sync writes the new length.
-        file.sync_data()?;
+        steps.are_wanted = wants_short_steps();
+        // Free at least a normal step. On a slow disk, one short step can use up the caller's time.
+        let end = len.saturating_sub(SHRINK_STEP_BYTES);
+        while len > end {
+            len = len.saturating_sub(steps.shrink_bytes()).max(end);
+            file.set_len(len)?;
+            // This sync writes the new length.
+            steps.sync(file)?;
+        }
     }
     Ok(())
 }
@@ -84,6 +152,35 @@ pub(crate) fn empty_while(file: &File, may_take_time: impl Fn() -> bool) -> io::
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn steps_are_short_only_on_request_and_on_a_fast_disk() {
+        let after = |are_wanted, syncs_us: &[u64]| {
+            let mut steps = ShortSteps::new(are_wanted);
+            syncs_us.iter().for_each(|us| steps.note(Duration::from_micros(*us)));
+            (steps.write_bytes() >> 10, steps.shrink_bytes() >> 10)
+        };
+        let (short, normal) = ((128, 256), (512, 4096));
+        assert_eq!(after(false, &[300]), normal);
+        assert_eq!(after(true, &[]), short);
+        assert_eq!(after(true, &[300, 5_000, 300, 5_000]), short, "single slow syncs");
+        assert_eq!(after(true, &[3_000; 3]), normal);
+        assert_eq!(after(true, &[30_000]), normal);
+        assert_eq!(after(true, &[30_000, 300]), short, "the disk is fast again");
+    }
+
+    #[test]
+    fn short_steps_free_as_much_per_turn_as_normal_ones() {
+        let file = tempfile::tempfile().unwrap();
+        for is_short in [false, true] {
+            file.set_len(SHRINK_STEP_BYTES + 7).unwrap();
+            for left in [7, 0] {
+                let has_time = std::cell::Cell::new(true);
+                empty_while(&file, || has_time.take(), || is_short).unwrap();
+                assert_eq!(file.metadata().unwrap().len(), left);
+            }
+        }
+    }
 
     #[test]
     fn what_is_emptied_or_unlinked_takes_no_space() {

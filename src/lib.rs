@@ -191,6 +191,7 @@ pub mod state;
 pub mod storage;
 #[cfg(test)]
 mod test_ports;
+mod time_slice;
 #[doc(hidden)]
 pub mod trace;
 #[doc(hidden)]

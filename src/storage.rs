@@ -204,6 +204,10 @@ pub trait Storage: Send {
         placed: &mut Placed<'_>,
     ) -> Result<(), StorageError>;
 
+    /// Whether appends after the first sync smaller parts from now on. They take longer then, and
+    /// each sync delays the raft log less.
+    fn sync_often(&mut self, _is_on: bool) {}
+
     /// Visits all records of [`Table::Mvcc`] in key order.
     ///
     /// # Errors

@@ -39,6 +39,7 @@ const LEVELS: &[&[&str]] = &[
         "memory",
         "pb",
         "test_ports",
+        "time_slice",
         "trace",
         "version",
     ],

@@ -85,11 +85,21 @@ impl HashKv {
     /// # Errors
     /// A record cannot be read.
     pub fn digest(&mut self) -> Result<Option<u32>, ReadError> {
+        self.digest_with(|| {})
+    }
+
+    /// Like [`HashKv::digest`], and calls `between` before each record. One step can make a whole window
+    /// of [`RevisionWalk`] ready.
+    pub(crate) fn digest_with(
+        &mut self,
+        mut between: impl FnMut(),
+    ) -> Result<Option<u32>, ReadError> {
         let Phase::Walk(walk) = &mut self.phase else { return Ok(None) };
         while let found = walk.take_some()
             && !found.is_empty()
         {
             for (revision, tombstone, kv) in read_records(found)? {
+                between();
                 self.crc = crc32c::crc32c_append(self.crc, &revision.record_key(tombstone));
                 self.crc = crc32c::crc32c_append(self.crc, &kv);
             }

@@ -57,6 +57,9 @@ pub const REWRITE_FLOOR_BYTES: u64 = 32 << 20;
 /// Writers wait when more than this is applied but not yet in the checkpoint. The limit bounds the
 /// memory for these changes, the log's size, and the replay after a restart.
 pub const UNWRITTEN_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// While less than this is applied but not yet in the checkpoint, the checkpoint thread keeps up with
+/// the writes.
+const UNWRITTEN_BYTES_LOW: usize = 4 * 1024 * 1024;
 /// While the disks have space for a write of this size, a write that is too large is refused on its
 /// own, without refusing all others.
 const SMALL_WRITE_BYTES: u64 = 64 << 10;
@@ -226,6 +229,12 @@ impl Shortage {
         self.unwritten_bytes() > UNWRITTEN_BYTES_MAX
     }
 
+    /// Whether the checkpoint thread may work more slowly, to delay requests less: few changes wait for
+    /// it, and no disk is short of space.
+    pub(super) fn has_time_to_spare(&self) -> bool {
+        self.unwritten_bytes() < UNWRITTEN_BYTES_LOW && !self.is_tight()
+    }
+
     /// Sets whether the checkpoint waits for space. Returns the previous value.
     pub(super) fn set_checkpoint_waits(&self, waits: bool) -> bool {
         self.checkpoint_waits.swap(waits, Ordering::AcqRel)
@@ -371,6 +380,18 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn waiting_changes_or_a_full_disk_leave_no_time_to_spare() {
+        let shortage = Shortage::default();
+        shortage.set_dirty_bytes(UNWRITTEN_BYTES_LOW - 1);
+        assert!(shortage.has_time_to_spare());
+        shortage.set_delta_bytes(1);
+        assert!(!shortage.has_time_to_spare());
+        shortage.set_dirty_bytes(0);
+        shortage.log_bytes_max.store(1 << 20, Ordering::Relaxed);
+        assert!(!shortage.has_time_to_spare());
+    }
 
     #[test]
     fn a_checkpoint_is_written_anew_when_much_of_it_is_not_needed() {

@@ -18,6 +18,7 @@ use super::pins::{Pin, Pins};
 use crate::error::Error;
 use crate::mvcc::HashKv;
 use crate::state::StateMachine;
+use crate::time_slice::TimeSlice;
 
 /// Maximum stored hashes; etcd's value.
 const HASHES_MAX: usize = 10;
@@ -173,7 +174,9 @@ pub fn hasher(
 /// It does not check how much its pin keeps in memory: it waits for no client, so it ends soon.
 pub fn work_out(state: &RwLock<StateMachine>, job: HashJob) -> Result<KeyValueHash, Error> {
     let HashJob { mut hash, pin } = job;
+    let mut slice = TimeSlice::begin();
     loop {
+        slice.yield_if_over();
         let state = state.read();
         if pin.is_lost() {
             return Err(Error::Compacted);
@@ -181,7 +184,8 @@ pub fn work_out(state: &RwLock<StateMachine>, job: HashJob) -> Result<KeyValueHa
         hash.step(state.store(), KEYS_PER_STEP);
         drop(state);
         let (revision, compact_revision) = (hash.revision(), hash.compact_revision());
-        if let Some(hash) = hash.digest().map_err(|error| Error::Unreadable(error.to_string()))? {
+        let digest = hash.digest_with(|| slice.yield_if_over());
+        if let Some(hash) = digest.map_err(|error| Error::Unreadable(error.to_string()))? {
             return Ok(KeyValueHash { hash, compact_revision, revision });
         }
     }

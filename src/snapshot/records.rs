@@ -17,6 +17,7 @@ use std::fs;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use parking_lot::RwLock;
@@ -30,6 +31,7 @@ use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::pb::leasepb::Lease;
 use crate::state::{AuthRow, AuthStore, AuthTable, Delta, Restored, StateMachine};
 use crate::storage::{Batch, SledStorage, Storage, StorageError, Table};
+use crate::time_slice::TimeSlice;
 
 /// Maximum keys or changes that [`Records`] looks up per hold of the state's lock.
 const LOOKUPS_PER_STEP: usize = 256;
@@ -157,7 +159,9 @@ pub fn new_bytes(delta: &Delta, held: i64) -> u64 {
 /// `RECORDS_PER_STEP` changes each.
 pub fn kept_bytes(state: &RwLock<StateMachine>, steps_max: usize) -> u64 {
     let (mut kept_bytes, mut next) = (state.read().store().size_bytes(), Revision::default());
+    let mut slice = TimeSlice::begin();
     for _ in 0..steps_max {
+        slice.yield_if_over();
         let (bytes, after) = state.read().store().replaced_bytes(next, RECORDS_PER_STEP);
         if after == next {
             break;
@@ -255,7 +259,15 @@ pub fn snapshot(state: &Arc<RwLock<StateMachine>>, pins: &Arc<Pins>) -> (Delta, 
     let pin = pins.pin(walk.floor());
     (
         held.delta_without_records(),
-        Records { state: Arc::clone(state), walk, pin, read: VecDeque::new(), error: None },
+        Records {
+            state: Arc::clone(state),
+            walk,
+            pin,
+            read: VecDeque::new(),
+            slice: TimeSlice::begin(),
+            yields: false,
+            error: None,
+        },
     )
 }
 
@@ -267,6 +279,9 @@ pub struct Records {
     pin: Pin,
     /// Records that were read, in order.
     read: VecDeque<Record>,
+    slice: TimeSlice,
+    /// Whether the reader lets other threads run: see [`TimeSlice`].
+    pub(crate) yields: bool,
     /// A record could not be read, so the records are not complete.
     pub error: Option<ReadError>,
 }
@@ -275,6 +290,11 @@ impl Records {
     /// The records that a compaction to this revision removes are left out.
     pub fn compact_revision(&self) -> i64 {
         self.walk.floor()
+    }
+
+    /// How long the reader has let other threads run.
+    pub(crate) fn yielded(&self) -> Duration {
+        self.slice.yielded()
     }
 
     /// Continues with the records up to the current state, and returns the rest of that state.
@@ -290,6 +310,9 @@ impl Iterator for Records {
 
     fn next(&mut self) -> Option<Record> {
         while self.error.is_none() {
+            if self.yields {
+                self.slice.yield_if_over();
+            }
             if let Some(record) = self.read.pop_front() {
                 return Some(record);
             }

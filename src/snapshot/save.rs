@@ -35,6 +35,7 @@ use crate::kv::ReadError;
 use crate::metrics::Metrics;
 use crate::mvcc::{RevisionWalk, read_records};
 use crate::state::StateMachine;
+use crate::time_slice::TimeSlice;
 
 /// Size of a blob; etcd's value.
 pub const BLOB_BYTES: usize = 32 * 1024;
@@ -184,8 +185,9 @@ impl Save {
     }
 
     fn keys(&mut self, writer: &mut Writer, out: &mut Out) -> Result<(), SaveError> {
-        let mut walk = self.start.clone();
+        let (mut walk, mut slice) = (self.start.clone(), TimeSlice::begin());
         while !walk.is_done() {
+            slice.yield_if_over();
             {
                 let state = self.state.read();
                 if self.pin.is_lost() {
@@ -200,6 +202,7 @@ impl Save {
                 && !found.is_empty()
             {
                 for record in read_records(found)? {
+                    slice.yield_if_over();
                     let (key, value) = encode::key_row(record);
                     writer.row(key, value)?;
                     out.take(writer)?;

@@ -24,7 +24,7 @@ use bytes::Bytes;
 
 use crate::files;
 use crate::kv::{Location, block};
-use crate::large_file::SYNC_EVERY_BYTES;
+use crate::large_file::ShortSteps;
 
 const MAGIC: &[u8; 12] = b"kvorumfrozen";
 const FORMAT_PLAIN: u32 = 1;
@@ -43,6 +43,7 @@ pub(super) struct RecordFile {
     name: &'static str,
     pub(super) len: u64,
     synced: u64,
+    pub(super) steps: ShortSteps,
     compresses: bool,
     /// The records of the next block.
     pending: Vec<u8>,
@@ -76,7 +77,8 @@ impl RecordFile {
         let format = if compresses { FORMAT_COMPRESSED } else { FORMAT_PLAIN };
         file.write_all_at(&[&MAGIC[..], &format.to_le_bytes()].concat(), 0)?;
         let len = FILE_HEADER_BYTES;
-        Ok(RecordFile { file, name, len, synced: 0, compresses, pending: Vec::new() })
+        let steps = ShortSteps::default();
+        Ok(RecordFile { file, name, len, synced: 0, steps, compresses, pending: Vec::new() })
     }
 
     /// Opens a file of which `len` bytes count. Reads only its header.
@@ -95,7 +97,8 @@ impl RecordFile {
             Some(FORMAT_COMPRESSED) => true,
             _ => return Err(damaged(name, "wrong file header")),
         };
-        Ok(RecordFile { file, name, len, synced: len, compresses, pending: Vec::new() })
+        let steps = ShortSteps::default();
+        Ok(RecordFile { file, name, len, synced: len, steps, compresses, pending: Vec::new() })
     }
 
     /// Removes what a failed attempt has left beyond the length.
@@ -130,7 +133,7 @@ impl RecordFile {
         let (stored, is_compressed) = block::encode(offset, &content, self.compresses)?;
         self.file.write_all_at(&stored, offset)?;
         self.len += stored.len() as u64;
-        if self.len - self.synced >= SYNC_EVERY_BYTES {
+        if self.len - self.synced >= self.steps.write_bytes() {
             self.sync()?;
         }
         let stored_bytes = u32::try_from(stored.len()).map_err(io::Error::other)?;
@@ -139,7 +142,7 @@ impl RecordFile {
 
     /// Makes the written blocks durable.
     pub(super) fn sync(&mut self) -> io::Result<()> {
-        self.file.sync_data()?;
+        self.steps.sync(&self.file)?;
         self.synced = self.len;
         Ok(())
     }

@@ -351,6 +351,12 @@ impl Storage for SledStorage {
         self.apply(changes, counts)
     }
 
+    fn sync_often(&mut self, is_on: bool) {
+        if let Some(frozen) = &mut self.frozen {
+            frozen.sync_often(is_on);
+        }
+    }
+
     fn append_versions_at(
         &mut self,
         records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,

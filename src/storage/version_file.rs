@@ -32,6 +32,7 @@ use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 use super::record_file::{self, Block, FILE_HEADER_BYTES, RecordFile};
 use super::{Placed, VERSION_FLAGS_BYTES, Visit, VisitVersion};
 use crate::kv::{KvFile, Location, Place, ReadError};
+use crate::large_file::ShortSteps;
 
 /// The names of the files in the checkpoint's directory.
 const FILE: &str = "frozen";
@@ -174,6 +175,13 @@ impl VersionFile {
             placed(Place::new(&self.reader, location));
         }
         Ok(())
+    }
+
+    /// See [`super::Storage::sync_often`].
+    pub(super) fn sync_often(&mut self, is_on: bool) {
+        for file in self.index.iter_mut().chain([&mut self.data]) {
+            file.steps = ShortSteps::new(is_on);
+        }
     }
 
     /// The file, for reading values.

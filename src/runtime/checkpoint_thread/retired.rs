@@ -24,6 +24,7 @@ use crate::runtime::messages::ApplyTask;
 use crate::runtime::resident::{Moved, VERSIONS_PER_STEP, Waiting};
 use crate::snapshot::records::{self, RecoverError};
 use crate::storage::{Storage, StorageError};
+use crate::time_slice::TimeSlice;
 
 /// Maximum messages with new places that wait for the apply thread.
 const MOVED_WAITING_MAX: usize = 4;
@@ -56,7 +57,11 @@ impl CheckpointThread {
             }
             if sent.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
+        let mut slice = TimeSlice::begin();
         let read = records::places(storage, &mut |key, revision, place| {
+            if self.shared.shortage.has_time_to_spare() {
+                slice.yield_if_over();
+            }
             versions.push((Box::from(key), revision, place));
             if versions.len() < VERSIONS_PER_STEP {
                 return ControlFlow::Continue(());
@@ -76,15 +81,22 @@ impl CheckpointThread {
 
     /// Frees the space of version files that were removed and that nothing refers to any more.
     pub(super) fn free_retired(&mut self) {
+        if self.retired.is_empty() {
+            return;
+        }
         let began = Instant::now();
         let has_time = || began.elapsed() < FREEING_MAX;
+        // Short steps can take minutes. The next rewrite must not lack space because of that.
+        let has_space = self.has_free(self.needed_bytes(self.shared.published.size_bytes()));
+        let wants_short_steps = || has_space && self.shared.shortage.has_time_to_spare();
         self.retired.retain(|file| {
             if Arc::strong_count(file) > 1 || !file.is_removed() {
                 return true;
             }
             // After an error, closing the file frees its space.
-            file.file()
-                .is_some_and(|file| large_file::empty_while(file, has_time).is_ok() && !has_time())
+            file.file().is_some_and(|file| {
+                large_file::empty_while(file, has_time, wants_short_steps).is_ok() && !has_time()
+            })
         });
     }
 }

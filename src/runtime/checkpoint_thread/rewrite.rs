@@ -22,7 +22,7 @@ const REWRITE_SPARES_BYTES: u64 = 32 << 20;
 /// Maximum steps per delta for counting the needed data: a million changes to be removed, about a
 /// tenth of a second. If there are more, the checkpoint is rewritten later.
 const KEPT_STEPS_MAX: usize = 256;
-/// A rewrite pauses after this many bytes of records, which is about the size of one sync.
+/// A rewrite pauses after this many bytes of records.
 const PACE_BYTES: usize = 512 << 10;
 /// Maximum length of such a pause.
 const REST_MAX: Duration = Duration::from_millis(100);
@@ -263,7 +263,7 @@ impl CheckpointThread {
     /// Writes more records. After the last one, completes the new checkpoint, switches to it and returns
     /// `true`.
     fn write_step(&mut self, rewrite: &mut Rewrite) -> Result<bool, StorageError> {
-        let Rewrite { next, records, rest, written_bytes, grown_bytes, .. } = rewrite;
+        let Rewrite { next, records, rest, written_bytes, grown_bytes, callers, .. } = rewrite;
         // Clients may have used the space that was free at the beginning. The log must keep some.
         if *written_bytes > 0
             && !self.has_free(REWRITE_SPARES_BYTES.min(self.reserve_bytes() / 2) + 2 * *grown_bytes)
@@ -274,7 +274,10 @@ impl CheckpointThread {
         let step_bytes =
             space::rewrite_floor_bytes(None) / STEP_PART + 2 * std::mem::take(grown_bytes);
         let end_bytes = *written_bytes + step_bytes;
-        let (mut pace, mut is_complete) = (Pace::begin(), false);
+        let has_time = self.shared.shortage.has_time_to_spare();
+        records.yields = has_time;
+        next.sync_often(has_time && callers.is_empty());
+        let (mut pace, mut is_complete) = (Pace::begin(records.yielded()), false);
         // Do not pause while other work waits for this thread.
         let is_awaited =
             || self.shared.shortage.is_behind() || *self.shared.published.stopped.borrow();
@@ -282,7 +285,7 @@ impl CheckpointThread {
             while *written_bytes <= end_bytes && !is_complete {
                 if let Some(record) = records.next() {
                     *written_bytes += record_bytes(record.2.len());
-                    pace.note(record.2.len(), is_awaited);
+                    pace.note(record.2.len(), records.yielded(), is_awaited);
                     return Some(record);
                 }
                 // The log may be truncated up to the old checkpoint, so the new one must reach as far.
@@ -294,6 +297,7 @@ impl CheckpointThread {
             None
         });
         records::append(next.as_mut(), &mut step)?;
+        next.sync_often(false);
         if let Some(error) = records.error.take() {
             return Err(error.into());
         }
@@ -325,20 +329,24 @@ fn no_space(needed_bytes: u64) -> Error {
 struct Pace {
     bytes: usize,
     since: Instant,
+    /// [`Records::yielded`] at `since`.
+    yielded: Duration,
 }
 
 impl Pace {
-    fn begin() -> Pace {
-        Pace { bytes: 0, since: Instant::now() }
+    fn begin(yielded: Duration) -> Pace {
+        Pace { bytes: 0, since: Instant::now(), yielded }
     }
 
-    fn note(&mut self, bytes: usize, is_awaited: impl Fn() -> bool) {
+    fn note(&mut self, bytes: usize, yielded: Duration, is_awaited: impl Fn() -> bool) {
         self.bytes += bytes;
         if self.bytes >= PACE_BYTES {
             if !is_awaited() {
-                thread::sleep(self.since.elapsed().min(REST_MAX));
+                // Yields are not work, and they are a part of the pause already.
+                let paused = yielded.saturating_sub(self.yielded);
+                thread::sleep(self.since.elapsed().saturating_sub(2 * paused).min(REST_MAX));
             }
-            *self = Pace::begin();
+            *self = Pace::begin(yielded);
         }
     }
 }
