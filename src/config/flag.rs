@@ -453,7 +453,7 @@ flags! {
         "compact-hash-check-time" compact_hash_check_time: Duration = Duration::from_secs(60), Same, Works;
         /// Revisions removed in one step of a compaction; 0 means 1000.
         "compaction-batch-limit" compaction_batch_limit: u64 = 0, Same, Works;
-        /// Pause between two steps of a compaction; 0 means 10ms.
+        /// Total pause for each step of a compaction; 0 means 10ms.
         "compaction-sleep-interval" compaction_sleep_interval: Duration = Duration::ZERO, Same, Works;
         /// Interval of progress notifications to idle watchers that ask for them, at least 100ms;
         /// 0 means 10m.

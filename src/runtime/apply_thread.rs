@@ -46,14 +46,31 @@ const REPORT_DELAY: Duration = Duration::from_millis(5);
 /// While a reader still needs versions that are due for removal, the thread checks again after this
 /// time, or after `--compaction-sleep-interval` if that is longer.
 const PINNED_PAUSE: Duration = Duration::from_millis(10);
+/// Maximum pause between the parts of a step of physical compaction, for each key of a part. A whole step
+/// can take a millisecond, and other threads may have to wait for it: see [`crate::time_slice`].
+const PAUSE_PER_KEY_MAX: Duration = Duration::from_micros(4);
 
 /// Limits of physical compaction: `--compaction-batch-limit`, `--compaction-sleep-interval`.
 #[derive(Debug, Clone, Copy)]
 pub struct CompactionPace {
     /// Maximum keys examined per step.
     pub keys_per_step: usize,
-    /// Pause between steps.
+    /// The total of the pauses for each step.
     pub pause: Duration,
+}
+
+impl CompactionPace {
+    /// The pause after a part of `keys` keys, which follows `before` keys of the same step. The pauses of
+    /// a step add up to `pause`.
+    fn pause_after(self, before: usize, keys: usize) -> Duration {
+        let count = |keys: usize| u32::try_from(keys).unwrap_or(u32::MAX);
+        let per_key = (self.pause / count(self.keys_per_step).max(1)).min(PAUSE_PER_KEY_MAX);
+        if before + keys < self.keys_per_step {
+            per_key * count(keys)
+        } else {
+            self.pause.saturating_sub(per_key * count(before))
+        }
+    }
 }
 
 /// Everything the apply thread works with.
@@ -85,11 +102,11 @@ pub struct ApplyThread {
 #[derive(Default)]
 pub(crate) struct Progress {
     entries: VecDeque<Entry>,
-    /// When the next step of physical compaction is due; `None` when there is nothing to remove.
+    /// When the next part of a step of physical compaction is due; `None` when there is nothing to remove.
     compact_at: Option<Instant>,
     /// The physical compaction in progress.
     removal: Option<Removal>,
-    /// The changes that compaction has examined since its last pause.
+    /// The changes that compaction has examined in this step.
     examined: usize,
     /// The number of keys that this turn has changed.
     changed: usize,
@@ -454,10 +471,11 @@ impl ApplyThread {
         if removed > 0 {
             progress.removal.get_or_insert_with(Removal::begin).records += removed;
         }
+        let pause = self.pace.pause_after(progress.examined, budget);
+        progress.compact_at = (!done).then(|| Instant::now() + pause);
         progress.examined += budget;
         if done || progress.examined >= self.pace.keys_per_step {
             progress.examined = 0;
-            progress.compact_at = (!done).then(|| Instant::now() + self.pace.pause);
         }
         if done {
             if let Some(Removal { began, records }) = progress.removal.take() {

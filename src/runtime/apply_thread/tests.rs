@@ -60,3 +60,21 @@ fn a_compaction_is_hashed_unless_it_was_in_the_log_at_the_start() {
     assert_eq!(hashed(3, entries(5)), 1);
     assert_eq!(hashed(0, entries(5)), 2);
 }
+
+#[test]
+fn the_pauses_of_a_compaction_step_add_up_to_the_sleep_interval() {
+    let pauses_us = |pause_ms, parts: &[usize]| {
+        let pace = CompactionPace { keys_per_step: 1000, pause: Duration::from_millis(pause_ms) };
+        let mut before = 0;
+        let pause = |keys: &usize| {
+            before += keys;
+            pace.pause_after(before - keys, *keys).as_micros()
+        };
+        parts.iter().map(pause).collect::<Vec<_>>()
+    };
+    assert_eq!(pauses_us(10, &[1000]), [10_000]);
+    assert_eq!(pauses_us(10, &[128, 500, 372]), [512, 2_000, 7_488]);
+    assert_eq!(pauses_us(1, &[128, 500, 372]), [128, 500, 372]);
+    // A compaction of less than one step does not wait for a long interval.
+    assert_eq!(pauses_us(60_000, &[128, 872]), [512, 59_999_488]);
+}
