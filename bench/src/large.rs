@@ -5,10 +5,15 @@
 //!   ─▶ put every key again ─▶ SIGTERM, start ─▶ puts: the normal p99 ─▶ compact, while puts go on
 //! ```
 //!
+//! kvorum's rewrite of its checkpoint can last longer than the compaction, and it frees the old checkpoint
+//! then. The puts of that time have their own row, so that they do not hide slow puts of the compaction.
+//!
 //! Bytes per key and per version are differences in anonymous memory after starts. Caches and the log
 //! hold little then.
 
 use std::error::Error;
+use std::fs::{self, DirEntry};
+use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -29,6 +34,7 @@ pub const START: &str = "start after SIGTERM";
 pub const START_AFTER_KILL: &str = "start after SIGKILL";
 pub const USUAL: &str = "puts normally";
 pub const MEANWHILE: &str = "puts while a version of each key is compacted";
+const AFTERWARDS: &str = "puts afterwards, until the old checkpoint is freed";
 const LOADING: &str = "put every key";
 const GETS: &str = "get random keys, 100 clients";
 
@@ -42,8 +48,11 @@ const PATIENCE: Duration = Duration::from_secs(3_600);
 const SETTLING: Duration = Duration::from_secs(10);
 /// How long puts and gets are measured.
 const MEASURED: Duration = Duration::from_secs(10);
-/// How long puts are measured if the compaction is shorter: kvorum rewrites its checkpoint after it.
-const MEANWHILE_MIN: Duration = Duration::from_secs(8);
+/// Minimum time for which puts are measured, before and during the compaction. A p99 needs many puts.
+const PUTS_MIN: Duration = Duration::from_secs(8);
+/// How long a server may take after a compaction to replace its files.
+const REPLACING_MAX: Duration = Duration::from_secs(600);
+const REPLACING_POLL: Duration = Duration::from_millis(500);
 /// What kvorum promises beside etcd: memory, starts.
 pub const MEMORY_PART: f64 = 0.5;
 pub const START_PART: f64 = 0.3;
@@ -188,19 +197,60 @@ async fn measure(
     let per_version = per_key(one_version, server.anonymous_bytes()?);
     figures.amount("anonymous memory per additional version, after a start", per_version, "B");
     tokio::time::sleep(shape.settling).await;
-    figures.paced(USUAL, Puts::alone(&endpoint, shape.rate, None, shape.measured).await?);
+    let usual = Puts::alone(&endpoint, shape.rate, None, shape.measured.max(PUTS_MIN)).await?;
+    figures.paced(USUAL, usual);
     let puts = Puts::start(&endpoint, shape.rate, None).await?;
     let begun = Instant::now();
     cluster::compact(&endpoint, 0).await?;
     figures.time("the compaction", begun.elapsed());
-    tokio::time::sleep_until((begun + MEANWHILE_MIN).into()).await;
+    tokio::time::sleep_until((begun + PUTS_MIN).into()).await;
     figures.paced(MEANWHILE, puts.done().await);
+    let (puts, compacted) = (Puts::start(&endpoint, shape.rate, None).await?, Instant::now());
+    tokio::time::sleep(shape.measured).await;
+    while is_replacing_files(&server.place().data(), server.pid())? {
+        if compacted.elapsed() > REPLACING_MAX {
+            return Err(format!("old files exist {REPLACING_MAX:?} after the compaction").into());
+        }
+        tokio::time::sleep(REPLACING_POLL).await;
+    }
+    figures.paced(AFTERWARDS, puts.done().await);
     Ok(())
+}
+
+/// Whether the server with this data directory has a second checkpoint, or holds a removed file of the
+/// directory open.
+fn is_replacing_files(data: &Path, pid: u32) -> io::Result<bool> {
+    let member = data.canonicalize()?.join("member");
+    let is_checkpoint = |entry: &DirEntry| entry.file_name().to_string_lossy().starts_with("ckpt-");
+    let checkpoints = fs::read_dir(&member)?.flatten().filter(is_checkpoint).count();
+    let open = fs::read_dir(format!("/proc/{pid}/fd"))?.flatten();
+    let mut open = open.filter_map(|entry| fs::read_link(entry.path()).ok());
+    Ok(checkpoints > 1
+        || open.any(|path| {
+            path.starts_with(&member) && path.to_string_lossy().ends_with(" (deleted)")
+        }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_rewrite_lasts_until_the_old_checkpoint_is_closed() {
+        let place = crate::server::Place::below(&std::env::temp_dir()).unwrap();
+        let checkpoint = |number: u32| place.data().join(format!("member/ckpt-{number}"));
+        let is_replacing = || is_replacing_files(&place.data(), std::process::id()).unwrap();
+        fs::create_dir_all(checkpoint(1)).unwrap();
+        let old = fs::File::create(checkpoint(1).join("frozen")).unwrap();
+        assert!(!is_replacing());
+        fs::create_dir(checkpoint(2)).unwrap();
+        assert!(is_replacing());
+        fs::remove_dir_all(checkpoint(1)).unwrap();
+        assert!(is_replacing());
+        drop(old);
+        assert!(!is_replacing());
+    }
 
     #[test]
     fn what_is_not_much_better_than_etcd_is_a_broken_promise() {
