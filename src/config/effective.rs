@@ -78,7 +78,7 @@ impl Config {
         or_default(self.compaction_batch_limit, DEFAULT_COMPACTION_BATCH_LIMIT)
     }
 
-    /// Pause between two steps of a compaction.
+    /// Total pause for each step of a compaction.
     pub fn compaction_sleep(&self) -> Duration {
         or_default(self.compaction_sleep_interval, DEFAULT_COMPACTION_SLEEP_INTERVAL)
     }
