@@ -15,7 +15,7 @@ use common::ports::free_port;
 use common::process::{Process, messages, strings};
 use common::scrape::Scrape;
 use common::server::kvorum;
-use common::wait::until_blocking;
+use common::wait::{until, until_blocking};
 use common::{http, judge};
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
@@ -274,12 +274,19 @@ async fn the_logs_files_are_used_again() {
         kv.compact(CompactionRequest { revision, physical: true }).await.unwrap();
         // Checkpoints are made in the background. Writers that outrun them leave a longer
         // log, so here they wait.
-        until_blocking("the log to be cut", || {
+        // A snapshot truncates the log to an earlier snapshot. After a slow checkpoint, that one may
+        // be too old, so small puts cause further snapshots.
+        until("the log to be cut", || async {
             let scrape = home.scrape();
             let kept = scrape.value("etcd_server_proposals_applied_total")
                 - scrape.value("kvorum_raft_log_first_index");
-            (kept < 2.0 * PUTS_PER_ROUND as f64).then_some(())
-        });
+            if kept < 2.0 * PUTS_PER_ROUND as f64 {
+                return Some(());
+            }
+            put_many(&kv, PUTS_PER_ROUND..PUTS_PER_ROUND + 1, &Bytes::new()).await;
+            None
+        })
+        .await;
         most = most.max(disk_usage_bytes(&home.wal_dir()));
     }
     let written = home.scrape().value("etcd_disk_wal_write_bytes_total");
