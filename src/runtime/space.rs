@@ -58,8 +58,8 @@ pub const REWRITE_FLOOR_BYTES: u64 = 32 << 20;
 /// memory for these changes, the log's size, and the replay after a restart.
 pub const UNWRITTEN_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// While less than this is applied but not yet in the checkpoint, the checkpoint thread keeps up with
-/// the writes.
-const UNWRITTEN_BYTES_LOW: usize = 4 * 1024 * 1024;
+/// the writes. With more writes, a slow rewrite would let the old checkpoint grow too much.
+const UNWRITTEN_BYTES_LOW: usize = 512 * 1024;
 /// While the disks have space for a write of this size, a write that is too large is refused on its
 /// own, without refusing all others.
 const SMALL_WRITE_BYTES: u64 = 64 << 10;
