@@ -5,9 +5,6 @@
 //! ```text
 //! a second thread: reads, decompresses and checks ── batches ──▶ the caller: builds the tree
 //! ```
-//!
-//! The caller builds the tree because glibc's allocator has an arena for each thread. The log's entries,
-//! which the caller reads next, fill the gaps that the growing tree leaves there.
 
 use std::ops::ControlFlow;
 use std::sync::mpsc;
