@@ -301,7 +301,7 @@ impl OnDisk<'_> {
             force::refuse_if_told(&self.member_dir, state.member_id())?;
             force::leave_alone(&state, &mut log, &mut recovered)?;
         }
-        generations.remove_leftovers()?;
+        generations.discard();
         Ok(Recovery {
             start: start(&state, recovered),
             state,
