@@ -137,6 +137,10 @@ pub enum Error {
     /// A member cannot downgrade. The text names the member and the next step.
     #[error("{0}")]
     MemberCannotDowngrade(String),
+    /// A member runs an earlier kvorum, or may do so, and would not understand the request. The text
+    /// names the member and the next step.
+    #[error("{0}")]
+    MemberTooOld(String),
     /// Unknown downgrade action.
     #[error("etcdserver: unknown method")]
     UnknownMethod,

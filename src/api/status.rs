@@ -55,6 +55,7 @@ pub fn code(error: &Error) -> Code {
         | Error::NotLeader
         | Error::DowngradeInProcess
         | Error::MemberCannotDowngrade(_)
+        | Error::MemberTooOld(_)
         | Error::AuthNotEnabled
         | Error::RootUserNotExist
         | Error::RootRoleNotExist
@@ -299,6 +300,7 @@ mod tests {
             (Error::SnapshotGivenUp("slow".to_owned()), Aborted, "slow"),
             (Error::Unimplemented("not here"), Unimplemented, "not here"),
             (Error::MemberCannotDowngrade("not m1".to_owned()), FailedPrecondition, "not m1"),
+            (Error::MemberTooOld("not m2".to_owned()), FailedPrecondition, "not m2"),
             (Error::Other("new".to_owned()), Unknown, "new"),
         ]
     }
@@ -377,6 +379,7 @@ mod tests {
             | Error::SnapshotGivenUp(_)
             | Error::Unimplemented(_)
             | Error::MemberCannotDowngrade(_)
+            | Error::MemberTooOld(_)
             | Error::Other(_) => (),
         }
     }

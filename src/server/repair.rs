@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::first_start::PeerListeners;
 use super::{StartError, discover};
 use crate::net::identity::Caller;
 use crate::net::pull::{PullError, Pulled, pull};
@@ -67,6 +68,7 @@ pub(super) async fn open(
     place: Place,
     bootstrap: Bootstrap,
     connector: &Connector,
+    _listeners: &mut PeerListeners<'_>,
 ) -> Result<Recovery, StartError> {
     let opened = open_once(&place, &bootstrap).await?;
     let error = match opened {
@@ -229,8 +231,18 @@ mod tests {
     use super::discover::tests::{answering, refusing};
     use super::*;
     use crate::api::in_process_channel;
+    use crate::config::Config;
     use crate::net::BadUrl;
     use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
+
+    async fn open(
+        place: Place,
+        bootstrap: Bootstrap,
+        connector: &Connector,
+    ) -> Result<Recovery, StartError> {
+        let config = Config::in_memory();
+        super::open(place, bootstrap, connector, &mut PeerListeners::new(&config)).await
+    }
 
     /// Creates the first of three members and removes its checkpoint. Returns its cluster's ID too.
     fn damaged(dir: &Path) -> (Place, Bootstrap, u64) {

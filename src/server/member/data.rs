@@ -73,16 +73,17 @@ pub(super) async fn open(
             bootstrap.own_peer_urls = own_peer_urls(config, listeners.bound());
         }
     }
-    let mut recovery = match repair::open(place.clone(), bootstrap.clone(), connector).await {
-        // The member is new and joins a cluster. `NoPeerAnswered` excludes a member that only lost
-        // the files that show that it is not new.
-        Err(StartError::Open(OpenError::NoPeerAnswered)) => {
-            bootstrap.running = Some(discover::when_joining(&urls, &**connector).await?);
-            listeners.bind()?;
-            repair::open(place, bootstrap, connector).await?
-        }
-        opened => opened?,
-    };
+    let mut recovery =
+        match repair::open(place.clone(), bootstrap.clone(), connector, listeners).await {
+            // The member is new and joins a cluster. `NoPeerAnswered` excludes a member that only lost
+            // the files that show that it is not new.
+            Err(StartError::Open(OpenError::NoPeerAnswered)) => {
+                bootstrap.running = Some(discover::when_joining(&urls, &**connector).await?);
+                listeners.bind()?;
+                repair::open(place, bootstrap, connector, listeners).await?
+            }
+            opened => opened?,
+        };
     let Recovery { state, start, identity, is_new, .. } = &mut recovery;
     warn_of_flags(config, state, *is_new);
     start.election_ticks = limits.election_ticks() as usize;
