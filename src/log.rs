@@ -20,7 +20,7 @@
 //! gaps:
 //!
 //! ```text
-//! 0000000000000004-…3e81.log    0000000000000005-…5a12.log    0000000000000006-…71c0.log
+//! …0004-…3e81.segment           …0005-…5a12.segment           …0006-…71c0.segment
 //! sealed                        sealed                        current        …03.spare
 //! ┌──────┬────┬───┬──────┐      ┌──────┬───┬─────┬───┐        ┌──────┬───┬─┐ ┌──────────┐
 //! │header│rec │rec│rec   │      │header│rec│rec  │rec│        │header│rec│0│ │old data  │
@@ -327,7 +327,7 @@ pub enum LogError {
     },
     /// A segment is missing whose entries are not in the other segments.
     #[error(
-        "raft log {}: segment {sequence:016x}-*.log or an earlier one is missing. Restore it. If it \
+        "raft log {}: segment {sequence:016x}-* or an earlier one is missing. Restore it. If it \
          is lost, {}; or, if it is the only member, {RESTORE}", dir.display(), re_add(0)
     )]
     Missing {
@@ -335,6 +335,16 @@ pub enum LogError {
         dir: PathBuf,
         /// Sequence number of the last segment that is missing.
         sequence: u64,
+    },
+    /// Two segments have the same sequence number.
+    #[error(
+        "raft log: {} and {} have the same number, so files of different times or members were copied \
+         into one directory. Keep only the files of one copy of the data directory",
+        files[0].display(), files[1].display()
+    )]
+    Duplicate {
+        /// The two files.
+        files: [PathBuf; 2],
     },
     /// A version with another format wrote the segment.
     #[error(

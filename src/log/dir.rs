@@ -1,24 +1,26 @@
 //! The directory of a log: file names, lock, file modes, and syncing.
 //!
 //! ```text
-//! LOCK                                  locked while a process has the log open
-//! 0000000000000007-00000000000186a0.log segment 7, created when the next index was 100000
-//! 0000000000000003.spare                a file that will be reused for a later segment
-//! segment-….tmp  spare-….tmp            being created; removed when the log is opened
-//! kvorum.wal                            protects the directory from etcd, see [`super::guard`]
+//! LOCK                                      locked while a process has the log open
+//! 0000000000000007-00000000000186a0.segment segment 7, created when the next index was 100000
+//! 0000000000000003.spare                    a file that will be reused for a later segment
+//! segment-….filling  spare-….filling        being created; removed when the log is opened
+//! kvorum.wal                                protects the directory from etcd, see [`super::guard`]
 //! ```
+//!
+//! No name is one that cleanup jobs delete or backup tools leave out. A data directory of format 1 has
+//! `.log` for `.segment`, and `.tmp` for `.filling`. Both are recognized, also side by side.
 //!
 //! Other files are ignored. Directories are created with mode 0700, files with mode 0600.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use super::format::{file_number, segment_name, segment_numbers};
 use super::{LogError, guard};
 use crate::file_lock::FileLock;
 use crate::files;
 
-/// Sequence numbers and spare numbers in file names are below this limit.
-const NUMBER_MAX: u64 = 1 << 60;
 /// The file that is locked while a process has the log open.
 const LOCK: &str = "LOCK";
 
@@ -70,21 +72,18 @@ pub(super) struct Listing {
 impl Listing {
     /// Lists the files of `dir` by type; none if it does not exist.
     pub(super) fn of(dir: &Path) -> Result<Listing, LogError> {
-        let hex =
-            |text: &str| (text.len() == 16).then(|| u64::from_str_radix(text, 16).ok()).flatten();
-        // Larger numbers cannot come from this program, and the next number could overflow.
-        let counted = |text: &str| hex(text).filter(|&number| number < NUMBER_MAX);
         let mut listing = Listing::default();
         for path in files::entries(dir).map_err(|e| LogError::io("list", dir, e))? {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let (stem, extension) = name.split_once('.').unwrap_or_default();
-            let segment = stem.split_once('-').and_then(|(a, b)| Some((counted(a)?, hex(b)?)));
-            match (extension, segment, counted(stem)) {
-                ("log", Some((sequence, first_index)), _) => {
+            match (extension, segment_numbers(name), file_number(stem)) {
+                (_, Some((sequence, first_index)), _) => {
                     listing.segments.push((sequence, first_index, path));
                 }
                 ("spare", _, Some(number)) => listing.spares.push((number, path)),
-                ("tmp", ..) if stem.starts_with("segment-") || stem.starts_with("spare-") => {
+                ("filling" | "tmp", ..)
+                    if stem.starts_with("segment-") || stem.starts_with("spare-") =>
+                {
                     listing.temporaries.push(path);
                 }
                 _ => listing.has_others |= name != LOCK && name != guard::GUARD,
@@ -127,7 +126,7 @@ impl Directory {
     }
 
     pub(super) fn segment(&self, sequence: u64, first_index: u64) -> PathBuf {
-        self.path.join(format!("{sequence:016x}-{first_index:016x}.log"))
+        self.path.join(segment_name(sequence, first_index))
     }
 
     pub(super) fn spare(&self, number: u64) -> PathBuf {
@@ -135,7 +134,7 @@ impl Directory {
     }
 
     pub(super) fn temporary(&self, name: &str) -> PathBuf {
-        self.path.join(format!("{name}.tmp"))
+        self.path.join(format!("{name}.filling"))
     }
 
     /// Creates an empty file. An existing one is truncated.

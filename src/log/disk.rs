@@ -10,6 +10,7 @@ use std::time::Instant;
 use super::dir::{Directory, Listing, Step};
 use super::format::{
     Batch, Place, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader, continuation,
+    segment_numbers,
 };
 use super::guard;
 use super::recover::{self, Found, FoundSegment};
@@ -93,6 +94,7 @@ impl Log {
             .clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)
             .next_multiple_of(SEGMENT_HEADER_BYTES);
         let mut listing = Listing::of(dir.path())?;
+        check_unique(&listing.segments)?;
         let run = listing.segments.split_off(run_start(&listing.segments));
         let mut retired: Vec<PathBuf> = listing.segments.into_iter().map(|s| s.2).collect();
 
@@ -132,6 +134,25 @@ impl Log {
         };
         let Bounds { hard_state, start, .. } = bounds;
         Ok((log, Recovered { identity, hard_state, start, entries, repaired }))
+    }
+
+    /// Gives the current extension to the segments that have the old one. After a crash at any step the
+    /// log opens with all its data, and the next call renames the rest.
+    ///
+    /// The oldest segment is first, and each new name is durable before the next. So a version that knows
+    /// only the old extension finds the end of the log or nothing, and never a log without its end.
+    pub fn rename_old_segments(&mut self) -> Result<(), LogError> {
+        let sealed = self.sealed.iter_mut().map(|sealed| &mut sealed.path);
+        for path in sealed.chain([&mut self.current.path]) {
+            let numbers = path.file_name().and_then(|name| segment_numbers(name.to_str()?));
+            let new = numbers.map(|(sequence, index)| self.dir.segment(sequence, index));
+            let Some(new) = new.filter(|new| new != path) else { continue };
+            fs::rename(&*path, &new).map_err(|e| LogError::io("rename", path, e))?;
+            *path = new;
+            self.dir.step(Step::SegmentNamed);
+            self.dir.sync()?;
+        }
+        Ok(())
     }
 
     /// Whether `dir` contains a log. `false` if the directory does not exist.
@@ -343,6 +364,14 @@ fn largest_segment_bytes(space: Option<DiskSpace>) -> u64 {
     space.map_or(SEGMENT_BYTES_MAX, |space| {
         (space.total_bytes / SEGMENT_PART_OF_DISK).max(INLINE_SEGMENT_BYTES)
     })
+}
+
+/// Refuses two segments with the same sequence number. Only one of them belongs to the log.
+fn check_unique(segments: &[(u64, u64, PathBuf)]) -> Result<(), LogError> {
+    match segments.iter().zip(segments.iter().skip(1)).find(|(a, b)| a.0 == b.0) {
+        Some((a, b)) => Err(LogError::Duplicate { files: [a.2.clone(), b.2.clone()] }),
+        None => Ok(()),
+    }
 }
 
 /// The start of the last run of consecutive sequence numbers.

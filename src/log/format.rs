@@ -1,4 +1,4 @@
-//! The binary format of a segment: its header page and its records.
+//! The format of a segment: its file name, its header page and its records.
 //!
 //! This module converts between values and bytes, without I/O. The parent module shows the layout.
 //! Here it is decided which data is *valid*: a header page with the right checksum, and a record
@@ -37,6 +37,37 @@ const HAS_ENTRIES: u32 = 8;
 const CONTINUES: u32 = 16;
 /// Term, kind, length of context, length of data.
 const ENTRY_HEADER_BYTES: usize = 8 + 4 + 4 + 4;
+
+/// Sequence numbers and spare numbers in file names are below this limit. Larger numbers cannot come
+/// from this program, and the next number could overflow.
+const NUMBER_MAX: u64 = 1 << 60;
+/// The extension of a segment.
+const EXTENSION: &str = "segment";
+/// The extension of a segment in a data directory of format 1. Cleanup jobs delete such files.
+const OLD_EXTENSION: &str = "log";
+
+/// The file name of the segment with this sequence number, which is created when the next index is
+/// `first_index`.
+pub(super) fn segment_name(sequence: u64, first_index: u64) -> String {
+    format!("{sequence:016x}-{first_index:016x}.{EXTENSION}")
+}
+
+/// The sequence number and the first index in the file name of a segment, with the current or the old
+/// extension. `None` for other names.
+pub(crate) fn segment_numbers(file_name: &str) -> Option<(u64, u64)> {
+    let (stem, EXTENSION | OLD_EXTENSION) = file_name.split_once('.')? else { return None };
+    let (sequence, first_index) = stem.split_once('-')?;
+    Some((file_number(sequence)?, hex(first_index)?))
+}
+
+/// Parses a sequence number or a spare number in a file name.
+pub(super) fn file_number(text: &str) -> Option<u64> {
+    hex(text).filter(|&number| number < NUMBER_MAX)
+}
+
+fn hex(text: &str) -> Option<u64> {
+    u64::from_str_radix(text, 16).ok().filter(|_| text.len() == 16)
+}
 
 /// The first page of a segment: the complete state when the segment was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -95,7 +95,7 @@ fn names(dir: &Path, extension: &str) -> Vec<PathBuf> {
 }
 
 fn last_segment(dir: &Path) -> PathBuf {
-    names(dir, "log").pop().unwrap()
+    names(dir, "segment").pop().unwrap()
 }
 
 fn flip(path: &Path, offset: u64, mask: u8) {
@@ -290,7 +290,7 @@ fn a_vote_outlives_its_segment() {
     fill(&mut log, 400);
     log.truncate_prefix(Mark { index: 400, term: 1 }).unwrap();
     log.spares.settle();
-    assert_eq!(names(dir.path(), "log").len(), 1);
+    assert_eq!(names(dir.path(), "segment").len(), 1);
     drop(log);
     let (_log, found) = open(dir.path());
     assert_eq!(found.hard_state, hard_state(5, 3, 0));
@@ -319,7 +319,7 @@ fn an_installed_snapshot_replaces_everything() {
     log.append(&entries(151, 3, 2, 10), None).unwrap();
     log.sync().unwrap();
     log.spares.settle();
-    assert_eq!(names(dir.path(), "log").len(), 1);
+    assert_eq!(names(dir.path(), "segment").len(), 1);
     drop(log);
     let (mut log, found) = open(dir.path());
     assert_eq!(found.entries, entries(151, 3, 2, 10));
@@ -340,7 +340,7 @@ fn entries_that_a_snapshot_replaced_keep_no_segment() {
     fill(&mut log, 300);
     log.truncate_prefix(Mark { index: 300, term: 1 }).unwrap();
     log.spares.settle();
-    assert_eq!(names(dir.path(), "log").len(), 1);
+    assert_eq!(names(dir.path(), "segment").len(), 1);
 }
 
 #[test]
@@ -395,7 +395,7 @@ fn spares_are_bounded_and_wrong_sizes_go() {
     fill(&mut log, 600);
     log.append(&entries(601, 1, 1, 50_000), None).unwrap();
     fill(&mut log, 700);
-    assert!(names(dir.path(), "log").len() > 6);
+    assert!(names(dir.path(), "segment").len() > 6);
     log.truncate_prefix(Mark { index: 700, term: 1 }).unwrap();
     assert!(log.spares.settle() <= SPARES_MAX);
     for spare in names(dir.path(), "spare") {
@@ -407,11 +407,13 @@ fn spares_are_bounded_and_wrong_sizes_go() {
     log.spares.settle();
     assert_eq!(names(dir.path(), "spare").len(), 0, "another size is of no use");
     fs::write(dir.path().join("segment-0000000000000009.tmp"), b"half").unwrap();
+    fs::write(dir.path().join("spare-0000000000000009.filling"), b"half").unwrap();
     fs::write(dir.path().join("ffffffffffffffff.spare"), b"odd").unwrap();
     fs::write(dir.path().join("notes.tmp"), b"mine").unwrap();
     drop(log);
     drop(open(dir.path()));
     assert_eq!(names(dir.path(), "tmp"), [dir.path().join("notes.tmp")]);
+    assert_eq!(names(dir.path(), "filling").len(), 0);
 }
 
 #[test]
@@ -438,7 +440,7 @@ fn a_missing_segment_is_missed_only_if_its_entries_are() {
     let (mut log, _) = open(dir.path());
     fill(&mut log, 300);
     let cut = Mark { index: 250, term: 1 };
-    let segments = names(dir.path(), "log");
+    let segments = names(dir.path(), "segment");
     assert!(segments.len() >= 5);
 
     let copy = copy_dir(dir.path());
@@ -458,7 +460,7 @@ fn a_missing_segment_is_missed_only_if_its_entries_are() {
     let before = copy_dir(dir.path());
     log.truncate_prefix(cut).unwrap();
     log.spares.settle();
-    let rest = names(dir.path(), "log");
+    let rest = names(dir.path(), "segment");
     drop(log);
     for left_over in &segments {
         let copy = copy_dir(dir.path());
@@ -470,8 +472,62 @@ fn a_missing_segment_is_missed_only_if_its_entries_are() {
         log.spares.settle();
         assert_eq!(found.start, cut);
         assert_eq!(found.entries, entries(251, 50, 1, 100));
-        assert_eq!(names(copy.path(), "log").len(), rest.len(), "what is left over goes");
+        assert_eq!(names(copy.path(), "segment").len(), rest.len(), "what is left over goes");
     }
+}
+
+/// Gives the segments the names that they have in a data directory of format 1.
+fn give_old_names(dir: &Path) {
+    for path in names(dir, "segment") {
+        fs::rename(&path, path.with_extension("log")).unwrap();
+    }
+}
+
+#[test]
+fn old_segments_are_renamed_and_a_crash_at_any_step_loses_nothing() {
+    let dir = scratch();
+    let (mut log, _) = open(dir.path());
+    fill(&mut log, 300);
+    drop(log);
+    let whole = look(dir.path()).unwrap();
+    let count = names(dir.path(), "segment").len();
+    give_old_names(dir.path());
+    let (mut log, found) = open(dir.path());
+    assert_eq!((found, names(dir.path(), "log").len()), (whole.clone(), count), "not yet renamed");
+
+    let crashes = Arc::new(Mutex::new(Vec::new()));
+    let (seen, path) = (Arc::clone(&crashes), dir.path().to_owned());
+    *log.dir.observer.lock() =
+        Some(Box::new(move |step| seen.lock().push((step, copy_dir(&path)))));
+    log.rename_old_segments().unwrap();
+    *log.dir.observer.lock() = None;
+    let crashes = std::mem::take(&mut *crashes.lock());
+    let steps: Vec<Step> = crashes.iter().map(|(step, _)| *step).collect();
+    assert_eq!(steps, [Step::SegmentNamed, Step::DirectorySynced].repeat(count));
+    for (_, crashed) in crashes {
+        let (new, old) = (names(crashed.path(), "segment"), names(crashed.path(), "log"));
+        assert!(old.iter().all(|old| new.last() < Some(old)), "{new:?} {old:?}");
+        let (mut log, found) = open(crashed.path());
+        assert_eq!(found, whole);
+        log.rename_old_segments().unwrap();
+        assert_eq!(names(crashed.path(), "segment").len(), count);
+    }
+
+    // The log goes on under the new names.
+    fill(&mut log, 400);
+    log.truncate_prefix(Mark { index: 400, term: 1 }).unwrap();
+    log.spares.settle();
+    assert_eq!((names(dir.path(), "segment").len(), names(dir.path(), "log").len()), (1, 0));
+}
+
+#[test]
+fn a_segment_under_both_names_is_refused() {
+    let dir = scratch();
+    let (_, file) = three_batches(dir.path());
+    fs::copy(&file, file.with_extension("log")).unwrap();
+    let error = look(dir.path()).unwrap_err();
+    assert!(matches!(error, LogError::Duplicate { .. }), "{error}");
+    assert!(file.exists() && file.with_extension("log").exists());
 }
 
 // ------------------------------------------------------------ torn and damaged
@@ -697,7 +753,7 @@ fn any_flipped_byte_of_an_older_segment_is_refused() {
     log.append(&entries(2, 1, 1, 7900), None).unwrap();
     log.sync().unwrap();
     assert_eq!(log.current.sequence, 2);
-    let file = names(dir.path(), "log")[0].clone();
+    let file = names(dir.path(), "segment")[0].clone();
     drop(log);
     for at in 0..end {
         flip(&file, at, 0x80);
@@ -814,7 +870,7 @@ proptest! {
         let (mut log, _) = Log::open(Options { fsync: false, ..options(dir.path()) }).unwrap();
         fill(&mut log, 60);
         drop(log);
-        let files = names(dir.path(), "log");
+        let files = names(dir.path(), "segment");
         let file = if which { &files[0] } else { files.last().unwrap() };
         let mut image = fs::read(file).unwrap();
         for (at, byte, length) in hits {

@@ -302,6 +302,7 @@ impl OnDisk<'_> {
             force::leave_alone(&state, &mut log, &mut recovered)?;
         }
         generations.discard();
+        log.rename_old_segments()?;
         Ok(Recovery {
             start: start(&state, recovered),
             state,

@@ -171,7 +171,7 @@ async fn a_member_with_a_damaged_log_comes_back_as_a_new_one() {
     cluster[forgotten].kill();
     let logs = std::fs::read_dir(cluster[forgotten].data_dir().join("member/wal")).unwrap();
     let logs = logs.map(|entry| entry.unwrap().path());
-    let segment = logs.filter(|path| path.extension().is_some_and(|end| end == "log")).max();
+    let segment = logs.filter(|path| path.extension().is_some_and(|end| end == "segment")).max();
     let segment = segment.unwrap();
     let mut bytes = std::fs::read(&segment).unwrap();
     let used = bytes.iter().rposition(|&byte| byte != 0).unwrap();

@@ -145,7 +145,7 @@ fn copy_dir(from: &Path, to: &Path) {
 fn last_segment(wal: &Path) -> PathBuf {
     let segments = fs::read_dir(wal).unwrap().map(|entry| entry.unwrap().path());
     let mut segments: Vec<_> = segments
-        .filter(|path| path.extension().is_some_and(|extension| extension == "log"))
+        .filter(|path| path.extension().is_some_and(|extension| extension == "segment"))
         .collect();
     segments.sort();
     segments.pop().unwrap()

@@ -255,7 +255,8 @@ fn opened(data_dir: &Path) -> (Result<i64, String>, String) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_is_cut_only_above_what_its_checkpoint_holds_and_says_so() {
     let member = Member::stopped().await;
-    let is_segment = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "log");
+    let is_segment =
+        |path: &PathBuf| path.extension().is_some_and(|extension| extension == "segment");
     let files = files_below(&member.data_dir().join("member/wal"));
     let segment = files.into_iter().rfind(is_segment).unwrap();
     let intact = fs::read(&segment).unwrap();

@@ -180,13 +180,13 @@ async fn a_newer_format_is_refused_with_the_way_back() {
     let data_dir = dir.path().join("data");
     unpack(&released().join("format-1"), &data_dir);
     let current = data_dir.join("member/CURRENT");
-    let text = "ckpt-2\nformat 2\n";
+    let text = "ckpt-2\nformat 20\n";
     let newer = format!("{text}crc32c {:08x}\n", crc32c::crc32c(text.as_bytes()));
     fs::write(&current, &newer).unwrap();
     let refused = soon("a refusal", Server::start(configured(&data_dir))).await;
     let Err(StartError::Open(error)) = refused else { panic!("it is not refused") };
     let error = error.to_string();
-    for words in [current.to_str().unwrap(), "format 2", "up to 1", "snapshot save", "restore"] {
+    for words in [current.to_str().unwrap(), "format 20", "up to", "snapshot save", "restore"] {
         assert!(error.contains(words), "{words:?} is not in {error}");
     }
     assert_eq!(fs::read_to_string(&current).unwrap(), newer, "nothing is changed");

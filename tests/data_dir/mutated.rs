@@ -111,7 +111,7 @@ impl Remains {
 fn mutate(data_dir: &Path, other: &Path, rng: &mut Rng) -> String {
     let member = data_dir.join("member");
     let (ckpt, wal) = (checkpoint(data_dir), member.join("wal"));
-    let segments = files(&wal, ".log");
+    let segments = files(&wal, ".segment");
     let segment = segments[rng.below(segments.len())].clone();
     let in_ckpt = ["db", "conf", "synced"].map(|name| ckpt.join(name));
     // Most of the checkpoint's bytes are in `db`.
@@ -175,11 +175,11 @@ fn mutate(data_dir: &Path, other: &Path, rng: &mut Rng) -> String {
             format!("{} is of format 2", name(&segment))
         }
         _ => {
-            let text = "ckpt-1\nformat 2\n";
+            let text = "ckpt-1\nformat 20\n";
             let checksum = crc32c::crc32c(text.as_bytes());
             let current = member.join("CURRENT");
             fs::write(&current, format!("{text}crc32c {checksum:08x}\n")).unwrap();
-            "member/CURRENT is of format 2".to_owned()
+            "member/CURRENT is of format 20".to_owned()
         }
     }
 }

@@ -250,7 +250,7 @@ async fn a_damaged_log_is_not_healed() {
     fs::write(checkpoint(&config.data_dir).join("db"), "not what it was").unwrap();
     let wal = config.data_dir.join("member/wal");
     let segment = fs::read_dir(&wal).unwrap().map(|entry| entry.unwrap().path());
-    let segment = segment.filter(|path| path.extension().is_some_and(|end| end == "log")).max();
+    let segment = segment.filter(|path| path.extension().is_some_and(|end| end == "segment")).max();
     let segment = segment.unwrap();
     let mut bytes = fs::read(&segment).unwrap();
     // Its last record: with the checkpoint's help it would be known to have been there.

@@ -36,7 +36,7 @@ fn written_log() -> Vec<(String, Vec<u8>)> {
     log.close().unwrap();
     drop(log);
     let paths = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
-    let segments = paths.filter(|path| path.extension().is_some_and(|of| of == "log"));
+    let segments = paths.filter(|path| path.extension().is_some_and(|of| of == "segment"));
     let name = |path: &PathBuf| path.file_name().unwrap().to_str().unwrap().to_owned();
     let mut found: Vec<_> = segments.map(|path| (name(&path), fs::read(&path).unwrap())).collect();
     found.sort();
@@ -106,7 +106,8 @@ fn log_segments() {
                     correct_segment(&mut bytes);
                 }
                 if rng.chance(80) && bytes.len() >= 64 {
-                    name = format!("{:016x}-{:016x}.log", u64_at(&bytes, 32), u64_at(&bytes, 56));
+                    name =
+                        format!("{:016x}-{:016x}.segment", u64_at(&bytes, 32), u64_at(&bytes, 56));
                 }
             }
             fs::write(dir.path().join(name), bytes).unwrap();

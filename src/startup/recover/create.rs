@@ -70,6 +70,7 @@ impl OnDisk<'_> {
         let (mut generations, mut storage) = DiskGenerations::begin_first(&self.member_dir)?;
         records::fill(&mut storage, &state.take_delta())?;
         generations.switch()?;
+        log.rename_old_segments()?;
         Ok(Recovery {
             start: start(&state, recovered),
             state,

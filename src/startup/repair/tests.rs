@@ -219,7 +219,8 @@ fn a_log_with_a_torn_end_is_refused_and_left_as_it_is() {
     member(dir.path(), 3, 1, 9, HARD);
     let wal = dir.path().join("member/wal");
     let segments = fs::read_dir(&wal).expect("a log").map(|entry| entry.expect("a name").path());
-    let segment = segments.filter(|path| path.extension().is_some_and(|end| end == "log")).max();
+    let segment =
+        segments.filter(|path| path.extension().is_some_and(|end| end == "segment")).max();
     let segment = segment.expect("a segment");
     let mut bytes = fs::read(&segment).expect("read");
     let last = bytes.iter().rposition(|&byte| byte != 0).expect("a record");
