@@ -62,7 +62,8 @@ pub enum OpenError {
     #[error(
         "{} holds data of both kvorum and etcd: both programs were started on it. To continue with \
          kvorum's data, stop etcd and move it away: member/snap/db, and the files *-*.wal if there are \
-         any. kvorum's data is complete if member/wal, or --wal-dir, has *.log files; otherwise {RESTORE}",
+         any. kvorum's data is complete if member/wal, or --wal-dir, has *.segment or *.log files; \
+         otherwise {RESTORE}",
         .0.display()
     )]
     MixedWithEtcd(PathBuf),

@@ -172,6 +172,17 @@ impl DiskGenerations {
         self.remove_others().map_err(|error| self.io("remove an unused checkpoint", error))
     }
 
+    /// Durably writes this version's format into `CURRENT`, unless it is there. Earlier versions refuse
+    /// the directory from then on.
+    ///
+    /// # Errors
+    /// An I/O error.
+    pub fn raise_format(&mut self) -> Result<(), StorageError> {
+        let text = fs::read(self.member_dir.join(CURRENT));
+        let is_raised = text.is_ok_and(|text| text == current::encode(self.number).as_bytes());
+        if is_raised { Ok(()) } else { self.name(self.number) }
+    }
+
     /// Locks a member whose checkpoint cannot be used. Changes nothing else.
     ///
     /// # Errors
@@ -209,7 +220,7 @@ impl DiskGenerations {
     /// # Errors
     /// An I/O error.
     pub fn name(&mut self, number: u64) -> Result<(), StorageError> {
-        let temporary = self.member_dir.join(format!("{CURRENT}.tmp"));
+        let temporary = self.member_dir.join(format!("{CURRENT}.next"));
         let written = File::create(&temporary).and_then(|mut file| {
             file.write_all(current::encode(number).as_bytes())?;
             file.sync_all()

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! ckpt-3
-//! format 1
+//! format 2
 //! crc32c 5a1b…
 //! ```
 //!
@@ -12,8 +12,10 @@
 //! bit that would name another checkpoint; the right one would then be removed as unused. Versions
 //! before 0.1.0 wrote only the first line.
 
-/// The format version of the data directory that this code reads and writes.
-pub(super) const FORMAT: u32 = 1;
+/// The format version of the data directory that this code writes.
+pub(super) const FORMAT: u32 = 2;
+/// The same format, but the names of log segments end in `.log`. A start converts it.
+const FORMAT_OLD_NAMES: u32 = 1;
 const FORMAT_LINE: &str = "format ";
 const CHECKSUM_LINE: &str = "crc32c ";
 
@@ -48,7 +50,7 @@ pub(super) fn decode(text: &[u8]) -> Result<u64, BadCurrent> {
     let (name, format) = (lines.next(), lines.next());
     let format = format.and_then(|line| line.strip_prefix(FORMAT_LINE)?.parse().ok());
     match format.ok_or(BadCurrent::Damaged)? {
-        FORMAT => name.and_then(number_in).ok_or(BadCurrent::Damaged),
+        FORMAT | FORMAT_OLD_NAMES => name.and_then(number_in).ok_or(BadCurrent::Damaged),
         newer => Err(BadCurrent::Newer(newer)),
     }
 }
@@ -81,8 +83,8 @@ mod tests {
         for other in ["", "\n", "ckpt-37", "ckpt-\n", "ckpt-+37\n", "ckpt-037\n", "ckpt-1/..\n"] {
             assert_eq!(decode(other.as_bytes()), Err(BadCurrent::Damaged), "{other:?}");
         }
-        let newer = "ckpt-1\nformat 2\nand more\n";
+        let newer = "ckpt-1\nformat 3\nand more\n";
         let newer = format!("{newer}crc32c {:08x}\n", crc32c::crc32c(newer.as_bytes()));
-        assert_eq!(decode(newer.as_bytes()), Err(BadCurrent::Newer(2)));
+        assert_eq!(decode(newer.as_bytes()), Err(BadCurrent::Newer(3)));
     }
 }
