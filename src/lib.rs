@@ -157,6 +157,8 @@ pub mod backup;
 pub mod bolt;
 mod disk_space;
 #[doc(hidden)]
+pub mod dns;
+#[doc(hidden)]
 pub mod faults;
 mod file_lock;
 mod files;

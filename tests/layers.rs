@@ -29,6 +29,7 @@ const LEVELS: &[&[&str]] = &[
     &[
         "advice",
         "disk_space",
+        "dns",
         "error",
         "faults",
         "file_lock",
@@ -81,7 +82,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("axum", &["api", "program", "server"]),
     ("hyper", &["api"]),
     ("tokio_rustls", &["api"]),
-    ("hickory_resolver", &["api"]),
+    ("hickory_resolver", &["api", "dns"]),
     ("rustls_native_certs", &["api"]),
     ("rcgen", &["api"]),
     ("tracing_subscriber", &["program"]),
