@@ -10,9 +10,9 @@
 //! ───────────────────────────────────────────────►  pwrite(7 8 9) fdatasync   all durable
 //! ```
 //!
-//! The log is read only once, when the process starts; after that it is only written. The caller
-//! keeps the entries that it still needs in memory. The log has no index and cannot read entries
-//! back.
+//! The log is read only when the process starts; after that it is only written. The caller keeps the
+//! entries that it still needs in memory. A start checks all records without keeping their entries
+//! ([`Log::open_unread`]), and then reads the entries that it needs, one [`Span`] at a time.
 //!
 //! # On the disk
 //!
@@ -103,6 +103,7 @@ mod guard;
 mod memory;
 mod recover;
 mod replay;
+mod spans;
 mod spares;
 #[cfg(test)]
 mod tests;
@@ -120,6 +121,7 @@ pub use disk::Log;
 #[cfg(test)]
 pub use faulty::{Fault, FaultyLog};
 pub use memory::{MemoryDisk, MemoryLog};
+pub use spans::Span;
 pub use with_faults::LogWithFaults;
 
 /// Default for [`Options::segment_bytes`].
@@ -216,7 +218,9 @@ pub struct Recovered {
     pub hard_state: HardState,
     /// The log contains only entries after this mark.
     pub start: Mark,
-    /// All entries after `start`, without gaps.
+    /// The entries after `start` that are only on disk, without gaps.
+    pub unread: Vec<Span>,
+    /// All entries after those, without gaps.
     pub entries: Vec<Entry>,
     /// What was removed from the end: a write that was in progress when the process or the machine
     /// stopped. The log has already written a warning about it.
@@ -224,16 +228,52 @@ pub struct Recovered {
 }
 
 impl Recovered {
+    /// The last entry, or the start if there is none.
+    pub fn last(&self) -> Mark {
+        let read = self.entries.last().map(|entry| Mark { index: entry.index, term: entry.term });
+        read.or(self.unread.last().map(|span| span.last)).unwrap_or(self.start)
+    }
+
     /// Index of the last entry, or of the start if there is none.
     pub fn last_index(&self) -> u64 {
-        self.entries.last().map_or(self.start.index, |entry| entry.index)
+        self.last().index
+    }
+
+    /// The term of the entry or the start at `index`, if the log has it.
+    pub fn term(&self, index: u64) -> Option<u64> {
+        let start = (index == self.start.index).then_some(self.start.term);
+        start.or_else(|| term_at(&self.unread, &self.entries, index))
     }
 
     /// Whether the log contains anything except the start of a new cluster.
     pub fn was_written_to(&self) -> bool {
         let is_begun = [Mark::default(), BOOTSTRAP].contains(&self.start);
-        !is_begun || self.hard_state != HardState::of_start(self.start) || !self.entries.is_empty()
+        !is_begun || self.hard_state != HardState::of_start(self.start) || self.last() != self.start
     }
+}
+
+/// The term of the entry at `index`, if it is in `unread` or in `entries`.
+pub fn term_at(unread: &[Span], entries: &[Entry], index: u64) -> Option<u64> {
+    let span = unread.iter().find(|span| (span.first_index..=span.last.index).contains(&index));
+    let entry = || entries.iter().find(|entry| entry.index == index);
+    span.map(|span| span.last.term).or_else(|| entry().map(|entry| entry.term))
+}
+
+/// Moves the last spans of `unread` to the front of `entries`, while they are `wanted`.
+pub fn read_last(
+    log: &dyn LogStore,
+    unread: &mut Vec<Span>,
+    entries: &mut Vec<Entry>,
+    mut wanted: impl FnMut(&Span) -> bool,
+) -> Result<(), LogError> {
+    let count = unread.iter().rev().take_while(|span| wanted(span)).count();
+    let mut read = Vec::new();
+    for span in unread.drain(unread.len() - count..) {
+        read.extend(log.read(&span)?);
+    }
+    read.append(entries);
+    *entries = read;
+    Ok(())
 }
 
 /// The state of the log after an [`append`](LogStore::append).
@@ -282,6 +322,11 @@ pub trait LogStore: Send {
     /// Replaces the whole log with a snapshot that ends at `start`. The log is then empty and
     /// continues after `start`. Durable on return. Blocks.
     fn install(&mut self, start: Mark, hard_state: HardState) -> Result<(), LogError>;
+
+    /// Reads the entries of a span of [`Recovered::unread`], which must still be in the log. Blocks.
+    fn read(&self, span: &Span) -> Result<Vec<Entry>, LogError> {
+        Err(LogError::Misuse(format!("entry {} is not on disk", span.first_index)))
+    }
 
     /// Writes proof that the last sync succeeded, if there is none yet. The proof distinguishes
     /// damage to the last write from a torn write. Call this when no writes are expected for a

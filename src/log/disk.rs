@@ -17,8 +17,8 @@ use super::recover::{self, Found, FoundSegment};
 use super::replay::Bounds;
 use super::spares::Spares;
 use super::{
-    AppendReceipt, Entry, HardState, Identity, LogError, LogStore, Mark, Options, Recovered,
-    SyncStats,
+    AppendReceipt, Entry, HardState, Identity, LogError, LogStore, Mark, Options, Recovered, Span,
+    SyncStats, read_last,
 };
 use crate::disk_space::DiskSpace;
 
@@ -58,7 +58,7 @@ pub struct Log {
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) path: PathBuf,
-    pub(super) file: File,
+    pub(super) file: Arc<File>,
     pub(super) sequence: u64,
     salt: u64,
     /// Offset of the next record.
@@ -77,16 +77,26 @@ pub(super) struct Segment {
 #[derive(Debug)]
 struct Sealed {
     path: PathBuf,
+    file: Arc<File>,
+    sequence: u64,
     last_index: u64,
 }
 
 impl Log {
-    /// Opens the log in `options.dir`, or creates one there.
+    /// Like [`Log::open_unread`], and reads all entries into memory.
+    pub fn open(options: Options) -> Result<(Log, Recovered), LogError> {
+        let (log, mut recovered) = Log::open_unread(options)?;
+        read_last(&log, &mut recovered.unread, &mut recovered.entries, |_| true)?;
+        Ok((log, recovered))
+    }
+
+    /// Opens the log in `options.dir`, or creates one there. All its entries are
+    /// [unread](Recovered::unread).
     ///
     /// The returned data is on disk. A torn last write is removed, with a warning and a description
     /// in [`Recovered::repaired`]; the next open finds no trace of it. Any other damage is an
     /// error, and nothing is changed.
-    pub fn open(options: Options) -> Result<(Log, Recovered), LogError> {
+    pub fn open_unread(options: Options) -> Result<(Log, Recovered), LogError> {
         let Options { dir, segment_bytes, fsync, identity, reaches } = options;
         let dir = Arc::new(Directory::open(&dir, fsync)?);
         let segment_bytes = segment_bytes
@@ -98,7 +108,7 @@ impl Log {
         let run = listing.segments.split_off(run_start(&listing.segments));
         let mut retired: Vec<PathBuf> = listing.segments.into_iter().map(|s| s.2).collect();
 
-        let Found { bounds, entries, mut segments, repaired } = recover::read(&dir, run, reaches)?;
+        let Found { bounds, spans, mut segments, repaired } = recover::read(&dir, run, reaches)?;
         for path in &listing.temporaries {
             fs::remove_file(path).map_err(|e| LogError::io("remove", path, e))?;
         }
@@ -115,7 +125,12 @@ impl Log {
         let current = Segment::new(last, fsync);
         let mut sealed: VecDeque<Sealed> = segments
             .into_iter()
-            .map(|s| Sealed { path: s.path, last_index: s.last_index })
+            .map(|s| Sealed {
+                path: s.path,
+                file: Arc::new(s.file),
+                sequence: s.header.sequence,
+                last_index: s.last_index,
+            })
             .collect();
         retired.extend(drain_below(&mut sealed, bounds.start.index));
         let spares = Spares::start(dir.clone(), segment_bytes, listing.spares, retired)?;
@@ -133,7 +148,10 @@ impl Log {
             dir,
         };
         let Bounds { hard_state, start, .. } = bounds;
-        Ok((log, Recovered { identity, hard_state, start, entries, repaired }))
+        Ok((
+            log,
+            Recovered { identity, hard_state, start, unread: spans, entries: Vec::new(), repaired },
+        ))
     }
 
     /// Gives the current extension to the segments that have the old one. After a crash at any step the
@@ -274,7 +292,7 @@ impl Log {
         file.write_all_at(&continuation(Place { salt, sequence, offset }), offset)
             .map_err(|e| LogError::io("write", &path, e))?;
         self.dir.sync_file(&file, &path)?;
-        self.sealed.push_back(Sealed { path, last_index });
+        self.sealed.push_back(Sealed { path, file, sequence, last_index });
         Ok(())
     }
 }
@@ -320,6 +338,15 @@ impl LogStore for Log {
         Ok(())
     }
 
+    fn read(&self, span: &Span) -> Result<Vec<Entry>, LogError> {
+        let Segment { path, file, sequence, .. } = &self.current;
+        let sealed = self.sealed.iter().map(|sealed| (sealed.sequence, &sealed.path, &sealed.file));
+        match sealed.chain([(*sequence, path, file)]).find(|(of, ..)| *of == span.sequence) {
+            Some((_, path, file)) => recover::read_span(path, file, span),
+            None => Err(LogError::Misuse(format!("entry {} was removed", span.first_index))),
+        }
+    }
+
     fn attest(&mut self) -> Result<(), LogError> {
         self.check()?;
         let Segment { end, capacity, synced, .. } = self.current;
@@ -346,7 +373,7 @@ impl Segment {
     fn new(found: FoundSegment, fsync: bool) -> Segment {
         Segment {
             path: found.path,
-            file: found.file,
+            file: Arc::new(found.file),
             sequence: found.header.sequence,
             salt: found.header.salt,
             end: found.end,

@@ -52,8 +52,8 @@ impl<L: LogStore> FaultyLog<L> {
     /// Wraps `inner`, which was just opened with `recovered`. The log behaves like `inner` until
     /// the `fault`, or always if it is `None`.
     pub fn new(inner: L, recovered: &Recovered, fault: Option<Fault>) -> FaultyLog<L> {
-        let Recovered { hard_state, start, entries, .. } = recovered;
-        let next_index = start.index.saturating_add(1).saturating_add(entries.len() as u64);
+        let Recovered { hard_state, start, .. } = recovered;
+        let next_index = recovered.last_index().saturating_add(1);
         FaultyLog {
             inner,
             bounds: Bounds { hard_state: *hard_state, start: *start, next_index },

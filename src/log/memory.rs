@@ -27,7 +27,7 @@ pub struct MemoryDisk {
 impl MemoryDisk {
     /// Creates an empty disk for the log of `identity`.
     pub fn new(identity: Identity) -> MemoryDisk {
-        MemoryDisk { identity, synced: Arc::new(Mutex::new(Replay::new(Bounds::EMPTY))) }
+        MemoryDisk { identity, synced: Arc::new(Mutex::new(Replay::EMPTY)) }
     }
 
     /// Whether the disk contains this entry, or the log starts after it.
@@ -58,7 +58,8 @@ impl MemoryLog {
             identity: disk.identity,
             hard_state: bounds.hard_state,
             start: bounds.start,
-            entries: replay.into_entries().unwrap_or_default(),
+            unread: Vec::new(),
+            entries: replay.entries,
             repaired: None,
         };
         let log = MemoryLog { disk: disk.clone(), bounds, waiting: Vec::new(), waiting_bytes: 0 };

@@ -59,7 +59,8 @@ use super::format::{
     BadHeader, FORMAT_VERSION, Place, RECORD_ALIGN_BYTES, RECORD_HEADER_BYTES, RecordHeader,
     SEGMENT_HEADER_BYTES, SegmentHeader,
 };
-use super::replay::{Bounds, Replay};
+use super::replay::Bounds;
+use super::spans::{Span, Spans};
 use super::{Entry, LogError, REACHES_UNKNOWN};
 
 const RECORD_HEADER: usize = RECORD_HEADER_BYTES as usize;
@@ -71,7 +72,7 @@ const SCAN_BLOCK_BYTES: usize = 4096;
 /// The content of a log. There are no segments if it is new.
 pub(super) struct Found {
     pub(super) bounds: Bounds,
-    pub(super) entries: Vec<Entry>,
+    pub(super) spans: Vec<Span>,
     /// Oldest first. The log continues in the last one.
     pub(super) segments: Vec<FoundSegment>,
     /// A description of the data removed from the last segment.
@@ -105,14 +106,15 @@ pub(super) fn read(
         readers.push(Reader::open(path, sequence, first_index)?);
     }
     let first = readers.first().map(|reader| reader.header);
-    let mut replay = Replay::new(first.as_ref().map_or(Bounds::EMPTY, Bounds::of_header));
+    let mut bounds = first.as_ref().map_or(Bounds::EMPTY, Bounds::of_header);
+    let mut spans = Spans::default();
     let ends: Vec<u64> = readers.iter().skip(1).map(|r| r.header.previous_end).collect();
     let mut ends = ends.into_iter();
     let mut found: Vec<FoundSegment> = Vec::new();
     let mut repaired = None;
     for mut reader in readers {
         let is_same_log = first.is_some_and(|first| first.identity == reader.header.identity);
-        if !is_same_log || Bounds::of_header(&reader.header) != replay.bounds {
+        if !is_same_log || Bounds::of_header(&reader.header) != bounds {
             return Err(reader.damaged(0, "the segment does not continue the previous one"));
         }
         let mut last_index = 0;
@@ -139,9 +141,10 @@ pub(super) fn read(
                 found.iter_mut().for_each(|segment| segment.last_index = 0);
             }
             last_index = last_index.max(record.entries.last().map_or(0, |entry| entry.index));
-            if let Err(error) = replay.apply(record) {
+            if let Err(error) = bounds.follow(&record) {
                 return Err(reader.damaged(offset, &format!("record out of order: {error}")));
             }
+            spans.add(&record, reader.header.sequence, offset, &bounds);
             claimed = header.synced;
             offset += RECORD_HEADER_BYTES + u64::from(header.payload_bytes);
         }
@@ -155,8 +158,8 @@ pub(super) fn read(
                 let what = format!("the file ends there, but had {was} bytes when it was created");
                 return Err(reader.damaged(is, &what));
             }
-            None if reaches != REACHES_UNKNOWN && replay.bounds.last_index() < reaches => {
-                let last = replay.bounds.last_index();
+            None if reaches != REACHES_UNKNOWN && bounds.last_index() < reaches => {
+                let last = bounds.last_index();
                 let what = format!(
                     "the log ends there, at index {last}, but the checkpoint holds entries up \
                      to index {reaches}, which the log once had"
@@ -180,14 +183,32 @@ pub(super) fn read(
             last_index,
         });
     }
-    let bounds = replay.bounds;
-    let Some(entries) = replay.into_entries() else {
+    let Some(spans) = spans.complete(&bounds) else {
         return Err(LogError::Missing {
             dir: dir.path().to_owned(),
             sequence: found.first().map_or(0, |s| s.header.sequence.saturating_sub(1)),
         });
     };
-    Ok(Found { bounds, entries, segments: found, repaired })
+    Ok(Found { bounds, spans, segments: found, repaired })
+}
+
+/// Reads the entries of a span from its segment, which is at `path` and open as `file`.
+pub(super) fn read_span(path: &Path, file: &File, span: &Span) -> Result<Vec<Entry>, LogError> {
+    let file = file.try_clone().map_err(|e| LogError::io("read", path, e))?;
+    let mut reader = Reader::of(path.to_owned(), file)?;
+    let (mut offset, mut next_index, mut entries) = (span.offset, span.first_index, Vec::new());
+    while next_index <= span.last.index {
+        let read = reader.record(offset)?;
+        let read = read.and_then(|(header, payload)| Some((header, header.record(payload)?)));
+        let Some((header, record)) = read else {
+            return Err(reader.damaged(offset, "the record has changed since the log was opened"));
+        };
+        let wanted = next_index..=span.last.index;
+        entries.extend(record.entries.into_iter().filter(|entry| wanted.contains(&entry.index)));
+        next_index = span.first_index + entries.len() as u64;
+        offset += RECORD_HEADER_BYTES + u64::from(header.payload_bytes);
+    }
+    Ok(entries)
 }
 
 /// Reads a segment through a sliding window.
@@ -204,6 +225,15 @@ impl Reader {
     fn open(path: PathBuf, sequence: u64, first_index: u64) -> Result<Reader, LogError> {
         let failed = |e| LogError::io("read", &path, e);
         let file = OpenOptions::new().read(true).write(true).open(&path).map_err(failed)?;
+        let reader = Reader::of(path, file)?;
+        if reader.header.sequence != sequence || reader.header.next_index != first_index {
+            return Err(reader.damaged(0, "the header belongs to another segment"));
+        }
+        Ok(reader)
+    }
+
+    fn of(path: PathBuf, file: File) -> Result<Reader, LogError> {
+        let failed = |e| LogError::io("read", &path, e);
         let file_bytes = file.metadata().map_err(failed)?.len();
         let mut page = vec![0; SEGMENT_HEADER_BYTES.min(file_bytes) as usize];
         file.read_exact_at(&mut page, 0).map_err(failed)?;
@@ -219,9 +249,6 @@ impl Reader {
                 return Err(damaged(&path, 0, "wrong header checksum"));
             }
         };
-        if header.sequence != sequence || header.next_index != first_index {
-            return Err(damaged(&path, 0, "the header belongs to another segment"));
-        }
         Ok(Reader { path, header, file, file_bytes, window: Vec::new(), window_at: 0 })
     }
 
@@ -264,6 +291,14 @@ impl Reader {
             return Ok(None);
         };
         let length = header.payload_bytes as usize;
+        let at = offset + RECORD_HEADER_BYTES;
+        if length > READ_BYTES && at + length as u64 <= self.file_bytes {
+            // Through the window, a large record would be in memory twice.
+            let mut payload = vec![0; length];
+            let read = self.file.read_exact_at(&mut payload, at);
+            read.map_err(|e| LogError::io("read", &self.path, e))?;
+            return Ok(header.matches(&payload).then(|| (header, payload.into())));
+        }
         let bytes = self.bytes(offset, RECORD_HEADER + length)?;
         let Some(payload) = bytes.get(RECORD_HEADER..RECORD_HEADER + length) else {
             return Ok(None);

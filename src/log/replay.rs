@@ -1,8 +1,7 @@
 //! Computes the state of a log from its records.
 //!
-//! Recovery applies the records of all segments to a [`Replay`]. The in-memory log uses one as its
-//! disk. While the log on disk is open, it keeps only [`Bounds`], the part that is needed to check
-//! the next record.
+//! The log on disk keeps only [`Bounds`], the part that is needed to check the next record. The in-memory
+//! log uses a [`Replay`] as its disk.
 
 use super::format::{Record, SegmentHeader};
 use super::{Entry, HardState, LogError, Mark};
@@ -81,6 +80,20 @@ impl Bounds {
         Ok(())
     }
 
+    /// Updates the bounds with a record. Returns an error if it cannot follow the earlier ones.
+    pub(super) fn follow(&mut self, record: &Record) -> Result<(), LogError> {
+        let Record { hard_state, start, resets, ref entries } = *record;
+        match start {
+            Some(start) if resets => self.check_install(start)?,
+            Some(start) => drop(self.check_truncate(start)?),
+            None => {}
+        }
+        self.advance(hard_state, start, resets, &[]);
+        self.check_append(entries)?;
+        self.advance(None, None, false, entries);
+        Ok(())
+    }
+
     /// Updates the bounds with a record that passed the checks above.
     pub(super) fn advance(
         &mut self,
@@ -104,59 +117,34 @@ impl Bounds {
 #[derive(Debug, Clone)]
 pub(super) struct Replay {
     pub(super) bounds: Bounds,
-    /// Index of the first element of `entries`. Greater than `start + 1` while a later record has
-    /// yet to remove entries whose segments are already deleted.
-    base: u64,
-    entries: Vec<Entry>,
+    /// All entries after the start.
+    pub(super) entries: Vec<Entry>,
 }
 
 impl Replay {
-    /// The state before the first record of a log, or of its remaining part, with these bounds.
-    pub(super) fn new(bounds: Bounds) -> Replay {
-        Replay { bounds, base: bounds.next_index, entries: Vec::new() }
-    }
+    /// The state before the first record of a log.
+    pub(super) const EMPTY: Replay = Replay { bounds: Bounds::EMPTY, entries: Vec::new() };
 
     /// Applies one record. Returns an error if it cannot follow the earlier ones.
     pub(super) fn apply(&mut self, record: Record) -> Result<(), LogError> {
-        let Record { hard_state, start, resets, entries } = record;
-        match start {
-            Some(start) if resets => self.bounds.check_install(start)?,
-            Some(start) => {
-                self.bounds.check_truncate(start)?;
-            }
-            None => {}
-        }
-        self.bounds.advance(hard_state, start, resets, &[]);
-        if resets {
+        self.bounds.follow(&record)?;
+        if record.resets {
             self.entries.clear();
-            self.base = self.bounds.next_index;
         }
-        let start = self.bounds.start.index;
-        if start >= self.base {
-            let cut = usize::try_from((start - self.base).saturating_add(1)).unwrap_or(usize::MAX);
-            self.entries.drain(..cut.min(self.entries.len()));
-            self.base = start.saturating_add(1);
+        let before =
+            |entries: &[Entry], index| entries.partition_point(|entry| entry.index < index);
+        self.entries.drain(..before(&self.entries, self.bounds.start.index.saturating_add(1)));
+        if let Some(first) = record.entries.first() {
+            self.entries.truncate(before(&self.entries, first.index));
         }
-        self.bounds.check_append(&entries)?;
-        if let Some(first) = entries.first() {
-            let kept = usize::try_from(first.index.saturating_sub(self.base)).unwrap_or(0);
-            self.entries.truncate(kept);
-            self.base = self.base.min(first.index);
-            self.bounds.advance(None, None, false, &entries);
-            self.entries.extend(entries);
-        }
+        self.entries.extend(record.entries);
         Ok(())
     }
 
     /// The term of the entry at `index`, if it exists.
     #[cfg(test)]
     pub(super) fn term(&self, index: u64) -> Option<u64> {
-        let position = usize::try_from(index.checked_sub(self.base)?).ok()?;
+        let position = usize::try_from(index.checked_sub(self.bounds.start.index + 1)?).ok()?;
         self.entries.get(position).map(|entry| entry.term)
-    }
-
-    /// All entries after the start; `None` if some are missing.
-    pub(super) fn into_entries(self) -> Option<Vec<Entry>> {
-        (self.base <= self.bounds.start.index.saturating_add(1)).then_some(self.entries)
     }
 }

@@ -476,6 +476,39 @@ fn a_missing_segment_is_missed_only_if_its_entries_are() {
     }
 }
 
+#[test]
+fn entries_are_read_in_spans_of_limited_size() {
+    let dir = scratch();
+    let options = Options { segment_bytes: 4 << 20, fsync: false, ..options(dir.path()) };
+    let (mut log, _) = Log::open(options.clone()).unwrap();
+    let mut expected = Vec::new();
+    let mut append = |entries: Vec<Entry>| {
+        log.append(&entries, None).unwrap();
+        log.sync().unwrap();
+        expected.retain(|entry: &Entry| entry.index < entries[0].index);
+        expected.extend(entries);
+    };
+    (1..=60).for_each(|index| append(entries(index, 1, 1, 100_000)));
+    // Replaced within the same term, then one record with two terms, then many small entries.
+    append(entries(58, 2, 1, 7));
+    append([entries(60, 2, 2, 7), entries(62, 1, 3, 1_100_000)].concat());
+    (0..20).for_each(|nth| append(entries(63 + nth * 1000, 1000, 3, 7)));
+    log.truncate_prefix(Mark { index: 3, term: 1 }).unwrap();
+    drop(log);
+
+    let (log, found) = Log::open_unread(options).unwrap();
+    assert!(found.entries.is_empty() && found.unread.len() < 30, "{:?}", found.unread);
+    assert!(found.unread.iter().all(|span| span.weight() < 3 << 19), "{:?}", found.unread);
+    let terms = [2, 3, 59, 60, 62, 20_062, 20_063].map(|index| found.term(index));
+    assert_eq!(terms, [None, Some(1), Some(1), Some(2), Some(3), Some(3), None]);
+    let read = found.unread.iter().flat_map(|span| log.read(span).unwrap());
+    assert!(read.eq(expected.into_iter().skip(3)));
+
+    let last = found.unread.last().unwrap();
+    flip(&log.current.path, last.offset + RECORD_HEADER_BYTES, 1);
+    assert!(matches!(log.read(last), Err(LogError::Damaged { .. })));
+}
+
 /// Gives the segments the names that they have in a data directory of format 1.
 fn give_old_names(dir: &Path) {
     for path in names(dir, "segment") {
@@ -1011,7 +1044,7 @@ fn a_failed_sync_poisons() {
         log.append(&entries(next + 1, 1, 1, 10), None).unwrap();
         // `/dev/full` refuses the write. `/dev/null` accepts it, but refuses the sync.
         let device = OpenOptions::new().write(true).open(device).unwrap();
-        let good = std::mem::replace(&mut log.current.file, device);
+        let good = std::mem::replace(&mut log.current.file, Arc::new(device));
         let error = log.sync().unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
         // The errors persist even after the disk works again.

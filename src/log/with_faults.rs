@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use super::{AppendReceipt, Entry, HardState, LogError, LogStore, Mark, SyncStats};
+use super::{AppendReceipt, Entry, HardState, LogError, LogStore, Mark, Span, SyncStats};
 use crate::faults::Faults;
 
 /// See the module documentation.
@@ -55,6 +55,10 @@ impl LogStore for LogWithFaults {
 
     fn install(&mut self, start: Mark, hard_state: HardState) -> Result<(), LogError> {
         self.inner.install(start, hard_state)
+    }
+
+    fn read(&self, span: &Span) -> Result<Vec<Entry>, LogError> {
+        self.inner.read(span)
     }
 
     fn attest(&mut self) -> Result<(), LogError> {

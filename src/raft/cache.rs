@@ -24,7 +24,12 @@ use crate::log::{Entry, HardState, Mark};
 const APPLIED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The same limit for a single-member cluster. No member needs to catch up, but these entries can
 /// help one that is about to join.
-const APPLIED_BYTES_MAX_ALONE: usize = 4 * 1024 * 1024;
+pub const APPLIED_BYTES_MAX_ALONE: usize = 4 * 1024 * 1024;
+
+/// The limit for applied entries in a cluster with so many members, in bytes.
+pub fn applied_bytes_max(members: usize) -> usize {
+    if members <= 1 { APPLIED_BYTES_MAX_ALONE } else { APPLIED_BYTES_MAX }
+}
 
 /// Entries `start.index + 1 ..= last_index()`, and the newest hard state.
 pub struct LogCache {
@@ -107,8 +112,8 @@ impl LogCache {
     /// Drops applied entries (those before `applied`) up to `forget`, and more if the cache exceeds
     /// its size limit.
     pub(super) fn forget_applied(&mut self, applied: u64, forget: u64) {
-        let alone = self.configuration.voters.len() + self.configuration.learners.len() <= 1;
-        let bytes_max = if alone { APPLIED_BYTES_MAX_ALONE } else { APPLIED_BYTES_MAX };
+        let ConfState { voters, learners, .. } = &self.configuration;
+        let bytes_max = applied_bytes_max(voters.len() + learners.len());
         while let Some(first) = self.entries.front()
             && first.index < applied
             && (first.index <= forget || self.bytes > bytes_max)

@@ -53,7 +53,7 @@ use raft::{Config as RaftConfig, RawNode, StateRole};
 
 use crate::advice::re_add;
 use crate::log::{Entry, HardState};
-pub use cache::LogCache;
+pub use cache::{APPLIED_BYTES_MAX_ALONE, LogCache, applied_bytes_max};
 pub use change::{Change, change_entry, is_change};
 use committed::Committed;
 use election::ElectionTimeout;
@@ -140,18 +140,19 @@ impl Node {
     /// # Errors
     /// The recovered parts contradict each other.
     pub fn new(start: Start) -> Result<Node, RaftError> {
+        let before_entries = start.before_entries();
         let Start {
             id, election_ticks, pre_vote, seed, hard_state, applied, configuration, ..
         } = start;
         let commit = hard_state.commit.max(applied);
-        let cache = LogCache::new(
-            start.start,
+        let mut cache = LogCache::new(
+            before_entries,
             start.entries,
             HardState { commit, ..hard_state },
             &configuration,
         );
         let last = cache.last_index();
-        if commit > last || applied < start.start.index {
+        if commit > last || applied < before_entries.index {
             return Err(RaftError(format!(
                 "the log holds entries {}..={last}, but {applied} are applied and {commit} \
                  committed: the log and the checkpoint belong to different members, or the end of \
@@ -160,6 +161,7 @@ impl Node {
                 re_add(id),
             )));
         }
+        cache.forget_applied(applied, 0);
         let config = RaftConfig {
             id,
             election_tick: election_ticks,
@@ -347,8 +349,12 @@ impl Node {
     }
 
     /// Stores a committed configuration change until the state machine has accepted or refused it.
-    /// The check uses the entry type, because the data may be empty.
-    fn note_change(&mut self, entry: &Entry) -> Result<(), RaftError> {
+    /// The check uses the entry type, because the data may be empty. The node calls this for the entries
+    /// that it returns, and the caller for entries that it applies without the node.
+    ///
+    /// # Errors
+    /// The change is invalid.
+    pub fn note_change(&mut self, entry: &Entry) -> Result<(), RaftError> {
         if is_change(entry) {
             let change = ConfChangeV2::parse_from_bytes(&entry.data).map_err(|error| {
                 RaftError(format!("invalid membership change in entry {}: {error}", entry.index))

@@ -100,8 +100,13 @@ impl Node {
 
     /// Whether this member must first persist and apply what it already has. The leader sends
     /// another message after each heartbeat response, even if nothing was acknowledged.
+    ///
+    /// A member that has nothing to persist or apply accepts entries, however large its cache is. Only an
+    /// append can tell it which of its entries are committed.
     pub(super) fn has_backlog(&self) -> bool {
-        self.writes.installing.is_some() || self.raw.store().bytes >= self.backlog_bytes_max
+        let is_busy = self.writes.unpersisted != 0 || self.committed.applied < self.committed();
+        self.writes.installing.is_some()
+            || is_busy && self.raw.store().bytes >= self.backlog_bytes_max
     }
 
     /// Whether a probe was sent to a member and is not answered yet.

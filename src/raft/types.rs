@@ -1,7 +1,7 @@
 //! The inputs and outputs of a raft node.
 
 use super::message::Outgoing;
-use crate::log::{Entry, HardState, Mark};
+use crate::log::{Entry, HardState, Mark, Span};
 
 /// The voters and learners of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -34,12 +34,21 @@ pub struct Start {
     pub hard_state: HardState,
     /// The checkpoint contains everything up to this entry, and the log no longer does.
     pub start: Mark,
-    /// The log after `start`, without gaps.
+    /// The entries after `start` that are only on disk. The node needs them to be applied.
+    pub unread: Vec<Span>,
+    /// The log after those, without gaps.
     pub entries: Vec<Entry>,
     /// The last applied index of the recovered state; at least `start.index`.
     pub applied: u64,
     /// The configuration as of `applied`.
     pub configuration: Configuration,
+}
+
+impl Start {
+    /// The entry before the first one in `entries`.
+    pub fn before_entries(&self) -> Mark {
+        self.unread.last().map_or(self.start, |span| span.last)
+    }
 }
 
 /// Why a node could not be created or had to stop.

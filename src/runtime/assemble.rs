@@ -18,13 +18,13 @@ use super::log_thread::LogThread;
 use super::log_writer::LogWriter;
 use super::messages::{CheckpointTask, RaftInput};
 use super::proposer::{Forwarder, Proposer};
-use super::raft_thread::{Outbox, RaftParts};
+use super::raft_thread::{Outbox, RaftParts, Replay};
 use super::resident::Resident;
 use super::shared::Shared;
 use super::timing::SyncTimes;
-use crate::log::{LogStore, Mark};
+use crate::log::{self, LogError, LogStore, Mark, Span};
 use crate::pb::etcdserverpb::ResponseHeader;
-use crate::raft::{Node, Start};
+use crate::raft::{self, Node, Start};
 use crate::snapshot::hashes::{self, CompactionHashes};
 use crate::snapshot::history::StateHistory;
 use crate::storage::{Generations, Storage};
@@ -119,15 +119,18 @@ pub fn assemble(
     network: Network,
     settings: Settings,
 ) -> Result<Assembled, Fatal> {
-    let Durable { start, log, storage, generations } = durable;
+    let Durable { mut start, log, storage, generations } = durable;
     let Network { outbox, forwarder, has_peers, to_raft, mailbox } = network;
     let (applied, durable_revision) = {
         let state = shared.state.read();
         (state.applied(), state.store().revision())
     };
-    let applied_entries = start.entries.iter().filter(|entry| entry.index <= applied.index);
-    let applied_entries = applied_entries
-        .map(|entry| (Mark { index: entry.index, term: entry.term }, entry.data.len()));
+    read_for_followers(&mut start, log.as_ref(), settings.catch_up_entries)
+        .map_err(|error| Fatal::new(error.to_string()))?;
+    let unread = start.unread.iter().map(|span| (span.last, span.bytes));
+    let read = start.entries.iter();
+    let read = read.map(|entry| (Mark { index: entry.index, term: entry.term }, entry.data.len()));
+    let applied_entries = unread.chain(read).filter(|(mark, _)| mark.index <= applied.index);
     let applied_bytes = applied_entries.clone().map(|(_, bytes)| bytes).sum();
     let large_log = large_log_mark(applied_entries);
     let snapshots = places_to_truncate(&start, applied, settings.catch_up_entries, large_log);
@@ -136,11 +139,13 @@ pub fn assemble(
     // often would never take a snapshot.
     let snapshot_index =
         applied.index.min(start.start.index.saturating_add(settings.catch_up_entries));
-    let recovered_index = start.entries.last().map_or(start.start.index, |entry| entry.index);
+    let recovered_index =
+        start.entries.last().map_or(start.before_entries().index, |entry| entry.index);
     shared.metrics.kvorum_raft_log_first_index.set(start.start.index as i64 + 1);
     let checkpoint_bytes =
         storage.size_uncompressed().map_err(|error| Fatal::new(error.to_string()))?;
     shared.published.checkpoint_bytes.send_replace(checkpoint_bytes);
+    let replay = Replay::take_from(&mut start);
     let node = Node::new(start).map_err(|error| Fatal::new(error.to_string()))?;
 
     let (to_log, log_tasks) = mpsc::channel();
@@ -175,6 +180,7 @@ pub fn assemble(
     Ok(Assembled {
         raft: RaftParts {
             node,
+            replay,
             mailbox,
             outbox,
             log: to_log.clone(),
@@ -240,6 +246,23 @@ pub fn assemble(
     })
 }
 
+/// Reads as many of the last entries as a running member keeps for members that are behind.
+fn read_for_followers(
+    start: &mut Start,
+    log: &dyn LogStore,
+    catch_up_entries: u64,
+) -> Result<(), LogError> {
+    let Start { unread, entries, configuration, hard_state, applied, .. } = start;
+    let after = hard_state.commit.max(*applied).saturating_sub(catch_up_entries);
+    let bytes_max =
+        raft::applied_bytes_max(configuration.voters.len() + configuration.learners.len());
+    let mut bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
+    log::read_last(log, unread, entries, |span: &Span| {
+        bytes += span.weight();
+        span.last.index > after && bytes <= bytes_max
+    })
+}
+
 /// Response headers of this member.
 fn header_source(shared: &Shared) -> crate::watch_hub::HeaderSource {
     let (identity, published) = (shared.identity, Arc::clone(&shared.published));
@@ -261,8 +284,8 @@ fn places_to_truncate(
     large_log: Option<Mark>,
 ) -> VecDeque<Mark> {
     let behind = applied.index.saturating_sub(catch_up_entries);
-    let entry = start.entries.iter().find(|entry| entry.index == behind);
-    let behind = entry.map(|entry| Mark { index: entry.index, term: entry.term });
+    let term = log::term_at(&start.unread, &start.entries, behind);
+    let behind = term.map(|term| Mark { index: behind, term });
     let checkpoint = (applied.index > start.start.index).then_some(applied);
     let mut places: Vec<Mark> = [behind, large_log, checkpoint].into_iter().flatten().collect();
     places.sort_by_key(|mark| mark.index);

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::timing::SyncTimes;
-use crate::log::{LogError, LogStore};
+use crate::log::{Entry, LogError, LogStore, Span};
 use crate::metrics::Metrics;
 use crate::raft::Append;
 
@@ -84,6 +84,11 @@ impl LogWriter {
         self.failure = result.as_ref().err().cloned();
         self.unproven_since = Some(Instant::now());
         result
+    }
+
+    /// Reads entries that were in the log at the start. Blocks.
+    pub(super) fn read(&self, span: &Span) -> Result<Vec<Entry>, LogError> {
+        self.log.read(span)
     }
 
     /// Adds entries, which are durable after the next [`LogWriter::sync`].

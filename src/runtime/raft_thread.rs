@@ -30,6 +30,7 @@
 //! too: see `slow_disk`.
 
 pub(crate) mod reads;
+mod replay;
 mod slow_disk;
 mod traces;
 
@@ -38,6 +39,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use self::reads::Reads;
+pub use self::replay::Replay;
 use self::slow_disk::SlowDisk;
 use self::traces::Traces;
 use super::log_writer::SharedLogWriter;
@@ -46,6 +48,7 @@ use super::messages::{
 };
 use super::shared::Shared;
 use crate::error::Error;
+use crate::log::LogError;
 use crate::net::snapshot::Arrived;
 use crate::pb::kvorumpb::Refusal;
 use crate::raft::{
@@ -73,6 +76,8 @@ pub trait Outbox: Send {
 pub struct RaftParts {
     /// The new node.
     pub node: Node,
+    /// The entries to apply before the node runs.
+    pub replay: Replay,
     /// The thread's mailbox.
     pub mailbox: Receiver<RaftInput>,
     /// Sends messages to other members.
@@ -138,6 +143,8 @@ pub(crate) enum RaftFailure {
     Raft(#[from] RaftError),
     #[error(transparent)]
     Peer(#[from] Malformed),
+    #[error(transparent)]
+    Log(#[from] LogError),
 }
 
 impl RaftThread {
@@ -178,6 +185,9 @@ impl RaftThread {
     }
 
     fn run_until_stopped(&mut self) -> Result<(), RaftFailure> {
+        if self.replay()? == Flow::Stop {
+            return Ok(());
+        }
         self.begin(Instant::now())?;
         loop {
             let patience = self.next_tick.saturating_duration_since(Instant::now());

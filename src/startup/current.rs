@@ -47,7 +47,7 @@ use std::path::Path;
 
 use super::directories::OnDisk;
 use super::error::{Lost, OpenError};
-use crate::log::{Entry, Log, LogError, Mark, REACHES_UNKNOWN};
+use crate::log::{Log, LogError, Mark, REACHES_UNKNOWN};
 use crate::pb::kvorumpb::CheckpointHead;
 use crate::snapshot::records::{self, RecoverError};
 use crate::storage::{DiskGenerations, SledStorage, StorageError};
@@ -151,7 +151,7 @@ fn joins(
     }
     let identity = records::identity(head);
     let applied = Mark { index: head.applied_index, term: head.applied_term };
-    let log = match Log::open(disk.log_options(identity, reaches)) {
+    let log = match Log::open_unread(disk.log_options(identity, reaches)) {
         Ok((_, log)) => log,
         Err(error @ (LogError::Damaged { .. } | LogError::Missing { .. })) => {
             tracing::warn!(
@@ -165,8 +165,7 @@ fn joins(
         Err(error) => return Err(error.into()),
     };
     disk.check_fit(&log, dir, identity, applied.index)?;
-    let is_last = |entry: &Entry| (entry.index, entry.term) == (applied.index, applied.term);
-    if log.start == applied || log.entries.iter().any(is_last) {
+    if log.term(applied.index) == Some(applied.term) {
         return Ok(true);
     }
     let problem = format!(

@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use prost::Message as _;
 
 use crate::files;
-use crate::log::{HardState, LogError, LogStore, Mark, Recovered};
+use crate::log::{Entry, HardState, LogError, LogStore, Recovered};
 use crate::pb::kvorumpb::{Command, MemberChange, command::Request, member_change::Change};
 use crate::raft::{self, RaftError, change_entry, is_change};
 use crate::state::StateMachine;
@@ -98,7 +98,7 @@ pub fn refuse_if_told(member_dir: &Path, member_id: u64) -> Result<(), ForceErro
 }
 
 /// Removes all members but this one, durably. `state` and `recovered` are the recovered state and
-/// log. The new log entries are also added to `recovered`.
+/// log, whose unread entries must be committed. The new log entries are also added to `recovered`.
 ///
 /// # Errors
 /// [`ForceError`]. Nothing has changed, unless writing to the log failed.
@@ -116,28 +116,28 @@ pub fn leave_alone(
     let committed = recovered.hard_state.commit.max(applied);
     let mut others: BTreeSet<u64> =
         state.members().records().iter().map(|member| member.id).collect();
-    let mut kept = recovered.entries.len();
-    for (position, entry) in recovered.entries.iter().enumerate() {
-        if entry.index <= applied || !is_change(entry) {
-            continue;
-        }
-        match change_of(&entry.context) {
-            Some(Change::Add(member)) => {
+    let mut logged = Vec::new();
+    for span in recovered.unread.iter().filter(|span| span.last.index > applied) {
+        logged.extend(log.read(span)?.iter().filter_map(member_change));
+    }
+    logged.extend(recovered.entries.iter().filter_map(member_change));
+    for (index, change) in logged.into_iter().filter(|(index, _)| *index > applied) {
+        match change {
+            Change::Add(member) => {
                 others.insert(member.id);
             }
-            Some(Change::Remove(id)) if id == this => {
-                if entry.index <= committed {
+            Change::Remove(id) if id == this => {
+                if index <= committed {
                     return Err(ForceError::Removed(this));
                 }
                 // This removal may or may not have been committed. Drop it and everything after it.
-                kept = position;
+                recovered.entries.retain(|entry| entry.index < index);
                 break;
             }
             _ => {}
         }
     }
     others.remove(&this);
-    recovered.entries.truncate(kept);
     // Raft needs a voter at all times, so promote this member first.
     let promote = (Change::Promote(this), raft::Change::Vote(this));
     let remove = |id: &u64| (Change::Remove(*id), raft::Change::Remove(*id));
@@ -146,9 +146,7 @@ pub fn leave_alone(
     if changes.is_empty() {
         return Ok(());
     }
-    let last = recovered.entries.last();
-    let mut place =
-        last.map_or(recovered.start, |last| Mark { index: last.index, term: last.term });
+    let mut place = recovered.last();
     place.term = place.term.max(recovered.hard_state.term);
     let mut entries = Vec::with_capacity(changes.len());
     for (change, of_raft) in changes {
@@ -173,6 +171,11 @@ pub fn leave_alone(
          start without --force-new-cluster from now on"
     );
     Ok(())
+}
+
+/// The index and the change of an entry that changes the members. It does not refer to the entry's memory.
+fn member_change(entry: &Entry) -> Option<(u64, Change)> {
+    Some((entry.index, change_of(&entry.context).filter(|_| is_change(entry))?))
 }
 
 /// The membership change in an entry; `None` if this version does not know it.

@@ -56,9 +56,9 @@ use super::force;
 use super::import;
 use super::stage;
 use crate::backup::marker;
-use crate::log::{HardState, Identity, Log, LogError, LogStore, Mark, Recovered};
+use crate::log::{self, HardState, Identity, Log, LogError, LogStore, Mark, Recovered};
 use crate::pb::kvorumpb::MembersResponse;
-use crate::raft::{Configuration, Start};
+use crate::raft::{APPLIED_BYTES_MAX_ALONE, Configuration, Start};
 use crate::snapshot::records;
 use crate::state::StateMachine;
 use crate::storage::{DiskGenerations, Generations, Storage};
@@ -291,12 +291,13 @@ impl OnDisk<'_> {
         let identity = identity(&state);
         // The log never had the entries of an installed snapshot.
         let reaches = if installed { 0 } else { applied };
-        let (mut log, mut recovered) = Log::open(self.log_options(identity, reaches))?;
+        let (mut log, mut recovered) = Log::open_unread(self.log_options(identity, reaches))?;
         let checkpoint = generations.counting().unwrap_or_else(|| self.member_dir.clone());
         self.check_fit(&recovered, &checkpoint, identity, applied)?;
         if installed {
             complete_install(&mut log, &mut recovered, state.applied())?;
         }
+        read_end(&log, &mut recovered, applied)?;
         if bootstrap.force_new_cluster {
             force::refuse_if_told(&self.member_dir, state.member_id())?;
             force::leave_alone(&state, &mut log, &mut recovered)?;
@@ -313,6 +314,17 @@ impl OnDisk<'_> {
             is_new: false,
         })
     }
+}
+
+/// Reads the entries that every member keeps in memory: those that may not be committed, and the last
+/// few. The others stay on disk until they are needed.
+fn read_end(log: &Log, recovered: &mut Recovered, applied: u64) -> Result<(), LogError> {
+    let committed = recovered.hard_state.commit.max(applied);
+    let mut bytes = 0;
+    log::read_last(log, &mut recovered.unread, &mut recovered.entries, |span| {
+        bytes += span.weight();
+        span.last.index > committed || bytes <= APPLIED_BYTES_MAX_ALONE
+    })
 }
 
 /// Refuses the data of a cluster with a later version than this member's, `own`. That version may
@@ -334,9 +346,7 @@ pub(crate) fn complete_install(
     recovered: &mut Recovered,
     applied: Mark,
 ) -> Result<(), LogError> {
-    let entry = recovered.entries.iter().find(|entry| entry.index == applied.index);
-    let has_entry = entry.is_some_and(|entry| entry.term == applied.term);
-    if recovered.start == applied || has_entry {
+    if recovered.term(applied.index) == Some(applied.term) {
         return Ok(());
     }
     let HardState { term, vote, .. } = recovered.hard_state;
@@ -354,6 +364,7 @@ pub(crate) fn complete_install(
     );
     recovered.start = applied;
     recovered.hard_state = hard_state;
+    recovered.unread.clear();
     recovered.entries.clear();
     Ok(())
 }
@@ -375,6 +386,7 @@ pub(crate) fn start(state: &StateMachine, recovered: Recovered) -> Start {
         seed: 0,
         hard_state: recovered.hard_state,
         start: recovered.start,
+        unread: recovered.unread,
         entries: recovered.entries,
         applied: state.applied().index,
         configuration: Configuration { voters, learners },

@@ -186,7 +186,7 @@ impl Damage {
             None => REACHES_UNKNOWN,
         };
         let open_log = |identity: Identity, reaches| {
-            let opened = Log::open(disk.log_options(identity, reaches));
+            let opened = Log::open_unread(disk.log_options(identity, reaches));
             opened.map(|(_, log)| log).map_err(|error| match error {
                 LogError::Damaged { .. } | LogError::Missing { .. } => {
                     both(error, identity.member_id)
@@ -291,7 +291,7 @@ impl Damage {
         if !state.members().records().iter().any(|member| member.id == member_id) {
             return Err(ReplaceError::NotAMember(member_id));
         }
-        if found.index <= self.log.hard_state.commit && self.term_at(found.index) != Some(term) {
+        if found.index <= self.log.hard_state.commit && self.log.term(found.index) != Some(term) {
             return Err(ReplaceError::OtherHistory(found));
         }
         Ok(self.put_in_place()?)
@@ -342,15 +342,6 @@ impl Damage {
             );
         }
         Ok(())
-    }
-
-    /// The term of the log's entry at `index`, if the log has it.
-    fn term_at(&self, index: u64) -> Option<u64> {
-        if index == self.log.start.index {
-            return Some(self.log.start.term);
-        }
-        let entry = self.log.entries.iter().find(|entry| entry.index == index);
-        entry.map(|entry| entry.term)
     }
 }
 

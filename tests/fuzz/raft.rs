@@ -45,6 +45,7 @@ impl Cluster {
                 seed,
                 hard_state: HardState::of_start(BOOTSTRAP),
                 start: BOOTSTRAP,
+                unread: vec![],
                 entries: vec![],
                 applied: 1,
                 configuration: configuration.clone(),

@@ -99,7 +99,7 @@ pub(super) async fn open(
         is_new,
         applied_index = state.applied().index,
         log_start = start.start.index,
-        log_entries = start.entries.len(),
+        log_entries = start.before_entries().index - start.start.index + start.entries.len() as u64,
         revision = state.store().revision(),
         heartbeat_interval = ?limits.heartbeat,
         election_timeout = ?limits.election_timeout,

@@ -1,5 +1,5 @@
 use super::*;
-use crate::log::{BOOTSTRAP, Entry, Identity, MemoryDisk, MemoryLog};
+use crate::log::{BOOTSTRAP, Identity, Mark, MemoryDisk, MemoryLog};
 use crate::pb::kvorumpb::MemberRecord;
 use crate::state::members::Members;
 

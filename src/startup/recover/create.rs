@@ -88,7 +88,7 @@ impl OnDisk<'_> {
         // If there is a checkpoint, a record that looks torn may have been acknowledged.
         let reaches = if checkpoint.is_some() { REACHES_UNKNOWN } else { 0 };
         // An existing log keeps its own identity.
-        let opened = Log::open(self.log_options(Identity::default(), reaches));
+        let opened = Log::open_unread(self.log_options(Identity::default(), reaches));
         match (checkpoint, opened) {
             (Some(checkpoint), Err(LogError::Damaged { .. })) => {
                 Err(self.current_missing(Lost::Current, &checkpoint))

@@ -1,0 +1,100 @@
+//! Where the entries of a log are in its segments.
+//!
+//! A start does not keep the entries that it checks. It keeps one [`Span`] for about every
+//! [`SPAN_BYTES`], and reads a span again when it needs its entries.
+
+use std::collections::VecDeque;
+
+use super::format::Record;
+use super::replay::Bounds;
+use super::{Entry, Mark};
+
+/// A span of this [weight](Span::weight) takes no further record.
+const SPAN_BYTES: usize = 1 << 20;
+/// The memory that an entry needs beside its bytes, approximately.
+const ENTRY_OVERHEAD_BYTES: usize = 256;
+
+/// Consecutive entries of one term, in consecutive records of one segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Span {
+    /// Index of the first entry.
+    pub first_index: u64,
+    /// The last entry.
+    pub last: Mark,
+    /// Size of the entries' data. It includes entries of the span that were removed from the log.
+    pub bytes: usize,
+    /// The sequence number of the segment.
+    pub(super) sequence: u64,
+    /// The offset of the first record. It may begin with earlier entries.
+    pub(super) offset: u64,
+}
+
+impl Span {
+    /// The memory for the entries after they are read, in bytes.
+    pub fn weight(&self) -> usize {
+        let count = usize::try_from(self.last.index - self.first_index + 1).unwrap_or(usize::MAX);
+        self.bytes.saturating_add(count.saturating_mul(ENTRY_OVERHEAD_BYTES))
+    }
+}
+
+/// The spans of the records that were read so far, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Spans {
+    spans: VecDeque<Span>,
+    /// Whether the next entries can continue the last span. They cannot if a part of it was replaced.
+    is_open: bool,
+}
+
+impl Spans {
+    /// Adds the record at `offset` in the segment `sequence`. The log has `bounds` after that record.
+    pub(super) fn add(&mut self, record: &Record, sequence: u64, offset: u64, bounds: &Bounds) {
+        if record.resets {
+            self.spans.clear();
+        }
+        let start = bounds.start.index;
+        while self.spans.front().is_some_and(|span| span.last.index <= start) {
+            self.spans.pop_front();
+        }
+        if let Some(span) = self.spans.front_mut() {
+            span.first_index = span.first_index.max(start + 1);
+        }
+        let Some(first) = record.entries.first() else { return };
+        self.remove_from(first.index);
+        self.is_open &= self
+            .spans
+            .back()
+            .is_some_and(|span| span.sequence == sequence && span.weight() < SPAN_BYTES);
+        for Entry { index, term, data, context, .. } in &record.entries {
+            let (last, bytes) = (Mark { index: *index, term: *term }, data.len() + context.len());
+            match self.spans.back_mut().filter(|span| self.is_open && span.last.term == *term) {
+                Some(span) => (span.last, span.bytes) = (last, span.bytes + bytes),
+                None => self.spans.push_back(Span {
+                    first_index: *index,
+                    last,
+                    bytes,
+                    sequence,
+                    offset,
+                }),
+            }
+            self.is_open = true;
+        }
+    }
+
+    /// Removes the entries from `index` on.
+    fn remove_from(&mut self, index: u64) {
+        while let Some(span) = self.spans.back_mut().filter(|span| span.last.index >= index) {
+            self.is_open = false;
+            if span.first_index < index {
+                span.last.index = index - 1;
+            } else {
+                self.spans.pop_back();
+            }
+        }
+    }
+
+    /// The spans of all entries of a log with these bounds; `None` if some entries are missing.
+    pub(super) fn complete(self, bounds: &Bounds) -> Option<Vec<Span>> {
+        let first = self.spans.front().map_or(bounds.next_index, |span| span.first_index);
+        (first <= bounds.start.index.saturating_add(1)).then(|| self.spans.into())
+    }
+}

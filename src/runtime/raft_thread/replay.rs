@@ -1,0 +1,133 @@
+//! Applies a long log in steps, before the member takes part in its cluster.
+//!
+//! ```text
+//! log ── a span ──▶ raft thread ── a step ──▶ apply thread ── delta ──▶ checkpoint thread
+//!                        ▲ waits until the step is applied, and the checkpoint is not behind
+//! ```
+//!
+//! So the memory of a start does not depend on how many committed entries the checkpoint lacks. The
+//! node treats these entries as applied from the beginning. Its configuration is right only after the
+//! last step. Until then it gets no tick and no message, and the other members see it as stopped.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::{Duration, Instant};
+
+use super::{RaftFailure, RaftThread};
+use crate::log::{Entry, Span};
+use crate::raft::Start;
+use crate::runtime::messages::{ApplyTask, Flow, RaftInput};
+use crate::runtime::space::STORE_BYTES_PER_BYTE;
+
+/// A step ends after this many bytes of entries. Less than this is applied without a replay.
+const STEP_BYTES: usize = 4 << 20;
+/// The next step waits while more than this is applied but not yet in the checkpoint, in bytes.
+const UNWRITTEN_BYTES_MAX: u64 = 8 << 20;
+/// While the next step waits for the checkpoint, the thread checks again after this time.
+const CHECKPOINT_POLL: Duration = Duration::from_millis(2);
+
+/// The committed entries that are yet to be applied.
+#[derive(Debug, Default)]
+pub struct Replay {
+    /// The last index that was passed on.
+    after: u64,
+    /// The entries of the span that was read last.
+    read: VecDeque<Entry>,
+    /// The entries after them that are only on disk.
+    unread: VecDeque<Span>,
+    /// The entries after those, which the node has too.
+    cached: VecDeque<Entry>,
+}
+
+impl Replay {
+    /// Takes the committed entries that are not applied, unless they are few. `start` then counts them as
+    /// applied.
+    pub fn take_from(start: &mut Start) -> Replay {
+        let (after, commit) = (start.applied, start.hard_state.commit);
+        let unread: VecDeque<Span> =
+            start.unread.iter().filter(|span| span.last.index > after).copied().collect();
+        let cached =
+            start.entries.iter().filter(|entry| entry.index > after && entry.index <= commit);
+        if unread.is_empty() && cached.clone().map(size_bytes).sum::<usize>() < STEP_BYTES {
+            return Replay::default();
+        }
+        start.applied = commit;
+        Replay { after, read: VecDeque::new(), unread, cached: cached.cloned().collect() }
+    }
+}
+
+impl RaftThread {
+    /// Returns when all entries of the replay are applied, or when the thread is told to stop. Blocks.
+    pub(super) fn replay(&mut self) -> Result<Flow, RaftFailure> {
+        let mut replay = std::mem::take(&mut self.parts.replay);
+        let mut connected = BTreeSet::new();
+        let mut step = self.next_step(&mut replay)?;
+        while let Some(last) = step.last().map(|entry| entry.index) {
+            step.iter().try_for_each(|entry| self.parts.node.note_change(entry))?;
+            self.parts.shared.published.set_committed(last);
+            self.parts.shared.metrics.server_proposals_committed_total.set(last as i64);
+            let _ = self.parts.apply.send(ApplyTask::Entries(step));
+            step = self.next_step(&mut replay)?;
+            if self.wait_for_step(last, &mut connected)? == Flow::Stop {
+                return Ok(Flow::Stop);
+            }
+            self.next_tick = Instant::now() + self.parts.tick;
+        }
+        connected.into_iter().try_for_each(|id| self.parts.node.peer_connected(id))?;
+        Ok(Flow::GoOn)
+    }
+
+    /// The entries of the next step; none after the last step.
+    fn next_step(&self, replay: &mut Replay) -> Result<Vec<Entry>, RaftFailure> {
+        let (mut step, mut bytes) = (Vec::new(), 0);
+        while bytes < STEP_BYTES {
+            if replay.read.is_empty()
+                && let Some(span) = replay.unread.pop_front()
+            {
+                replay.read = self.parts.writer.lock().read(&span)?.into();
+            }
+            let Some(entry) = replay.read.pop_front().or_else(|| replay.cached.pop_front()) else {
+                break;
+            };
+            if entry.index > replay.after {
+                replay.after = entry.index;
+                bytes += size_bytes(&entry);
+                step.push(entry);
+            }
+        }
+        Ok(step)
+    }
+
+    /// Waits until the entry at `last` is applied and the checkpoint is not behind. Adds the members that
+    /// become reachable to `connected`.
+    fn wait_for_step(
+        &mut self,
+        last: u64,
+        connected: &mut BTreeSet<u64>,
+    ) -> Result<Flow, RaftFailure> {
+        let mut is_applied = false;
+        while !is_applied || self.is_checkpoint_behind() {
+            match self.parts.mailbox.recv_timeout(CHECKPOINT_POLL) {
+                Ok(RaftInput::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(Flow::Stop),
+                Ok(RaftInput::Applied(index)) => is_applied = index >= last,
+                Ok(RaftInput::Connected(id)) => drop(connected.insert(id)),
+                // The sender repeats them.
+                Ok(RaftInput::Message(_) | RaftInput::Snapshot(_))
+                | Err(RecvTimeoutError::Timeout) => {}
+                Ok(input) => self.take(input, Instant::now())?,
+            }
+        }
+        Ok(Flow::GoOn)
+    }
+
+    /// A checkpoint on a full disk may not catch up before clients have deleted data, so the replay does
+    /// not wait for it.
+    fn is_checkpoint_behind(&self) -> bool {
+        let shortage = &self.parts.shared.shortage;
+        shortage.owed_bytes() > UNWRITTEN_BYTES_MAX * STORE_BYTES_PER_BYTE && !shortage.is_present()
+    }
+}
+
+fn size_bytes(entry: &Entry) -> usize {
+    size_of::<Entry>() + entry.data.len() + entry.context.len()
+}
