@@ -101,6 +101,7 @@ mod faulty;
 mod format;
 mod guard;
 mod memory;
+mod open_segments;
 mod recover;
 mod replay;
 mod spans;
@@ -121,6 +122,7 @@ pub use disk::Log;
 #[cfg(test)]
 pub use faulty::{Fault, FaultyLog};
 pub use memory::{MemoryDisk, MemoryLog};
+pub use open_segments::{OpenSegment, OpenSegments};
 pub use spans::Span;
 pub use with_faults::LogWithFaults;
 
@@ -326,6 +328,11 @@ pub trait LogStore: Send {
     /// Reads the entries of a span of [`Recovered::unread`], which must still be in the log. Blocks.
     fn read(&self, span: &Span) -> Result<Vec<Entry>, LogError> {
         Err(LogError::Misuse(format!("entry {} is not on disk", span.first_index)))
+    }
+
+    /// The list of the log's files, which the log keeps up to date. Empty if it is not on disk.
+    fn open_segments(&self) -> OpenSegments {
+        OpenSegments::default()
     }
 
     /// Writes proof that the last sync succeeded, if there is none yet. The proof distinguishes

@@ -95,6 +95,11 @@ impl Listing {
     }
 }
 
+/// The name of a file until it is complete. `name` begins with `segment-` or `spare-`.
+pub(super) fn temporary_name(name: &str) -> String {
+    format!("{name}.filling")
+}
+
 impl Directory {
     /// Creates the directory if necessary, and locks it.
     pub(super) fn open(path: &Path, fsync: bool) -> Result<Directory, LogError> {
@@ -134,7 +139,7 @@ impl Directory {
     }
 
     pub(super) fn temporary(&self, name: &str) -> PathBuf {
-        self.path.join(format!("{name}.filling"))
+        self.path.join(temporary_name(name))
     }
 
     /// Creates an empty file. An existing one is truncated.

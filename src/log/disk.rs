@@ -17,8 +17,8 @@ use super::recover::{self, Found, FoundSegment};
 use super::replay::Bounds;
 use super::spares::Spares;
 use super::{
-    AppendReceipt, Entry, HardState, Identity, LogError, LogStore, Mark, Options, Recovered, Span,
-    SyncStats, read_last,
+    AppendReceipt, Entry, HardState, Identity, LogError, LogStore, Mark, OpenSegment, OpenSegments,
+    Options, Recovered, Span, SyncStats, read_last,
 };
 use crate::disk_space::DiskSpace;
 
@@ -49,6 +49,7 @@ pub struct Log {
     /// Older segments that are no longer written to, oldest first.
     sealed: VecDeque<Sealed>,
     poison: Option<LogError>,
+    open_segments: OpenSegments,
     // Fields are dropped in this order: the thread must stop before the lock is released.
     pub(super) spares: Spares,
     pub(super) dir: Arc<Directory>,
@@ -76,8 +77,7 @@ pub(super) struct Segment {
 
 #[derive(Debug)]
 struct Sealed {
-    path: PathBuf,
-    file: Arc<File>,
+    open: OpenSegment,
     sequence: u64,
     last_index: u64,
 }
@@ -126,8 +126,7 @@ impl Log {
         let mut sealed: VecDeque<Sealed> = segments
             .into_iter()
             .map(|s| Sealed {
-                path: s.path,
-                file: Arc::new(s.file),
+                open: OpenSegment { path: s.path, file: Arc::new(s.file), bytes: s.file_bytes },
                 sequence: s.header.sequence,
                 last_index: s.last_index,
             })
@@ -144,9 +143,11 @@ impl Log {
             current,
             sealed,
             poison: None,
+            open_segments: OpenSegments::default(),
             spares,
             dir,
         };
+        log.publish_segments();
         let Bounds { hard_state, start, .. } = bounds;
         Ok((
             log,
@@ -160,7 +161,7 @@ impl Log {
     /// The oldest segment is first, and each new name is durable before the next. So a version that knows
     /// only the old extension finds the end of the log or nothing, and never a log without its end.
     pub fn rename_old_segments(&mut self) -> Result<(), LogError> {
-        let sealed = self.sealed.iter_mut().map(|sealed| &mut sealed.path);
+        let sealed = self.sealed.iter_mut().map(|sealed| &mut sealed.open.path);
         for path in sealed.chain([&mut self.current.path]) {
             let numbers = path.file_name().and_then(|name| segment_numbers(name.to_str()?));
             let new = numbers.map(|(sequence, index)| self.dir.segment(sequence, index));
@@ -170,6 +171,7 @@ impl Log {
             self.dir.step(Step::SegmentNamed);
             self.dir.sync()?;
         }
+        self.publish_segments();
         Ok(())
     }
 
@@ -197,6 +199,17 @@ impl Log {
 
     fn check(&self) -> Result<(), LogError> {
         self.poison.clone().map_or(Ok(()), Err)
+    }
+
+    fn publish_segments(&self) {
+        let sealed = self.sealed.iter().map(|sealed| sealed.open.clone());
+        *self.open_segments.lock() = sealed.chain([self.current.open()]).collect();
+    }
+
+    /// Recycles segments that were removed from `sealed`.
+    fn retire(&self, segments: Vec<PathBuf>) {
+        self.publish_segments();
+        self.spares.retire(segments);
     }
 
     /// Adds a record to the batch.
@@ -287,13 +300,13 @@ impl Log {
         )?;
         let next = Segment::new(next, self.dir.fsync());
         let before = std::mem::replace(&mut self.current, next);
-        let Segment { path, file, sequence, salt, end: offset, last_index, .. } = before;
+        let Segment { ref path, ref file, sequence, salt, end: offset, last_index, .. } = before;
+        self.sealed.push_back(Sealed { open: before.open(), sequence, last_index });
+        self.publish_segments();
         // From now on, the log is incomplete without the next segment.
         file.write_all_at(&continuation(Place { salt, sequence, offset }), offset)
-            .map_err(|e| LogError::io("write", &path, e))?;
-        self.dir.sync_file(&file, &path)?;
-        self.sealed.push_back(Sealed { path, file, sequence, last_index });
-        Ok(())
+            .map_err(|e| LogError::io("write", path, e))?;
+        self.dir.sync_file(file, path)
     }
 }
 
@@ -323,7 +336,8 @@ impl LogStore for Log {
         if self.appended.check_truncate(to)? {
             self.push(None, Some(to), false, &[])?;
             self.write(true)?;
-            self.spares.retire(drain_below(&mut self.sealed, to.index));
+            let segments = drain_below(&mut self.sealed, to.index);
+            self.retire(segments);
         }
         Ok(())
     }
@@ -334,17 +348,25 @@ impl LogStore for Log {
         self.push(Some(hard_state), Some(start), true, &[])?;
         self.write(true)?;
         self.current.last_index = 0;
-        self.spares.retire(self.sealed.drain(..).map(|segment| segment.path));
+        let segments = drain_below(&mut self.sealed, u64::MAX);
+        self.retire(segments);
         Ok(())
     }
 
     fn read(&self, span: &Span) -> Result<Vec<Entry>, LogError> {
         let Segment { path, file, sequence, .. } = &self.current;
-        let sealed = self.sealed.iter().map(|sealed| (sealed.sequence, &sealed.path, &sealed.file));
+        let sealed = self
+            .sealed
+            .iter()
+            .map(|sealed| (sealed.sequence, &sealed.open.path, &sealed.open.file));
         match sealed.chain([(*sequence, path, file)]).find(|(of, ..)| *of == span.sequence) {
             Some((_, path, file)) => recover::read_span(path, file, span),
             None => Err(LogError::Misuse(format!("entry {} was removed", span.first_index))),
         }
+    }
+
+    fn open_segments(&self) -> OpenSegments {
+        Arc::clone(&self.open_segments)
     }
 
     fn attest(&mut self) -> Result<(), LogError> {
@@ -370,6 +392,10 @@ impl LogStore for Log {
 }
 
 impl Segment {
+    fn open(&self) -> OpenSegment {
+        OpenSegment { path: self.path.clone(), file: Arc::clone(&self.file), bytes: self.capacity }
+    }
+
     fn new(found: FoundSegment, fsync: bool) -> Segment {
         Segment {
             path: found.path,
@@ -413,7 +439,7 @@ fn run_start(segments: &[(u64, u64, PathBuf)]) -> usize {
 /// Removes the oldest segments that contain no entry after `index`.
 fn drain_below(sealed: &mut VecDeque<Sealed>, index: u64) -> Vec<PathBuf> {
     let count = sealed.iter().take_while(|segment| segment.last_index <= index).count();
-    sealed.drain(..count).map(|segment| segment.path).collect()
+    sealed.drain(..count).map(|segment| segment.open.path).collect()
 }
 
 /// A random salt, which no other segment uses.

@@ -1072,14 +1072,15 @@ fn a_roll_that_fails_poisons() {
     log.append(&entries(1, 1, 1, 3000), None).unwrap();
     log.sync().unwrap();
     assert_eq!(log.spares.settle(), 1);
-    for spare in names(dir.path(), "spare") {
-        fs::remove_file(spare).unwrap();
-    }
+    let spare = names(dir.path(), "spare").remove(0);
+    fs::remove_file(&spare).unwrap();
+    fs::create_dir(&spare).unwrap();
     log.append(&entries(2, 1, 1, 3000), None).unwrap();
     let error = log.sync().unwrap_err().to_string();
     assert!(error.contains("spare"), "{error}");
     assert_eq!(log.sync().unwrap_err().to_string(), error);
     drop(log);
+    fs::remove_dir(&spare).unwrap();
     assert_eq!(open(dir.path()).1.entries, entries(1, 1, 1, 3000));
 }
 

@@ -38,12 +38,14 @@ impl Fatal {
 #[derive(Debug, Clone)]
 pub struct Fault {
     first: Arc<OnceLock<Fatal>>,
+    /// Takes the place of `first`: see [`Fault::raise_cause`].
+    cause: Arc<OnceLock<Fatal>>,
     raised: watch::Sender<bool>,
 }
 
 impl Default for Fault {
     fn default() -> Fault {
-        Fault { first: Arc::default(), raised: watch::Sender::new(false) }
+        Fault { first: Arc::default(), cause: Arc::default(), raised: watch::Sender::new(false) }
     }
 }
 
@@ -61,6 +63,12 @@ impl Fault {
         }
     }
 
+    /// Like [`Fault::raise`], for an error that may have caused an earlier one. It takes its place.
+    pub fn raise_cause(&self, who: &str, error: impl std::fmt::Display) {
+        self.cause.get_or_init(|| Fatal::new(format!("{who}: {error}")));
+        self.raise(who, error);
+    }
+
     /// Reports that this member was removed from its cluster, which is not an error.
     pub fn raise_removal(&self) {
         let fatal = Fatal { text: Arc::from(REMOVED), is_removal: true };
@@ -72,7 +80,7 @@ impl Fault {
 
     /// The reported error, if there is one.
     pub fn get(&self) -> Option<Fatal> {
-        self.first.get().cloned()
+        self.cause.get().or(self.first.get()).cloned()
     }
 
     /// Waits for the first report. Dropping the future has no effect.

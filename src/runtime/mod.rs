@@ -23,7 +23,8 @@
 //! the log itself, under the lock of the [`log_writer`].
 //!
 //! Threads are stopped in this order: raft, then log and apply, then checkpoint. A thread reports a
-//! fatal error to [`fault`], which stops the server.
+//! fatal error to [`fault`], which stops the server. [`file_watch`] stops it when another program
+//! removes or changes its files.
 
 pub mod apply_thread;
 pub mod assemble;
@@ -31,6 +32,7 @@ pub mod auto_compact;
 pub mod boot_clock;
 pub mod checkpoint_thread;
 pub mod fault;
+pub mod file_watch;
 pub mod forwarder;
 pub mod gauges;
 pub mod lease_duty;

@@ -10,6 +10,7 @@ mod settings;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -36,6 +37,7 @@ use crate::runtime::assemble::{Durable, Network, assemble};
 use crate::runtime::auto_compact;
 use crate::runtime::boot_clock::BootClock;
 use crate::runtime::fault::Fault;
+use crate::runtime::file_watch::FileWatch;
 use crate::runtime::forwarder::PeerForwarder;
 use crate::runtime::gauges::Gauges;
 use crate::runtime::membership_watch::MembershipWatch;
@@ -86,6 +88,7 @@ impl Member {
             data::open(config, place.clone(), found, &limits, &connector, listeners).await?;
         let Recovery { state, start, log, storage, generations, .. } = recovery;
         let recovered_commit = start.hard_state.commit;
+        let segments = log.open_segments();
         let log = match faults {
             None => log,
             Some(faults) => Box::new(LogWithFaults::new(log, faults)),
@@ -176,16 +179,35 @@ impl Member {
 
         let (checkpoint, log) = (assembled.checkpoint, assembled.log);
         let (apply, raft) = (assembled.apply, RaftThread::new(assembled.raft, Instant::now()));
+        let file_watch = place
+            .member_dir()
+            .map(|dir| FileWatch::new(&dir, segments, shared.clone(), to_raft.clone()));
+        // The channel is disconnected when these three threads have ended.
+        let (runs, running) = mpsc::channel();
+        let spawn_front = |name, run: Box<dyn FnOnce() + Send>| {
+            let runs = runs.clone();
+            spawn(name, &shared.fault, move || {
+                let _runs = runs;
+                run();
+            })
+        };
+        let is_dropped = Arc::<AtomicBool>::default();
         let threads = Threads {
             raft: to_raft.clone(),
             checkpoint: assembled.to_checkpoint,
             waiters: Arc::clone(&shared.waiters),
             checkpointer: spawn("checkpoint", &shared.fault, move || checkpoint.run())?,
             front: [
-                spawn("log", &shared.fault, move || log.run())?,
-                spawn("apply", &shared.fault, move || apply.run())?,
-                spawn("raft", &shared.fault, move || raft.run())?,
+                spawn_front("log", Box::new(move || log.run()))?,
+                spawn_front("apply", Box::new(move || apply.run()))?,
+                spawn_front("raft", Box::new(move || raft.run()))?,
             ],
+            is_dropped: Arc::clone(&is_dropped),
+            file_watch: file_watch
+                .map(|watch| {
+                    spawn("files", &shared.fault, move || watch.run(&running, &is_dropped))
+                })
+                .transpose()?,
         };
 
         let mut tasks = vec![

@@ -8,6 +8,7 @@
 //! thread is a fatal error.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread::JoinHandle as ThreadHandle;
 
@@ -95,11 +96,16 @@ pub(super) struct Threads {
     /// The raft, log and apply threads. The raft thread stops the other two.
     pub(super) front: [ThreadHandle<()>; 3],
     pub(super) checkpointer: ThreadHandle<()>,
+    /// Ends after the `front` threads, with a last check. `None` if the data is in memory.
+    pub(super) file_watch: Option<ThreadHandle<()>>,
+    /// Tells that thread that nobody waits for it.
+    pub(super) is_dropped: Arc<AtomicBool>,
 }
 
 impl Threads {
     /// Tells the threads to stop. An error means that a thread has already ended.
     fn tell(&self) {
+        self.is_dropped.store(true, Ordering::Release);
         let _ = self.raft.send(RaftInput::Stop);
         let _ = self.checkpoint.send(CheckpointTask::Stop);
     }
@@ -113,6 +119,8 @@ impl Threads {
             let _ = thread.join();
         }
         self.waiters.fail_all(&Error::Stopped);
+        // While the checkpoint is open, no other member can start on these files.
+        let _ = self.file_watch.map(ThreadHandle::join);
         let _ = self.checkpoint.send(CheckpointTask::Stop);
         let _ = self.checkpointer.join();
     }

@@ -13,6 +13,9 @@
 //!
 //! This command writes `format-2` with the current version. [`fill`] writes the content and must
 //! never change. A version with a new format adds a directory with the same content.
+//!
+//! `format-2-users` was written by the program of commit `2844bf6` and `etcdctl`. It has authentication,
+//! users, roles and a compressed value. One user and one key are only in its log.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +26,7 @@ use kvorum::{Config, Server, StartError};
 use prost::Message as _;
 
 use crate::common::wait::until;
-use crate::rig::{checkpoint, config, everything, put, soon};
+use crate::rig::{checkpoint, config, everything, files_below, put, soon};
 
 const MANIFEST: &str = "MANIFEST";
 /// All that were released.
@@ -170,7 +173,34 @@ async fn directories_of_released_formats_are_opened() {
             until("the conversion", has_index).await;
             assert_filled(&server, &what).await;
             soon(&what, server.shutdown()).await.unwrap();
+            let is_old = |path: &PathBuf| path.extension().is_some_and(|end| end == "log");
+            assert!(!files_below(&data_dir).iter().any(is_old), "{what}");
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn users_and_roles_of_a_released_format_are_kept() {
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = dir.path().join("data");
+    unpack(&released().join("format-2-users"), &data_dir);
+    for _life in 0..2 {
+        let server = soon("a start", Server::start(config(&data_dir))).await.expect("it opens");
+        let (engine, client) = (server.engine(), server.client());
+        assert!(engine.auth_status().enabled);
+        for name in ["root", "alice", "bob"] {
+            let (name, password) = (name.to_owned(), format!("{name}'s password"));
+            engine.authenticate(pb::AuthenticateRequest { name, password }).await.unwrap();
+        }
+        let alice = engine.user_get(pb::AuthUserGetRequest { name: "alice".into() }).await;
+        assert_eq!(alice.unwrap().roles, ["reader"]);
+        let reader = engine.role_get(pb::AuthRoleGetRequest { role: "reader".into() }).await;
+        let [permission] = &reader.unwrap().perm[..] else { panic!("not one permission") };
+        assert_eq!((&permission.key[..], &permission.range_end[..]), (&b"app/"[..], &b"app0"[..]));
+        let found = client.get_prefix("app/").await.unwrap().kvs;
+        let values: Vec<&[u8]> = found.iter().map(|kv| &kv.value[..]).collect();
+        assert_eq!(values, ["compressed ".repeat(1000).as_bytes(), b"only in the log"]);
+        soon("a shutdown", server.shutdown()).await.unwrap();
     }
 }
 

@@ -10,6 +10,8 @@
 //! * [`etcds`]: an etcd that is started there by mistake exits and changes nothing.
 //! * [`first_start`]: a failed first start changes nothing.
 //! * [`formats`]: opens directories of released versions, which are in this repository.
+//! * [`lost_files`]: other programs remove, replace or truncate the files of a running member.
+//! * [`long_log`]: a start applies a long log with little memory.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "this is test code")]
 #![allow(clippy::indexing_slicing, clippy::print_stderr, reason = "this is test code")]
@@ -21,6 +23,8 @@ mod current;
 mod etcds;
 mod first_start;
 mod formats;
+mod long_log;
+mod lost_files;
 mod mutated;
 mod repair;
 mod rig;

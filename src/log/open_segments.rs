@@ -1,0 +1,46 @@
+//! The segment files that a log has open, for a thread that checks them.
+//!
+//! A segment is in the list from the time it has its name until before it is recycled. The log changes
+//! the list only then, so a write does not wait for it.
+
+use std::fs::{self, File};
+use std::io::{self, Seek as _};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::dir::temporary_name;
+use crate::files;
+
+/// The segments of a log, oldest first. Their files stay open after the log is dropped.
+pub type OpenSegments = Arc<Mutex<Vec<OpenSegment>>>;
+
+/// A segment file.
+#[derive(Debug, Clone)]
+pub struct OpenSegment {
+    /// The name that the log gave it.
+    pub path: PathBuf,
+    /// The file, even if it has lost that name.
+    pub file: Arc<File>,
+    /// A size that the file has had. The log never makes it shorter.
+    pub bytes: u64,
+}
+
+impl OpenSegment {
+    /// Durably writes a copy of the file under its name, after another program has removed it. The log
+    /// must not be written any more. Blocks.
+    pub fn put_back(&self) -> io::Result<()> {
+        let temporary = self.path.with_file_name(temporary_name("segment-copy"));
+        let mut source = self.file.as_ref();
+        let copied = files::create(&temporary).and_then(|mut copy| {
+            source.rewind()?;
+            io::copy(&mut source, &mut copy)?;
+            copy.sync_all()?;
+            fs::rename(&temporary, &self.path)
+        });
+        // If it cannot be removed, the next start does that.
+        copied.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+        files::sync_parent(&self.path)
+    }
+}

@@ -1,0 +1,224 @@
+//! Compares the files of a member with what they were at the last check.
+//!
+//! | File | The member's own changes |
+//! |---|---|
+//! | the member's directory, the log's directory | none |
+//! | segments of the log | they grow, and leave the [list](OpenSegments) before they are recycled |
+//! | `CURRENT` | it names a later checkpoint before the old one is removed |
+//! | the checkpoint's `conf` and `synced` | they do not get shorter |
+//! | the checkpoint's `db` | sled cuts off free segments, but never the first one |
+//! | the checkpoint's version file | it grows. What a crash or a full disk left at its end is cut off |
+//!
+//! A start needs no other file, so none is checked.
+//!
+//! A write after a truncation gives a file its length again, with zeros in between. So a check also reads
+//! a few bytes that were not zero before.
+//!
+//! File numbers are compared only for files that the member has open: FUSE may renumber the others. Link
+//! counts are not used, because FUSE and NFS rename an open file instead of removing it. An I/O error
+//! other than a missing file proves no loss, and is ignored.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use crate::log::{OpenSegment, OpenSegments};
+use crate::storage::DiskGenerations;
+
+/// The number of bytes that a check reads from a file.
+const PROBE_BYTES: u64 = 64;
+/// An index without a record is not larger than this.
+const EMPTY_INDEX_BYTES_MAX: u64 = 32;
+/// sled's file may get shorter, but not shorter than this, which is less than its first segment.
+const SLED_BYTES_KEPT: u64 = 1 << 20;
+
+/// What another program did to a file or directory.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Loss {
+    #[error("{} was removed or moved", .0.display())]
+    Removed(PathBuf),
+    #[error("{} was replaced", .0.display())]
+    Replaced(PathBuf),
+    #[error("{} was truncated", .0.display())]
+    Truncated(PathBuf),
+}
+
+/// What a file must be at the next check.
+#[derive(Debug, Clone, Copy, Default)]
+struct Expected {
+    /// The numbers of the device and the file.
+    id: Option<(u64, u64)>,
+    bytes_min: u64,
+    /// The offset of bytes that are not all zero.
+    probe: Option<u64>,
+}
+
+/// The files of a member.
+pub(super) struct Files {
+    pub(super) member_dir: PathBuf,
+    pub(super) segments: OpenSegments,
+    /// The content of `CURRENT`; empty before the first check.
+    current: String,
+    expected: BTreeMap<PathBuf, Expected>,
+    /// The revision and the size of the version file at the start, until the member writes to that file.
+    /// Its first write cuts off what a crash has left.
+    at_start: Option<(i64, u64)>,
+}
+
+impl Files {
+    pub(super) fn new(member_dir: &Path, segments: OpenSegments) -> Files {
+        let member_dir = member_dir.to_owned();
+        Files {
+            member_dir,
+            segments,
+            current: String::new(),
+            expected: BTreeMap::new(),
+            at_start: None,
+        }
+    }
+
+    /// The directory of the log.
+    pub(super) fn log_dir(&self) -> Option<PathBuf> {
+        Some(self.segments.lock().first()?.path.parent()?.to_owned())
+    }
+
+    /// Returns all losses, directories first. A change that the member makes meanwhile can look like one.
+    /// `is_full`: the checkpoint may be closed and written again, because its disk is full.
+    pub(super) fn check(&mut self, revision: &dyn Fn() -> i64, is_full: bool) -> Vec<Loss> {
+        let mut before = std::mem::take(&mut self.expected);
+        let mut losses = Vec::new();
+        let is_first = self.current.is_empty();
+        let current = self.check_current();
+        let log_dir = self.log_dir();
+        let Files { member_dir, segments, expected, at_start, .. } = self;
+        let mut check = |path: &Path, check: &mut dyn FnMut(&mut Expected) -> Outcome| {
+            let mut of_file = before.remove(path).unwrap_or_default();
+            losses.extend(loss_of(path, check(&mut of_file)));
+            expected.insert(path.to_owned(), of_file);
+        };
+        for dir in std::iter::once(&*member_dir).chain(&log_dir) {
+            check(dir, &mut |expected| expected.check_id(&fs::metadata(dir)?));
+        }
+        let segments = segments.lock().clone();
+        for segment in &segments {
+            check(&segment.path, &mut |expected| expected.check_segment(segment));
+        }
+        let dir = member_dir.join(self.current.lines().next().unwrap_or_default());
+        for (name, bytes_max) in [("db", SLED_BYTES_KEPT), ("synced", u64::MAX), ("conf", u64::MAX)]
+        {
+            let path = dir.join(name);
+            check(&path, &mut |expected| {
+                let (file, metadata) = open(&path)?;
+                expected.id.take_if(|_| is_full || name == "conf");
+                expected.check_id(&metadata)?;
+                expected.check_content(&file, metadata.len().min(bytes_max), 0)
+            });
+        }
+        let path = dir.join("frozen");
+        check(&path, &mut |expected| {
+            // The file is created for the first version, before the index has a record.
+            let has_index = fs::metadata(dir.join("index"))
+                .is_ok_and(|index| index.len() > EMPTY_INDEX_BYTES_MAX);
+            if expected.id.is_none() && !has_index && !path.exists() {
+                return Ok(());
+            }
+            let (file, metadata) = open(&path)?;
+            expected.check_id(&metadata)?;
+            let bytes = metadata.len();
+            if is_first {
+                *at_start = Some((revision(), bytes));
+            }
+            if is_full || at_start.is_some_and(|(at, _)| revision() > at) {
+                at_start.take_if(|(at, start_bytes)| revision() > *at && *start_bytes != bytes);
+                (expected.bytes_min, expected.probe) =
+                    (expected.bytes_min.min(1), expected.probe.map(|_| 0));
+                return expected.check_content(&file, bytes.min(1), 0);
+            }
+            expected.check_content(&file, bytes, bytes.saturating_sub(PROBE_BYTES))
+        });
+        losses.extend(loss_of(&DiskGenerations::current(member_dir), current));
+        losses
+    }
+
+    /// Follows `CURRENT` to a later checkpoint.
+    fn check_current(&mut self) -> Outcome {
+        let text = fs::read(DiskGenerations::current(&self.member_dir))?;
+        let text = String::from_utf8_lossy(&text);
+        let number = |text: &str| text.lines().next()?.strip_prefix("ckpt-")?.parse::<u64>().ok();
+        if number(&text) > number(&self.current) {
+            self.current = text.into_owned();
+            self.at_start = None;
+        } else if text != self.current {
+            return Err(Failure::Lost(Loss::Replaced));
+        }
+        Ok(())
+    }
+}
+
+type Outcome = Result<(), Failure>;
+
+/// Why the check of a file did not succeed.
+enum Failure {
+    Lost(fn(PathBuf) -> Loss),
+    Unknown,
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Failure {
+        match error.kind() {
+            ErrorKind::NotFound | ErrorKind::NotADirectory => Failure::Lost(Loss::Removed),
+            _ => Failure::Unknown,
+        }
+    }
+}
+
+fn loss_of(path: &Path, outcome: Outcome) -> Option<Loss> {
+    let Err(Failure::Lost(loss)) = outcome else { return None };
+    Some(loss(path.to_owned()))
+}
+
+fn open(path: &Path) -> io::Result<(File, Metadata)> {
+    let file = File::open(path)?;
+    let metadata = file.metadata()?;
+    Ok((file, metadata))
+}
+
+impl Expected {
+    fn check_id(&mut self, metadata: &Metadata) -> Outcome {
+        let id = (metadata.dev(), metadata.ino());
+        if *self.id.get_or_insert(id) == id { Ok(()) } else { Err(Failure::Lost(Loss::Replaced)) }
+    }
+
+    /// Checks a file that has at least `bytes`. The next check expects them, and reads at `probe`.
+    fn check_content(&mut self, file: &File, bytes: u64, probe: u64) -> Outcome {
+        let has_data = |offset| -> io::Result<bool> {
+            let mut read = [0; PROBE_BYTES as usize];
+            file.read_at(&mut read, offset)?;
+            Ok(read.iter().any(|byte| *byte != 0))
+        };
+        if bytes < self.bytes_min || !self.probe.map_or(Ok(true), has_data)? {
+            return Err(Failure::Lost(Loss::Truncated));
+        }
+        self.bytes_min = bytes;
+        if self.probe != Some(probe) && has_data(probe)? {
+            self.probe = Some(probe);
+        }
+        Ok(())
+    }
+
+    /// The content is checked first, so a segment that counts as removed is still complete.
+    fn check_segment(&mut self, segment: &OpenSegment) -> Outcome {
+        // FUSE may not tell the size of a file that was removed.
+        if let Ok(open) = segment.file.metadata() {
+            (self.bytes_min, self.probe) = (self.bytes_min.max(segment.bytes), Some(0));
+            self.id = Some((open.dev(), open.ino()));
+            self.check_content(&segment.file, open.len(), 0)?;
+        }
+        self.check_id(&fs::metadata(&segment.path)?)
+    }
+}
+
+#[cfg(test)]
+mod tests;

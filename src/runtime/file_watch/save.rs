@@ -1,0 +1,92 @@
+//! Saves the data of a member that has lost files. Its raft, log and apply threads have ended.
+//!
+//! If only segments of the log were removed, they are still open, and are written again. The member then
+//! starts as usual, with its votes. In all other cases the state is written to a snapshot file. Nothing
+//! is overwritten, and no directory is created: an operator may have removed or replaced it on purpose.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use tokio::sync::Semaphore;
+
+use super::check::{Files, Loss};
+use crate::advice::re_add;
+use crate::files;
+use crate::log::OpenSegment;
+use crate::runtime::shared::Shared;
+use crate::snapshot::save::Save;
+
+/// Returns the sentences that say what was saved, and what the operator does next. Blocks.
+pub(super) fn save(files: &Files, losses: &[Loss], shared: &Shared) -> String {
+    let segments = files.segments.lock().clone();
+    let is_removed = |segment: &&OpenSegment| losses.contains(&Loss::Removed(segment.path.clone()));
+    let mut removed = segments.iter().filter(is_removed);
+    if removed.clone().count() == losses.len()
+        && removed.try_for_each(OpenSegment::put_back).is_ok()
+    {
+        return "Removed segments were written again from the open files, and no acknowledged write is \
+                lost: start the member again"
+            .to_owned();
+    }
+    let re_add = re_add(shared.identity.member_id);
+    match save_anywhere(files, shared) {
+        Ok(path) => format!(
+            "All writes that this member has acknowledged are in the snapshot file {0}. If a majority of \
+             the cluster is intact, {re_add}. Otherwise restore that file (`kvorum snapshot restore {0} \
+             --data-dir <empty directory>`); of several members' files, take the highest revision",
+            path.display()
+        ),
+        Err(error) => format!(
+            "No snapshot file could be saved: {error}. Start the member again. If it is refused and a \
+             majority of the cluster is intact, {re_add}. Otherwise save what is left with `kvorum \
+             snapshot rescue`"
+        ),
+    }
+}
+
+/// Writes the snapshot file into the first directory that takes it. Returns the first error if none does.
+fn save_anywhere(files: &Files, shared: &Shared) -> io::Result<PathBuf> {
+    let revision = shared.state.read().store().revision();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let name = format!("kvorum-{:x}-revision-{revision}-at-{now}.db", shared.identity.member_id);
+    let member_dir = std::path::absolute(&files.member_dir)?;
+    // The data directory, and the one above it.
+    let dirs = member_dir.ancestors().skip(1).take(2).map(Path::to_owned);
+    let mut first_error = None;
+    for dir in dirs.chain(files.log_dir()).chain([std::env::temp_dir()]).filter(|dir| dir.is_dir())
+    {
+        let path = dir.join(&name);
+        match save_to(&path, shared) {
+            Ok(()) => return Ok(path),
+            Err(error) => drop(first_error.get_or_insert(error)),
+        }
+    }
+    Err(first_error.unwrap_or_else(|| io::ErrorKind::NotFound.into()))
+}
+
+fn save_to(path: &Path, shared: &Shared) -> io::Result<()> {
+    // The server's runtime may have ended.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+    let slot = Arc::new(Semaphore::new(1)).try_acquire_owned().map_err(io::Error::other)?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    let written = runtime.block_on(async {
+        let mut blobs =
+            Save::new(&shared.state, &shared.pins).begin(Arc::clone(&shared.metrics), slot);
+        // The checksum follows the last blob of the database.
+        let mut is_last = false;
+        while let Some(blob) = blobs.recv().await {
+            let blob = blob.map_err(io::Error::other)?;
+            file.write_all(&blob.bytes)?;
+            if std::mem::replace(&mut is_last, blob.remaining_bytes == 0) {
+                return file.sync_all().and_then(|()| files::sync_parent(path));
+            }
+        }
+        Err(io::ErrorKind::UnexpectedEof.into())
+    });
+    // If it cannot be removed, a restore refuses it, because it has no checksum.
+    written.inspect_err(|_| drop(fs::remove_file(path)))
+}
