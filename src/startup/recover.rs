@@ -303,6 +303,8 @@ impl OnDisk<'_> {
             force::leave_alone(&state, &mut log, &mut recovered)?;
         }
         generations.discard();
+        // In this order, so that an earlier version refuses the format and does not miss the log.
+        generations.raise_format()?;
         log.rename_old_segments()?;
         Ok(Recovery {
             start: start(&state, recovered),

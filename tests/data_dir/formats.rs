@@ -187,6 +187,9 @@ async fn users_and_roles_of_a_released_format_are_kept() {
     for _life in 0..2 {
         let server = soon("a start", Server::start(config(&data_dir))).await.expect("it opens");
         let (engine, client) = (server.engine(), server.client());
+        // Versions that know only the old names of segments refuse this format.
+        let current = fs::read_to_string(data_dir.join("member/CURRENT")).unwrap();
+        assert!(!current.contains("format 1\n"), "{current}");
         assert!(engine.auth_status().enabled);
         for name in ["root", "alice", "bob"] {
             let (name, password) = (name.to_owned(), format!("{name}'s password"));
