@@ -20,14 +20,14 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 #[cfg(target_os = "linux")]
 use socket2::SockRef;
-use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tonic::transport::{Channel, Endpoint, Uri};
 use url::{Host, Url};
 
 use super::listener::{Io, unix_path};
 use super::tls::client::ClientTls;
-use crate::localhost;
 use crate::net::{BadUrl, Connector};
+use crate::{dns, localhost};
 
 /// Time limit for setting up a connection: name resolution, TCP and TLS.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -185,7 +185,7 @@ async fn connect_tcp(dial: Dial, host: &str, port: u16) -> io::Result<TcpStream>
     let address = localhost::address(host).map(|address| address.to_string());
     let host = address.as_deref().unwrap_or(host);
     let stream = match dial.from {
-        None => TcpStream::connect((host, port)).await?,
+        None => TcpStream::connect(dns::addresses(host, port).await?.as_slice()).await?,
         Some(from) => connect_from(from, host, port).await?,
     };
     stream.set_nodelay(true)?;
@@ -201,7 +201,7 @@ async fn connect_from(from: IpAddr, host: &str, port: u16) -> io::Result<TcpStre
         io::ErrorKind::AddrNotAvailable,
         format!("{host} has no address of the same IP version as the local address {from}"),
     );
-    for to in lookup_host((host, port)).await? {
+    for to in dns::addresses(host, port).await? {
         let socket = match (from, to) {
             (IpAddr::V4(_), SocketAddr::V4(_)) => TcpSocket::new_v4()?,
             (IpAddr::V6(_), SocketAddr::V6(_)) => TcpSocket::new_v6()?,

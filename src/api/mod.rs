@@ -42,8 +42,6 @@ mod maintenance;
 pub mod peer;
 mod pings;
 mod probe;
-#[cfg(any(feature = "discovery", feature = "tls"))]
-pub mod resolver;
 pub mod status;
 #[cfg(feature = "tls")]
 pub mod tls;

@@ -19,7 +19,7 @@
 //!   they create different clusters.
 //!
 //! SRV records come from the name servers in `/etc/resolv.conf`, with its search domains. Host names
-//! are resolved by the operating system, which also reads `/etc/hosts`.
+//! are also looked up in `/etc/hosts`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -30,8 +30,8 @@ use tokio::time::{Instant, sleep};
 use super::StartError;
 use super::own_urls::NotAdvertised;
 use super::repair::blocking;
-use crate::api::resolver::srv_records;
 use crate::config::{Config, Url};
+use crate::dns::Resolver;
 use crate::startup::join;
 
 /// No new lookup starts later than this after the first one.
@@ -109,15 +109,21 @@ pub(super) async fn find(config: &Config) -> Result<Cluster, StartError> {
 /// of `--discovery-srv-name`. The result is empty if there are no records.
 ///
 /// # Errors
-/// If the name servers do not answer.
+/// If a lookup fails and the other one finds nothing. Some name servers answer with an error for
+/// every name without records.
 pub async fn client_urls(domain: &str, name: &str) -> Result<Vec<String>, String> {
     let suffix = if name.is_empty() { String::new() } else { format!("-{name}") };
-    let mut urls = Vec::new();
+    let (mut urls, mut failed) = (Vec::new(), None);
     for (service, is_tls) in [("etcd-client-ssl", true), ("etcd-client", false)] {
-        let records = srv_records(format!("_{service}{suffix}._tcp.{domain}")).await?;
+        let records = srv_records(format!("_{service}{suffix}._tcp.{domain}")).await;
+        let records = records.map_err(|error| failed = Some(error)).unwrap_or_default();
         urls.extend(records.into_iter().map(|(host, port)| Record { is_tls, host, port }.url()));
     }
-    Ok(urls)
+    failed.filter(|_| urls.is_empty()).map_or(Ok(urls), Err)
+}
+
+async fn srv_records(service: String) -> Result<Vec<(String, u16)>, String> {
+    Resolver::of_system().await.service(&service).await
 }
 
 impl Search {

@@ -9,11 +9,11 @@
 //! the same address.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, SocketAddr};
 
-use crate::localhost;
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
 use crate::version::Minor;
+use crate::{dns, localhost};
 
 /// Resolves `host:port` to an address.
 pub type Resolve<'a> = &'a dyn Fn(&str) -> io::Result<SocketAddr>;
@@ -154,17 +154,18 @@ pub fn find<'a>(
     this.ok_or_else(|| JoinError::NotNamed(name.to_owned()))
 }
 
-/// Resolves `host:port` with the operating system. Prefers an IPv4 address.
+/// Resolves `host:port`. Prefers an IPv4 address. Blocks.
 ///
 /// # Errors
 /// The host name has no address.
 pub fn resolve(host_and_port: &str) -> io::Result<SocketAddr> {
-    if let Some((host, port)) = host_and_port.rsplit_once(':')
-        && let (Some(address), Ok(port)) = (localhost::address(host), port.parse())
-    {
+    let (host, port) = host_and_port.rsplit_once(':').unwrap_or((host_and_port, ""));
+    let port = port.parse().map_err(|_| io::Error::other("invalid port"))?;
+    if let Some(address) = address(host).or_else(|| localhost::address(host)) {
         return Ok(SocketAddr::new(address, port));
     }
-    let mut addresses: Vec<SocketAddr> = host_and_port.to_socket_addrs()?.collect();
+    let mut addresses = dns::addresses_blocking(host, port)?;
+    addresses.iter_mut().for_each(|address| address.set_ip(address.ip().to_canonical()));
     addresses.sort_by_key(SocketAddr::is_ipv6);
     addresses.into_iter().next().ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
 }

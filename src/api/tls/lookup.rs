@@ -7,12 +7,8 @@
 use std::net::IpAddr;
 
 use futures_util::{StreamExt as _, stream};
-use hickory_resolver::TokioResolver;
-use hickory_resolver::config::LookupIpStrategy;
-use hickory_resolver::net::NetError;
-use hickory_resolver::proto::rr::RData;
 
-use crate::api::resolver::system_resolver;
+use crate::dns::Resolver;
 
 /// Limit of concurrent lookups for one address.
 const LOOKUPS_AT_ONCE: usize = 8;
@@ -29,17 +25,8 @@ enum Question {
 ///
 /// If no lookup found a match, and one of them failed: its error.
 pub(super) async fn has_one_of(address: IpAddr, names: Vec<String>) -> Result<bool, String> {
-    // This reads files, which may have changed since the last time.
-    let resolver = tokio::task::spawn_blocking(move || resolver(address)).await;
-    let resolver = resolver.map_err(|error| error.to_string())?.map_err(|e| e.to_string())?;
-    search(&resolver, address, &names).await
-}
-
-async fn search(
-    resolver: &TokioResolver,
-    address: IpAddr,
-    names: &[String],
-) -> Result<bool, String> {
+    // The files may have changed since the last time.
+    let (resolver, names) = (&Resolver::of_system().await, &names);
     let whole = names.iter().filter(|name| !name.starts_with("*.")).cloned();
     let questions: Vec<_> =
         std::iter::once(Question::NamesOfAddress).chain(whole.map(Question::AddressesOf)).collect();
@@ -56,46 +43,19 @@ async fn search(
     failed.map_or(Ok(false), Err)
 }
 
-/// A resolver with the system's settings. It asks only for addresses of the same IP version. Without a
-/// line in the hosts file, it takes every loopback address for `localhost`.
-fn resolver(address: IpAddr) -> Result<TokioResolver, NetError> {
-    let mut builder = system_resolver();
-    builder.options_mut().ip_strategy = match address {
-        IpAddr::V4(_) => LookupIpStrategy::Ipv4Only,
-        IpAddr::V6(_) => LookupIpStrategy::Ipv6Only,
-    };
-    builder.build()
-}
-
 async fn ask(
-    resolver: &TokioResolver,
+    resolver: &Resolver,
     question: Question,
     address: IpAddr,
     names: &[String],
 ) -> Result<bool, String> {
-    let (subject, found) = match question {
+    Ok(match question {
         Question::NamesOfAddress => {
-            let found = resolver.reverse_lookup(address).await.map(|found| {
-                found.answers().iter().any(|record| match &record.data {
-                    RData::PTR(name) => {
-                        let name = name.0.to_ascii();
-                        names.iter().any(|pattern| matches(pattern, &name))
-                    }
-                    _ => false,
-                })
-            });
-            (address.to_string(), found)
+            let found = resolver.names(address).await?;
+            found.iter().any(|name| names.iter().any(|pattern| matches(pattern, name)))
         }
-        Question::AddressesOf(name) => {
-            let found = resolver.lookup_ip(name.as_str()).await;
-            (name, found.map(|found| found.iter().any(|other| other == address)))
-        }
-    };
-    match found {
-        Ok(is_match) => Ok(is_match),
-        Err(error) if error.is_no_records_found() => Ok(false),
-        Err(error) => Err(format!("lookup of {subject}: {error}")),
-    }
+        Question::AddressesOf(name) => resolver.addresses(&name).await?.contains(&address),
+    })
 }
 
 /// Whether the host `name` is one for which `pattern` stands.
@@ -110,68 +70,7 @@ fn matches(pattern: &str, name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use hickory_resolver::config::{NameServerConfig, ResolverConfig};
-    use hickory_resolver::net::runtime::TokioRuntimeProvider;
-    use hickory_resolver::proto::op::{Message, OpCode, ResponseCode};
-    use hickory_resolver::proto::rr::rdata::{A, PTR};
-    use hickory_resolver::proto::rr::{Name, Record};
-    use tokio::net::UdpSocket;
-
     use super::*;
-
-    /// A resolver that asks a DNS server which knows only these records.
-    async fn resolver_of(records: Vec<(&'static str, RData)>) -> TokioResolver {
-        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let address = socket.local_addr().unwrap();
-        tokio::spawn(async move {
-            let mut buffer = [0; 512];
-            loop {
-                let (length, from) = socket.recv_from(&mut buffer).await.unwrap();
-                let asked = Message::from_vec(&buffer[..length]).unwrap();
-                let query = asked.queries[0].clone();
-                let mut answer = Message::response(asked.metadata.id, OpCode::Query);
-                answer.add_query(query.clone());
-                for (name, data) in &records {
-                    let name = Name::from_ascii(name).unwrap();
-                    if name == *query.name() && data.record_type() == query.query_type() {
-                        answer.add_answer(Record::from_rdata(name, 60, data.clone()));
-                    }
-                }
-                if answer.answers.is_empty() {
-                    answer.metadata.response_code = ResponseCode::NXDomain;
-                }
-                socket.send_to(&answer.to_vec().unwrap(), from).await.unwrap();
-            }
-        });
-        let mut server = NameServerConfig::udp(address.ip());
-        server.connections[0].port = address.port();
-        let config = ResolverConfig::from_parts(None, Vec::new(), vec![server]);
-        let provider = TokioRuntimeProvider::default();
-        let mut builder = TokioResolver::builder_with_config(config, provider);
-        builder.options_mut().ip_strategy = LookupIpStrategy::Ipv4Only;
-        builder.build().unwrap()
-    }
-
-    #[tokio::test]
-    async fn dns_is_asked_for_the_address_and_for_the_names() {
-        let resolver = resolver_of(vec![
-            ("7.0.0.10.in-addr.arpa.", RData::PTR(PTR(Name::from_ascii("n7.zone.test.").unwrap()))),
-            ("n8.zone.test.", RData::A(A::new(10, 0, 0, 8))),
-        ])
-        .await;
-        for (last, names, is_match) in [
-            (7, &["n7.zone.test"][..], true),
-            (7, &["*.zone.test"], true),
-            (7, &["n8.zone.test", "n9.zone.test"], false),
-            (8, &["n9.zone.test", "n8.zone.test"], true),
-            // There is no reverse lookup for this address.
-            (8, &["*.zone.test"], false),
-        ] {
-            let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
-            let found = search(&resolver, IpAddr::from([10, 0, 0, last]), &names).await;
-            assert_eq!(found, Ok(is_match), "{last} {names:?}");
-        }
-    }
 
     #[test]
     fn an_asterisk_stands_for_one_or_more_labels() {
