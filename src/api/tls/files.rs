@@ -18,6 +18,10 @@ pub(super) fn content(flag: &str, path: &Path, reason: impl Into<String>) -> Tls
 }
 
 fn read(flag: &str, path: &Path) -> Result<Vec<u8>, TlsError> {
+    if path.to_string_lossy().contains("PRIVATE KEY-----") {
+        let reason = "the value is a key, not a path. Save it in a file, and give the path";
+        return Err(content(flag, Path::new("(hidden)"), reason));
+    }
     fs::read(path).map_err(|source| TlsError::Read {
         flag: flag.to_owned(),
         path: path.to_owned(),
@@ -29,22 +33,34 @@ fn blocks(flag: &str, path: &Path) -> Result<Vec<Block>, TlsError> {
     pem::blocks(&read(flag, path)?).map_err(|reason| content(flag, path, reason))
 }
 
-/// The certificates in a file, in DER. There is at least one.
-fn certificates(flag: &str, path: &Path) -> Result<Vec<Vec<u8>>, TlsError> {
+/// The certificates in a file. There is at least one.
+fn certificates(flag: &str, path: &Path) -> Result<Vec<Block>, TlsError> {
     let mut blocks = blocks(flag, path)?;
     blocks.retain(|block| block.label == "CERTIFICATE");
     if blocks.is_empty() {
         return Err(content(flag, path, "it contains no PEM certificate"));
     }
-    Ok(blocks.into_iter().map(|block| block.der).collect())
+    Ok(blocks)
 }
 
 /// Loads `--trusted-ca-file`. Other blocks in the file, for example keys, are ignored.
 pub(super) fn roots(flag: &str, path: &Path) -> Result<Vec<Certificate>, TlsError> {
-    let parse = |der: &Vec<u8>| {
-        Certificate::parse(der).map_err(|error| content(flag, path, error.to_string()))
+    let mut blocks = certificates(flag, path)?;
+    // etcd starts with such a file, and does not trust the indented ones.
+    if blocks.iter().any(|block| block.is_indented) && !blocks.iter().all(|block| block.is_indented)
+    {
+        blocks.retain(|block| !block.is_indented);
+        tracing::warn!(
+            flag,
+            path = %path.display(),
+            "ignored indented CA certificates, because others in the file are not indented. To \
+             trust them, remove the white space"
+        );
+    }
+    let parse = |block: &Block| {
+        Certificate::parse(&block.der).map_err(|error| content(flag, path, error.to_string()))
     };
-    certificates(flag, path)?.iter().map(parse).collect()
+    blocks.iter().map(parse).collect()
 }
 
 /// Loads `--client-crl-file` or `--peer-crl-file`.
@@ -62,14 +78,18 @@ pub(super) fn certified_key(
 ) -> Result<CertifiedKey, TlsError> {
     let (cert_flag, key_flag) = (side.flag("cert-file"), side.flag("key-file"));
     let chain = certificates(&cert_flag, cert)?;
-    let leaf = Certificate::parse(chain.first().map(Vec::as_slice).unwrap_or_default())
-        .map_err(|error| content(&cert_flag, cert, error.to_string()))?;
+    let leaf =
+        Certificate::parse(chain.first().map(|block| block.der.as_slice()).unwrap_or_default())
+            .map_err(|error| content(&cert_flag, cert, error.to_string()))?;
     let own = private_key(&key_flag, key, provider)?;
     if own.public_key().is_none_or(|public| public.as_ref() != leaf.key_info()) {
         let reason = format!("it is not the key of {cert_flag} {}", cert.display());
         return Err(content(&key_flag, key, reason));
     }
-    Ok(CertifiedKey::new(chain.into_iter().map(CertificateDer::from).collect(), own))
+    Ok(CertifiedKey::new(
+        chain.into_iter().map(|block| CertificateDer::from(block.der)).collect(),
+        own,
+    ))
 }
 
 fn private_key(

@@ -1,14 +1,17 @@
 //! Reads PEM files as people save them: with a byte-order mark, in UTF-16, indented, with any line
 //! breaks or with `\n` as text, and with other text around the blocks.
 //!
-//! etcd reads only blocks that begin in the first column, and ignores a damaged block. Here a damaged
-//! block is an error, because a file that is only half written must not replace a complete one.
+//! A block begins a line, or follows another block directly. As in Go, everything else is ignored, so
+//! `#` takes a block out of use. Go also ignores a damaged block. Here that is an error, because a file
+//! that is only half written must not replace a complete one.
 
 use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
+/// A longer label is the content of a block whose first line is incomplete. No error may show that.
+const LABEL_BYTES_MAX: usize = 40;
 
 /// A block of a PEM file.
 pub(super) struct Block {
@@ -18,6 +21,8 @@ pub(super) struct Block {
     pub(super) der: Vec<u8>,
     /// Whether the content is encrypted with a password.
     pub(super) is_encrypted: bool,
+    /// Whether there is white space before its first or last line. Go ignores such a block.
+    pub(super) is_indented: bool,
 }
 
 /// Reads all blocks. The error says what is wrong.
@@ -25,12 +30,20 @@ pub(super) fn blocks(file: &[u8]) -> Result<Vec<Block>, String> {
     let text = text(file);
     let mut rest = text.as_str();
     let mut blocks = Vec::new();
-    while let Some((_, block)) = rest.split_once(BEGIN) {
-        let (label, block) = block.split_once(DASHES).ok_or("a line with BEGIN is incomplete")?;
+    while let Some((before, block)) = rest.split_once(BEGIN) {
+        let indentation = unescape(before.rsplit(['\n', '\r']).next().unwrap_or_default());
+        if !indentation.chars().all(|c| c.is_whitespace() || c == '\u{feff}') {
+            rest = block.split_once(['\n', '\r']).map_or("", |(_, next_line)| next_line);
+            continue;
+        }
+        let line = block.split_once(DASHES).filter(|(label, _)| label.len() <= LABEL_BYTES_MAX);
+        let (label, block) = line.ok_or("a line with BEGIN is incomplete")?;
         let end = format!("-----END {label}-----");
         let (body, after) =
             block.split_once(&end).ok_or_else(|| format!("the line {end} is missing"))?;
         rest = after;
+        let body = unescape(body);
+        let is_indented = [&indentation, &body].iter().any(|text| text.ends_with([' ', '\t']));
         // Old keys have headers, which say that they are encrypted.
         let (headers, lines): (Vec<&str>, Vec<&str>) =
             body.split(['\n', '\r']).partition(|line| line.contains(':'));
@@ -38,7 +51,7 @@ pub(super) fn blocks(file: &[u8]) -> Result<Vec<Block>, String> {
             || headers.iter().any(|header| header.contains("ENCRYPTED"));
         let der = decode(&lines.concat())
             .ok_or_else(|| format!("the text after {BEGIN}{label}{DASHES} is not valid base64"))?;
-        blocks.push(Block { label: label.to_owned(), der, is_encrypted });
+        blocks.push(Block { label: label.to_owned(), der, is_encrypted, is_indented });
     }
     Ok(blocks)
 }
@@ -49,11 +62,15 @@ fn text(file: &[u8]) -> String {
         let units: Vec<u16> = bytes.as_chunks().0.iter().map(|pair| read(*pair)).collect();
         String::from_utf16_lossy(&units)
     };
-    let text = match file {
+    match file {
         [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
         [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
         text => String::from_utf8_lossy(text).into_owned(),
-    };
+    }
+}
+
+/// Converts line breaks that are written as text.
+fn unescape(text: &str) -> String {
     text.replace("\\r", "\r").replace("\\n", "\n")
 }
 

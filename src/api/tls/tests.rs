@@ -263,6 +263,43 @@ fn certificates_are_read_as_editors_save_them() {
 }
 
 #[test]
+fn a_ca_that_is_commented_out_is_not_trusted() {
+    let (new, old) = (TestCa::new(), TestCa::new());
+    let path = new.path("bundle.pem");
+    let trusted = |text: String| {
+        fs::write(&path, text).unwrap();
+        files::roots("--trusted-ca-file", &path).map(|roots| roots.len()).ok()
+    };
+    let (new, old) = (new.pem(), old.pem());
+    let each_line = |mark: &str| old.lines().map(|line| format!("{mark}{line}\n")).collect();
+    let one_line = format!("# {}\n", old.repeat(2).replace('\n', "\\n"));
+    for unused in [format!("#{old}"), each_line("# "), each_line("; "), one_line] {
+        assert_eq!(trusted(format!("{new}{unused}")), Some(1), "{unused}");
+        assert_eq!(trusted(format!("{unused}{new}")), Some(1), "{unused}");
+        assert_eq!(trusted(unused), None);
+    }
+    assert_eq!(trusted(format!("{new}{}", each_line("  "))), Some(1));
+    assert_eq!(trusted(each_line("  ").repeat(2)), Some(2));
+    assert_eq!(trusted(format!("{}{old}", new.trim_end())), Some(2));
+    assert_eq!(trusted(format!("\u{feff}{new}\u{feff}{old}")), Some(2));
+}
+
+#[test]
+fn no_error_shows_a_key() {
+    let ca = TestCa::new();
+    ca.issue("a", "a");
+    let key = fs::read_to_string(ca.path("a.key")).unwrap();
+    fs::write(ca.path("a.key"), key.replacen("KEY-----", "KEY", 1)).unwrap();
+    let as_path = TlsSettings { key_file: Some(key.clone().into()), ..ca.settings("a") };
+    for text in [error(ca.settings("a")), error(as_path)] {
+        assert!(
+            text.contains("--key-file") && !text.contains(key.lines().nth(1).unwrap()),
+            "{text}"
+        );
+    }
+}
+
+#[test]
 fn an_encrypted_key_is_called_that() {
     let ca = TestCa::new();
     ca.issue("a", "a");

@@ -98,6 +98,19 @@ fn tokens_of_golang_jwt_are_valid() {
 }
 
 #[test]
+fn a_key_that_is_commented_out_is_not_used() {
+    let dir = tempfile::tempdir().unwrap();
+    let ((_, old), (private, new)) = (new_key("EdDSA"), new_key("EdDSA"));
+    let private = write(dir.path(), "private", &private[0]);
+    for unused in [format!("#{}", old[0]), format!("# {}\n", old[0].replace('\n', "\n# "))] {
+        let public = write(dir.path(), "public", &format!("{unused}{}", new[0]));
+        // The two keys must be a pair.
+        let options = format!("sign-method=EdDSA,priv-key={private},pub-key={public}");
+        load(&options, clock(NOW).1).unwrap();
+    }
+}
+
+#[test]
 fn each_method_accepts_its_tokens_and_no_others() {
     let dir = tempfile::tempdir().unwrap();
     // It takes long to make one.
