@@ -112,7 +112,8 @@ fn have_one_socket(one: &Url, other: &Url) -> bool {
 }
 
 fn is_ipv6(url: &Url) -> bool {
-    url.host().is_some_and(|host| host.parse::<Ipv6Addr>().is_ok())
+    let address = url.host().and_then(|host| host.parse::<Ipv6Addr>().ok());
+    address.is_some_and(|address| address.to_canonical().is_ipv6())
 }
 
 fn listen_url(url: &Url) -> Result<url::Url, StartError> {
@@ -219,7 +220,7 @@ fn local_address(config: &Config) -> Option<IpAddr> {
         return None;
     }
     let hosts = config.initial_advertise_peer_urls.iter().filter_map(Url::host);
-    let mut addresses = hosts.filter_map(|host| host.parse::<IpAddr>().ok());
+    let mut addresses = hosts.filter_map(|host| Some(host.parse::<IpAddr>().ok()?.to_canonical()));
     let found = addresses.find(|address| !address.is_loopback() && !address.is_unspecified());
     if found.is_none() {
         tracing::warn!(
@@ -378,7 +379,12 @@ mod tests {
 
     #[test]
     fn peers_are_called_from_the_address_that_is_advertised_if_asked_for() {
-        let urls = ["http://a.test:1", "http://127.0.0.1:1", "http://10.0.0.9:1"];
+        let urls = [
+            "http://a.test:1",
+            "http://127.0.0.1:1",
+            "http://[::ffff:127.0.0.1]:1",
+            "http://10.0.0.9:1",
+        ];
         let mut config = Config {
             initial_advertise_peer_urls: urls.iter().map(|url| url.parse().unwrap()).collect(),
             ..Config::in_memory()

@@ -3,11 +3,14 @@
 //! This follows `checkChainConstraints` in Go 1.26: a constraint applies to the names of all
 //! certificates below its own. If there is any constraint, every e-mail address and URI must be
 //! readable, and a URI must have a host name.
+//!
+//! An IPv4 address in IPv6 form (`::ffff:10.0.0.1`) is that IPv4 address. Only a constraint in the same
+//! form permits it, as in Go. A constraint in either form excludes it, which is stricter than Go.
 
 use std::net::IpAddr;
 
 use super::der::{Der, SEQUENCE, constructed};
-use super::names::{DNS, EMAIL, IP, Names, URI, ascii, is_domain, uri_host};
+use super::names::{DNS, EMAIL, IP, Names, URI, ascii, ip_address, is_domain, uri_host};
 
 /// Limit for comparisons of names with constraints in one chain. Go had the same limit before it
 /// sorted the constraints.
@@ -68,9 +71,11 @@ impl Constraints {
         }
         for ip in &names.ips {
             let inside = |subnet: &(Vec<u8>, Vec<u8>)| contains(subnet, ip);
-            let name = format!("the IP address {ip:?}");
+            let permits =
+                |subnet: &(Vec<u8>, Vec<u8>)| subnet.0.len() == ip.len() && inside(subnet);
+            let name = ip_address(ip).map(|ip| format!("the IP address {ip}")).unwrap_or_default();
             let is_excluded = excluded.ips.iter().any(inside);
-            if let Some(reason) = check(&name, any(&permitted.ips, inside), is_excluded) {
+            if let Some(reason) = check(&name, any(&permitted.ips, permits), is_excluded) {
                 return Some(reason);
             }
         }
@@ -161,8 +166,15 @@ fn domain(value: &[u8]) -> Option<String> {
 }
 
 fn contains((address, mask): &(Vec<u8>, Vec<u8>), ip: &[u8]) -> bool {
+    let (address, ip) = (canonical(address), canonical(ip));
+    let mask = mask.iter().skip(mask.len().saturating_sub(address.len()));
     address.len() == ip.len()
         && address.iter().zip(mask).zip(ip).all(|((address, mask), ip)| address & mask == ip & mask)
+}
+
+/// The 4 bytes of an IPv4 address in either form, or the 16 of an IPv6 address.
+fn canonical(address: &[u8]) -> &[u8] {
+    address.strip_prefix(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff]).unwrap_or(address)
 }
 
 /// Whether `name` is in `domain`, or is `domain` itself unless that begins with a dot.

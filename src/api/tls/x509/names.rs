@@ -75,7 +75,7 @@ impl Names {
     }
 }
 
-fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+pub(super) fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
     let address = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     address
         .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))

@@ -135,6 +135,40 @@ fn damaged_files_are_refused_or_read_but_never_panic() {
 }
 
 #[test]
+fn an_ipv4_address_in_ipv6_form_does_not_escape_constraints() {
+    let subtrees = |subnets: &[&str]| {
+        subnets.iter().map(|subnet| GeneralSubtree::IpAddress(subnet.parse().unwrap())).collect()
+    };
+    for (permitted, excluded, address, is_valid) in [
+        (&["10.0.0.0/8", "::/0"][..], &[][..], "10.0.0.1", true),
+        (&["10.0.0.0/8", "::/0"], &[], "fd00::1", true),
+        (&["10.0.0.0/8", "::/0"], &[], "::ffff:192.168.1.1", false),
+        (&["10.0.0.0/8"], &[], "::ffff:10.0.0.1", false),
+        (&["::ffff:10.0.0.0/104"], &[], "::ffff:10.0.0.1", true),
+        (&["::ffff:10.0.0.0/104"], &[], "::ffff:11.0.0.1", false),
+        (&[], &["10.0.0.0/8"], "::ffff:10.0.0.1", false),
+        (&[], &["10.0.0.0/8"], "::ffff:11.0.0.1", true),
+        (&[], &["::ffff:10.0.0.0/104"], "10.0.0.1", false),
+    ] {
+        let mut params = CertificateParams::new(Vec::new()).unwrap();
+        params.distinguished_name.push(DnType::CommonName, "CA");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.name_constraints = Some(NameConstraints {
+            permitted_subtrees: subtrees(permitted),
+            excluded_subtrees: subtrees(excluded),
+        });
+        let key = KeyPair::generate().unwrap();
+        let ca = Certificate::parse(params.self_signed(&key).unwrap().der()).unwrap();
+        let leaf = CertificateParams::new(vec![address.to_owned()]).unwrap();
+        let issuer = rcgen::Issuer::new(params, key);
+        let leaf = leaf.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap();
+        let leaf = Certificate::parse(leaf.der()).unwrap();
+        let result = Roots(vec![ca]).verify(&leaf, &[], Usage::Client, now());
+        assert_eq!(result.is_ok(), is_valid, "{permitted:?} {excluded:?} {address}: {result:?}");
+    }
+}
+
+#[test]
 fn a_client_cannot_cause_many_signature_checks() {
     // CAs with equal names and different keys, which all could have signed each other.
     let mut params = CertificateParams::new(Vec::new()).unwrap();
