@@ -200,6 +200,24 @@ impl Listener {
         &self.url
     }
 
+    /// `host:port`, or the path of a Unix socket.
+    pub fn address(&self) -> String {
+        let address = match &self.socket {
+            Socket::Tcp(listener) => listener.local_addr().ok().map(|it| canonical(it).to_string()),
+            Socket::Unix { .. } => unix_path(&self.url).map(|path| path.display().to_string()),
+        };
+        address.unwrap_or_default()
+    }
+
+    /// For each kind of connection that it accepts, whether that uses TLS.
+    pub fn uses_tls(&self) -> &'static [bool] {
+        match self.security {
+            Security::Plain => &[false],
+            Security::Tls(_) => &[true],
+            Security::Both(_) => &[false, true],
+        }
+    }
+
     pub(super) async fn accept(&self) -> io::Result<(Box<dyn Io>, Addresses)> {
         match &self.socket {
             Socket::Tcp(listener) => {
