@@ -29,6 +29,7 @@ mod sniffed;
 mod socket;
 #[cfg(test)]
 mod tests;
+mod unread;
 
 use std::convert::Infallible;
 use std::io;

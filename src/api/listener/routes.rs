@@ -12,6 +12,8 @@ use hyper::body::Incoming;
 use tonic::codegen::BoxFuture;
 use tower::Service as _;
 
+use super::unread::ReadToEnd;
+
 /// Answers gRPC calls.
 pub type Grpc = Arc<dyn Fn(Request<Body>) -> BoxFuture<Response, Infallible> + Send + Sync>;
 
@@ -36,6 +38,9 @@ impl Routes {
         match &self.grpc {
             Some(grpc) if is_grpc(&request) => grpc(request.map(Body::new)),
             // A router is always ready.
+            _ if request.version() == Version::HTTP_2 && !is_grpc(&request) => {
+                Box::pin(self.router.clone().call(request.map(ReadToEnd::new)))
+            }
             _ => Box::pin(self.router.clone().call(request)),
         }
     }

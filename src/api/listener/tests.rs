@@ -520,6 +520,23 @@ async fn many_streams_and_many_resets_do_not_close_a_connection() {
 
 /// etcd's gRPC server accepts 16 MiB, and its HTTP server 1 MiB.
 #[tokio::test]
+async fn a_request_that_is_answered_before_its_body_is_not_reset() {
+    let server =
+        Server::serving(Router::new(), "http://127.0.0.1:0", None, ServeOptions::default());
+    let (mut client, mut connection) = h2::client::handshake(server.tcp().await).await.unwrap();
+    let mut pings = connection.ping_pong().unwrap();
+    tokio::spawn(connection);
+    let began = std::time::Instant::now();
+    let post = http::Request::post("http://localhost/unknown").body(()).unwrap();
+    let (response, mut body) = client.send_request(post, false).unwrap();
+    assert_eq!(response.await.unwrap().status(), 404);
+    // A reset would arrive before the answer to this.
+    pings.ping(h2::Ping::opaque()).await.unwrap();
+    let sent = body.send_data(Bytes::from("{}"), true);
+    assert!(sent.is_ok() || began.elapsed() >= unread::UNREAD_FOR, "{sent:?}");
+}
+
+#[tokio::test]
 async fn headers_may_be_as_large_as_with_etcd() {
     let router = Router::new().fallback(any(|request: Request| async move {
         let sum: usize = request.headers().values().map(http::HeaderValue::len).sum();
