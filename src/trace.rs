@@ -34,7 +34,7 @@ pub use spans::{KeyValue, Span, Trace, Tracer, text};
 /// The settings of a [`Tracer`], from the flags `--distributed-tracing-…`.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Address of the collector, `host:port`.
+    /// Address of the collector: a gRPC target such as `host:port`.
     pub address: String,
     /// Name of the service.
     pub service_name: String,

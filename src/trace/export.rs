@@ -11,6 +11,7 @@
 //!
 //! The SDK has such a queue too. Its thread cannot be stopped while the collector does not answer.
 
+use std::net::Ipv6Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -38,6 +39,9 @@ const SEND_MAX: Duration = Duration::from_secs(30);
 const ATTEMPTS_MAX: usize = 12;
 /// Time limit for sending the last spans when the server stops.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
+
+/// The port of a gRPC target that names none.
+const GRPC_PORT: u16 = 443;
 
 /// The receiving end of the spans.
 #[derive(Debug)]
@@ -78,12 +82,10 @@ impl Export {
         address: &str,
         resource: &Resource,
     ) -> Result<(Queue, Export), ExporterBuildError> {
-        // etcd takes an address without a scheme, and never uses TLS.
-        let has_scheme = address.contains("://");
-        let endpoint = if has_scheme { address.to_owned() } else { format!("http://{address}") };
+        let endpoint = endpoint(address);
         let mut exporter = SpanExporter::builder()
             .with_tonic()
-            .with_endpoint(endpoint)
+            .with_endpoint(endpoint.clone())
             .with_retry_policy(RetryPolicy::recommended().with_max_retries(ATTEMPTS_MAX - 1))
             .build()?;
         exporter.set_resource(resource);
@@ -92,7 +94,7 @@ impl Export {
         let discarded = Arc::new(AtomicU64::new(0));
         let batch_spans = variable("OTEL_BSP_MAX_EXPORT_BATCH_SIZE").unwrap_or(BATCH_SPANS);
         let sender = Sender {
-            address: address.to_owned(),
+            address: endpoint,
             exporter,
             spans,
             discarded: Arc::clone(&discarded),
@@ -111,6 +113,31 @@ impl Export {
         self.stopping.send_replace(true);
         // An error means that the task panicked, so it has ended too.
         let _ = self.task.await;
+    }
+}
+
+/// Converts a gRPC target to the form that tonic takes. etcd never uses TLS for the collector.
+fn endpoint(target: &str) -> String {
+    let (scheme, rest) = target.split_once(':').unwrap_or_default();
+    let path = rest.strip_prefix("//").unwrap_or(rest);
+    let address = match scheme.to_ascii_lowercase().as_str() {
+        "unix" => return format!("unix://{path}"),
+        "unix-abstract" => return format!("unix://\0{path}"),
+        // The name server that may follow `//` is ignored.
+        "dns" | "passthrough" => rest.rsplit('/').next().unwrap_or_default(),
+        "ipv4" | "ipv6" => rest.trim_start_matches('/').split(',').next().unwrap_or_default(),
+        _ => target,
+    };
+    let url = address.split_once("://");
+    let (scheme, address) = url.unwrap_or(("http", address));
+    // A user and a password have no effect, and must not be logged.
+    let address = address.rsplit('@').next().unwrap_or_default();
+    let has_port = address.contains(':') && !address.ends_with(']');
+    match address {
+        _ if address.parse::<Ipv6Addr>().is_ok() => format!("{scheme}://[{address}]:{GRPC_PORT}"),
+        _ if address.starts_with(':') => format!("{scheme}://localhost{address}"),
+        _ if has_port || url.is_some() || address.is_empty() => format!("{scheme}://{address}"),
+        _ => format!("{scheme}://{address}:{GRPC_PORT}"),
     }
 }
 
@@ -226,4 +253,32 @@ impl Sender {
 /// Waits for the stop. A dropped sender means stop, too.
 async fn raised(stopping: &mut watch::Receiver<bool>) {
     let _ = stopping.wait_for(|stopping| *stopping).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_collector_can_be_any_grpc_target() {
+        for (target, expected) in [
+            ("otel:4317", "http://otel:4317"),
+            (":4317", "http://localhost:4317"),
+            ("otel", "http://otel:443"),
+            ("[::1]:4317", "http://[::1]:4317"),
+            ("[::1]", "http://[::1]:443"),
+            ("::1", "http://[::1]:443"),
+            ("dns:otel:4317", "http://otel:4317"),
+            ("dns:///otel:4317", "http://otel:4317"),
+            ("dns://10.0.0.53/otel:4317", "http://otel:4317"),
+            ("passthrough:///otel:4317", "http://otel:4317"),
+            ("ipv4:10.0.0.1:4317,10.0.0.2:4317", "http://10.0.0.1:4317"),
+            ("http://user:secret@otel:4317", "http://otel:4317"),
+            ("unix:otel.sock", "unix://otel.sock"),
+            ("unix:///run/otel.sock", "unix:///run/otel.sock"),
+            ("unix-abstract:otel", "unix://\0otel"),
+        ] {
+            assert_eq!(endpoint(target), expected);
+        }
+    }
 }

@@ -335,6 +335,23 @@ async fn a_collector_that_does_not_answer_delays_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_collector_can_be_at_a_unix_socket() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("collector");
+    let collector = tokio::net::UnixListener::bind(&path).unwrap();
+    let config = Config {
+        enable_distributed_tracing: true,
+        distributed_tracing_address: format!("unix:{}", path.display()),
+        distributed_tracing_sampling_rate: 1_000_000,
+        ..Config::in_memory()
+    };
+    let server = soon("the server to start", Server::start(config)).await.unwrap();
+    server.client().put("key", "value").await.unwrap();
+    soon("a connection", collector.accept()).await.unwrap();
+    soon("the server to stop", server.shutdown()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn servers_in_one_process_have_their_own_settings() {
     let collectors = [Collector::start().await, Collector::start().await];
     let mut servers = Vec::new();
