@@ -120,7 +120,7 @@ start_unit() {
     value() { sed -n "s/^$1=-\?//p" "$unit"; }
     user=$(value User)
     mapfile -t variables < <(value Environment; grep '^[A-Z]' "$1$(value EnvironmentFile)")
-    start chroot --userspec="$user:$user" "$1" /usr/bin/env --ignore-environment "${variables[@]}" "$(value ExecStart)"
+    start chroot --userspec="$user:$user" "$1" /usr/bin/env --ignore-environment "${variables[@]}" "$(value ExecStart | cut -d' ' -f1)"
 }
 
 # test_package KIND INSTALL REMOVE: installs, upgrades and removes a package. INSTALL and REMOVE are

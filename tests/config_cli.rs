@@ -278,7 +278,7 @@ fn the_unit_starts_a_server_with_the_defaults_file() {
     let unit = std::fs::read_to_string(sample("kvorum.service")).unwrap();
     let value = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
     assert_eq!(value("Type"), Some("notify"));
-    assert_eq!(value("ExecStart"), Some("/usr/bin/kvorum"));
+    assert_eq!(value("ExecStart"), Some("/usr/bin/kvorum $DAEMON_ARGS"));
     assert_eq!(value("EnvironmentFile"), Some("-/etc/default/kvorum"));
     let defaults = std::fs::read_to_string(sample("kvorum.env")).unwrap();
     // The settings that are commented out must be valid too, except for the configuration file.
