@@ -4,8 +4,8 @@
 //! cargo run --example embed
 //! ```
 //!
-//! `Config::in_memory()` forgets everything when the server stops. For data that stays, set
-//! `data_dir` in a `Config`; everything else is the same.
+//! `Config::in_memory()` forgets everything when the server stops. For data that stays, use
+//! `Config::on_disk(directory)`; everything else is the same.
 
 #![allow(clippy::print_stdout, reason = "showing what happens is what this is for")]
 
