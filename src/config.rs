@@ -17,6 +17,7 @@
 //!   determine the machine's address.
 //! - An accepted flag either works or is reported in the log. A flag that promises security or a
 //!   cluster and cannot keep the promise prevents the start.
+//! - No notice or error shows a password, a token, or the value of an unknown name.
 //! - [`Config::validate`] reports all mistakes, not only the first.
 //!
 //! This module opens no listener, creates no directory and reads no certificate. The server does
@@ -44,6 +45,7 @@ mod parse;
 mod presets;
 mod report;
 mod scalar;
+mod secrets;
 mod tidy;
 mod tls;
 mod url;
@@ -69,6 +71,8 @@ pub use help::{FlagHelp, Values, flags};
 pub use log_rotation::LogRotation;
 pub use parse::{Outcome, parse};
 pub use report::{ConfigErrors, Notice, Origin, Problem, Warnings};
+#[doc(hidden)]
+pub use secrets::without_users;
 pub use tls::CipherSuite;
 pub use url::{Address, Scheme, Url};
 pub use value::{

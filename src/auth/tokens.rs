@@ -89,9 +89,10 @@ impl Tokens {
                 );
                 Tokens::None
             }
-            kind => {
-                let text = format!("the type {kind:?} is unknown; use simple or jwt");
-                return Err(TokenOptionError(text));
+            _ => {
+                // The value is not shown, because it may be a token.
+                let text = "the type is unknown; use simple or jwt. The value is not a token";
+                return Err(TokenOptionError(text.to_owned()));
             }
         };
         options.warn_of_unused();

@@ -9,7 +9,9 @@ use super::deprecated::Meaning;
 use super::flag::{Config, Flag};
 use super::known::Known;
 use super::report::{Notice, Origin, Problem};
+use super::secrets::{shown, without_users};
 use super::tidy::{self, parse_bool};
+use super::url::HAS_USER;
 use super::value::Invalid;
 
 /// Allow lists. An empty list admits everyone, so a value that only looks empty is an error.
@@ -19,15 +21,6 @@ const ALLOW_LISTS: [&str; 4] = [
     "peer-cert-allowed-cn",
     "peer-cert-allowed-hostname",
 ];
-
-/// Masks the values of secret flags for logs and messages.
-pub(super) fn shown(flag: &str, value: &str) -> String {
-    if matches!(flag, "discovery-password" | "discovery-user") && !value.is_empty() {
-        "(hidden)".to_owned()
-    } else {
-        value.to_owned()
-    }
-}
 
 /// A configuration that is being built.
 #[derive(Default)]
@@ -102,8 +95,9 @@ impl Builder {
                     Meaning::RefusedUnless(_, why) => {
                         return Err(Rejected {
                             error: Invalid::Rule(format!(
-                                "--{}={text} is not supported: {why}",
-                                old.name
+                                "--{}={} is not supported: {why}",
+                                old.name,
+                                shown(old.name, text)
                             )),
                             expected: format!("no --{} at all", old.name),
                         });
@@ -130,7 +124,14 @@ impl Builder {
             let error = Invalid::Syntax("invalid value".to_owned());
             return Err(Rejected { error, expected: words.join(" or ") });
         }
-        value.set(text).map_err(|error| Rejected { error, expected: value.expected() })?;
+        value.set(text).map_err(|error| {
+            // The error may repeat any part of the text.
+            let error = match without_users(text) == text {
+                true => error,
+                false => Invalid::Rule(HAS_USER.to_owned()),
+            };
+            Rejected { error, expected: value.expected() }
+        })?;
         self.origins.insert(flag.name, origin);
         Ok(())
     }

@@ -4,12 +4,13 @@
 //! from a web page or a word processor is accepted if that is safe: white space around an argument
 //! is removed. A typographic dash or a command that ends too early gets its own error message.
 
-use super::builder::{Builder, shown};
+use super::builder::Builder;
 use super::closest::closest;
 use super::deprecated::DEPRECATED;
 use super::flag;
 use super::known::Known;
 use super::report::Origin;
+use super::secrets::{HIDDEN, is_secret, shown};
 use super::tidy::{is_blank, is_typographic_dash, parse_bool, strip};
 use super::value::{Invalid, Kind};
 
@@ -48,7 +49,10 @@ pub(super) fn scan(args: &[String]) -> Result<CommandLine, ScanEnd> {
     let mut rest = args.iter().peekable();
     while let Some(arg) = rest.next() {
         let Some(name) = arg.trim_start_matches(is_blank).strip_prefix('-') else {
-            line.stray = Some(arg.clone());
+            // It may be the rest of a secret that contains a space.
+            let is_rest = line.settings.last().is_some_and(|last| is_secret(&last.name));
+            let is_rest = is_rest && !arg.chars().all(is_blank);
+            line.stray = Some(if is_rest { HIDDEN.to_owned() } else { arg.clone() });
             break;
         };
         let name = name.strip_prefix('-').unwrap_or(name);
@@ -58,7 +62,7 @@ pub(super) fn scan(args: &[String]) -> Result<CommandLine, ScanEnd> {
             break;
         }
         if name.starts_with(['-', '=']) {
-            errors.push(format!("bad flag syntax: {arg}"));
+            errors.push(format!("bad flag syntax: {}", shown_argument(arg)));
             continue;
         }
         let (name, value) = match name.split_once('=') {
@@ -73,8 +77,9 @@ pub(super) fn scan(args: &[String]) -> Result<CommandLine, ScanEnd> {
                     ScanEnd::Errors(errors)
                 });
             }
+            let name = shown_argument(name);
             errors.push(format!("flag provided but not defined: -{name}"));
-            hints.extend(hint(name));
+            hints.extend(hint(&name));
             if value.is_none() {
                 // The next argument is probably the flag's value, not another mistake.
                 rest.next_if(|next| !next.starts_with('-'));
@@ -109,6 +114,23 @@ pub(super) fn scan(args: &[String]) -> Result<CommandLine, ScanEnd> {
     }
     errors.extend(hints);
     Err(ScanEnd::Errors(errors))
+}
+
+/// An argument or a key that cannot be parsed, for a message. It may be a name with a value.
+pub(super) fn shown_argument(argument: &str) -> String {
+    let argument = shown("", argument);
+    let is_dash = |c| c == '-' || is_typographic_dash(c) || is_blank(c);
+    let named = argument.trim_start_matches(is_dash);
+    let Some((name, value)) = named.split_once(|c| c == '=' || c == ':' || is_blank(c)) else {
+        return argument;
+    };
+    let value_shown = match Known::named(name) {
+        _ if value.is_empty() || value.starts_with("//") => return argument,
+        // After white space, further flags may follow.
+        Some(known) if !value.contains(is_blank) => shown(known.name(), value),
+        _ => HIDDEN.to_owned(),
+    };
+    format!("{}{value_shown}", argument.strip_suffix(value).unwrap_or_default())
 }
 
 /// Suggests a correction for an unknown flag.
@@ -157,6 +179,7 @@ impl Builder {
 
 /// Returns the error text for an argument that is not a flag.
 pub(super) fn stray(arg: &str) -> String {
+    let arg = &shown_argument(arg);
     let mut text = format!("{arg:?} is not a valid flag. See 'kvorum --help'.\n");
     if arg.contains('\r') && arg.chars().all(is_blank) {
         text.push_str(

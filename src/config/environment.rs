@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 
-use super::builder::{Builder, shown};
+use super::builder::Builder;
 use super::closest::closest;
 use super::command_line::Setting;
 use super::deprecated::{DEPRECATED, IGNORED};
 use super::known::Known;
 use super::report::{Notice, Origin, Problem};
+use super::secrets::{HIDDEN, shown};
 use super::url::Url;
 use super::{flag, tidy};
 
@@ -35,12 +36,10 @@ impl Environment {
                 Ok(value) => {
                     found.variables.insert(name, value);
                 }
-                Err(value) => found.problems.push(Problem {
+                Err(_) => found.problems.push(Problem {
                     flag: String::new(),
                     value: String::new(),
-                    message: format!(
-                        "the value {value:?} of environment variable {name} is not UTF-8"
-                    ),
+                    message: format!("the value of environment variable {name} is not UTF-8"),
                     fix: format!("unset {name}, or write its value in UTF-8"),
                     origin: Origin::Environment(name),
                 }),
@@ -116,10 +115,10 @@ impl Builder {
                 }
             }
         }
-        for (variable, value) in &env.variables {
+        for variable in env.variables.keys() {
             if !used.contains(variable) && *variable != flag::env_name("config-file") {
                 if variable.starts_with("ETCD_") {
-                    let variable = format!("{variable}={value}");
+                    let variable = format!("{variable}={HIDDEN}");
                     self.notices.push(Notice::EnvironmentUnknown { variable });
                 }
                 let name = variable.get("ETCD_".len()..).unwrap_or_default();

@@ -11,12 +11,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::builder::{Builder, Rejected, shown};
+use super::builder::{Builder, Rejected};
 use super::closest::closest;
+use super::command_line::shown_argument;
 use super::deprecated::DEPRECATED;
 use super::flag::{self, Flag};
 use super::known::Known;
 use super::report::{Notice, Origin, Problem};
+use super::secrets::{HIDDEN, shown};
 use super::tidy::items;
 use super::value::Kind;
 use super::yaml::{self, Leaf, Scalar, Yaml};
@@ -136,7 +138,7 @@ impl Builder {
         let Leaf { key, line, value } = leaf;
         if yaml::is_section(key) {
             let keys = "the section's keys, indented, on the lines below it";
-            return self.problem(key, &written(value), origin, format!("invalid {key}"), keys);
+            return self.problem(key, HIDDEN, origin, format!("invalid {key}"), keys);
         }
         if key.eq_ignore_ascii_case(REFUSED) {
             // An empty list restricts no client.
@@ -156,6 +158,8 @@ impl Builder {
                     .to_owned(),
             });
         }
+        // Without a space after its colon, a key includes its value.
+        let key = &shown_argument(key);
         self.notices.push(Notice::FileKeyUnknown { key: key.clone() });
         // Suggest the flag's key in its section, or the closest key.
         let elsewhere = Flag::named(key).and_then(Flag::yaml_path);

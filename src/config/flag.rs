@@ -4,10 +4,12 @@
 //! text. Its name is the field's name with dashes, and its default is the field's default.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::features::{FeatureGates, Gate};
+use super::secrets::shown;
 use super::url::Url;
 use super::value::{
     AutoCompactionMode, ClusterState, Kind, LogFormat, LogLevel, LogOutput, MetricsLevel,
@@ -123,6 +125,17 @@ pub(crate) const PROCESS_FLAGS: &[Flag] = &[
     },
 ];
 
+fn debug_field(
+    fields: &mut fmt::DebugStruct<'_, '_>,
+    field: &str,
+    flag: &str,
+    value: &(impl Value + fmt::Debug),
+) {
+    let text = value.text();
+    let shown = shown(flag, &text);
+    fields.field(field, if shown == text { value } else { &shown });
+}
+
 macro_rules! flags {
     ($($group:literal {
         $($(#[doc = $help:literal])+ $name:literal $field:ident: $kind:ty = $default:expr, $yaml:expr, $effect:expr;)*
@@ -130,14 +143,23 @@ macro_rules! flags {
         /// The configuration of a server, with one field for each of etcd's flags and of kvorum's own.
         ///
         /// Start from [`Config::default`] (etcd's defaults), [`Config::in_memory`] or
-        /// [`Config::for_test`], and change the fields that you need.
-        #[derive(Debug, Clone, PartialEq, Eq)]
+        /// [`Config::on_disk`], and change the fields that you need. `Debug` shows no secrets.
+        #[derive(Clone, PartialEq, Eq)]
         pub struct Config {
             $($($(#[doc = $help])+ pub $field: $kind,)*)*
             /// Speed limit for sending a snapshot to one member that fell behind, in bytes per
             /// second. 0 means no limit. etcd has no such flag, so the binary reads it from the
             /// environment variable `KVORUM_SNAPSHOT_SEND_BYTES_PER_SEC`.
             pub snapshot_send_bytes_per_sec: u64,
+        }
+
+        impl fmt::Debug for Config {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                let mut fields = f.debug_struct("Config");
+                $($(debug_field(&mut fields, stringify!($field), $name, &self.$field);)*)*
+                fields.field("snapshot_send_bytes_per_sec", &self.snapshot_send_bytes_per_sec);
+                fields.finish()
+            }
         }
 
         impl Default for Config {
@@ -432,7 +454,7 @@ flags! {
     "Distributed tracing" {
         /// Send the spans of requests to an OpenTelemetry collector.
         "enable-distributed-tracing" enable_distributed_tracing: bool = false, Same, Works;
-        /// Address of the collector, for OTLP over gRPC.
+        /// Address of the collector, for OTLP over gRPC: host:port or another gRPC target.
         "distributed-tracing-address" distributed_tracing_address: String = "localhost:4317".to_owned(), Same,
             Works;
         /// Name of the service, the same for all members.

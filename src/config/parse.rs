@@ -11,7 +11,7 @@ use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use super::builder::{Builder, shown};
+use super::builder::Builder;
 use super::command_line::{self, ScanEnd, scan};
 use super::environment::{Environment, beside_file};
 use super::flag::Config;
@@ -69,10 +69,11 @@ pub(super) fn parse_with(
     exists: impl Fn(&Path) -> bool,
     default_host: impl FnOnce() -> Option<IpAddr>,
 ) -> Outcome {
-    let texts = args.into_iter().map(OsString::into_string).collect::<Result<Vec<_>, _>>();
-    let texts = match texts {
+    let texts =
+        args.into_iter().zip(1..).map(|(arg, number)| arg.into_string().map_err(|_| number));
+    let texts = match texts.collect::<Result<Vec<_>, usize>>() {
         Ok(texts) => texts,
-        Err(arg) => return usage_error(&[format!("argument {arg:?} is not UTF-8")]),
+        Err(number) => return usage_error(&[format!("argument {number} is not UTF-8")]),
     };
     if let Some(command @ ("gateway" | "grpc-proxy")) = texts.first().map(String::as_str) {
         return Outcome::Fail {
@@ -126,9 +127,6 @@ fn conclude(builder: Builder, is_new: bool) -> Outcome {
     }
     if problems.is_empty() {
         return Outcome::Run { config: Box::new(config), notices };
-    }
-    for problem in &mut problems {
-        problem.value = shown(&problem.flag, &problem.value);
     }
     let place = |origin: &Origin| match origin {
         Origin::File { path, key } if let Some(line) = lines.get(key) => {

@@ -113,7 +113,7 @@ pub enum Notice {
     },
     /// An environment variable starts with `ETCD_` but matches no flag.
     EnvironmentUnknown {
-        /// The variable as `NAME=value`.
+        /// The variable as `NAME=(hidden)`. Its value may be the secret of another program.
         variable: String,
     },
     /// `ETCD_VERSION` is set, which has no effect.

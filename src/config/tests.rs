@@ -227,7 +227,7 @@ fn the_syntax_is_that_of_gos_flag_package() {
         (&["--nope", "1"], "flag provided but not defined: -nope", 2),
         (&["--name"], "flag needs an argument: -name", 2),
         (&["---name=x"], "bad flag syntax: ---name=x", 2),
-        (&["--=x"], "bad flag syntax: --=x", 2),
+        (&["--=x"], "bad flag syntax: --=(hidden)", 2),
         (&["--pre-vote=maybe"], "invalid boolean value \"maybe\" for -pre-vote: parse error", 2),
         (&["--version=maybe"], "invalid boolean value \"maybe\" for -version: parse error", 2),
         (
@@ -323,7 +323,9 @@ fn the_environment_is_used_unless_a_flag_conflicts() {
     assert!(
         notices.contains(&Notice::EnvironmentUsed { name: "ETCD_NAME".into(), value: "n".into() })
     );
-    assert!(notices.contains(&Notice::EnvironmentUnknown { variable: "ETCD_NMAE=x".into() }));
+    assert!(
+        notices.contains(&Notice::EnvironmentUnknown { variable: "ETCD_NMAE=(hidden)".into() })
+    );
     assert!(notices.contains(&Notice::EnvironmentSpecial { value: "3".into() }));
     assert!(!format!("{notices:?}").contains("ETCDCTL_API"));
 
@@ -473,7 +475,7 @@ fn mistakes_in_a_file_name_the_file_and_the_key() {
             "heartbeat-interval: 1000",
             "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[1000ms]",
         ),
-        ("discovery: http://x/y", "--discovery=http://x/y is not supported"),
+        ("discovery: http://x/y", "--discovery=(hidden) is not supported"),
         ("- a", "the file does not consist of `key: value` lines"),
         ("a: [", "the file is not YAML"),
     ] {
@@ -1245,7 +1247,7 @@ fn urls_keep_their_text() {
         ("http://foo:80/", "URL must not contain a path: http://foo:80/"),
         ("http://foo:65536", "URL port must be at most 65535: http://foo:65536"),
         ("http://a b:1", "URL must be a scheme, a host and a port and nothing else: http://a b:1"),
-        ("http://u@h:1", "URL must be a scheme, a host and a port and nothing else: http://u@h:1"),
+        ("http://u@h:1", "URL must not contain a user or a password"),
         ("unix://", "URL does not name a socket file: unix://"),
     ] {
         assert_eq!(text.parse::<Url>(), Err(error.to_owned()), "{text}");

@@ -16,7 +16,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::str::FromStr;
 
+use super::secrets::without_users;
 use super::tidy::items;
+
+/// The error for `http://user:password@host:port`.
+pub(super) const HAS_USER: &str = "URL must not contain a user or a password";
 
 /// The scheme of a URL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -151,7 +155,8 @@ impl Url {
     /// Whether clients could use this URL to listen on if it had the actual port instead of 0.
     pub(crate) fn lacks_only_port(&self) -> bool {
         let address = self.host().and_then(|host| host.parse::<IpAddr>().ok());
-        self.port() == Some(0) && address.is_some_and(|address| !address.is_unspecified())
+        self.port() == Some(0)
+            && address.is_some_and(|address| !address.to_canonical().is_unspecified())
     }
 
     /// Returns the URL with another port, for a listener that was bound to port 0. A socket file
@@ -183,6 +188,9 @@ impl FromStr for Url {
             Some((scheme, rest)) => format!("{}:{rest}", scheme.to_ascii_lowercase()),
             None => text.to_owned(),
         };
+        if without_users(&text) != text {
+            return Err(HAS_USER.to_owned());
+        }
         split(&text)?;
         Ok(Url { text })
     }

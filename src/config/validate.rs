@@ -12,6 +12,7 @@ use super::effective::MIN_WATCH_PROGRESS_INTERVAL;
 use super::features::Gate;
 use super::flag::{self, Config, Effect, Flag};
 use super::report::{ConfigErrors, Notice, Origin, Problem, Warnings};
+use super::secrets::shown;
 use super::value::{AutoCompactionMode, LogOutput};
 
 /// A quota above this size causes a warning.
@@ -90,15 +91,21 @@ impl<'a> Check<'a> {
         }
     }
 
-    fn problem(&mut self, name: &'static str, message: impl Into<String>, fix: impl Into<String>) {
+    /// The value of a flag for a message, and whether it differs from the default.
+    fn value(&mut self, name: &str) -> (String, bool) {
         let text = |config: &mut Config| {
             Flag::named(name).map(|flag| flag.text(config)).unwrap_or_default()
         };
         let (value, default) = (text(&mut self.scratch), text(&mut self.defaults));
+        (shown(name, &value), value != default)
+    }
+
+    fn problem(&mut self, name: &'static str, message: impl Into<String>, fix: impl Into<String>) {
+        let (value, is_set) = self.value(name);
         let origin = match self.origins.get(name) {
             Some(origin) => origin.clone(),
-            None if value == default => Origin::Default,
-            None => Origin::Program,
+            None if is_set => Origin::Program,
+            None => Origin::Default,
         };
         self.problems.push(Problem {
             flag: name.to_owned(),

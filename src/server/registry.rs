@@ -29,7 +29,7 @@ use super::own_urls::NotAdvertised;
 use crate::api::connector::{CLIENT_PING_INTERVAL, Dial, PING_TIMEOUT, connector_with};
 use crate::api::tls::client::ClientTls;
 use crate::api::tls::{Side, TlsSettings};
-use crate::config::{Config, Url};
+use crate::config::{Config, Url, without_users};
 use crate::error::Error;
 use crate::net::{Connector, refusal};
 use crate::pb::etcdserverpb::auth_client::AuthClient;
@@ -76,6 +76,9 @@ enum Failure {
 fn give_up(reason: impl Into<String>, fix: impl Into<String>) -> Failure {
     Failure::Final(NotDiscovered { reason: reason.into(), fix: fix.into() })
 }
+
+/// The prefix of the keys in messages, which must not show the token.
+const SHOWN_PREFIX: &str = "/_etcd/registry/<discovery-token>";
 
 /// A cluster at a discovery service, and this member.
 pub(super) struct Registry {
@@ -227,9 +230,10 @@ impl Registry {
 
     async fn size(&self, service: &Service) -> Result<usize, Failure> {
         let key = format!("{}/_config/size", self.prefix);
-        let request = RangeRequest { key: key.clone().into(), ..RangeRequest::default() };
+        let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
         let found = service.range(request).await.map_err(|status| self.failure(&status))?;
-        let fix = format!("write the number of members first: etcdctl put {key} 3");
+        let fix =
+            format!("write the number of members first: etcdctl put {SHOWN_PREFIX}/_config/size 3");
         let Some(size) = key_values(&found).next() else {
             return Err(give_up("discovery: size key not found", fix));
         };
@@ -261,7 +265,7 @@ impl Registry {
         let mut client = KvClient::new(service.channel.clone());
         let put = service.answer(client.put(request)).await;
         put.map_err(|status| self.failure(&status))?;
-        tracing::info!(key = self.key, value = self.value, "registered at the discovery service");
+        tracing::info!(value = self.value, "registered at the discovery service");
         Ok(())
     }
 
@@ -310,8 +314,7 @@ impl Registry {
                 reason,
                 format!(
                     "give the user of --discovery-user permission to read and write keys with the \
-                     prefix {}/",
-                    self.prefix
+                     prefix {SHOWN_PREFIX}/"
                 ),
             ),
             // Users or roles have changed since the login. The next attempt logs in again.
@@ -411,7 +414,9 @@ fn endpoints(config: &Config) -> Vec<String> {
         || tls.skip_verify
         || !config.discovery_insecure_transport;
     let scheme = if is_secure { "https" } else { "http" };
-    let endpoints = config.discovery_endpoints.iter().map(|endpoint| endpoint.trim());
+    // A user and a password in a URL have no effect, and must not be logged.
+    let endpoints = without_users(&config.discovery_endpoints.join(","));
+    let endpoints = endpoints.split_terminator(',').map(str::trim);
     let with_scheme = |endpoint: &str| match endpoint.contains("://") {
         true => endpoint.to_owned(),
         false => format!("{scheme}://{endpoint}"),

@@ -114,7 +114,7 @@ async fn a_member_says_what_the_operator_must_change() {
     let flags = [flags[0].as_str(), &flags[1]];
     let log = refusal(&flags);
     assert!(log.contains("discovery: size key not found"), "{log}");
-    assert!(log.contains("etcdctl put /_etcd/registry/t/_config/size 3"), "{log}");
+    assert!(log.contains("etcdctl put /_etcd/registry/<discovery-token>/_config/size 3"), "{log}");
     set_size(&service, "t", "many").await;
     assert!(refusal(&flags).contains("discovery: size key is bad"));
 

@@ -14,11 +14,12 @@ impl<'a> Options<'a> {
         let mut parts = option.split(',');
         let kind = parts.next().unwrap_or_default();
         let mut values = BTreeMap::new();
-        for part in parts {
+        for (part, number) in parts.zip(1..) {
             // Like etcd, refuses a value that contains `=`.
             let pair = part.split_once('=').filter(|(_, value)| !value.contains('='));
             let (name, value) = pair.ok_or_else(|| {
-                TokenOptionError(format!("{part:?} is not an option; write name=value"))
+                // The text is not shown, because it may be a key.
+                TokenOptionError(format!("option {number} is invalid; write name=value"))
             })?;
             let (name, value) = (name.trim(), value.trim());
             if values.insert(name, value).is_some() {

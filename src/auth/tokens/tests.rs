@@ -66,9 +66,9 @@ fn the_option_selects_the_kind_of_tokens() {
 #[test]
 fn a_wrong_option_is_named() {
     for (option, named) in [
-        ("simpel", "\"simpel\" is unknown; use simple or jwt"),
-        ("simple,ttl", "\"ttl\" is not an option; write name=value"),
-        ("jwt,priv-key=a=b", "\"priv-key=a=b\" is not an option"),
+        ("simpel", "the type is unknown; use simple or jwt"),
+        ("simple,ttl", "option 1 is invalid; write name=value"),
+        ("jwt,priv-key=a=b", "option 1 is invalid"),
         ("jwt,ttl=1s,ttl=1s", "ttl is given twice"),
         ("jwt", "sign-method is \"\"; use HS256"),
         (
@@ -81,6 +81,7 @@ fn a_wrong_option_is_named() {
         ("jwt,sign-method=RS256,ttl=0s", "ttl is \"0s\""),
         ("jwt,sign-method=RS256", "a key is missing; add priv-key=FILE"),
         ("jwt,sign-method=HS256", "needs a secret in the file priv-key"),
+        ("jwt,sign-method=HS256,priv-key=secret", "cannot read priv-key=(hidden): No such file"),
         ("jwt,sign-method=RS256,priv-key=/missing", "cannot read priv-key=/missing: No such file"),
     ] {
         let text = refused(option);

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use super::Check;
 use crate::config::flag::DEFAULT_NAME;
+use crate::config::secrets::{HIDDEN, without_users};
 use crate::config::url::{self, Url};
 use crate::config::value::{ClusterState, Value as _};
 
@@ -31,12 +32,17 @@ impl Check<'_> {
             }
         }
         let origins = config.cors.iter().filter(|origin| !["", "*"].contains(&origin.as_str()));
+        // A password with commas is spread over several items.
+        let has_user = without_users(&config.cors.text()) != config.cors.text();
         for origin in origins {
             // etcd also requires a port, and so accepts no origin that a browser sends.
             if !origin.starts_with("http://") && !origin.starts_with("https://") {
                 self.problem(
                     "cors",
-                    format!("URL scheme must be http or https: {origin}"),
+                    format!(
+                        "URL scheme must be http or https: {}",
+                        if has_user { HIDDEN } else { origin }
+                    ),
                     "give origins as browsers send them, like https://example.com, or * for all",
                 );
             }

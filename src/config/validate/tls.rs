@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 
 use super::Check;
+use crate::config::secrets::shown;
 use crate::config::tls;
 use crate::config::value::TlsVersion;
 
@@ -36,7 +37,7 @@ impl Check<'_> {
                 _ => continue,
             };
             let text = |path: &Option<PathBuf>| {
-                path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
+                path.as_ref().map(|path| shown(given, &path.to_string_lossy())).unwrap_or_default()
             };
             self.tls_problem(
                 is_used,
@@ -76,7 +77,7 @@ impl Check<'_> {
     }
 
     /// Whether a listener for clients or metrics uses TLS.
-    fn clients_use_tls(&self) -> bool {
+    pub(super) fn clients_use_tls(&self) -> bool {
         let config = self.config;
         let urls = [
             &config.listen_client_urls,
@@ -87,7 +88,7 @@ impl Check<'_> {
     }
 
     /// Whether this member or another one uses TLS for peers.
-    fn peers_use_tls(&self) -> bool {
+    pub(super) fn peers_use_tls(&self) -> bool {
         let config = self.config;
         let others = config.initial_cluster.values().flatten();
         let mut urls = config.listen_peer_urls.iter().chain(others);

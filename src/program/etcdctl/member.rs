@@ -1,6 +1,6 @@
 //! `member add`, `list`, `promote`, `remove` and `update`.
 
-use kvorum::config::Url;
+use kvorum::config::{Url, without_users};
 use kvorum::pb::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
@@ -65,7 +65,8 @@ fn add(call: &Call) -> Result<(), Failure> {
         [name] => *name,
         words => {
             let urls = words.iter().filter(|word| word.to_lowercase().starts_with("http"));
-            let meant = urls.map(|url| format!(", did you mean --peer-urls={url}"));
+            let meant =
+                urls.map(|url| format!(", did you mean --peer-urls={}", without_users(url)));
             return Err(bad_arguments(format!("too many arguments{}", meant.collect::<String>())));
         }
     };

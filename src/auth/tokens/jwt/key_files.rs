@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;
@@ -115,6 +116,9 @@ fn read(
     let content = |name, path: &Option<String>| {
         let content = path.as_ref().map(|path| {
             fs::read(path).map_err(|error| {
+                // The value may be the secret itself.
+                let is_path = Path::new(path).parent().is_some_and(Path::is_dir);
+                let path = if is_path { path } else { "(hidden)" };
                 TokenOptionError(format!(
                     "cannot read {name}={path}: {error}; check the path and the permissions"
                 ))
