@@ -23,7 +23,10 @@ impl Builder {
             if !self.config.in_memory {
                 self.advise("data-dir", format!("'data-dir' was empty; using default {data_dir}"));
             }
-            self.config.data_dir = PathBuf::from(data_dir);
+            // In memory, only generated certificates need a directory.
+            let Config { in_memory, auto_tls, peer_auto_tls, .. } = self.config;
+            let is_needed = !in_memory || auto_tls || peer_auto_tls;
+            self.config.data_dir = if is_needed { data_dir.into() } else { PathBuf::new() };
         }
         let config = &mut self.config;
         let discovers = !config.discovery_srv.is_empty()

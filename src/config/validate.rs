@@ -3,6 +3,7 @@
 //! If etcd refuses a configuration, the error has etcd's text. All checks run, even after an error.
 
 mod cluster;
+mod ignored;
 mod tls;
 
 use std::collections::BTreeMap;
@@ -50,6 +51,7 @@ impl Config {
         check.logging();
         check.distributed_tracing();
         check.features();
+        check.ignored();
         if is_new {
             check.new_member();
         }
@@ -98,6 +100,12 @@ impl<'a> Check<'a> {
         };
         let (value, default) = (text(&mut self.scratch), text(&mut self.defaults));
         (shown(name, &value), value != default)
+    }
+
+    fn has_warning(&self, name: &str) -> bool {
+        let is_about =
+            |notice: &Notice| matches!(notice, Notice::Advice { flag, .. } if flag == name);
+        self.notices.iter().any(is_about)
     }
 
     fn problem(&mut self, name: &'static str, message: impl Into<String>, fix: impl Into<String>) {
