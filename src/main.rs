@@ -151,9 +151,13 @@ async fn serve(
     if let Some(file) = &mut urls_file {
         file.write(&listen_urls(&server))?;
     }
-    if let Some(socket) = std::env::var_os("NOTIFY_SOCKET") {
-        systemd::notify(&socket, "READY=1")
-            .unwrap_or_else(|error| warn!(%error, "failed to notify systemd that the server is ready; check NOTIFY_SOCKET"));
+    // etcd logs these lines without systemd too, and scripts wait for them.
+    info!("notifying init daemon");
+    match std::env::var_os("NOTIFY_SOCKET").map(|socket| systemd::notify(&socket, "READY=1")) {
+        Some(Err(error)) => {
+            warn!(%error, "failed to notify systemd that the server is ready; check NOTIFY_SOCKET");
+        }
+        _ => info!("successfully notified init daemon"),
     }
     let failure = tokio::select! {
         failure = server.wait_for_failure() => Some(failure),

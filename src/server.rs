@@ -26,6 +26,7 @@
 mod corruption_tests;
 #[doc(hidden)]
 pub mod discover;
+mod events;
 mod first_start;
 mod hooks;
 mod member;
@@ -156,6 +157,7 @@ pub struct Server {
     /// progress still need the peers.
     peers_stop: watch::Sender<bool>,
     peer_listeners: Vec<JoinHandle<()>>,
+    closing: events::Closing,
 }
 
 impl Server {
@@ -192,6 +194,7 @@ impl Server {
         for notice in config.validate()? {
             notice.log();
         }
+        events::starting(&config);
         let traces = Traces::begin(&config);
         let Bound { clients, http_only, metrics, client_urls, metrics_urls, http_urls } =
             Bound::bind(&config, sockets.clients)?;
@@ -218,8 +221,7 @@ impl Server {
         let mut peer_listeners = Vec::new();
         let router = peer_router(&engine, Arc::clone(&member.peer_service), peers_stop.subscribe());
         for listener in peers {
-            let url = listener.local_url().to_string();
-            tracing::info!(url, "serving peer traffic");
+            events::serving_peers(&listener);
             let mut stop = peers_stop.subscribe();
             let stopped = async move {
                 // An error means that the sender was dropped, which also means stop.
@@ -229,23 +231,23 @@ impl Server {
             peer_listeners.push(listener::serve(listener, router, options, stopped));
         }
         let mut listeners = Vec::new();
-        let mut serve =
-            |served: Vec<Listener>, routes: listener::Routes, whom: &str, options: ServeOptions| {
-                for listener in served {
-                    let url = listener.local_url().to_string();
-                    tracing::info!(url, "serving {whom}");
-                    let options = ServeOptions { gate: gate.clone(), ..options.clone() };
-                    listeners.push(listener::serve(
-                        listener,
-                        routes.clone(),
-                        options,
-                        member.stop.stopped(),
-                    ));
-                }
-            };
+        let mut serve = |served: Vec<Listener>, routes: listener::Routes, options: ServeOptions| {
+            for listener in served {
+                let options = ServeOptions { gate: gate.clone(), ..options.clone() };
+                listeners.push(listener::serve(
+                    listener,
+                    routes.clone(),
+                    options,
+                    member.stop.stopped(),
+                ));
+            }
+        };
         // Serve the metrics before there is a leader: they help to find out why there is none.
-        serve(metrics, monitoring_router(&engine).into(), "metrics", serve_options(&config));
+        metrics.iter().for_each(events::serving_metrics);
+        serve(metrics, monitoring_router(&engine).into(), serve_options(&config));
         let advertised = advertised(&config, &client_urls);
+        events::listening(&config, &engine, &advertised);
+        let closing = events::Closing::new(&config, advertised.clone());
         let mut waiting = None;
         let ready = if gate.is_none() {
             member.ready(&config, advertised).await
@@ -273,13 +275,11 @@ impl Server {
         };
         let Routers { all, grpc, http } = routers;
         let router = if http_only.is_empty() { all.clone() } else { grpc.router };
-        serve(
-            clients,
-            listener::Routes { router, ..grpc },
-            "client traffic",
-            grpc_serve_options(&config),
-        );
-        serve(http_only, http.into(), "client traffic", serve_options(&config));
+        let traffic = if http_only.is_empty() { "grpc+http" } else { "grpc" };
+        clients.iter().for_each(|listener| events::serving_clients(listener, traffic));
+        http_only.iter().for_each(|listener| events::serving_clients(listener, "http"));
+        serve(clients, listener::Routes { router, ..grpc }, grpc_serve_options(&config));
+        serve(http_only, http.into(), serve_options(&config));
         tracing::info!(took = ?began.elapsed(), "ready to serve client requests");
         let Member { fault, mut stop, .. } = member;
         stop.tasks.extend(waiting);
@@ -295,6 +295,7 @@ impl Server {
             listeners,
             peers_stop,
             peer_listeners,
+            closing,
         })
     }
 
@@ -361,6 +362,7 @@ impl Server {
     /// # Errors
     /// Returns the fatal error that had stopped the server before, if any.
     pub async fn shutdown(mut self) -> Result<(), Fatal> {
+        self.closing.log("closing etcd server");
         self.engine.resign().await;
         self.stop.begin();
         for listener in self.listeners.drain(..) {
@@ -374,6 +376,7 @@ impl Server {
         }
         self.stop.finish().await;
         self.engine.disconnect();
+        self.closing.log("closed etcd server");
         match self.fault.get() {
             Some(fatal) => Err(fatal),
             None => Ok(()),

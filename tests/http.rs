@@ -280,6 +280,23 @@ fn the_log_says_when_it_is_ready_and_nothing_twice() {
     for field in ["ts", "caller"] {
         assert!(ready[0][field].is_string(), "{}", ready[0]);
     }
+    // Scripts wait for these lines of etcd.
+    let mut rest = lines.iter();
+    for (message, field) in [
+        ("starting an etcd server", "/listen-client-urls/0"),
+        ("serving peer traffic", "/address"),
+        ("now serving peer/client/metrics", "/local-member-id"),
+        ("published local member to cluster through raft", "/local-member-attributes"),
+        ("serving client traffic insecurely; this is strongly discouraged!", "/address"),
+        ("notifying init daemon", "/ts"),
+        ("successfully notified init daemon", "/ts"),
+        ("received signal; shutting down", "/signal"),
+        ("closing etcd server", "/name"),
+        ("closed etcd server", "/advertise-client-urls/0"),
+    ] {
+        let line = rest.find(|line| line["msg"] == message);
+        assert!(line.and_then(|line| line.pointer(field)).is_some(), "{message} {field}: {log}");
+    }
     let start = lines.iter().find(|line| line["msg"] == "starting a member").unwrap();
     assert_eq!(start["heartbeat_interval"], "100ms");
     assert_eq!(start["election_timeout"], "1s");

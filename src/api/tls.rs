@@ -42,8 +42,8 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::{CryptoProvider, aws_lc_rs};
-use tokio_rustls::rustls::server::NoServerSessionStorage;
-use tokio_rustls::rustls::sign::SingleCertAndKey;
+use tokio_rustls::rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{
     self, ConfigBuilder, ServerConfig, SupportedProtocolVersion, WantsVerifier,
 };
@@ -121,6 +121,7 @@ pub struct Tls {
     trust: Option<Arc<Reloading<Trust>>>,
     /// If set, clients must connect from an address that their certificate names.
     san_check: Option<Arc<SanCheck>>,
+    side: Side,
 }
 
 impl Tls {
@@ -177,7 +178,7 @@ impl Tls {
             });
             Reloading::load(paths, read).map(Arc::new)
         });
-        Ok(Tls { server, trust: trust.transpose()?, san_check: None })
+        Ok(Tls { server, trust: trust.transpose()?, san_check: None, side })
     }
 
     /// Also compares the address of each client with the IP addresses and DNS names in its
@@ -185,6 +186,11 @@ impl Tls {
     #[must_use]
     pub fn with_san_check(self) -> Tls {
         Tls { san_check: Some(Arc::default()), ..self }
+    }
+
+    /// Whether its listeners are for peers.
+    pub(super) fn is_for_peers(&self) -> bool {
+        self.side == Side::Peer
     }
 
     /// The configuration for the next handshake, and where its outcome will be. Loads changed files
@@ -253,17 +259,34 @@ impl Server {
 
     fn handshake(&self, trust: Option<Arc<Trust>>) -> (Arc<ServerConfig>, Arc<Outcome>) {
         let outcome = Arc::new(Outcome::default());
+        let key = Arc::new(Greeted { key: Arc::clone(&self.key), outcome: Arc::clone(&outcome) });
         if trust.is_none() {
-            return (Arc::clone(&self.anonymous), outcome);
+            let mut config = ServerConfig::clone(&self.anonymous);
+            config.cert_resolver = key;
+            return (Arc::new(config), outcome);
         }
         let verifier = Verifier::new(trust, Arc::clone(&outcome));
         let builder = self.builder.clone().with_client_cert_verifier(Arc::new(verifier));
-        let mut config = builder.with_cert_resolver(Arc::clone(&self.key) as _);
+        let mut config = builder.with_cert_resolver(key);
         config.alpn_protocols.clone_from(&self.anonymous.alpn_protocols);
         // A resumed session would skip the check of the certificate, which may have expired.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         (Arc::new(config), outcome)
+    }
+}
+
+/// The server's certificate for one handshake. Notes the name that the client asks for.
+#[derive(Debug)]
+struct Greeted {
+    key: Arc<SingleCertAndKey>,
+    outcome: Arc<Outcome>,
+}
+
+impl ResolvesServerCert for Greeted {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.outcome.server_name.get_or_init(|| hello.server_name().unwrap_or_default().to_owned());
+        self.key.resolve(hello)
     }
 }
 

@@ -212,7 +212,11 @@ impl Fields {
 
 impl Visit for Fields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.put(field, Value::String(format!("{value:?}")));
+        let text = format!("{value:?}");
+        // Names with dashes are etcd's. A list in such a field is a JSON array, as in etcd.
+        let is_list = field.name().contains('-') && text.starts_with('[');
+        let list = is_list.then(|| serde_json::from_str(&text).ok()).flatten();
+        self.put(field, list.unwrap_or(Value::String(text)));
     }
     fn record_str(&mut self, field: &Field, value: &str) {
         self.put(field, Value::String(value.to_owned()));

@@ -190,10 +190,15 @@ fn a_member_with_the_names_of_another_machine_is_refused_with_the_reason() {
     let test = "a_member_with_the_names_of_another_machine_is_refused_with_the_reason";
     let Some(pki) = create(test) else { return };
     let [first, _second] = start_two(&pki, "127.0.0.1", "address", "other-address", &[]);
-    first.wait_for_log("rejected TLS connection");
+    first.wait_for_log("rejected connection on peer endpoint");
     let log = messages(&first.log());
-    let line = log.iter().find(|line| line["msg"].as_str().unwrap().contains("rejected TLS"));
-    let error = line.unwrap()["error"].as_str().unwrap();
+    let line =
+        log.iter().find(|line| line["msg"] == "rejected connection on peer endpoint").unwrap();
+    assert!(line["remote-addr"].as_str().unwrap().starts_with("127.0.0.1:"), "{line}");
+    assert_eq!(line["server-name"], "");
+    assert_eq!(line["ip-addresses"], serde_json::json!(["10.0.0.1"]));
+    assert_eq!(line["dns-names"], serde_json::json!([]));
+    let error = line["error"].as_str().unwrap();
     for part in ["address 127.0.0.1 ", "10.0.0.1", SKIP] {
         assert!(error.contains(part), "{part} is not in: {error}");
     }

@@ -6,6 +6,7 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,12 +20,13 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tracing::field;
 
 use super::super::frames::Frames;
 use super::super::gather::Gather;
 use super::super::half_closed::{Answering, HalfClosed};
 use super::super::pings::Pings;
-use super::super::tls::{self, Refusal};
+use super::super::tls::{self, Outcome, Refusal};
 use super::calls::Executor;
 use super::rejections::Rejections;
 use super::routes::Routes;
@@ -41,6 +43,8 @@ const PLAINTEXT_REFUSAL: &[u8] =
 /// client may not receive the response.
 const REFUSAL_LINGER: Duration = Duration::from_secs(1);
 const REFUSAL_LINGER_BYTES: u64 = 64 * 1024;
+/// Limit for the addresses, and for the DNS names, of a rejected certificate in the log.
+const LOGGED_NAMES_MAX: usize = 32;
 
 /// Limit of streams per connection that were reset before they were accepted. Above it, the
 /// connection is closed. Clients that cancel many calls at once would exceed the library's default
@@ -93,43 +97,69 @@ impl Shared {
         security: Security,
     ) {
         let mut stopped = self.stopped.clone();
+        let is_peer =
+            matches!(&security, Security::Tls(tls) | Security::Both(tls) if tls.is_for_peers());
+        let mut handshake = None;
         let opened = tokio::select! {
             // There are no active requests yet, so a shutdown need not wait.
             () = raised(&mut stopped) => return,
-            opened = self.open(stream, addresses, security) => opened,
+            opened = self.open(stream, addresses, security, &mut handshake) => opened,
         };
-        let from = addresses.remote.map(tracing::field::display);
-        match opened {
-            Ok(None) => {}
-            Ok(Some((stream, http2, connection))) => {
+        let remote = addresses.remote;
+        match (opened, handshake) {
+            (Ok(None), _) => {}
+            (Ok(Some((stream, http2, connection))), _) => {
                 self.requests(stream, http2, connection).await;
             }
-            Err(error) if is_kept_out(&error) => {
-                let refusal = error.get_ref().and_then(|error| error.downcast_ref::<Refusal>());
-                let subject = refusal.map(|refusal| refusal.subject.as_str());
-                let reason = format!("{}: {error}", subject.unwrap_or_default());
-                let Some(omitted) = self.kept_out.lock().count(&reason, Instant::now()) else {
-                    return;
-                };
-                tracing::warn!(
-                    remote = from,
-                    subject,
-                    omitted = (omitted > 0).then_some(omitted),
-                    %error,
-                    "rejected TLS connection: check the certificates and CA files of both sides"
-                );
+            (Err(error), Some(handshake)) if is_kept_out(&error) => {
+                self.log_rejection(is_peer, remote, &handshake, &error);
             }
-            Err(error) => tracing::debug!(remote = from, %error, "rejected connection"),
+            (Err(error), _) => {
+                tracing::debug!(remote = remote.map(field::display), %error, "rejected connection")
+            }
         }
     }
 
+    /// Warns about a failed handshake with etcd's message and fields, which scripts look for.
+    fn log_rejection(
+        &self,
+        is_peer: bool,
+        remote: Option<SocketAddr>,
+        handshake: &Outcome,
+        error: &io::Error,
+    ) {
+        let refusal = error.get_ref().and_then(|error| error.downcast_ref::<Refusal>());
+        let subject = refusal.map(|refusal| refusal.subject.as_str());
+        let reason = format!("{}: {error}", subject.unwrap_or_default());
+        let Some(omitted) = self.kept_out.lock().count(&reason, Instant::now()) else { return };
+        let ip_addresses = refusal.map(|refusal| {
+            refusal.ip_addresses.iter().take(LOGGED_NAMES_MAX).map(ToString::to_string).collect()
+        });
+        let dns_names =
+            refusal.map(|refusal| refusal.dns_names.iter().take(LOGGED_NAMES_MAX).collect());
+        let endpoint = if is_peer { "peer" } else { "client" };
+        tracing::warn!(
+            subject,
+            "remote-addr" = remote.map(field::display),
+            "server-name" = handshake.server_name.get().map_or("", String::as_str),
+            "ip-addresses" = ip_addresses.map(field::debug::<Vec<String>>),
+            "dns-names" = dns_names.map(field::debug::<Vec<&String>>),
+            omitted = (omitted > 0).then_some(omitted),
+            %error,
+            fix = "check the certificates and CA files of both sides",
+            "rejected connection on {endpoint} endpoint"
+        );
+    }
+
     /// Does the TLS handshake, if required, and detects the protocol from the client's first bytes,
-    /// not from ALPN. Returns `None` if the client disconnected or was refused.
+    /// not from ALPN. Returns `None` if the client disconnected or was refused. Sets `began` if there is
+    /// a handshake.
     async fn open(
         &self,
         stream: Box<dyn Io>,
         addresses: Addresses,
         security: Security,
+        began: &mut Option<Arc<Outcome>>,
     ) -> io::Result<Option<(Box<dyn Io>, bool, Connection)>> {
         let Addresses { remote, local } = addresses;
         let mut stream = Sniffed::new(stream);
@@ -150,6 +180,7 @@ impl Shared {
             return Ok(plain.then_some((stream, http2, connection)));
         };
         let (config, outcome) = tls.handshake().await;
+        *began = Some(Arc::clone(&outcome));
         let handshake = async {
             if stream.seen().is_empty() {
                 stream.sniff().await?;

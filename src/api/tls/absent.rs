@@ -5,7 +5,7 @@ mod settings;
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 pub use settings::{AutoTls, Side, TlsError, TlsSettings, TlsVersion};
 
@@ -32,8 +32,12 @@ impl Tls {
         self
     }
 
+    pub(super) fn is_for_peers(&self) -> bool {
+        false
+    }
+
     pub(super) async fn handshake(&self) -> (NoConfig, Arc<Outcome>) {
-        (NoConfig, Arc::new(Outcome))
+        (NoConfig, Arc::default())
     }
 
     pub(super) async fn check_address(&self, _: IpAddr, _: &Outcome) -> Result<(), Refusal> {
@@ -49,7 +53,10 @@ pub(super) async fn accept<S>(_: NoConfig, stream: S) -> Result<S, (io::Error, S
 }
 
 /// The outcome of a handshake that cannot happen.
-pub(super) struct Outcome;
+#[derive(Default)]
+pub(super) struct Outcome {
+    pub(super) server_name: OnceLock<String>,
+}
 
 impl Outcome {
     pub(super) fn common_name(&self) -> Option<String> {
@@ -66,6 +73,8 @@ impl Outcome {
 #[error("{subject} is refused")]
 pub(super) struct Refusal {
     pub(super) subject: String,
+    pub(super) ip_addresses: Vec<IpAddr>,
+    pub(super) dns_names: Vec<String>,
 }
 
 /// Connections to other servers.

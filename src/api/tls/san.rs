@@ -96,7 +96,8 @@ impl SanCheck {
              add the address or its DNS name to subjectAltName, or set \
              --peer-skip-client-san-verification"
         ));
-        Err(Refusal { subject: certificate.subject.clone(), reason })
+        let Verified { subject, ip_addresses, dns_names, .. } = certificate.clone();
+        Err(Refusal { subject, ip_addresses, dns_names, reason })
     }
 
     /// The place for the result of a lookup: that of an earlier one if it is recent.

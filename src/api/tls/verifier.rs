@@ -13,7 +13,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio_rustls::rustls::client::danger::{
@@ -66,17 +66,24 @@ pub(super) struct Verified {
 pub(in crate::api) struct Refusal {
     /// The subject of the certificate.
     pub(in crate::api) subject: String,
+    /// Its subject alternative names.
+    pub(in crate::api) ip_addresses: Vec<IpAddr>,
+    pub(in crate::api) dns_names: Vec<String>,
     pub(super) reason: Invalid,
 }
 
-/// What a handshake found out about the other side's certificate.
+/// What a handshake found out about the other side.
 #[derive(Debug, Default)]
-pub(in crate::api) struct Outcome(Mutex<Option<Result<Verified, Refusal>>>);
+pub(in crate::api) struct Outcome {
+    certificate: Mutex<Option<Result<Verified, Refusal>>>,
+    /// The name that a client asked for (SNI). Empty if it named none.
+    pub(in crate::api) server_name: OnceLock<String>,
+}
 
 impl Outcome {
     /// The verified certificate, if there is one. Valid after a successful handshake only.
     pub(super) fn verified(&self) -> Option<Verified> {
-        self.0.lock().as_ref().and_then(|result| result.as_ref().ok().cloned())
+        self.certificate.lock().as_ref().and_then(|result| result.as_ref().ok().cloned())
     }
 
     /// The common name of the verified certificate. Valid after a successful handshake only.
@@ -86,7 +93,7 @@ impl Outcome {
 
     /// Why the certificate was refused, if it was.
     pub(in crate::api) fn refusal(&self) -> Option<Refusal> {
-        self.0.lock().as_ref().and_then(|result| result.as_ref().err().cloned())
+        self.certificate.lock().as_ref().and_then(|result| result.as_ref().err().cloned())
     }
 }
 
@@ -210,12 +217,15 @@ impl Verifier {
         let certificates: Result<Vec<_>, _> = sent.map(|der| Certificate::parse(der)).collect();
         let result = certificates.and_then(|list| trust.check(&list, host, usage, now));
         let outcome = result.map_err(|reason| {
-            let leaf = Certificate::parse(leaf);
-            let subject = leaf.map(|leaf| leaf.subject().to_owned()).unwrap_or_default();
-            Refusal { subject, reason }
+            let leaf = Certificate::parse(leaf).ok();
+            let names = leaf.map(|leaf| {
+                (leaf.subject().to_owned(), leaf.ip_addresses(), leaf.dns_names().to_owned())
+            });
+            let (subject, ip_addresses, dns_names) = names.unwrap_or_default();
+            Refusal { subject, ip_addresses, dns_names, reason }
         });
         let answer = outcome.as_ref().map(|_| ()).map_err(Refusal::alert);
-        *self.outcome.0.lock() = Some(outcome);
+        *self.outcome.certificate.lock() = Some(outcome);
         answer
     }
 

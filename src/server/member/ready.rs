@@ -12,7 +12,7 @@ use crate::engine::Engine;
 use crate::error::Error;
 use crate::runtime::fault::Fault;
 use crate::runtime::published::Published;
-use crate::server::StartError;
+use crate::server::{StartError, events};
 
 /// Pause before the member publishes its name and client URLs again after a failure.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
@@ -88,6 +88,7 @@ impl Readiness {
                 // This entry is applied, so every entry from before the last stop is applied too,
                 // including a CORRUPT alarm that names this member.
                 Ok(()) => {
+                    events::published(&self.engine, &config.name, &client_urls);
                     self.engine.answer_alarm_first().await;
                     return self.fault.get().map_or(Ok(()), |fatal| Err(fatal.into()));
                 }
