@@ -35,7 +35,7 @@
 //! # Configuration
 //!
 //! A [`Config`] has a field for every etcd flag. [`Config::in_memory`] uses no files and listens on
-//! any free port. [`Config::for_test`] does the same, but stores data in a directory.
+//! any free port. [`Config::on_disk`] does the same, but stores data in a directory.
 //! [`Config::default`] has etcd's defaults. [`config::parse`] reads a command line, `ETCD_*`
 //! variables and etcd's YAML file.
 //!

@@ -82,7 +82,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("axum", &["api", "program", "server"]),
     ("hyper", &["api"]),
     ("tokio_rustls", &["api"]),
-    ("hickory_resolver", &["api", "dns"]),
+    ("hickory_resolver", &["dns"]),
     ("rustls_native_certs", &["api"]),
     ("rcgen", &["api"]),
     ("tracing_subscriber", &["program"]),

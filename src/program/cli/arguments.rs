@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
-use kvorum::config::{closest, parse_duration, parse_int};
+use kvorum::config::{closest, parse_duration, parse_int, without_users};
 
 use super::Failure;
 
@@ -204,9 +204,8 @@ pub(crate) fn parse(
             continue;
         }
         let text = |argument: OsString| {
-            argument
-                .into_string()
-                .map_err(|bad| Failure::usage(format!("argument {bad:?} is not UTF-8")))
+            // The argument is not shown, because it may be a password.
+            argument.into_string().map_err(|_| Failure::usage("a flag or its value is not UTF-8"))
         };
         let argument = text(argument)?;
         let (name, value) = name_and_value(&argument);
@@ -214,7 +213,8 @@ pub(crate) fn parse(
             return Ok(None);
         }
         let flag = flags().find(|flag| flag.name == name).ok_or_else(|| {
-            let written = argument.split('=').next().unwrap_or_default();
+            // The rest may be a password.
+            let written = argument.split(['=', ' ']).next().unwrap_or_default();
             match written.strip_prefix("--") {
                 Some(name) => {
                     let meant = did_you_mean(name, flags().map(|flag| flag.name));
@@ -222,7 +222,7 @@ pub(crate) fn parse(
                 }
                 None => {
                     let letter = written.chars().nth(1).unwrap_or_default();
-                    wrong(format!("unknown shorthand flag: {letter:?} in {written}"))
+                    wrong(format!("unknown shorthand flag: {letter:?} in -{letter}"))
                 }
             }
         })?;
@@ -242,7 +242,23 @@ pub(crate) fn parse(
         parsed.flags.insert(flag.name, value);
         parsed.given.insert(flag.name);
     }
+    remove_users(&mut parsed)?;
     Ok(Some(parsed))
+}
+
+/// Keeps `user:password@` in URLs out of all messages. etcdctl ignores it in `--endpoints` too.
+fn remove_users(parsed: &mut Arguments) -> Result<(), Failure> {
+    for (name, value) in &mut parsed.flags {
+        if *name == "endpoints" {
+            *value = without_users(value);
+        } else if (name.ends_with("-urls") || *name == "initial-cluster")
+            && without_users(value) != *value
+        {
+            let text = format!("--{name}: URL must not contain a user or a password");
+            return Err(Failure::new(text));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -268,6 +284,19 @@ mod tests {
         assert_eq!(given.positional, ["--name"]);
         assert!(!given.is_set("skip-hash-check"));
         assert!(parsed(&["x", "--help"]).unwrap().is_none());
+    }
+
+    #[test]
+    fn no_error_shows_a_password() {
+        for argument in ["-ps3cret", "--password s3cret", "--initial-cluster=a=http://u:s3cret@h:1"]
+        {
+            let message = parsed(&[argument]).unwrap_err().message;
+            assert!(!message.contains("s3cret"), "{message}");
+        }
+        let arguments = [OsString::from("--endpoints=http://u:s3cret@h:1")].into_iter();
+        let flags = [(super::super::connection::FLAGS, "")];
+        let given = parse(&flags, &String::new, arguments, &|_| None).unwrap().unwrap();
+        assert_eq!(given.get("endpoints"), "http://h:1");
     }
 
     #[test]
