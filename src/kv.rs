@@ -13,6 +13,7 @@
 
 pub(crate) mod block;
 mod cache;
+mod data_file;
 mod file;
 mod place;
 #[cfg(test)]
@@ -21,6 +22,7 @@ mod tests;
 use bytes::Bytes;
 
 pub use self::cache::ReadCache;
+pub use self::data_file::DataFile;
 pub use self::file::{KvFile, ReadError};
 pub use self::place::{Location, Place};
 

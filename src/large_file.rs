@@ -54,13 +54,13 @@ impl ShortSteps {
         if self.are_used() { SHORT_SHRINK_STEP_BYTES } else { SHRINK_STEP_BYTES }
     }
 
-    /// Ends a step. Blocks on disk I/O.
+    /// Ends a step with `sync`. Blocks on disk I/O.
     ///
     /// # Errors
     /// Returns the error of the file system.
-    pub(crate) fn sync(&mut self, file: &File) -> io::Result<()> {
+    pub(crate) fn sync(&mut self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let began = Instant::now();
-        file.sync_data()?;
+        sync()?;
         self.note(began.elapsed());
         Ok(())
     }
@@ -143,7 +143,7 @@ pub(crate) fn empty_while(
             len = len.saturating_sub(steps.shrink_bytes()).max(end);
             file.set_len(len)?;
             // This sync writes the new length.
-            steps.sync(file)?;
+            steps.sync(|| file.sync_data())?;
         }
     }
     Ok(())

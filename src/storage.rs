@@ -14,11 +14,13 @@
 //!
 //! - [`SledStorage`] keeps records on disk, with sled 0.34.7.
 //! - [`MemoryStorage`] keeps them in a map.
-//! - `FaultyStorage` keeps them in a map for tests. On demand, it fails or loses unsynced data.
+//! - `FaultyStorage` keeps them on a simulated disk for tests. On demand, it fails or loses unsynced
+//!   data.
 //!
 //! Reads see all earlier writes, synced or not. There is only one writer. This module starts no
 //! threads of its own, but sled does. All calls block.
 
+pub(crate) mod failpoint;
 #[cfg(test)]
 mod faulty;
 mod generations;
@@ -43,7 +45,7 @@ use bytes::Bytes;
 use crate::kv::{KvFile, Place, ReadError};
 
 #[cfg(test)]
-pub(crate) use faulty::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS};
+pub(crate) use faulty::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS, FORGETS_READERS};
 #[cfg(test)]
 pub use faulty::{FaultyDisk, FaultyStorage};
 pub use generations::{DiskGenerations, Generations, MemoryGenerations};
@@ -216,7 +218,7 @@ pub trait Storage: Send {
         self.scan(Table::Mvcc, b"", b"", &mut |key, value| visit(key, value, None))
     }
 
-    /// The file from which the values of versions are read, if there is one.
+    /// The file from which the values of versions are read, if there is one. Also after a failure.
     fn kv_file(&self) -> Option<Arc<KvFile>> {
         None
     }
@@ -269,6 +271,18 @@ pub trait Storage: Send {
         self.size_on_disk()
     }
 
+    /// Whether the checkpoint takes writes. If not, the start has found that it would lose them, or a
+    /// call has failed.
+    fn is_usable(&self) -> bool {
+        true
+    }
+
+    /// After a successful [`Storage::scan_versions`]: the directory, if the values of some versions may
+    /// be damaged nevertheless.
+    fn suspect(&self) -> Option<&Path> {
+        None
+    }
+
     /// Whether the checkpoint should be rewritten, because it has an earlier format or no index.
     fn is_outdated(&self) -> bool {
         false
@@ -277,7 +291,7 @@ pub trait Storage: Send {
     /// Checks some of the versions that the start did not read. Returns whether more are left.
     ///
     /// # Errors
-    /// They are damaged, or another reader has found damage. The next start finds that too.
+    /// They are damaged, or another reader has found damage. Each is reported once.
     fn verify_some(&mut self) -> Result<bool, ReadError> {
         Ok(false)
     }

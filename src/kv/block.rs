@@ -13,6 +13,11 @@ use std::io;
 
 use bytes::Bytes;
 
+use super::DataFile;
+
+/// The usual size of the content, in bytes. Larger blocks compress better, and make reading one value
+/// slower.
+pub(crate) const CONTENT_BYTES: usize = 32 << 10;
 /// Size of the header.
 pub(crate) const HEADER_BYTES: usize = 8;
 const COMPRESSED: u32 = 1 << 31;
@@ -45,18 +50,41 @@ pub(crate) fn measure(start: [u8; 4]) -> (u32, bool) {
     ((len & !COMPRESSED) + HEADER_BYTES as u32, len & COMPRESSED != 0)
 }
 
-/// The content of the block that was read at `offset`; `None` if it is damaged.
-pub(crate) fn decode(offset: u64, block: &Bytes) -> Option<Bytes> {
+/// Reads the block at `offset` as it is stored, without checking it. `None` if its length is damaged, so
+/// that it ends after `end`.
+pub(crate) fn read(file: &dyn DataFile, offset: u64, end: u64) -> io::Result<Option<Bytes>> {
+    let mut start = [0; 4];
+    file.read_exact_at(&mut start, offset)?;
+    let (len, _) = measure(start);
+    // This check also limits the memory allocated for a damaged length to the size of the file.
+    if offset + u64::from(len) > end {
+        return Ok(None);
+    }
+    let mut stored = vec![0; len as usize];
+    file.read_exact_at(&mut stored, offset)?;
+    Ok(Some(stored.into()))
+}
+
+/// Whether the block is compressed.
+pub(crate) fn is_compressed(block: &[u8]) -> bool {
+    block.first_chunk().is_some_and(|start| measure(*start).1)
+}
+
+/// The payload of the block that was read at `offset`; `None` if it is damaged.
+pub(crate) fn payload(offset: u64, block: &[u8]) -> Option<&[u8]> {
     let (start, rest) = block.split_first_chunk()?;
     let (written, payload) = rest.split_first_chunk()?;
     let (len, is_compressed) = measure(*start);
-    if len as usize != block.len()
-        || payload.is_empty()
-        || checksum(offset, payload, is_compressed) != u32::from_le_bytes(*written)
-    {
-        return None;
-    }
-    if !is_compressed {
+    let is_intact = len as usize == block.len()
+        && !payload.is_empty()
+        && checksum(offset, payload, is_compressed) == u32::from_le_bytes(*written);
+    is_intact.then_some(payload)
+}
+
+/// The content of the block that was read at `offset`; `None` if it is damaged.
+pub(crate) fn decode(offset: u64, block: &Bytes) -> Option<Bytes> {
+    let payload = payload(offset, block)?;
+    if !is_compressed(block) {
         return Some(block.slice(HEADER_BYTES..));
     }
     let (len, compressed) = lz4_flex::block::uncompressed_size(payload).ok()?;

@@ -1,128 +1,113 @@
 //! A file from which versions are read.
+//!
+//! A file has one [`KvFile`], which all its places share. The last holder frees the space of the file,
+//! so a second `KvFile` of the same file would empty it while it is still read.
 
 use std::fmt::Display;
-use std::fs::{self, File};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::data_file::DataFile;
 
 /// A file from which versions are read.
 #[derive(Debug)]
 pub struct KvFile {
-    content: Content,
+    file: Arc<dyn DataFile>,
     path: PathBuf,
-    index: Option<PathBuf>,
-    failure: OnceLock<ReadError>,
-}
-
-#[derive(Debug)]
-enum Content {
-    File(File),
-    /// For the simulator.
-    #[cfg(test)]
-    Memory(Bytes),
+    marker: Option<PathBuf>,
+    failure: Mutex<Option<ReadError>>,
 }
 
 /// A version cannot be read from its file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
+#[error(
+    "{0}. Check the disk, then start the member again. A member of a cluster then replaces a damaged \
+     checkpoint with the data of another member"
+)]
 pub struct ReadError(Arc<str>);
 
+impl ReadError {
+    /// The file, the offset and the cause, without advice.
+    pub(crate) fn detail(&self) -> &str {
+        &self.0
+    }
+}
+
 impl KvFile {
-    /// A file that is open for reading. `path` is for error messages. `index` is the file that a start
-    /// reads instead of this one.
-    pub fn new(file: File, path: &Path, index: Option<PathBuf>) -> KvFile {
-        KvFile {
-            content: Content::File(file),
-            path: path.to_owned(),
-            index,
-            failure: OnceLock::new(),
-        }
+    /// A file that is open for reading. `path` is for error messages. A failed read creates the file
+    /// `marker`.
+    pub fn new(file: Arc<dyn DataFile>, path: &Path, marker: Option<PathBuf>) -> KvFile {
+        KvFile { file, path: path.to_owned(), marker, failure: Mutex::default() }
     }
 
-    /// A file in memory, which the simulator treats like one on disk.
+    /// A file in memory.
     #[cfg(test)]
     pub(crate) fn simulated(content: Bytes) -> KvFile {
-        KvFile {
-            content: Content::Memory(content),
-            path: "(memory)".into(),
-            index: None,
-            failure: OnceLock::new(),
-        }
+        KvFile::new(Arc::new(Mutex::new(Vec::from(content))), Path::new("(memory)"), None)
     }
 
     /// Reads a part of the file. Blocks.
     pub(super) fn read(&self, offset: u64, len: usize) -> Result<Bytes, ReadError> {
-        match &self.content {
-            Content::File(file) => {
-                let mut bytes = vec![0; len];
-                let read = file.read_exact_at(&mut bytes, offset);
-                read.map(|()| bytes.into()).map_err(|error| self.failed(offset, error))
-            }
-            #[cfg(test)]
-            Content::Memory(content) => Ok(content.slice(offset as usize..).slice(..len)),
-        }
+        let mut bytes = vec![0; len];
+        let read = self.file.read_exact_at(&mut bytes, offset);
+        read.map(|()| bytes.into()).map_err(|error| self.failed(offset, error))
     }
 
     /// Reads a part of the file if it is in the page cache.
-    #[cfg(target_os = "linux")]
     pub(super) fn read_now(&self, offset: u64, len: usize) -> Option<Bytes> {
-        match &self.content {
-            Content::File(file) => {
-                let mut bytes = vec![0; len];
-                let flags = rustix::io::ReadWriteFlags::NOWAIT;
-                let mut buffers = [std::io::IoSliceMut::new(&mut bytes)];
-                let read = rustix::io::preadv2(file, &mut buffers, offset, flags).ok()?;
-                (read == len).then(|| bytes.into())
-            }
-            #[cfg(test)]
-            Content::Memory(_) => self.read(offset, len).ok(),
+        match self.file.on_disk() {
+            Some(file) => read_cached(file, offset, len),
+            None => self.read(offset, len).ok(),
         }
     }
 
-    #[cfg(not(target_os = "linux"))]
-    pub(super) fn read_now(&self, _offset: u64, _len: usize) -> Option<Bytes> {
-        None
-    }
-
-    /// Reports that a part of the file cannot be read. Removes the index, so that the next start reads
-    /// the whole file, finds the damage and repairs it.
+    /// Reports that a part of the file cannot be read. Creates the marker, so that the next start checks
+    /// all versions.
     pub(crate) fn failed(&self, offset: u64, cause: impl Display) -> ReadError {
-        if let Some(index) = &self.index {
-            // If the index stays, the member stops again when it reads this part.
-            let _ = fs::remove_file(index);
+        if let Some(marker) = &self.marker {
+            // Without the marker, the next run finds the damage when it reads this part.
+            let _ = File::create(marker);
         }
         let path = self.path.display();
-        let text = format!(
-            "{path}: cannot read the version of a key at byte {offset}: {cause}. Check the disk, then \
-             start the member again. A member of a cluster then replaces a damaged checkpoint with the \
-             data of another member"
-        );
-        self.failure.get_or_init(|| ReadError(text.into())).clone()
+        let text = format!("{path}: cannot read the version of a key at byte {offset}: {cause}");
+        self.failure.lock().insert(ReadError(text.into())).clone()
     }
 
-    /// The first error of any read of this file.
-    pub(crate) fn failure(&self) -> Option<&ReadError> {
-        self.failure.get()
-    }
-
-    /// Whether the file was removed from its directory. It exists as long as it is open.
-    pub fn is_removed(&self) -> bool {
-        match &self.content {
-            Content::File(file) => file.metadata().is_ok_and(|file| file.nlink() == 0),
-            #[cfg(test)]
-            Content::Memory(_) => true,
+    /// Whether a read has failed: now, or in an earlier run. The latter counts as a new failure.
+    pub(crate) fn has_failed(&self) -> bool {
+        let mut failure = self.failure.lock();
+        if failure.is_none() && self.marker.as_deref().is_some_and(Path::exists) {
+            let text = format!("{}: a read failed before this start", self.path.display());
+            *failure = Some(ReadError(text.into()));
         }
+        failure.is_some()
+    }
+
+    /// The error of the last read that failed since the previous call.
+    pub(crate) fn take_failure(&self) -> Option<ReadError> {
+        self.failure.lock().take()
     }
 
     /// The open file.
-    pub fn file(&self) -> Option<&File> {
-        match &self.content {
-            Content::File(file) => Some(file),
-            #[cfg(test)]
-            Content::Memory(_) => None,
-        }
+    pub fn file(&self) -> &dyn DataFile {
+        &*self.file
     }
+}
+
+#[cfg(target_os = "linux")]
+fn read_cached(file: &File, offset: u64, len: usize) -> Option<Bytes> {
+    let mut bytes = vec![0; len];
+    let flags = rustix::io::ReadWriteFlags::NOWAIT;
+    let mut buffers = [std::io::IoSliceMut::new(&mut bytes)];
+    let read = rustix::io::preadv2(file, &mut buffers, offset, flags).ok()?;
+    (read == len).then(|| bytes.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn read_cached(_file: &File, _offset: u64, _len: usize) -> Option<Bytes> {
+    None
 }

@@ -1,5 +1,4 @@
 use std::io::Write as _;
-use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use super::*;
@@ -13,7 +12,7 @@ fn a_place_takes_no_more_memory_than_bytes() {
 fn what_was_written_is_read_or_reported_as_damaged() {
     let mut written = tempfile::NamedTempFile::new().unwrap();
     written.write_all(b"before kv after").unwrap();
-    let file = Arc::new(KvFile::new(written.reopen().unwrap(), written.path(), None));
+    let file = Arc::new(KvFile::new(Arc::new(written.reopen().unwrap()), written.path(), None));
     let place = Place::new(&file, Location::plain(7, b"kv"));
     let mut kv = Kv::Disk(place.clone());
     assert_eq!((kv.len(), kv.in_memory()), (2, None));
@@ -37,7 +36,7 @@ fn neighbours_are_read_at_once_and_in_any_order() {
     let mut places = Vec::new();
     let mut expected = Vec::new();
     let path = written.path().to_owned();
-    let file = Arc::new(KvFile::new(written.reopen().unwrap(), &path, None));
+    let file = Arc::new(KvFile::new(Arc::new(written.reopen().unwrap()), &path, None));
     let mut offset = 0;
     for number in 0..3000_usize {
         // Some are too far from each other, and together they are too large for one read.

@@ -26,6 +26,7 @@
 
 mod checkpointer;
 mod install;
+mod replace;
 mod retired;
 mod rewrite;
 
@@ -62,17 +63,13 @@ const RETIRED_POLL: Duration = Duration::from_millis(100);
 /// After a start, the thread checks the values that the start did not read. It pauses for this time
 /// between the steps, which limits the reads to 10 MiB per second.
 const VERIFY_PAUSE: Duration = Duration::from_millis(25);
-/// The thread checks this often whether any reader has found a damaged value, and stops the member then.
+/// The thread checks this often whether any reader has found a damaged value: see `replace`.
 /// Otherwise a snapshot for a follower would fail at the same value again and again.
 const DAMAGE_POLL: Duration = Duration::from_secs(1);
-/// Maximum free space that a checkpoint needs in addition to its records, in bytes. A store that
-/// fills its disk has to be reopened, and this margin avoids that. Never more than half of the
-/// reserve.
-const STORE_SPARE_BYTES: u64 = 8 << 20;
 
 /// Everything the checkpoint thread works with.
 pub struct CheckpointThread {
-    /// The store. `None` while there is no writable store because its disk was full.
+    /// The store. `None` while there is no writable store, because its disk was full or it loses writes.
     pub storage: Option<Box<dyn Storage>>,
     /// Creates the next store.
     pub generations: Box<dyn Generations>,
@@ -130,13 +127,12 @@ impl CheckpointThread {
         let mut under_way = UnderWay::default();
         self.convert()?;
         loop {
-            let verified = self.storage.as_mut().map_or(Ok(false), |storage| storage.verify_some());
-            let verifies = verified.map_err(StorageError::from)?;
             if let Some(installing) = under_way.installing.take()
                 && !self.finish_install(installing)
             {
                 return Ok(());
             }
+            let verifies = self.verify_some()?;
             let task = match under_way.passed.pop_front() {
                 Some(task) => Ok(task),
                 None if self.rewrite.is_some() => self.tasks.recv_timeout(Duration::ZERO),
@@ -226,7 +222,9 @@ impl CheckpointThread {
         let is_superseded = delta.head.applied_index < self.durable_index;
         let delta_bytes = records::new_bytes(delta, self.durable_revision);
         if !is_superseded && !self.write_where_there_is_space(delta, delta_bytes)? {
-            if !self.shared.shortage.set_checkpoint_waits(true) {
+            // The delta may wait for a rewrite instead of space.
+            let is_replaced = self.storage.is_none() && !self.reopen && self.rewrite.is_some();
+            if !is_replaced && !self.shared.shortage.set_checkpoint_waits(true) {
                 tracing::error!(
                     needed_bytes = self.needed_bytes(delta_bytes),
                     "no disk space for the checkpoint, refusing writes that need space; \
@@ -264,7 +262,10 @@ impl CheckpointThread {
         if is_due && self.start_rewrite()? {
             return Ok(true);
         }
-        if self.has_free(self.needed_bytes(delta_bytes)) && self.has_storage()? {
+        let fits = |bytes| self.has_free(self.needed_bytes(bytes));
+        let fits =
+            fits(delta_bytes) || fits(records::new_stored_bytes(delta, self.durable_revision));
+        if fits && self.has_storage()? {
             let Some(storage) = self.storage.as_deref_mut() else { return Ok(false) };
             let began = Instant::now();
             return match records::write(storage, delta, self.durable_revision) {
@@ -388,7 +389,7 @@ impl CheckpointThread {
 
     /// Free space needed to write this many bytes of records.
     fn needed_bytes(&self, records_bytes: u64) -> u64 {
-        let spare_bytes = STORE_SPARE_BYTES.min(self.reserve_bytes() / 2);
+        let spare_bytes = space::store_spare_bytes(self.reserve_bytes());
         records_bytes.saturating_mul(STORE_BYTES_PER_BYTE).saturating_add(spare_bytes)
     }
 
@@ -441,5 +442,7 @@ struct WaitingDelta {
     since: Instant,
 }
 
+#[cfg(test)]
+mod fault_tests;
 #[cfg(test)]
 mod tests;

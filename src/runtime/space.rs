@@ -45,6 +45,11 @@ const REWRITE_PART_OF_DISK: u64 = 16;
 /// Maximum disk space that the store needs per byte of records. With tiny keys and values it takes
 /// a third more than the records.
 pub const STORE_BYTES_PER_BYTE: u64 = 2;
+/// Maximum free space that a checkpoint needs in addition to its records, in bytes. A store that
+/// fills its disk has to be reopened, and this margin avoids that.
+const STORE_SPARE_BYTES: u64 = 8 << 20;
+/// Maximum space that a new checkpoint leaves for the log, in bytes.
+const LOG_SPARE_BYTES: u64 = 32 << 20;
 /// A checkpoint is rewritten when it would take more than this percentage of the size of its needed
 /// records. Records that compaction removes are not counted, so a rewrite becomes due right after a
 /// compaction, if at all. A checkpoint takes at most this percentage of the data left by the last
@@ -273,14 +278,29 @@ pub fn reserve_bytes_at(directory: Option<&Path>, data_bytes: u64) -> u64 {
     space.map_or(RESERVE_BYTES_MAX, |space| reserve_bytes(space.total_bytes, data_bytes))
 }
 
-/// Whether a directory's disk has space for the checkpoint made from a received snapshot of this
-/// size, which is on the disk too, and for the log. Also `true` if the disk does not report its
-/// size.
-pub fn has_room_for_snapshot(directory: &Path, snapshot_bytes: u64) -> bool {
+/// `STORE_SPARE_BYTES`, but at most half of the reserve.
+pub(super) fn store_spare_bytes(reserve_bytes: u64) -> u64 {
+    STORE_SPARE_BYTES.min(reserve_bytes / 2)
+}
+
+/// `LOG_SPARE_BYTES`, but at most half of the reserve.
+pub(super) fn log_spare_bytes(reserve_bytes: u64) -> u64 {
+    LOG_SPARE_BYTES.min(reserve_bytes / 2)
+}
+
+/// The free space for beginning a new checkpoint of about this size.
+pub(super) fn new_checkpoint_bytes(checkpoint_bytes: u64, reserve_bytes: u64) -> u64 {
+    checkpoint_bytes
+        .saturating_add(store_spare_bytes(reserve_bytes) + log_spare_bytes(reserve_bytes))
+}
+
+/// Whether a directory's disk has space for the checkpoint made from a received snapshot that takes
+/// `stored_bytes` on it, and for the log. Both are compressed in the same way. Also `true` if the disk
+/// does not report its size.
+pub fn has_room_for_snapshot(directory: &Path, stored_bytes: u64) -> bool {
     DiskSpace::of(directory).is_none_or(|space| {
-        let needed_bytes = snapshot_bytes.saturating_mul(STORE_BYTES_PER_BYTE);
-        let reserve_bytes = reserve_bytes(space.total_bytes, snapshot_bytes);
-        space.free_bytes >= needed_bytes.saturating_add(reserve_bytes)
+        let reserve_bytes = reserve_bytes(space.total_bytes, stored_bytes);
+        space.free_bytes >= new_checkpoint_bytes(rewritten_bytes(stored_bytes), reserve_bytes)
     })
 }
 

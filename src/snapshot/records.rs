@@ -24,7 +24,7 @@ use parking_lot::RwLock;
 use prost::Message;
 
 use super::pins::{Pin, Pins};
-use crate::kv::{Place, ReadError};
+use crate::kv::{Place, ReadError, block};
 use crate::log::Identity;
 use crate::mvcc::{Record, Restore, Revision, RevisionWalk, key_of, read_records, record_bytes};
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
@@ -151,6 +151,23 @@ fn new_records(delta: &Delta, held: i64) -> impl Iterator<Item = &Record> {
 /// Size of the records that [`write()`] adds to a checkpoint with revision `held`.
 pub fn new_bytes(delta: &Delta, held: i64) -> u64 {
     new_records(delta, held).map(|(.., kv)| record_bytes(kv.len())).sum()
+}
+
+/// Like [`new_bytes`], but compressed as in the version file. Takes as long as writing them.
+pub fn new_stored_bytes(delta: &Delta, held: i64) -> u64 {
+    let (mut bytes, mut content) = (0, Vec::new());
+    let mut records = new_records(delta, held).peekable();
+    while let Some((revision, tombstone, kv)) = records.next() {
+        content.extend_from_slice(&revision.record_key(*tombstone));
+        content.extend_from_slice(kv);
+        if records.peek().is_none_or(|(.., next)| content.len() + next.len() > block::CONTENT_BYTES)
+        {
+            bytes +=
+                block::encode(0, &content, true).map_or(content.len(), |(block, _)| block.len());
+            content.clear();
+        }
+    }
+    bytes as u64
 }
 
 /// Approximate size of the records in a rewritten checkpoint, without those that compaction has yet
@@ -347,7 +364,7 @@ pub fn has_head(storage: &dyn Storage) -> Result<bool, StorageError> {
     Ok(is_there)
 }
 
-/// Reads the state from the checkpoint.
+/// Reads the state from the checkpoint. Damage in the values of compacted versions is no error.
 ///
 /// # Errors
 /// The store fails, or does not hold a valid checkpoint.
@@ -374,6 +391,12 @@ fn recover_with(
     let mut store = Restore::new(head.revision, head.compact_revision).map_err(load::invalid)?;
     add_versions(&mut store)?;
     let store = store.finish();
+    if let Some(dir) = storage.suspect() {
+        load::read_needed(&store).map_err(|error| StorageError::Damaged {
+            dir: dir.to_owned(),
+            detail: error.detail().to_owned(),
+        })?;
+    }
     let members: Vec<MemberRecord> = decode_all(storage, Table::Member)?;
     let leases: Vec<Lease> = decode_all(storage, Table::Lease)?;
     let mut auth = Vec::new();

@@ -1,7 +1,8 @@
 //! A simulated disk that fails on demand, for tests.
 //!
-//! Like [`SledStorage`](super::SledStorage), it has a database that takes batches, and an
-//! append-only version file.
+//! Like [`SledStorage`](super::SledStorage), it has a database that takes batches, and a
+//! [`VersionFile`] with its index. The database is a map. The version file is the real one, in
+//! simulated files.
 //!
 //! ```text
 //! database   batch batch(3 of the file) sync │ batch batch(5 of the file)      ── power failure
@@ -9,28 +10,30 @@
 //!                                              └ the last surviving batch says how many of these
 //!                                                count; the rest is overwritten
 //! ```
-//!
-//! Records in the file are durable at once, but count only with the next batch. After a failure in
-//! the middle, some records remain in the file and never count.
 
+use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::record_file::Directory;
+use super::version_file::{ExtendError, INDEX, VersionFile};
 use super::{Batch, MemoryStorage, Placed, Storage, StorageError, Table, Visit, VisitVersion};
-use crate::kv::Place;
+use crate::kv::{DataFile, KvFile};
 
 /// The state that survives the storages opened on it, and the faults to inject. Clones share the
 /// same disk.
 #[derive(Debug, Clone, Default)]
 pub struct FaultyDisk(Arc<Mutex<Disk>>);
 
-/// A record of the version file: key and value.
-type Record = (Bytes, Bytes);
+/// The values of [`VersionFile::encode`].
+type Frozen = [Vec<u8>; 2];
 
 #[derive(Debug, Default)]
 struct Disk {
@@ -40,8 +43,9 @@ struct Disk {
     unsynced: Vec<Write>,
     /// The database as reads see it: both of the above.
     current: Database,
-    /// The version file.
-    file: Vec<Record>,
+    files: BTreeMap<&'static str, Arc<Content>>,
+    /// The version file after it was last extended, whether that counts or not.
+    extended: Option<Frozen>,
     /// Number of power failures so far. A storage opened before the last one no longer works.
     cuts: u64,
     /// Number of writes that still succeed.
@@ -59,30 +63,64 @@ struct Disk {
 #[derive(Debug, Clone, Default)]
 struct Database {
     records: MemoryStorage,
-    /// Number of records in the version file that count.
-    frozen: usize,
+    /// The part of the version file that counts.
+    frozen: Option<Frozen>,
 }
 
 impl Database {
     fn apply(&mut self, write: Write) {
         self.records.apply(write.batch);
-        self.frozen = write.frozen.unwrap_or(self.frozen);
+        self.frozen = write.frozen.or(self.frozen.take());
     }
 }
 
-/// A batch, and the new record count of the version file if it has grown.
+/// A batch, and the version file if it has grown.
 #[derive(Debug)]
 struct Write {
     batch: Batch,
-    frozen: Option<usize>,
+    frozen: Option<Frozen>,
+}
+
+/// The content of a file, to which data is only appended.
+#[derive(Debug, Default)]
+struct Content {
+    bytes: Mutex<Vec<u8>>,
+    synced_len: AtomicU64,
+}
+
+/// An open file. It can still be read after a failure.
+#[derive(Debug)]
+struct FaultyFile {
+    disk: FaultyDisk,
+    content: Arc<Content>,
 }
 
 thread_local! {
     /// A deliberate bug for the simulator to find: records of the version file count although their
     /// batch was lost.
-    pub(crate) static COUNTS_LEFTOVERS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+    pub(crate) static COUNTS_LEFTOVERS: Cell<bool> = const { Cell::new(false) };
     /// Another deliberate bug: records that do not count are not overwritten.
-    pub(crate) static APPENDS_TO_LEFTOVERS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+    pub(crate) static APPENDS_TO_LEFTOVERS: Cell<bool> = const { Cell::new(false) };
+    /// Another deliberate bug: a version file that is opened again gets a second [`KvFile`].
+    pub(crate) static FORGETS_READERS: Cell<bool> = const { Cell::new(false) };
+}
+
+impl Disk {
+    fn count_write(&mut self) -> io::Result<()> {
+        self.failed |= is_used_up(&mut self.writes_left);
+        self.result()
+    }
+
+    fn count_sync(&mut self) -> io::Result<()> {
+        self.sync_failed |= is_used_up(&mut self.syncs_left);
+        self.failed |= self.sync_failed;
+        self.result()
+    }
+
+    fn result(&self) -> io::Result<()> {
+        let kind = if self.full { io::ErrorKind::StorageFull } else { io::ErrorKind::Other };
+        if self.failed { Err(io::Error::new(kind, "fault injected by a test")) } else { Ok(()) }
+    }
 }
 
 impl FaultyDisk {
@@ -94,14 +132,23 @@ impl FaultyDisk {
     /// Opens the storage on this disk.
     pub fn open(&self) -> FaultyStorage {
         let disk = self.0.lock();
-        let frozen = if COUNTS_LEFTOVERS.get() { disk.file.len() } else { disk.current.frozen };
-        let disk_of = Arc::clone(&self.0);
-        FaultyStorage { disk: disk_of, opened_after_cuts: disk.cuts, frozen, frozen_grew: false }
+        let encoded = if COUNTS_LEFTOVERS.get() { &disk.extended } else { &disk.current.frozen };
+        let (encoded, opened_after_cuts) = (encoded.clone(), disk.cuts);
+        drop(disk);
+        let frozen = encoded.map(|[of_data, of_index]| {
+            VersionFile::open(self, &of_data, Some(&of_index)).expect("an intact version file")
+        });
+        FaultyStorage { disk: self.clone(), opened_after_cuts, frozen, frozen_grew: false }
+    }
+
+    /// Removes the index of the version file.
+    pub fn lose_index(&self) {
+        self.0.lock().files.remove(INDEX);
     }
 
     /// Lets `count` more writes succeed. The next one and all that follow fail, until a power
-    /// failure. The failing write may or may not have reached the disk. Each record of the version
-    /// file is a write.
+    /// failure. The failing write may or may not have reached the disk. Each block of a file is a
+    /// write.
     pub fn fail_write_after(&self, count: u64) {
         self.0.lock().writes_left = Some(count);
     }
@@ -125,7 +172,8 @@ impl FaultyDisk {
         self.0.lock().unsynced.len()
     }
 
-    /// Simulates a power failure. The oldest `keep` batches since the last sync survive. Storages
+    /// Simulates a power failure. The oldest `keep` batches since the last sync survive. Every
+    /// other time, so do the unsynced ends of files. Storages
     /// opened before no longer work, and planned faults are cancelled.
     pub fn power_cut(&self, keep: usize) {
         let mut disk = self.0.lock();
@@ -133,24 +181,75 @@ impl FaultyDisk {
         for write in disk.unsynced.drain(..).take(keep) {
             survivor.apply(write);
         }
+        for content in disk.files.values().filter(|_| disk.cuts % 2 == 1) {
+            content.bytes.lock().truncate(content.synced_len.load(Ordering::Relaxed) as usize);
+        }
         *disk = Disk {
             synced: survivor.clone(),
             current: survivor,
-            file: std::mem::take(&mut disk.file),
+            files: std::mem::take(&mut disk.files),
+            extended: disk.extended.take(),
             cuts: disk.cuts + 1,
             ..Disk::default()
         };
     }
 }
 
+impl Directory for FaultyDisk {
+    fn path(&self) -> &Path {
+        dir()
+    }
+
+    fn create(&self, name: &'static str) -> io::Result<Arc<dyn DataFile>> {
+        self.0.lock().files.insert(name, Arc::default());
+        Directory::open(self, name)
+    }
+
+    fn open(&self, name: &'static str) -> io::Result<Arc<dyn DataFile>> {
+        let content = self.0.lock().files.get(name).cloned().ok_or(io::ErrorKind::NotFound)?;
+        Ok(Arc::new(FaultyFile { disk: self.clone(), content }))
+    }
+}
+
+impl DataFile for FaultyFile {
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.content.bytes.read_exact_at(buffer, offset)
+    }
+
+    /// A write that fails writes half of the bytes.
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let counted = self.disk.0.lock().count_write();
+        let len = if counted.is_ok() { bytes.len() } else { bytes.len() / 2 };
+        let offset = if APPENDS_TO_LEFTOVERS.get() { self.size_bytes()? } else { offset };
+        self.content.bytes.write_all_at(&bytes[..len], offset).and(counted)
+    }
+
+    fn size_bytes(&self) -> io::Result<u64> {
+        self.content.bytes.size_bytes()
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        if APPENDS_TO_LEFTOVERS.get() {
+            return Ok(());
+        }
+        self.content.synced_len.fetch_min(len, Ordering::Relaxed);
+        self.content.bytes.set_len(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.disk.0.lock().count_sync()?;
+        self.content.synced_len.store(self.size_bytes()?, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
 /// A [`Storage`] on a [`FaultyDisk`].
 #[derive(Debug)]
 pub struct FaultyStorage {
-    disk: Arc<Mutex<Disk>>,
+    disk: FaultyDisk,
     opened_after_cuts: u64,
-    /// Number of records in the version file, including those that do not count yet.
-    frozen: usize,
-    /// Whether the database does not know the new number yet.
+    frozen: Option<VersionFile>,
+    /// Whether the version file has records that the database does not know yet.
     frozen_grew: bool,
 }
 
@@ -159,53 +258,26 @@ impl FaultyStorage {
         &self,
         act: impl FnOnce(&mut Disk) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        let mut disk = self.disk.lock();
+        let mut disk = self.disk.0.lock();
         if disk.failed || disk.cuts != self.opened_after_cuts {
-            return Err(StorageError::Failed { dir: dir() });
+            return Err(StorageError::Failed { dir: dir().to_owned() });
         }
         act(&mut disk)
     }
 
-    /// The records of the version file if it belongs to this table. They come before all others.
-    fn frozen_of(&self, disk: &Disk, table: Table) -> Result<Vec<Record>, StorageError> {
-        if table != Table::Mvcc {
-            return Ok(Vec::new());
-        }
-        let frozen = disk.file.get(..self.frozen).ok_or_else(|| damaged("it is too short"))?;
-        let is_sorted = frozen.is_sorted_by(|(before, _), (after, _)| before < after);
-        if is_sorted { Ok(frozen.to_vec()) } else { Err(damaged("its keys are not in order")) }
-    }
-
-    /// Appends a record to the version file.
-    fn append(&mut self, record: Record) -> Result<(), StorageError> {
-        let is_in_order = self.last_version().is_none_or(|last| last < record.0);
-        self.with_disk(|disk| {
-            let fails = is_used_up(&mut disk.writes_left);
-            disk.failed = fails || !is_in_order;
-            disk.file.push(record);
-            match (fails, is_in_order) {
-                (true, _) => Err(fault("write the version file", disk.full)),
-                (_, false) => Err(StorageError::VersionOrder),
-                _ => Ok(()),
-            }
-        })?;
-        self.frozen += 1;
-        self.frozen_grew = true;
-        Ok(())
+    /// A copy of the database, so that the visitor of a scan can use the disk.
+    fn records(&self) -> Result<MemoryStorage, StorageError> {
+        self.with_disk(|disk| Ok(disk.current.records.clone()))
     }
 }
 
 impl Storage for FaultyStorage {
     fn write(&mut self, batch: Batch) -> Result<(), StorageError> {
         batch.check(self.last_version().as_deref())?;
-        let frozen = self.frozen_grew.then_some(self.frozen);
+        let frozen = self.frozen.as_ref().filter(|_| self.frozen_grew).map(VersionFile::encode);
         self.with_disk(|disk| {
-            let fails = is_used_up(&mut disk.writes_left);
-            disk.failed = fails;
-            disk.unsynced.push(Write { batch: batch.clone(), frozen });
-            if fails {
-                return Err(fault("write", disk.full));
-            }
+            disk.unsynced.push(Write { batch: batch.clone(), frozen: frozen.clone() });
+            disk.count_write().map_err(|error| StorageError::io(dir(), "write", error))?;
             disk.current.apply(Write { batch, frozen });
             Ok(())
         })?;
@@ -221,38 +293,53 @@ impl Storage for FaultyStorage {
         if self.with_disk(|disk| Ok(disk.current.records.has_versions()))? {
             return Err(StorageError::VersionOrder);
         }
-        if !APPENDS_TO_LEFTOVERS.get() {
-            self.with_disk(|disk| {
-                disk.file.truncate(self.frozen);
-                Ok(())
-            })?;
+        let mut records = records.peekable();
+        if records.peek().is_none() {
+            return Ok(());
         }
-        for (key, value) in records {
-            let value = Bytes::from(value);
-            self.append((key, value.clone()))?;
-            placed(place_of(&value));
-        }
+        let failed = |error| StorageError::io(dir(), "write the version file", error);
+        let frozen = match &mut self.frozen {
+            Some(frozen) => frozen,
+            none => none.insert(VersionFile::create(&self.disk, false).map_err(failed)?),
+        };
+        frozen.extend(&mut records, placed).map_err(|error| match error {
+            ExtendError::Io(error) => failed(error),
+            ExtendError::OutOfOrder => StorageError::VersionOrder,
+        })?;
+        self.disk.0.lock().extended = Some(frozen.encode());
+        self.frozen_grew = true;
         Ok(())
     }
 
     fn scan_versions(&self, visit: &mut VisitVersion<'_>) -> Result<(), StorageError> {
-        self.scan(Table::Mvcc, b"", b"", &mut |key, value| {
-            let place = place_of(&value);
-            visit(key, value, Some(place))
-        })
+        let records = self.records()?;
+        if let Some(frozen) = &self.frozen
+            && frozen.scan_places(visit).map_err(damaged)?.is_break()
+        {
+            return Ok(());
+        }
+        records.scan_versions(visit)
+    }
+
+    fn kv_file(&self) -> Option<Arc<KvFile>> {
+        self.frozen.as_ref().map(|frozen| Arc::clone(frozen.reader()))
+    }
+
+    fn keep_kv_file(&mut self, earlier: Option<Arc<KvFile>>) {
+        if let Some((frozen, earlier)) = self.frozen.as_mut().zip(earlier)
+            && !FORGETS_READERS.get()
+        {
+            frozen.set_reader(earlier);
+        }
     }
 
     fn last_version(&self) -> Option<Bytes> {
-        let last = self.frozen.checked_sub(1)?;
-        self.disk.lock().file.get(last).map(|(key, _)| key.clone())
+        self.frozen.as_ref().map(|frozen| Bytes::copy_from_slice(frozen.last()))
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
         self.with_disk(|disk| {
-            if is_used_up(&mut disk.syncs_left) {
-                (disk.failed, disk.sync_failed) = (true, true);
-                return Err(fault("sync", disk.full));
-            }
+            disk.count_sync().map_err(|error| StorageError::io(dir(), "sync", error))?;
             disk.unsynced.clear();
             disk.synced = disk.current.clone();
             Ok(())
@@ -260,11 +347,12 @@ impl Storage for FaultyStorage {
     }
 
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.with_disk(|disk| {
-            let frozen = self.frozen_of(disk, table)?;
-            let found = frozen.into_iter().find(|(found, _)| found == key);
-            found.map_or_else(|| disk.current.records.get(table, key), |(_, value)| Ok(Some(value)))
-        })
+        let mut found = None;
+        self.scan(table, key, b"", &mut |at, value| {
+            found = (at == key).then_some(value);
+            ControlFlow::Break(())
+        })?;
+        Ok(found)
     }
 
     fn scan(
@@ -274,33 +362,39 @@ impl Storage for FaultyStorage {
         to: &[u8],
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
-        // This uses a copy, so that `visit` can use the disk.
-        let (frozen, records) = self
-            .with_disk(|disk| Ok((self.frozen_of(disk, table)?, disk.current.records.clone())))?;
-        for (key, value) in frozen {
-            let is_meant = key >= from && (to.is_empty() || key < to);
-            if is_meant && visit(&key, value) == ControlFlow::Break(()) {
-                return Ok(());
-            }
+        let records = self.records()?;
+        if let Some(frozen) = self.frozen.as_ref().filter(|_| table == Table::Mvcc)
+            && frozen.scan(from, to, visit).map_err(damaged)?.is_break()
+        {
+            return Ok(());
         }
         records.scan(table, from, to, visit)
     }
 
     fn may_be_reopened(&mut self) -> bool {
-        let disk = self.disk.lock();
+        let disk = self.disk.0.lock();
         disk.full && !disk.sync_failed
     }
 
     fn size_on_disk(&self) -> Result<u64, StorageError> {
         self.with_disk(|disk| {
-            let file_bytes = disk.file.iter().map(|(key, value)| (key.len() + value.len()) as u64);
-            Ok(file_bytes.sum::<u64>() + disk.current.records.size_on_disk()?)
+            let files = disk.files.values().map(|content| content.bytes.lock().len() as u64);
+            Ok(files.sum::<u64>() + disk.current.records.size_on_disk()?)
         })
     }
-}
 
-fn place_of(value: &Bytes) -> Place {
-    Place::simulated(value.slice(super::VERSION_FLAGS_BYTES.min(value.len())..))
+    fn size_uncompressed(&self) -> Result<u64, StorageError> {
+        let bytes = self.size_on_disk()?;
+        Ok(self.frozen.as_ref().map_or(bytes, |frozen| frozen.uncompressed(bytes)))
+    }
+
+    fn suspect(&self) -> Option<&Path> {
+        self.frozen.as_ref()?.is_suspect().then(dir)
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.frozen.as_ref().is_some_and(|frozen| !frozen.has_index())
+    }
 }
 
 /// Counts down. Returns whether the count was already 0.
@@ -315,16 +409,10 @@ fn is_used_up(left: &mut Option<u64>) -> bool {
     }
 }
 
-fn fault(action: &'static str, full: bool) -> StorageError {
-    let kind = if full { io::ErrorKind::StorageFull } else { io::ErrorKind::Other };
-    let source = io::Error::new(kind, "fault injected by a test");
-    StorageError::Io { dir: dir(), action, source }
+fn damaged(error: io::Error) -> StorageError {
+    StorageError::Damaged { dir: dir().to_owned(), detail: error.to_string() }
 }
 
-fn damaged(what: &str) -> StorageError {
-    StorageError::Damaged { dir: dir(), detail: format!("version file: {what}") }
-}
-
-fn dir() -> PathBuf {
-    PathBuf::from("(faulty disk)")
+fn dir() -> &'static Path {
+    Path::new("(faulty disk)")
 }

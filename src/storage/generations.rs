@@ -25,7 +25,10 @@
 //! it calls [`DiskGenerations::begin_first`], and must know which checkpoint to choose before it
 //! calls [`DiskGenerations::name`]. Unused checkpoints are removed only after the caller has opened
 //! the current one and checked that the log continues from it
-//! ([`DiskGenerations::remove_leftovers`]), because an operator may have named the wrong one.
+//! ([`Generations::discard`]), because an operator may have named the wrong one.
+//!
+//! A removal may fail. NFS and FUSE, for example, keep a removed file under another name while it is
+//! open. The directory then stays until a later attempt, and no new checkpoint gets its number.
 
 mod current;
 
@@ -34,6 +37,7 @@ use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use self::current::{BadCurrent, FORMAT, number_in};
+use super::failpoint::{self, Operation};
 use super::{MemoryStorage, SledStorage, Storage, StorageError};
 use crate::file_lock::FileLock;
 use crate::files;
@@ -68,7 +72,8 @@ pub trait Generations: Send {
     fn reopen(&mut self) -> Result<Box<dyn Storage>, StorageError>;
 
     /// Removes all checkpoints except the current one: one that failed while it was being filled,
-    /// or the one before the last switch. They must have been dropped.
+    /// or the one before the last switch. They must have been dropped. What cannot be removed stays
+    /// until the next call.
     fn discard(&mut self);
 
     /// Durably makes the checkpoint created last the current one. It must be synced.
@@ -84,6 +89,10 @@ pub trait Generations: Send {
 pub struct DiskGenerations {
     member_dir: PathBuf,
     number: u64,
+    /// The number of the checkpoint that was created last.
+    next: u64,
+    /// The result of [`SledStorage::probe`] for the current checkpoint, until that is opened again.
+    probed: u64,
     /// Prevents a second server from removing the checkpoint that the first one is filling. The
     /// kernel releases the lock when the descriptor is closed.
     _lock: FileLock,
@@ -121,10 +130,22 @@ impl DiskGenerations {
     /// # Errors
     /// See [`StorageError`].
     pub fn begin_first(member_dir: &Path) -> Result<(DiskGenerations, SledStorage), StorageError> {
-        let generations = DiskGenerations::locked(member_dir)?;
-        generations.remove_leftovers()?;
-        let storage = SledStorage::open(&generations.dir(1))?;
+        let mut generations = DiskGenerations::locked(member_dir)?;
+        let storage = generations.begin_next()?;
         Ok((generations, storage))
+    }
+
+    fn begin_next(&mut self) -> Result<SledStorage, StorageError> {
+        self.discard();
+        self.next = self.number.max(self.highest()?).saturating_add(1);
+        SledStorage::open(&self.dir(self.next))
+    }
+
+    /// The highest number of any checkpoint; 0 if there is none.
+    fn highest(&self) -> Result<u64, StorageError> {
+        let found = checkpoints(&self.member_dir);
+        let found = found.map_err(|error| self.io("look for checkpoints", error))?;
+        Ok(found.iter().filter_map(|path| number_of(path)).max().unwrap_or(0))
     }
 
     fn locked(member_dir: &Path) -> Result<DiskGenerations, StorageError> {
@@ -132,12 +153,15 @@ impl DiskGenerations {
         let lock = FileLock::acquire(&member_dir.join(LOCK))
             .map_err(|error| StorageError::io(&member_dir, "lock the file LOCK", error))?;
         match lock {
-            Some(lock) => Ok(DiskGenerations { member_dir, number: 0, _lock: lock }),
+            Some(lock) => {
+                Ok(DiskGenerations { member_dir, number: 0, next: 0, probed: 0, _lock: lock })
+            }
             None => Err(StorageError::Locked { dir: member_dir }),
         }
     }
 
-    /// Opens the current checkpoint. Removes nothing.
+    /// Opens the current checkpoint. Removes nothing. After [`Generations::reopen`],
+    /// [`Storage::is_usable`] says whether it keeps writes.
     ///
     /// # Errors
     /// See [`StorageError`].
@@ -159,17 +183,9 @@ impl DiskGenerations {
             let detail = format!("{CURRENT} names this checkpoint, but it is missing");
             return Err(StorageError::Damaged { dir, detail });
         }
-        let storage = SledStorage::open(&dir)?;
+        let mut storage = SledStorage::open(&dir)?;
+        generations.probed = storage.probe()?;
         Ok((generations, storage))
-    }
-
-    /// Removes all checkpoints except the current one. The caller must have checked that it is the
-    /// right one.
-    ///
-    /// # Errors
-    /// An I/O error.
-    pub fn remove_leftovers(&self) -> Result<(), StorageError> {
-        self.remove_others().map_err(|error| self.io("remove an unused checkpoint", error))
     }
 
     /// Durably writes this version's format into `CURRENT`, unless it is there. Earlier versions refuse
@@ -189,9 +205,7 @@ impl DiskGenerations {
     /// An I/O error.
     pub fn of_damaged(member_dir: &Path) -> Result<DiskGenerations, StorageError> {
         let mut generations = DiskGenerations::locked(member_dir)?;
-        let found =
-            checkpoints(member_dir).map_err(|e| generations.io("look for checkpoints", e))?;
-        generations.number = found.iter().filter_map(|path| number_of(path)).max().unwrap_or(0);
+        generations.number = generations.highest()?;
         Ok(generations)
     }
 
@@ -223,6 +237,7 @@ impl DiskGenerations {
         let temporary = self.member_dir.join(format!("{CURRENT}.next"));
         let written = File::create(&temporary).and_then(|mut file| {
             file.write_all(current::encode(number).as_bytes())?;
+            failpoint::reach(Operation::Sync)?;
             file.sync_all()
         });
         written.map_err(|error| self.io("write CURRENT", error))?;
@@ -243,7 +258,7 @@ impl DiskGenerations {
     /// See [`StorageError`].
     pub fn begin_beside(&self) -> Result<SledStorage, StorageError> {
         let healing = self.member_dir.join(HEALING);
-        self.remove_healing().map_err(|error| self.io("remove an incomplete repair", error))?;
+        remove(&healing).map_err(|error| self.io("remove an incomplete repair", error))?;
         SledStorage::open(&healing)
     }
 
@@ -254,8 +269,8 @@ impl DiskGenerations {
     /// Only a restart can tell which checkpoint is current: see the module documentation.
     pub fn replace_damaged(&mut self) -> Result<Vec<PathBuf>, StorageError> {
         let aside = self.set_aside().map_err(|error| self.io("move damaged checkpoints", error))?;
-        let next = self.dir(self.number + 1);
-        fs::rename(self.member_dir.join(HEALING), &next)
+        self.next = self.number.saturating_add(1);
+        fs::rename(self.member_dir.join(HEALING), self.dir(self.next))
             .and_then(|()| files::sync_directory(&self.member_dir))
             .map_err(|error| self.io("replace the damaged checkpoint", error))?;
         self.switch()?;
@@ -280,28 +295,23 @@ impl DiskGenerations {
         Ok(aside)
     }
 
-    fn remove_healing(&self) -> io::Result<()> {
-        let healing = self.member_dir.join(HEALING);
-        SledStorage::give_back_space(&healing);
-        files::if_there(fs::remove_dir_all(&healing)).map(drop)
-    }
-
     fn dir(&self, number: u64) -> PathBuf {
         self.member_dir.join(format!("ckpt-{number}"))
-    }
-
-    fn remove_others(&self) -> io::Result<()> {
-        let keep = self.dir(self.number);
-        for path in checkpoints(&self.member_dir)?.into_iter().filter(|path| *path != keep) {
-            SledStorage::give_back_space(&path);
-            fs::remove_dir_all(&path)?;
-        }
-        self.remove_healing()
     }
 
     fn io(&self, action: &'static str, source: io::Error) -> StorageError {
         StorageError::io(&self.member_dir, action, source)
     }
+}
+
+/// Removes a checkpoint, if it exists.
+fn remove(dir: &Path) -> io::Result<()> {
+    failpoint::reach(Operation::Remove)?;
+    SledStorage::give_back_space(dir);
+    files::if_there(fs::remove_dir_all(dir)).map(drop).inspect_err(|_| {
+        // One file that is busy must not keep the others.
+        files::entries(dir).into_iter().flatten().for_each(|path| drop(fs::remove_file(path)));
+    })
 }
 
 fn number_of(path: &Path) -> Option<u64> {
@@ -321,25 +331,39 @@ fn checkpoints(member_dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 impl Generations for DiskGenerations {
     fn begin(&mut self) -> Result<Box<dyn Storage>, StorageError> {
-        self.remove_leftovers()?;
-        Ok(Box::new(SledStorage::open(&self.dir(self.number + 1))?))
+        Ok(Box::new(self.begin_next()?))
     }
 
     fn switch(&mut self) -> Result<(), StorageError> {
-        self.name(self.number + 1)
+        self.name(self.next)
     }
 
     fn reopen(&mut self) -> Result<Box<dyn Storage>, StorageError> {
-        Ok(Box::new(SledStorage::open(&self.dir(self.number))?))
+        let storage = SledStorage::open(&self.dir(self.number))?;
+        storage.check_probe(std::mem::take(&mut self.probed));
+        Ok(Box::new(storage))
     }
 
     fn discard(&mut self) {
-        // An unused checkpoint does no harm. If it cannot be removed now, the next start tries
-        // again.
-        if let Err(error) = self.remove_others() {
-            let dir = self.member_dir.display();
-            tracing::warn!(%error, %dir, "cannot remove an unused checkpoint; the next start tries \
-                                          again");
+        let keep = self.dir(self.number);
+        // If the directory cannot be listed, the next call tries again.
+        let others = checkpoints(&self.member_dir).into_iter().flatten().filter(|dir| *dir != keep);
+        for dir in others.chain([self.member_dir.join(HEALING)]) {
+            let Err(error) = remove(&dir) else { continue };
+            let dir = dir.display();
+            if matches!(
+                error.kind(),
+                io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::ResourceBusy
+            ) {
+                tracing::debug!(%error, %dir, "an unused checkpoint has a file that is still open");
+            } else {
+                tracing::warn!(
+                    %error,
+                    %dir,
+                    "cannot remove an unused checkpoint. The member tries again later; you can also \
+                     remove it while the member is stopped"
+                );
+            }
         }
     }
 }
@@ -406,7 +430,7 @@ mod tests {
             let (mut generations, storage) = DiskGenerations::open(dir.path()).expect("open");
             assert_eq!(value(&storage), b"first");
             assert_eq!(checkpoints(dir.path()), 2, "whether it fits the log is not known yet");
-            generations.remove_leftovers().expect("removed");
+            generations.discard();
             assert_eq!(checkpoints(dir.path()), 1);
             let mut next = generations.begin().expect("begin");
             put(next.as_mut(), "second");

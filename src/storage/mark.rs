@@ -14,6 +14,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use super::failpoint::{self, Operation};
 use crate::files;
 
 const SLOT_OFFSETS: [u64; 2] = [0, 4096];
@@ -61,6 +62,7 @@ impl Mark {
     /// Sets the number and syncs it.
     pub(super) fn advance(&mut self, number: u64) -> io::Result<()> {
         self.file.write_all_at(&slot(number), self.next_offset)?;
+        failpoint::reach(Operation::Sync)?;
         self.file.sync_data()?;
         let [first, second] = SLOT_OFFSETS;
         self.next_offset = if self.next_offset == first { second } else { first };

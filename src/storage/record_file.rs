@@ -14,16 +14,17 @@
 //! belong to one table.
 
 use std::fmt::Display;
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io;
 use std::ops::{ControlFlow, Range};
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::failpoint::{self, Operation};
 use crate::files;
-use crate::kv::{Location, block};
+use crate::kv::{DataFile, Location, block};
 use crate::large_file::ShortSteps;
 
 const MAGIC: &[u8; 12] = b"kvorumfrozen";
@@ -32,14 +33,38 @@ const FORMAT_COMPRESSED: u32 = 2;
 /// The offset of the first block.
 pub(super) const FILE_HEADER_BYTES: u64 = 16;
 const RECORD_HEADER_BYTES: usize = 6;
-/// Maximum size of the content of a block with more than one record, in bytes. Larger blocks compress
-/// better, and make reading one value slower.
-const BLOCK_BYTES: usize = 32 << 10;
+/// Maximum size of the content of a block with more than one record, in bytes.
+const BLOCK_BYTES: usize = block::CONTENT_BYTES;
+
+/// Where record files are: on disk, or on the simulated disk of a test.
+pub(super) trait Directory {
+    fn path(&self) -> &Path;
+    /// Creates an empty file. An existing one is truncated.
+    fn create(&self, name: &'static str) -> io::Result<Arc<dyn DataFile>>;
+    /// Opens a file for reading and writing.
+    fn open(&self, name: &'static str) -> io::Result<Arc<dyn DataFile>>;
+}
+
+impl Directory for Path {
+    fn path(&self) -> &Path {
+        self
+    }
+
+    fn create(&self, name: &'static str) -> io::Result<Arc<dyn DataFile>> {
+        failpoint::reach(Operation::Open)?;
+        Ok(Arc::new(files::create(&self.join(name))?))
+    }
+
+    fn open(&self, name: &'static str) -> io::Result<Arc<dyn DataFile>> {
+        failpoint::reach(Operation::Open)?;
+        Ok(Arc::new(OpenOptions::new().read(true).write(true).open(self.join(name))?))
+    }
+}
 
 /// The open file.
 #[derive(Debug)]
 pub(super) struct RecordFile {
-    pub(super) file: File,
+    pub(super) file: Arc<dyn DataFile>,
     name: &'static str,
     pub(super) len: u64,
     synced: u64,
@@ -69,11 +94,11 @@ pub(super) fn damaged(name: &str, what: impl Display) -> io::Error {
 impl RecordFile {
     /// Creates the file without records. The directory entry is not durable yet.
     pub(super) fn create(
-        dir: &Path,
+        dir: &(impl Directory + ?Sized),
         name: &'static str,
         compresses: bool,
     ) -> io::Result<RecordFile> {
-        let file = files::create(&dir.join(name))?;
+        let file = dir.create(name)?;
         let format = if compresses { FORMAT_COMPRESSED } else { FORMAT_PLAIN };
         file.write_all_at(&[&MAGIC[..], &format.to_le_bytes()].concat(), 0)?;
         let len = FILE_HEADER_BYTES;
@@ -82,10 +107,14 @@ impl RecordFile {
     }
 
     /// Opens a file of which `len` bytes count. Reads only its header.
-    pub(super) fn open(dir: &Path, name: &'static str, len: u64) -> io::Result<RecordFile> {
-        let opened = OpenOptions::new().read(true).write(true).open(dir.join(name));
+    pub(super) fn open(
+        dir: &(impl Directory + ?Sized),
+        name: &'static str,
+        len: u64,
+    ) -> io::Result<RecordFile> {
+        let opened = dir.open(name);
         let file = files::if_there(opened)?.ok_or_else(|| damaged(name, "the file is missing"))?;
-        let found = file.metadata()?.len();
+        let found = file.size_bytes()?;
         if found < len {
             return Err(damaged(name, format_args!("it has {found} bytes instead of {len}")));
         }
@@ -131,6 +160,7 @@ impl RecordFile {
         }
         let (offset, content) = (self.len, Bytes::from(std::mem::take(&mut self.pending)));
         let (stored, is_compressed) = block::encode(offset, &content, self.compresses)?;
+        failpoint::reach(Operation::Write)?;
         self.file.write_all_at(&stored, offset)?;
         self.len += stored.len() as u64;
         if self.len - self.synced >= self.steps.write_bytes() {
@@ -142,25 +172,33 @@ impl RecordFile {
 
     /// Makes the written blocks durable.
     pub(super) fn sync(&mut self) -> io::Result<()> {
-        self.steps.sync(&self.file)?;
+        failpoint::reach(Operation::Sync)?;
+        self.steps.sync(|| self.file.sync_data())?;
         self.synced = self.len;
         Ok(())
     }
 
     /// Reads and checks the block at this offset.
     pub(super) fn block(&self, offset: u64) -> io::Result<Block> {
-        let bad = || damaged(self.name, format_args!("invalid block at byte {offset}"));
-        let mut start = [0; 4];
-        self.file.read_exact_at(&mut start, offset)?;
-        let (stored_bytes, is_compressed) = block::measure(start);
-        // This check also limits the memory allocated for a damaged length to the size of the file.
-        if offset + u64::from(stored_bytes) > self.len {
-            return Err(bad());
-        }
-        let mut stored = vec![0; stored_bytes as usize];
-        self.file.read_exact_at(&mut stored, offset)?;
-        let content = block::decode(offset, &stored.into()).ok_or_else(bad)?;
-        Ok(Block { offset, stored_bytes, is_compressed, content })
+        let stored = self.stored(offset)?;
+        let content = block::decode(offset, &stored).ok_or_else(|| self.invalid_block(offset))?;
+        let stored_bytes = u32::try_from(stored.len()).map_err(io::Error::other)?;
+        Ok(Block { offset, stored_bytes, is_compressed: block::is_compressed(&stored), content })
+    }
+
+    /// Checks the block at this offset without decompressing it. Returns the offset of the next one.
+    pub(super) fn verify(&self, offset: u64) -> io::Result<u64> {
+        let stored = self.stored(offset)?;
+        block::payload(offset, &stored).ok_or_else(|| self.invalid_block(offset))?;
+        Ok(offset + stored.len() as u64)
+    }
+
+    fn stored(&self, offset: u64) -> io::Result<Bytes> {
+        block::read(&*self.file, offset, self.len)?.ok_or_else(|| self.invalid_block(offset))
+    }
+
+    fn invalid_block(&self, offset: u64) -> io::Error {
+        damaged(self.name, format_args!("invalid block at byte {offset}"))
     }
 
     /// Visits all records, of which there must be `count`.

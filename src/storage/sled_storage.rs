@@ -7,6 +7,8 @@
 //! - The checksum of each record ([`super::record`]) detects damage that sled misses. Record counts
 //!   detect lost records: each batch stores the number of records in each table. If sled opens an
 //!   old state as the newest one, the synced-write counter ([`super::mark`]) detects it.
+//! - If the header of sled's last segment is damaged, sled opens, accepts writes, and lacks them when
+//!   it is opened again. So each start tests whether a write is kept ([`SledStorage::probe`]).
 //! - sled would write values that are too large for its pages to files that it never syncs. Such
 //!   values are stored in pieces, and each sync checks that no such file exists.
 //! - Only sled's own thread reclaims free space, therefore `flush_every_ms` is set. The file never
@@ -33,6 +35,7 @@ use bytes::Bytes;
 use rustix::io::Errno;
 
 use self::database::Database;
+use super::failpoint::{self, Operation};
 use super::mark::Mark;
 use super::record::{
     Head, OWN_TABLE, PIECE_BYTES, Pieces, decode_head, encode_head, piece_key, pieces_of, seal,
@@ -162,6 +165,22 @@ impl SledStorage {
         Ok(storage)
     }
 
+    /// Makes a write that changes no record, and that the synced-write counter does not know. Returns
+    /// the number for [`SledStorage::check_probe`].
+    pub(super) fn probe(&mut self) -> Result<u64, StorageError> {
+        self.write(Batch::new())?;
+        self.db.call("flush", |db| db.flush())?;
+        Ok(self.progress.writes)
+    }
+
+    /// Refuses all writes if the checkpoint was opened again and lacks that of [`SledStorage::probe`].
+    /// The log is then not truncated until another checkpoint has replaced this one.
+    pub(super) fn check_probe(&self, writes: u64) {
+        if self.progress.writes < writes {
+            self.db.fail();
+        }
+    }
+
     /// Frees the disk space of an unused checkpoint, even if sled never closed and still has its
     /// file open. Removing only the name would keep the space in use until the process ends. The
     /// version file keeps its content, because versions may still be read from it.
@@ -234,8 +253,8 @@ impl SledStorage {
     fn open_frozen(&self) -> Result<Option<VersionFile>, StorageError> {
         let encoded = self.db.get(&stored_key(OWN_TABLE, FROZEN_KEY))?;
         let of_index = self.db.get(&stored_key(OWN_TABLE, INDEX_KEY))?;
-        let opened =
-            encoded.map(|of_data| VersionFile::open(&self.db.dir, &of_data, of_index.as_deref()));
+        let opened = encoded
+            .map(|of_data| VersionFile::open(self.db.dir.as_path(), &of_data, of_index.as_deref()));
         opened.transpose().map_err(|error| self.unreadable(error))
     }
 
@@ -271,7 +290,10 @@ impl SledStorage {
             insert_own(FROZEN_KEY, &of_data);
             insert_own(INDEX_KEY, &of_index);
         }
-        self.db.call("write", |db| db.apply_batch(changes))?;
+        self.db.call("write", |db| {
+            failpoint::reach(Operation::Write)?;
+            db.apply_batch(changes)
+        })?;
         self.progress = progress;
         self.frozen_grew = false;
         Ok(())
@@ -306,6 +328,23 @@ impl SledStorage {
             return Err(self.db.damaged(detail));
         }
         Ok(())
+    }
+
+    /// Appends records to the version file, and creates it if necessary. It stays in `frozen` after an
+    /// error, because versions are still read from it.
+    fn extend_frozen(
+        &mut self,
+        records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        placed: &mut Placed<'_>,
+    ) -> Result<(), ExtendError> {
+        if let Some(frozen) = &mut self.frozen {
+            return frozen.extend(records, placed);
+        }
+        // The file name must be durable before sled refers to the file.
+        self.names_synced = false;
+        let frozen = VersionFile::create(self.db.dir.as_path(), self.format == FORMAT_PLAIN)?;
+        self.sync_names()?;
+        self.frozen.insert(frozen).extend(records, placed)
     }
 
     /// The version file, if it belongs to this table. Its keys are smaller than those in sled.
@@ -371,23 +410,8 @@ impl Storage for SledStorage {
         if records.peek().is_none() {
             return Ok(());
         }
-        let frozen = match self.frozen.take() {
-            Some(frozen) => Ok(frozen),
-            None => {
-                // The file name must be durable before sled refers to the file.
-                self.names_synced = false;
-                let frozen = VersionFile::create(&self.db.dir, self.format == FORMAT_PLAIN);
-                frozen
-                    .and_then(|frozen| self.sync_names().map(|()| frozen))
-                    .map_err(ExtendError::Io)
-            }
-        };
-        let extended = frozen.and_then(|mut frozen| {
-            frozen.extend(&mut records, placed)?;
-            Ok(frozen)
-        });
-        match extended {
-            Ok(frozen) => self.frozen = Some(frozen),
+        match self.extend_frozen(&mut records, placed) {
+            Ok(()) => {}
             Err(ExtendError::OutOfOrder) => {
                 self.db.fail();
                 return Err(StorageError::VersionOrder);
@@ -409,13 +433,14 @@ impl Storage for SledStorage {
 
     fn sync(&mut self) -> Result<(), StorageError> {
         self.db.call("flush", |db| db.flush())?;
-        if let Err(source) = self.file.sync_data() {
+        if let Err(source) = failpoint::reach(Operation::Sync).and_then(|()| self.file.sync_data())
+        {
             self.sync_failed = true;
             return Err(self.db.io("sync", source));
         }
-        let mut blobs = fs::read_dir(self.db.dir.join("blobs"))
+        let blobs = files::entries(&self.db.dir.join("blobs"))
             .map_err(|source| self.db.io("list the blobs directory", source))?;
-        if blobs.next().is_some() {
+        if !blobs.is_empty() {
             // sled never syncs this file, and this code cannot do it either.
             let source = io::Error::other("sled wrote a page to a separate file");
             return Err(self.db.io("sync", source));
@@ -489,9 +514,15 @@ impl Storage for SledStorage {
 
     fn size_uncompressed(&self) -> Result<u64, StorageError> {
         let bytes = self.size_on_disk()?;
-        Ok(self.frozen.as_ref().map_or(bytes, |frozen| {
-            bytes.saturating_add(frozen.saved_bytes()).saturating_sub(frozen.index_bytes())
-        }))
+        Ok(self.frozen.as_ref().map_or(bytes, |frozen| frozen.uncompressed(bytes)))
+    }
+
+    fn is_usable(&self) -> bool {
+        self.db.usable().is_ok()
+    }
+
+    fn suspect(&self) -> Option<&Path> {
+        self.frozen.as_ref()?.is_suspect().then_some(&self.db.dir)
     }
 
     fn is_outdated(&self) -> bool {

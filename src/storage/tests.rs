@@ -353,13 +353,13 @@ fn an_ordered_fault_strikes_once_and_for_all() {
 /// If appending records or the next batch fails at any point, either all records are there or none.
 #[test]
 fn a_fault_while_records_are_frozen_leaves_all_or_none() {
-    for (fails_after, keep) in (0..7).flat_map(|nth| [(nth, 0), (nth, 1)]) {
+    for (fails_after, keep) in (0..4).flat_map(|nth| [(nth, 0), (nth, 1)]) {
         let disk = FaultyDisk::new();
         let mut storage = disk.open();
         storage.append_versions(&mut frozen(3)).unwrap();
         put_head(&mut storage);
         storage.sync().unwrap();
-        // Five records and one batch.
+        // A block of the version file, one of the index, and a batch.
         disk.fail_write_after(fails_after);
         let mut freeze_and_write = || {
             storage.append_versions(&mut frozen(8).skip(3))?;
@@ -367,12 +367,12 @@ fn a_fault_while_records_are_frozen_leaves_all_or_none() {
             batch.put(Table::Head, "head", "after");
             storage.write(batch)
         };
-        assert_eq!(freeze_and_write().is_ok(), fails_after == 6);
+        assert_eq!(freeze_and_write().is_ok(), fails_after == 3);
         disk.power_cut(keep);
         let mut storage = disk.open();
         let has_batch = storage.get(Table::Head, b"head").unwrap() == Some("after".into());
         // The failed batch may still be on disk.
-        assert_eq!(has_batch, keep == 1 && fails_after >= 5);
+        assert_eq!(has_batch, keep == 1 && fails_after >= 2);
         let before = if has_batch { 8 } else { 3 };
         assert_eq!(records(&storage, Table::Mvcc).len(), before);
         // Remaining records of the failed attempt do no harm.
@@ -402,6 +402,31 @@ fn after_a_full_disk_a_storage_may_be_reopened_unless_a_sync_failed() {
 /// The path of a test's checkpoint.
 fn checkpoint(dir: &TempDir) -> std::path::PathBuf {
     dir.path().join("ckpt-1")
+}
+
+#[test]
+fn versions_are_compressed_and_a_start_reads_the_index() {
+    on_each_disk(|open| {
+        let kv = crate::pb::mvccpb::KeyValue {
+            key: "k".into(),
+            value: vec![7; 9000].into(),
+            ..Default::default()
+        };
+        let kv = prost::Message::encode_to_vec(&kv);
+        let mut storage = open();
+        storage.append_versions(&mut [("1".into(), [&[0], &kv[..]].concat())].into_iter()).unwrap();
+        put_head(&mut *storage);
+        storage.sync().unwrap();
+        drop(storage);
+        let (storage, mut found) = (open(), Vec::new());
+        assert!(storage.size_uncompressed().unwrap() > storage.size_on_disk().unwrap() + 8000);
+        let scanned = storage.scan_versions(&mut |_, value, place| {
+            found.push((value.len(), place.unwrap().read().unwrap()));
+            ControlFlow::Continue(())
+        });
+        scanned.unwrap();
+        assert_eq!(found, [(4, kv.into())]);
+    });
 }
 
 #[test]

@@ -20,30 +20,36 @@
 //!
 //! The index has nothing that the version file lacks. If it is missing or damaged, a start reads the
 //! version file instead, and the next rewrite of the checkpoint creates a new one.
+//!
+//! With the index, damage in the version file affects only the versions that are stored there, and these
+//! may be compacted. So it is only reported here ([`VersionFile::is_suspect`],
+//! [`VersionFile::verify_some`]). The caller finds out whether a version that is needed is damaged.
 
 use std::ops::{ControlFlow, Range};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, io};
 
 use bytes::Bytes;
 use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 
-use super::record_file::{self, Block, FILE_HEADER_BYTES, RecordFile};
+use super::record_file::{self, Block, Directory, FILE_HEADER_BYTES, RecordFile};
 use super::{Placed, VERSION_FLAGS_BYTES, Visit, VisitVersion};
 use crate::kv::{KvFile, Location, Place, ReadError};
 use crate::large_file::ShortSteps;
 
 /// The names of the files in the checkpoint's directory.
 const FILE: &str = "frozen";
-const INDEX: &str = "index";
+pub(super) const INDEX: &str = "index";
+/// An empty file, which says that a read of the version file has failed.
+const MARKER: &str = "read-error";
 /// The number of the field `value` in `mvccpb.KeyValue`.
 const VALUE_FIELD: u32 = 5;
-/// A version file up to this size, in bytes without compression, is checked before its index is read.
-/// That takes milliseconds, and lets the same start repair it.
-const VERIFIED_AT_START_BYTES: u64 = 16 << 20;
-/// The content that one [`VersionFile::verify_some`] checks, in bytes.
-const VERIFY_STEP_BYTES: usize = 256 << 10;
+/// The checksums of a version file up to this size, in bytes, are checked at the start. That takes some
+/// ten milliseconds, and lets the same start repair it.
+const VERIFIED_AT_START_BYTES: u64 = 64 << 20;
+/// The part of the file that one [`VersionFile::verify_some`] checks, in bytes.
+const VERIFY_STEP_BYTES: u64 = 256 << 10;
 
 /// The open version file and its index.
 #[derive(Debug)]
@@ -83,30 +89,37 @@ pub(super) fn damaged(what: &str) -> io::Error {
 impl VersionFile {
     /// Creates the files without records. The directory entries are not durable yet. With `is_plain`,
     /// there is no index and no compression, as in checkpoints of the earlier format.
-    pub(super) fn create(dir: &Path, is_plain: bool) -> io::Result<VersionFile> {
+    pub(super) fn create(
+        dir: &(impl Directory + ?Sized),
+        is_plain: bool,
+    ) -> io::Result<VersionFile> {
         let index = (!is_plain).then(|| RecordFile::create(dir, INDEX, true)).transpose()?;
-        VersionFile::of(dir, RecordFile::create(dir, FILE, !is_plain)?, index)
+        Ok(VersionFile::of(dir, RecordFile::create(dir, FILE, !is_plain)?, index))
     }
 
-    fn of(dir: &Path, data: RecordFile, index: Option<RecordFile>) -> io::Result<VersionFile> {
-        let index_path = dir.join(INDEX);
-        let reader = KvFile::new(data.file.try_clone()?, &dir.join(FILE), Some(index_path.clone()));
-        Ok(VersionFile {
+    fn of(
+        dir: &(impl Directory + ?Sized),
+        data: RecordFile,
+        index: Option<RecordFile>,
+    ) -> VersionFile {
+        let dir = dir.path();
+        let reader = KvFile::new(Arc::clone(&data.file), &dir.join(FILE), Some(dir.join(MARKER)));
+        VersionFile {
             data,
             index,
-            index_path,
+            index_path: dir.join(INDEX),
             records: 0,
             last: Bytes::new(),
             saved_bytes: 0,
             unverified: 0..0,
             reader: Arc::new(reader),
-        })
+        }
     }
 
     /// Opens the files described by the values of [`VersionFile::encode`]. The earlier format lacks the
     /// second value. Reads only the file headers.
     pub(super) fn open(
-        dir: &Path,
+        dir: &(impl Directory + ?Sized),
         of_data: &[u8],
         of_index: Option<&[u8]>,
     ) -> io::Result<VersionFile> {
@@ -118,7 +131,7 @@ impl VersionFile {
         let index = index.and_then(|index| index.inspect_err(warn_of_index).ok());
         let last = Bytes::copy_from_slice(last);
         let mut opened =
-            VersionFile { records, last, saved_bytes, ..VersionFile::of(dir, data, index)? };
+            VersionFile { records, last, saved_bytes, ..VersionFile::of(dir, data, index) };
         if opened.has_index() && !opened.is_small() {
             opened.unverified = FILE_HEADER_BYTES..len;
         }
@@ -203,17 +216,17 @@ impl VersionFile {
         self.index.is_some()
     }
 
-    pub(super) fn index_bytes(&self) -> u64 {
+    fn index_bytes(&self) -> u64 {
         self.index.as_ref().map_or(0, |index| index.len)
     }
 
-    /// The space that compression saves.
-    pub(super) fn saved_bytes(&self) -> u64 {
-        self.saved_bytes
+    /// The size without compression and without the index of a checkpoint that takes `on_disk_bytes`.
+    pub(super) fn uncompressed(&self, on_disk_bytes: u64) -> u64 {
+        on_disk_bytes.saturating_add(self.saved_bytes).saturating_sub(self.index_bytes())
     }
 
     fn is_small(&self) -> bool {
-        self.data.len.saturating_add(self.saved_bytes) <= VERIFIED_AT_START_BYTES
+        self.data.len <= VERIFIED_AT_START_BYTES
     }
 
     /// Passes the records with `from <= key < to` to `visit`. An empty `to` means the end of the
@@ -238,9 +251,6 @@ impl VersionFile {
     /// Passes all records and their places to `visit`, from the index as far as possible.
     pub(super) fn scan_places(&self, visit: &mut VisitVersion<'_>) -> io::Result<ControlFlow<()>> {
         let Some(index) = &self.index else { return self.scan_data(0, visit) };
-        if self.is_small() {
-            let _ = self.data.scan(self.records, &mut |_, _, _| Ok(ControlFlow::Continue(())))?;
-        }
         let mut visited = 0;
         let scanned = index.scan(self.records, &mut |key, block, value| {
             let location = block.content.get(value.clone()).and_then(<[u8]>::first_chunk);
@@ -276,19 +286,30 @@ impl VersionFile {
         })
     }
 
-    /// Checks some of the blocks that the start did not read. Returns whether more are left.
+    /// Whether some versions may be damaged although [`VersionFile::scan_places`] succeeds: a read has
+    /// failed, or the file is small and has a wrong checksum.
+    pub(super) fn is_suspect(&self) -> bool {
+        let is_checked = self.has_index() && self.is_small();
+        self.reader.has_failed()
+            || is_checked && self.verify(FILE_HEADER_BYTES..self.data.len).is_none()
+    }
+
+    /// Checks some of the blocks that the start did not read. Returns whether more are left. Reports each
+    /// failed read of the file once, and checks no more blocks after a damaged one.
     pub(super) fn verify_some(&mut self) -> Result<bool, ReadError> {
-        if let Some(failure) = self.reader.failure() {
-            return Err(failure.clone());
+        let Range { start, end } = self.unverified;
+        self.unverified.start =
+            self.verify(start..end.min(start + VERIFY_STEP_BYTES)).unwrap_or(end);
+        self.reader.take_failure().map_or(Ok(!self.unverified.is_empty()), Err)
+    }
+
+    /// Checks the blocks that begin in this range. Returns the offset of the next one, or reports the
+    /// damage to the reader.
+    fn verify(&self, Range { start: mut at, end }: Range<u64>) -> Option<u64> {
+        while at < end {
+            at = self.data.verify(at).map_err(|error| self.reader.failed(at, error)).ok()?;
         }
-        let mut bytes = 0;
-        while bytes < VERIFY_STEP_BYTES && !self.unverified.is_empty() {
-            let at = self.unverified.start;
-            let block = self.data.block(at).map_err(|error| self.reader.failed(at, error))?;
-            bytes += block.content.len();
-            self.unverified.start = block.end();
-        }
-        Ok(!self.unverified.is_empty())
+        Some(at)
     }
 }
 

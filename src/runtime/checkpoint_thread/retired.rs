@@ -11,8 +11,12 @@
 //!
 //! Versions that were compacted are not in the new file. They refer to the old one until they are
 //! removed from the state.
+//!
+//! A file that still has a name is only closed. It may be a hard link of the operator, or the hidden name
+//! that NFS and FUSE give a removed file until it is closed.
 
 use std::ops::ControlFlow;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -79,7 +83,7 @@ impl CheckpointThread {
         }
     }
 
-    /// Frees the space of version files that were removed and that nothing refers to any more.
+    /// Frees the space of version files that nothing refers to any more.
     pub(super) fn free_retired(&mut self) {
         if self.retired.is_empty() {
             return;
@@ -89,14 +93,24 @@ impl CheckpointThread {
         // Short steps can take minutes. The next rewrite must not lack space because of that.
         let has_space = self.has_free(self.needed_bytes(self.shared.published.size_bytes()));
         let wants_short_steps = || has_space && self.shared.shortage.has_time_to_spare();
+        let count = self.retired.len();
         self.retired.retain(|file| {
-            if Arc::strong_count(file) > 1 || !file.is_removed() {
+            if Arc::strong_count(file) > 1 {
                 return true;
             }
             // After an error, closing the file frees its space.
-            file.file().is_some_and(|file| {
-                large_file::empty_while(file, has_time, wants_short_steps).is_ok() && !has_time()
-            })
+            let Some(file) = file.file().on_disk() else {
+                // A simulated file is emptied too, so that a reader that was overlooked fails.
+                let _ = file.file().set_len(0);
+                return false;
+            };
+            file.metadata().is_ok_and(|file| file.nlink() == 0)
+                && large_file::empty_while(file, has_time, wants_short_steps).is_ok()
+                && !has_time()
         });
+        // An open file may have kept its directory. The end of a rewrite removes that too.
+        if self.retired.len() < count && self.rewrite.is_none() {
+            self.generations.discard();
+        }
     }
 }

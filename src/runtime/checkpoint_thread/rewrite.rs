@@ -9,7 +9,7 @@ use std::{io, thread};
 
 use tokio::sync::oneshot;
 
-use super::{CheckpointThread, STORE_SPARE_BYTES};
+use super::CheckpointThread;
 use crate::error::Error;
 use crate::mvcc::record_bytes;
 use crate::runtime::space;
@@ -17,8 +17,6 @@ use crate::snapshot::records::{self, Records};
 use crate::state::Delta;
 use crate::storage::{Storage, StorageError};
 
-/// Maximum space that a rewrite leaves for the log, in bytes; never more than half of the reserve.
-const REWRITE_SPARES_BYTES: u64 = 32 << 20;
 /// Maximum steps per delta for counting the needed data: a million changes to be removed, about a
 /// tenth of a second. If there are more, the checkpoint is rewritten later.
 const KEPT_STEPS_MAX: usize = 256;
@@ -98,10 +96,8 @@ impl CheckpointThread {
 
     /// Rewrites the checkpoint, and answers the callers then.
     pub(super) fn defragment(&mut self, mut callers: Vec<Caller>) -> Result<(), StorageError> {
-        // A rewrite that began before the last compaction would not free its space.
-        let compacted = self.shared.state.read().store().compact_revision();
-        let is_late = |rewrite: &Rewrite| rewrite.records.compact_revision() < compacted;
-        if self.rewrite.as_ref().is_some_and(is_late) {
+        // A late rewrite would not free the space of the last compaction.
+        if self.rewrite.as_ref().is_some_and(|rewrite| self.is_late(rewrite)) {
             callers.extend(self.cancel_rewrite());
         }
         let begun = self.begin_rewrite()?;
@@ -113,6 +109,11 @@ impl CheckpointThread {
         rewrite.callers.extend(callers);
         self.shared.metrics.disk_defrag_inflight.set(1);
         self.start_rewrite().map(drop)
+    }
+
+    /// Whether a rewrite began before the last compaction.
+    fn is_late(&self, rewrite: &Rewrite) -> bool {
+        rewrite.records.compact_revision() < self.shared.state.read().store().compact_revision()
     }
 
     /// Ends the rewrite in progress, if there is one. Returns the callers that wait for it.
@@ -136,15 +137,12 @@ impl CheckpointThread {
     }
 
     /// Begins a rewrite, unless one is in progress.
-    fn begin_rewrite(&mut self) -> Rewritten {
+    pub(super) fn begin_rewrite(&mut self) -> Rewritten {
         if self.rewrite.is_some() {
             return Ok(Ok(()));
         }
-        let spare_bytes_max = self.reserve_bytes() / 2;
-        let needed_bytes = self
-            .rewritten_bytes()?
-            .saturating_add(STORE_SPARE_BYTES.min(spare_bytes_max))
-            .saturating_add(REWRITE_SPARES_BYTES.min(spare_bytes_max));
+        let needed_bytes =
+            space::new_checkpoint_bytes(self.rewritten_bytes()?, self.reserve_bytes());
         if !self.has_free(needed_bytes) {
             let free_bytes = self.directory.as_deref().and_then(space::free_bytes);
             tracing::debug!(
@@ -190,6 +188,17 @@ impl CheckpointThread {
                 self.has_compacted = false;
                 Ok(())
             }
+            // The version that cannot be read may be compacted by now.
+            Err(StorageError::Read(_)) if self.is_late(&rewrite) => {
+                drop((rewrite.next, rewrite.records));
+                self.generations.discard();
+                let begun = self.begin_rewrite()?;
+                if let Some(again) = &mut self.rewrite {
+                    again.callers = rewrite.callers;
+                    return Ok(None);
+                }
+                begun
+            }
             Err(error) => {
                 drop(rewrite.next);
                 self.give_up(error, rewrite.needed_bytes)?
@@ -219,19 +228,6 @@ impl CheckpointThread {
         let bytes = space::rewritten_bytes(records::kept_bytes(&self.shared.state, usize::MAX));
         let Some(storage) = &self.storage else { return Ok(bytes) };
         Ok(bytes.min(storage.size_on_disk()?.saturating_add(self.shared.shortage.owed_bytes())))
-    }
-
-    /// Rewrites a checkpoint that has an earlier format or no index. The member serves meanwhile.
-    pub(super) fn convert(&mut self) -> Result<(), StorageError> {
-        if self.storage.as_ref().is_some_and(|storage| storage.is_outdated()) {
-            tracing::info!(
-                "rewriting the checkpoint in the background, to compress it and add an index"
-            );
-            if let Err(error) = self.begin_rewrite()? {
-                tracing::warn!(%error, "cannot rewrite the checkpoint, so starts read all values; free disk space and run `etcdctl defrag`");
-            }
-        }
-        Ok(())
     }
 
     /// Whether the checkpoint would take much more space than needed after adding a delta of
@@ -266,7 +262,7 @@ impl CheckpointThread {
         let Rewrite { next, records, rest, written_bytes, grown_bytes, callers, .. } = rewrite;
         // Clients may have used the space that was free at the beginning. The log must keep some.
         if *written_bytes > 0
-            && !self.has_free(REWRITE_SPARES_BYTES.min(self.reserve_bytes() / 2) + 2 * *grown_bytes)
+            && !self.has_free(space::log_spare_bytes(self.reserve_bytes()) + 2 * *grown_bytes)
         {
             let dir = self.directory.clone().unwrap_or_default();
             return Err(StorageError::io(&dir, "rewrite it", io::ErrorKind::StorageFull.into()));
@@ -306,8 +302,9 @@ impl CheckpointThread {
         }
         self.mark_if_ahead(rest);
         records::fill(next.as_mut(), rest)?;
-        self.generations.switch()?;
         let size_bytes = next.size_uncompressed()?;
+        // Nothing may fail after this: the caller would go on with the old checkpoint.
+        self.generations.switch()?;
         self.shared.published.checkpoint_bytes.send_replace(size_bytes);
         self.overhead_bytes = size_bytes.saturating_sub(space::rewritten_bytes(*written_bytes));
         self.durable_index = rest.head.applied_index;

@@ -32,14 +32,17 @@ impl Generations for FullDisk {
 }
 
 /// A checkpoint thread that is not running, with its inputs and outputs.
-struct Bench {
-    thread: CheckpointThread,
+pub(super) struct Bench {
+    pub(super) thread: CheckpointThread,
     tasks: Sender<CheckpointTask>,
     log: Receiver<LogTask>,
 }
 
 impl Bench {
-    fn new(storage: Option<Box<dyn Storage>>, generations: Box<dyn Generations>) -> Bench {
+    pub(super) fn new(
+        storage: Option<Box<dyn Storage>>,
+        generations: Box<dyn Generations>,
+    ) -> Bench {
         let (tasks, receiver) = mpsc::channel();
         let (log_sender, log) = mpsc::channel();
         let thread = CheckpointThread {
@@ -67,13 +70,13 @@ impl Bench {
         Bench { thread, tasks, log }
     }
 
-    fn apply(&self, index: u64, request: Request) {
+    pub(super) fn apply(&self, index: u64, request: Request) {
         let command = Command { request: Some(request), ..Command::default() };
         let mut state = self.thread.shared.state.write();
         state.apply(Mark { index, term: 1 }, command, &mut Effects::default()).expect("applied");
     }
 
-    fn take_delta(&self) -> Box<Delta> {
+    pub(super) fn take_delta(&self) -> Box<Delta> {
         Box::new(self.thread.shared.state.write().take_delta())
     }
 

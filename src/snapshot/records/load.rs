@@ -10,8 +10,9 @@ use std::ops::ControlFlow;
 use std::sync::mpsc;
 use std::{mem, panic, thread};
 
-use super::{RecoverError, version};
-use crate::mvcc::{Checked, Checker, Restore};
+use super::{RecoverError, STEP_BYTES, version};
+use crate::kv::ReadError;
+use crate::mvcc::{Checked, Checker, Restore, Store, read_records};
 use crate::storage::{Storage, Table};
 
 /// A batch ends with the record that makes it this large, in bytes.
@@ -75,6 +76,17 @@ fn read(
     checked
 }
 
+/// Reads the values of all versions that are not compacted.
+pub(super) fn read_needed(store: &Store) -> Result<(), ReadError> {
+    let mut walk = store.walk();
+    while !walk.is_done() {
+        if read_records(walk.take_some())?.is_empty() {
+            walk.step(store, usize::MAX, STEP_BYTES);
+        }
+    }
+    Ok(())
+}
+
 /// The error for versions that do not form a store.
 pub(super) fn invalid(reason: impl std::fmt::Display) -> RecoverError {
     RecoverError::Record { table: Table::Mvcc, reason: reason.to_string() }
@@ -85,7 +97,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::mvcc::{Record, Store};
+    use crate::mvcc::Record;
     use crate::snapshot::records::append;
     use crate::storage::{Batch, MemoryStorage};
 

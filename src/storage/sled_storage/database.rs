@@ -20,6 +20,7 @@ use bytes::Bytes;
 
 use crate::file_lock;
 use crate::storage::StorageError;
+use crate::storage::failpoint::{self, Operation};
 use crate::storage::record::{Head, OWN_TABLE, Pieces, decode_head, piece_key, unseal};
 
 /// sled writes its file in segments of this size, in bytes. The largest page that stays in the file
@@ -49,6 +50,7 @@ impl Database {
         let begun = Instant::now();
         loop {
             let open = || {
+                failpoint::reach(Operation::Open)?;
                 sled::Config::new()
                     .path(dir)
                     .segment_size(SEGMENT_BYTES)

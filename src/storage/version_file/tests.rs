@@ -1,4 +1,4 @@
-use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 
 use prost::Message as _;
 use tempfile::TempDir;
@@ -71,26 +71,29 @@ fn values_of_any_size_are_read_from_compressed_and_plain_blocks() {
     });
     assert!(!plain.has_index() && compressed.has_index());
     assert!(compressed.data.len < plain.data.len * 6 / 10);
-    assert_eq!(compressed.data.len + compressed.saved_bytes(), plain.data.len);
+    assert_eq!(compressed.data.len + compressed.saved_bytes, plain.data.len);
 }
 
 #[test]
-fn a_start_reads_no_values_of_a_large_file_until_damage_was_found() {
-    let versions: Vec<_> = (0..20).map(|number| version(number, 1 << 20)).collect();
+fn a_start_checks_no_values_of_a_large_file_until_damage_was_found() {
+    let versions: Vec<_> = (0..20).map(|number| version(number, 1000)).collect();
     for is_found_by_a_read in [false, true] {
         let dir = TempDir::new().unwrap();
-        let mut file = reopen(dir.path(), &write(dir.path(), &versions, false).0);
+        let (mut file, _) = write(dir.path(), &versions, false);
         flip(&file.data, file.data.len - 9);
+        file.data.len += VERIFIED_AT_START_BYTES;
+        file.data.file.set_len(file.data.len).unwrap();
+        let mut file = reopen(dir.path(), &file);
         let (found, places) = scan(&file).unwrap();
         let expected = versions.iter().map(|kv| KeyValue { value: Bytes::new(), ..kv.clone() });
         assert_eq!(found, expected.collect::<Vec<_>>());
-        let error = match is_found_by_a_read {
-            true => places[19].read().err(),
-            false => (0..20).find_map(|_| file.verify_some().err()),
-        };
-        assert!(error.unwrap().to_string().contains("start the member again"));
-        let error = scan(&reopen(dir.path(), &file)).unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
+        assert!(!file.is_suspect());
+        assert!(!is_found_by_a_read || places[19].read().is_err() && file.is_suspect());
+        let error = file.verify_some().unwrap_err();
+        assert!(error.to_string().contains("start the member again"), "{error}");
+        assert_eq!(file.verify_some(), Ok(false), "it is reported once");
+        let file = reopen(dir.path(), &file);
+        assert!(file.is_suspect() && scan(&file).is_ok(), "the index says what is damaged");
     }
 }
 

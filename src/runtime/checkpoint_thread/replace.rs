@@ -1,0 +1,62 @@
+//! Finds out that the checkpoint is outdated or damaged, and rewrites it. The member serves meanwhile.
+//!
+//! A rewrite reads exactly the versions that clients can still read. So damage in compacted versions
+//! disappears with it, and other damage ends it with an error that stops the member.
+
+use super::CheckpointThread;
+use crate::snapshot::records;
+use crate::storage::StorageError;
+
+impl CheckpointThread {
+    /// After a start, rewrites a checkpoint that loses writes, or has an earlier format or no index.
+    pub(crate) fn convert(&mut self) -> Result<(), StorageError> {
+        let Some(storage) = &self.storage else { return Ok(()) };
+        if !storage.is_usable() {
+            tracing::warn!(
+                "the checkpoint is damaged and does not keep new writes, so it is rewritten. No data \
+                 is lost. Check the disk"
+            );
+            // Without space, the deltas wait, and each of them tries again.
+            self.start_rewrite()?;
+            if let Some(storage) = self.storage.take_if(|storage| !storage.is_usable()) {
+                self.closed_file = storage.kv_file();
+            }
+        } else if storage.is_outdated() {
+            tracing::info!(
+                "rewriting the checkpoint in the background, to compress it and add an index"
+            );
+            if let Err(error) = self.begin_rewrite()? {
+                tracing::warn!(
+                    %error,
+                    "cannot rewrite the checkpoint, so starts read all values; free disk space and \
+                     run `etcdctl defrag`"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks some versions, and rewrites the checkpoint if this or another read has found damage.
+    /// Returns whether more versions are left to check.
+    pub(super) fn verify_some(&mut self) -> Result<bool, StorageError> {
+        let error = match self.storage.as_mut().map_or(Ok(false), |storage| storage.verify_some()) {
+            Ok(has_more) => return Ok(has_more),
+            Err(error) => error,
+        };
+        tracing::warn!(
+            error = error.detail(),
+            "a part of the checkpoint cannot be read. The member rewrites the checkpoint if that part \
+             has only compacted versions, and stops otherwise. Check the disk"
+        );
+        if !self.start_rewrite()? && self.rewrite.is_none() {
+            // There is no space for a rewrite, so the versions are only read.
+            let (_, mut records) = records::snapshot(&self.shared.state, &self.shared.pins);
+            let is_running = |_: &_| !*self.shared.published.stopped.borrow();
+            records.by_ref().take_while(is_running).for_each(drop);
+            if let Some(error) = records.error {
+                return Err(error.into());
+            }
+        }
+        Ok(false)
+    }
+}
