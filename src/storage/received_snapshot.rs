@@ -4,28 +4,30 @@
 //! member/snap/incoming-7.image      being received, or waiting for the sender to resume
 //! ```
 //!
+//! The file consists of [blocks](crate::kv::block) like those of the version file. So it takes about as
+//! much space as the checkpoint that is made from it.
+//!
 //! Data is only appended to a received snapshot, and the file is deleted when the received snapshot
 //! is dropped. The next start removes files that a crash left behind; the sender then starts again.
 //! Threads free the space of deleted files. They end before the last [`ReceivedSnapshots`] or
 //! [`ReceivedSnapshot`] of a directory is gone.
 
-use std::collections::VecDeque;
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read, Seek as _, SeekFrom, Write as _};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 
 use super::snapshot_stream::{SnapshotError, SnapshotReader};
+use crate::kv::{DataFile as _, block};
 use crate::{files, large_file};
 
 /// Maximum number of received snapshots at a time. Each can become as large as the whole state.
 pub const RECEIVED_SNAPSHOTS_MAX: usize = 2;
-const READ_BUFFER_BYTES: usize = 256 << 10;
 const PREFIX: &str = "incoming-";
 const SUFFIX: &str = ".image";
 
@@ -60,13 +62,14 @@ impl Drop for Live {
 pub struct ReceivedSnapshot {
     content: Content,
     len: u64,
+    stored_bytes: u64,
     live: Arc<Live>,
 }
 
 #[derive(Debug)]
 enum Content {
     File { file: File, path: PathBuf },
-    Memory(VecDeque<Bytes>),
+    Memory(Vec<Bytes>),
 }
 
 impl ReceivedSnapshots {
@@ -80,8 +83,12 @@ impl ReceivedSnapshots {
             files::create_directory(dir)?;
             for path in files::entries(dir)? {
                 let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-                if name.starts_with(PREFIX) && name.ends_with(SUFFIX) {
-                    fs::remove_file(&path)?;
+                if name.starts_with(PREFIX)
+                    && name.ends_with(SUFFIX)
+                    && let Err(error) = fs::remove_file(&path)
+                {
+                    let path = path.display();
+                    tracing::warn!(%error, %path, "cannot remove an unused snapshot; remove it to free its space");
                 }
             }
         }
@@ -103,8 +110,9 @@ impl ReceivedSnapshots {
         }
         // From here on, dropping the received snapshot decrements the count.
         let mut received_snapshot = ReceivedSnapshot {
-            content: Content::Memory(VecDeque::new()),
+            content: Content::Memory(Vec::new()),
             len: 0,
+            stored_bytes: 0,
             live: Arc::clone(&self.live),
         };
         if let Some(dir) = &self.dir {
@@ -124,11 +132,19 @@ impl ReceivedSnapshot {
     pub fn append(&mut self, bytes: Bytes) -> io::Result<()> {
         let added = bytes.len() as u64;
         match &mut self.content {
-            Content::Memory(pieces) => pieces.push_back(bytes),
+            Content::Memory(pieces) => {
+                pieces.push(bytes);
+                self.stored_bytes += added;
+            }
             Content::File { file, .. } => {
+                let mut stored = Vec::with_capacity(bytes.len());
+                for content in bytes.chunks(block::CONTENT_BYTES) {
+                    let offset = self.stored_bytes + stored.len() as u64;
+                    stored.append(&mut block::encode(offset, content, true)?.0);
+                }
                 // This overwrites data from an earlier write that failed halfway.
-                file.seek(SeekFrom::Start(self.len))?;
-                file.write_all(&bytes)?;
+                file.write_all_at(&stored, self.stored_bytes)?;
+                self.stored_bytes += stored.len() as u64;
             }
         }
         self.len += added;
@@ -138,6 +154,11 @@ impl ReceivedSnapshot {
     /// The number of bytes received.
     pub fn len(&self) -> u64 {
         self.len
+    }
+
+    /// The space that they take.
+    pub fn stored_bytes(&self) -> u64 {
+        self.stored_bytes
     }
 
     /// Whether nothing has been received yet.
@@ -150,15 +171,8 @@ impl ReceivedSnapshot {
     /// # Errors
     /// [`SnapshotError`]: the received data is not a snapshot.
     pub fn read(&mut self) -> Result<SnapshotReader<Box<dyn Read + '_>>, SnapshotError> {
-        let len = self.len;
-        let input: Box<dyn Read + '_> = match &mut self.content {
-            Content::Memory(pieces) => Box::new(Pieces { pieces, next: 0, rest: &[] }),
-            Content::File { file, .. } => {
-                file.seek(SeekFrom::Start(0))?;
-                Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, file))
-            }
-        };
-        SnapshotReader::new(input, len)
+        let input = Pieces { snapshot: self, next: 0, rest: Bytes::new() };
+        SnapshotReader::new(Box::new(input), self.len)
     }
 
     /// Reads everything to check that the snapshot is complete and undamaged. Blocks on disk I/O.
@@ -188,21 +202,37 @@ impl Drop for ReceivedSnapshot {
     }
 }
 
-/// Reads several buffers as one stream.
+/// Reads the buffers or blocks of a received snapshot as one stream.
 struct Pieces<'a> {
-    pieces: &'a VecDeque<Bytes>,
-    next: usize,
-    rest: &'a [u8],
+    snapshot: &'a ReceivedSnapshot,
+    /// The number of the next buffer, or the offset of the next block.
+    next: u64,
+    rest: Bytes,
 }
 
 impl Read for Pieces<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let end = self.snapshot.stored_bytes;
         while self.rest.is_empty() {
-            let Some(piece) = self.pieces.get(self.next) else { return Ok(0) };
-            self.rest = piece;
-            self.next += 1;
+            match &self.snapshot.content {
+                Content::Memory(pieces) => {
+                    let Some(piece) = pieces.get(self.next as usize) else { return Ok(0) };
+                    self.rest = piece.clone();
+                    self.next += 1;
+                }
+                Content::File { .. } if self.next == end => return Ok(0),
+                Content::File { file, path } => {
+                    let stored = block::read(file, self.next, end)?.unwrap_or_default();
+                    self.rest = block::decode(self.next, &stored).ok_or_else(|| {
+                        io::Error::other(format!("{} is damaged: check the disk", path.display()))
+                    })?;
+                    self.next += stored.len() as u64;
+                }
+            }
         }
-        self.rest.read(buffer)
+        let len = self.rest.as_ref().read(buffer)?;
+        self.rest.advance(len);
+        Ok(len)
     }
 }
 
@@ -242,6 +272,24 @@ mod tests {
             received_snapshot.verify().expect("and once more");
         }
         assert_eq!(files(), 0);
+    }
+
+    #[test]
+    fn data_that_compresses_takes_little_space() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let received_snapshots = ReceivedSnapshots::open(Some(dir.path())).expect("opened");
+        let mut received = received_snapshots.begin().expect("created").expect("there is room");
+        let mut writer = SnapshotWriter::default();
+        writer.put(Table::Mvcc, b"k", [b"", &vec![7; 1 << 20]]);
+        writer.end(b"head", b"the head");
+        std::iter::from_fn(|| writer.take())
+            .for_each(|chunk| received.append(chunk).expect("appended"));
+        received.verify().expect("all of it");
+        let Content::File { file, .. } = &received.content else { panic!("no file") };
+        assert_eq!(file.size_bytes().expect("its length"), received.stored_bytes());
+        assert!(received.stored_bytes() < received.len() / 50, "{}", received.stored_bytes());
+        file.write_all_at(b"damage", received.stored_bytes() / 2).expect("written");
+        received.verify().expect_err("it is damaged");
     }
 
     #[test]

@@ -44,8 +44,8 @@ pub struct Arrived {
 /// Handles a received snapshot. Must not block.
 pub type Deliver = Arc<dyn Fn(Arrived) + Send + Sync>;
 
-/// Whether the disk has enough space for a snapshot of which this number of bytes has arrived, and
-/// for the checkpoint created from it. Called for every chunk.
+/// Whether the disk has enough space for the checkpoint that is created from a snapshot that takes this
+/// number of bytes on it. Called for every chunk.
 pub type HasRoom = Arc<dyn Fn(u64) -> bool + Send + Sync>;
 
 type Chunks = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
@@ -178,7 +178,7 @@ impl Incoming {
             match part {
                 Some(Part::Data(data)) => {
                     let expected =
-                        held.as_ref().map_or(0, ReceivedSnapshot::len) + data.len() as u64;
+                        held.as_ref().map_or(0, ReceivedSnapshot::stored_bytes) + data.len() as u64;
                     if !(self.inner.has_room)(expected) {
                         // The partial data uses disk space, and would otherwise be kept for a
                         // while.

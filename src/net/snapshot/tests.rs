@@ -187,7 +187,7 @@ async fn a_snapshot_is_refused_and_given_up_when_the_disk_has_no_room_for_it() {
     let mut sender = ByHand::begin(&incoming.expect("opened"), 1);
     assert_eq!(sender.received().await, Ok(0));
     sender.push(Part::Data(vec![0; 1000].into()));
-    sender.push(Part::Data(vec![0; 1].into()));
+    sender.push(Part::Data(vec![0; 1000].into()));
     assert_eq!(sender.received().await, Err(Code::ResourceExhausted));
     assert_eq!(std::fs::read_dir(dir.path()).expect("the directory").count(), 0);
 }

@@ -11,9 +11,10 @@
 //! checkpoint, and no delta of the new state is written before the log has restarted. Such a delta
 //! would clear the flag `installed`, by which recovery knows that step 4 is missing.
 
+use std::cell::Cell;
 use std::sync::mpsc::{Receiver, sync_channel};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use tokio::sync::oneshot;
 
@@ -23,11 +24,13 @@ use crate::runtime::messages::{ApplyTask, Install, LogTask, Replacement};
 use crate::runtime::space;
 use crate::snapshot::transfer::{self, FillError};
 use crate::state::{Restored, StateMachine};
-use crate::storage::Storage;
 use crate::storage::received_snapshot::ReceivedSnapshot;
+use crate::storage::{Storage, StorageError};
 
 /// While waiting for space, the thread checks this often whether the server is stopping.
 const STOP_POLL: Duration = Duration::from_millis(20);
+/// While it fills the next checkpoint, the thread checks this often whether the log still has space.
+const SPACE_POLL: Duration = Duration::from_millis(2);
 
 /// An installation that waits for the apply thread or the log thread. Neither of them waits for
 /// this thread. If one of them is gone, its end of the channel is dropped: the server is stopping
@@ -160,20 +163,33 @@ impl CheckpointThread {
     ) -> Result<(Box<dyn Storage>, Restored), FillError> {
         let mut next = self.generations.begin()?;
         let Identity { cluster_id, member_id } = self.shared.identity;
-        let is_stopped = || *self.shared.published.stopped.borrow();
-        match transfer::fill(received_snapshot, next.as_mut(), cluster_id, member_id, &is_stopped) {
+        // The space that was required is an estimate.
+        let spare_bytes = space::log_spare_bytes(self.reserve_bytes());
+        let (checked, is_full) = (Cell::new(Instant::now()), Cell::new(false));
+        let must_end = || {
+            if checked.get().elapsed() >= SPACE_POLL {
+                checked.set(Instant::now());
+                is_full.set(!self.has_free(spare_bytes));
+            }
+            is_full.get() || *self.shared.published.stopped.borrow()
+        };
+        match transfer::fill(received_snapshot, next.as_mut(), cluster_id, member_id, &must_end) {
             Ok(restored) => Ok((next, restored)),
             Err(error) => {
                 drop(next);
                 self.generations.discard();
-                Err(error)
+                let Some(dir) = self.directory.as_deref().filter(|_| is_full.get()) else {
+                    return Err(error);
+                };
+                Err(StorageError::io(dir, "fill it", io::ErrorKind::StorageFull.into()).into())
             }
         }
     }
 
     fn has_room(&self, received_snapshot: &ReceivedSnapshot) -> bool {
         let directory = self.directory.as_deref();
-        directory.is_none_or(|at| space::has_room_for_snapshot(at, received_snapshot.len()))
+        directory
+            .is_none_or(|at| space::has_room_for_snapshot(at, received_snapshot.stored_bytes()))
     }
 
     /// Waits until the disk may have space. Raft has already decided to install the snapshot, so
@@ -181,7 +197,7 @@ impl CheckpointThread {
     fn wait_for_room(&self, received_snapshot: &ReceivedSnapshot) -> bool {
         if !self.shared.shortage.set_checkpoint_waits(true) {
             tracing::error!(
-                image_bytes = received_snapshot.len(),
+                image_bytes = received_snapshot.stored_bytes(),
                 "not enough disk space to install the leader's snapshot; this member does not \
                  follow the leader until there is space. Free space on the disk of --data-dir"
             );
