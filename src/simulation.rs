@@ -12,7 +12,8 @@
 //! ```
 //!
 //! * [`member`] is one run of a member, from start to crash: the threads' work without threads.
-//! * [`disk`] survives a crash, except for data that was not synced.
+//! * [`disk`] survives a crash, except for data that was not synced. It has a real version file, with
+//!   compression and an index, from which most members read most values.
 //! * [`world`] has the event queue, the network, the faults and the clients.
 //! * [`judge`] checks the rules that must always hold. [`roll`] records the cluster's members.
 //!
@@ -45,7 +46,7 @@ use crate::runtime::shared::REUSES_BOOT;
 use crate::runtime::space::{FLOOR_BYTES, REWRITE_FLOOR_BYTES};
 use crate::snapshot::records::HEAD_APART;
 use crate::state::TRUSTS_STALE_LEADERS;
-use crate::storage::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS};
+use crate::storage::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS, FORGETS_READERS};
 
 /// The default for `KVORUM_SIM_SEEDS`.
 const SEEDS: Range<u64> = 0..120;
@@ -69,6 +70,7 @@ enum Planted {
     LeasesOfStaleLeaders,
     FrozenWithoutBatch,
     FrozenAfterLeftovers,
+    TwoOwnersOfAFile,
     LearnersVote,
     RefusedChangesCount,
     CommandsOfEarlierRuns,
@@ -121,6 +123,7 @@ fn live_with(floor_bytes: u64, seed: u64, planted: Planted) -> Result<Summary, S
     EXPIRES_UNASKED.set(plant(Planted::LeasesOfStaleLeaders));
     COUNTS_LEFTOVERS.set(plant(Planted::FrozenWithoutBatch));
     APPENDS_TO_LEFTOVERS.set(plant(Planted::FrozenAfterLeftovers));
+    FORGETS_READERS.set(plant(Planted::TwoOwnersOfAFile));
     let lived = catch_unwind(AssertUnwindSafe(|| World::new(seed, planted).live()));
     match lived {
         Ok(Ok(summary)) => Ok(summary),
@@ -302,6 +305,11 @@ fn finds_frozen_records_that_count_although_their_batch_was_lost() {
 #[test]
 fn finds_frozen_records_that_are_put_behind_what_does_not_count() {
     finds(Planted::FrozenAfterLeftovers, 2000);
+}
+
+#[test]
+fn finds_a_file_that_is_emptied_while_it_is_read() {
+    finds(Planted::TwoOwnersOfAFile, 2000);
 }
 
 #[test]

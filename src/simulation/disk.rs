@@ -56,12 +56,12 @@ impl Disk {
     /// Plans a failure of a later write or sync of the checkpoint.
     pub(super) fn plan_store_fault(&self, random: &mut Random) {
         let stores = self.store.lock();
-        // Freezing a record also counts as a write.
-        let few = [12, 60][random.index(2)];
+        // A delta takes up to three writes and three syncs.
+        let few = [6, 18][random.index(2)];
         match random.below(10) {
-            0..=4 => stores.current.fail_write_after(random.below(few)),
-            5..=6 => stores.current.fill_after(random.below(few)),
-            _ => stores.current.fail_sync_after(random.below(6)),
+            0..=2 => stores.current.fail_write_after(random.below(few)),
+            3..=6 => stores.current.fill_after(random.below(few)),
+            _ => stores.current.fail_sync_after(random.below(few)),
         }
     }
 
@@ -73,10 +73,13 @@ impl Disk {
         stores.is_spared = true;
     }
 
-    /// Loses all or part of the data that was not synced.
+    /// Loses all or part of the data that was not synced, and sometimes the index.
     pub(super) fn cut_power(&self, random: &mut Random) {
         let mut stores = self.store.lock();
         lose(&stores.current, random);
+        if random.chance(50) {
+            stores.current.lose_index();
+        }
         stores.next = None;
     }
 }
@@ -103,7 +106,7 @@ impl Generations for Disk {
         let next = FaultyDisk::new();
         let stores = &mut *self.store.lock();
         if !stores.is_spared && stores.random.chance(100) {
-            next.fill_after(stores.random.below(60));
+            next.fill_after(stores.random.below(8));
         }
         let storage = Box::new(next.open());
         stores.next = Some(next);

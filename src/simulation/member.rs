@@ -26,6 +26,7 @@ use super::disk::{Disk, log_fault};
 use super::random::Random;
 use super::{Failure, Planted};
 use crate::error::Error;
+use crate::kv::{Kv, ReadCache};
 use crate::metrics::Metrics;
 use crate::pb::kvorumpb::Refusal;
 use crate::raft::{Outgoing, Role};
@@ -135,6 +136,8 @@ pub(super) struct Life {
     /// The step that an installation waits for is done.
     installed: bool,
     store_may_fail: bool,
+    /// A version on disk that a slow reader holds, also while its file is replaced.
+    held: Option<Kv>,
 
     pub(super) sent: Arc<Mutex<Vec<Outgoing>>>,
     pub(super) forwards: Arc<Mutex<Vec<Forward>>>,
@@ -155,6 +158,7 @@ pub(super) struct Life {
     pub(super) refusals: Vec<(u64, u64, Refusals)>,
 
     pub(super) shared: Shared,
+    pub(super) read_cache: Arc<ReadCache>,
     pub(super) proposer: Arc<Proposer>,
     pub(super) hub: HubHandle,
 }
@@ -249,6 +253,8 @@ impl Life {
             to_raft: to_raft.clone(),
             mailbox: raft_mailbox,
         };
+        // From no value in memory to all of them.
+        let resident_bytes = [0, 0, 500, 2000, 1 << 20][random.index(5)];
         let settings = Settings {
             heartbeat: timing.tick,
             election_timeout: timing.tick * u32::try_from(timing.election_ticks).unwrap_or(1),
@@ -266,7 +272,7 @@ impl Life {
                 seed: random.next(),
             },
             data_dir: None,
-            resident_bytes: (timing.entries_kept * 64) as usize,
+            resident_bytes,
             full_retry: Duration::ZERO,
         };
         let generations = Box::new(disk.clone());
@@ -274,6 +280,8 @@ impl Life {
         let assembled = assemble(shared.clone(), durable, network, settings)
             .map_err(|error| violation(&error))?;
         let (mut parts, mut apply) = (assembled.raft, assembled.apply);
+        let mut checkpoint = assembled.checkpoint;
+        checkpoint.convert().map_err(|error| violation(&error))?;
         parts.node.planted.sends_before_fsync = planted == Planted::SendsBeforeFsync;
         parts.node.planted.learners_vote = planted == Planted::LearnersVote;
         parts.node.planted.ignores_refusals = planted == Planted::RefusedChangesCount;
@@ -307,13 +315,14 @@ impl Life {
             progress: None,
             apply_tasks,
             committed,
-            checkpoint: assembled.checkpoint,
+            checkpoint,
             checkpoint_next: None,
             under_way: UnderWay::default(),
             to_checkpoint: assembled.to_checkpoint,
             defragments: None,
             installed: false,
             store_may_fail,
+            held: None,
             sent,
             forwards,
             wanted,
@@ -325,6 +334,7 @@ impl Life {
             received_snapshots,
             refusals: Vec::new(),
             shared,
+            read_cache: Arc::new(ReadCache::new(resident_bytes)),
             proposer: assembled.proposer,
             hub: assembled.hub_handle,
         })
@@ -352,8 +362,10 @@ impl Life {
         *self.shared.published.role.borrow()
     }
 
-    /// Requests a checkpoint rewrite. An earlier caller gives up.
+    /// Requests a checkpoint rewrite. An earlier caller gives up. A slow reader that has outlasted
+    /// a rewrite ends.
     pub(super) fn defragment(&mut self) {
+        self.held.take_if(|_| !self.checkpoint.retired.is_empty());
         let (done, receiver) = oneshot::channel();
         self.defragments = Some(receiver);
         let _ = self.to_checkpoint.send(CheckpointTask::Rewrite(done));

@@ -6,6 +6,9 @@ use std::task::{Context, Waker};
 
 use super::super::Failure;
 use super::Life;
+use crate::mvcc::{KeyRange, RangeEnd};
+use crate::runtime::checkpoint_thread::CheckpointError;
+use crate::storage::StorageError;
 
 /// How often each task is polled in one turn, because tasks wait for each other.
 const TASK_PASSES: usize = 4;
@@ -82,7 +85,37 @@ impl Life {
         }
         let task = self.checkpoint_next.take().ok_or(RecvTimeoutError::Timeout);
         let turn = self.checkpoint.turn(task, &mut self.under_way);
-        turn.map(drop).map_err(|error| Failure::of_disk(self.store_may_fail, &error))
+        self.read_slowly()?;
+        turn.map(drop).map_err(|error| {
+            // No read is planned to fail.
+            let is_read = matches!(
+                error,
+                CheckpointError::Storage(StorageError::Read(_) | StorageError::Damaged { .. })
+            );
+            Failure::of_disk(self.store_may_fail && !is_read, &error)
+        })
+    }
+
+    /// Reads the version that the slow reader holds, or lets it take one.
+    fn read_slowly(&mut self) -> Result<(), Failure> {
+        if let Some(kv) = &self.held {
+            let read = kv.read().map(drop);
+            return read.map_err(|error| Failure::Violation(format!("a slow reader: {error}")));
+        }
+        let state = self.shared.state.read();
+        let all = KeyRange { start: Default::default(), end: RangeEnd::Open };
+        state.store().scan(
+            &all,
+            state.store().revision(),
+            usize::MAX,
+            usize::MAX,
+            &mut |_, version| {
+                if version.kv.in_memory().is_none() {
+                    self.held = Some(version.kv.clone());
+                }
+            },
+        );
+        Ok(())
     }
 
     /// Runs proposals, lease expiry and watches as far as possible.

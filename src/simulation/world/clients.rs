@@ -140,6 +140,7 @@ impl World {
     fn read(&mut self, member: usize, key: Bytes, linearizable: bool) {
         let Some(life) = &self.machines[member].life else { return };
         let (proposer, state) = (Arc::clone(&life.proposer), Arc::clone(&life.shared.state));
+        let cache = Arc::clone(&life.read_cache);
         self.begin(member, Asked::Read { key: key.clone(), linearizable }, async move {
             if linearizable && proposer.read_barrier().await.is_err() {
                 return Ended::GaveUp;
@@ -148,7 +149,14 @@ impl World {
             let revision = state.store().revision();
             let version = state.store().get(&key, revision);
             let value = version.and_then(|version| {
-                let kv = version.kv.read().ok()?;
+                let kv = match &version.kv {
+                    Kv::Memory(kv) => kv.clone(),
+                    Kv::Disk(place) => cache.get(place).unwrap_or_else(|| {
+                        let kv = place.read().expect("a record that can be read");
+                        cache.insert(place, kv.clone());
+                        kv
+                    }),
+                };
                 KeyValue::decode(kv).ok().map(|record| record.value)
             });
             Ended::Read { applied: state.applied().index, revision, value }
