@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
 use crate::common::http;
+use crate::common::ports::free_port;
 use crate::common::rng::Rng;
 use crate::common::scrape::Scrape;
 use crate::common::server::{TestServer, kvorum};
@@ -26,7 +27,7 @@ use crate::common::wait::{PATIENCE, POLL, until_blocking};
 use crate::disk::{self, Disk};
 use crate::history::{Changes, History, PREFIX};
 use crate::load::{Load, Mix};
-use crate::{seeded, watcher};
+use crate::{SMALL_CACHE, seeded, watcher};
 
 /// The reserve is 4 MiB and as much as the data, the log's segment 8 MiB.
 const DISK_BYTES: u64 = 256 << 20;
@@ -67,7 +68,7 @@ impl Rig {
         let rng = seeded(test);
         let directory = tempfile::tempdir().unwrap();
         let disk = disk();
-        let flags = ["--snapshot-count=200", "--snapshot-catchup-entries=10"];
+        let flags = ["--snapshot-count=200", "--snapshot-catchup-entries=10", SMALL_CACHE];
         let mut node = TestServer::new(&kvorum(), directory.path(), "data", &flags);
         node.move_to(&disk.path().join("data"));
         let history = Arc::new(History::new());
@@ -565,4 +566,50 @@ async fn a_restore_says_what_to_do_and_leaves_nothing() {
     }
     let (is_restored, said) = run(&restore);
     assert!(is_restored, "{said}");
+}
+
+/// The data is larger than the disk, but its checkpoint is not.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_catches_up_if_the_compressed_data_fits_its_disk() {
+    const DISK_MIB: usize = 24;
+    if !disk::is_available("a_member_catches_up_if_the_compressed_data_fits_its_disk") {
+        return;
+    }
+    let disk = Disk::tmpfs((DISK_MIB as u64) << 20);
+    let directory = tempfile::tempdir().unwrap();
+    let flags = ["--snapshot-count=5", "--snapshot-catchup-entries=1", SMALL_CACHE];
+    let mut members = ["a", "b", "late"].map(|name| {
+        let mut member = TestServer::new(&kvorum(), directory.path(), name, &flags);
+        (member.name, member.peer_port) = (name.to_owned(), free_port());
+        member
+    });
+    let cluster = members.each_ref().map(|member| format!("{}={}", member.name, member.peer_url()));
+    for member in &mut members {
+        member.flags.push(format!("--initial-cluster={}", cluster.join(",")));
+    }
+    let [a, b, late] = &mut members;
+    b.spawn();
+    a.serve();
+    // The small values let both members truncate their logs.
+    let lens = [[1 << 20; DISK_MIB + 1], [1; DISK_MIB + 1]].concat();
+    for (number, len) in lens.iter().enumerate() {
+        let (key, value) = (number.to_string().into(), vec![7; *len].into());
+        let (put, began) = (PutRequest { key, value, ..PutRequest::default() }, Instant::now());
+        while let Err(error) = KvClient::new(a.channel()).put(put.clone()).await {
+            assert!(began.elapsed() < PATIENCE, "{error}");
+            tokio::time::sleep(POLL).await;
+        }
+    }
+    for member in [&*a, &*b] {
+        let first_index =
+            || Scrape::of(&member.client_address()).value("kvorum_raft_log_first_index");
+        until_blocking("a truncated log", || (first_index() > DISK_MIB as f64).then_some(()));
+    }
+    late.move_to(&disk.path().join("data"));
+    late.serve();
+    let (key, range_end) = (vec![0].into(), vec![0].into());
+    let count = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+    let found = KvClient::new(late.channel()).range(count).await.unwrap().into_inner();
+    assert_eq!(found.count, lens.len() as i64);
+    assert!(late.log().contains("received a snapshot"), "{}", late.log_tail());
 }

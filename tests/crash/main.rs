@@ -7,6 +7,7 @@
 //! KVORUM_CRASH_ROUNDS_SPACE=100 cargo test --test crash space   compactions, checkpoints
 //! KVORUM_CRASH_ROUNDS_SNAPSHOT=100 cargo test --test crash snapshot   saves, restores
 //! KVORUM_CRASH_ROUNDS_POWER=50 cargo test --test crash power    power failures
+//! KVORUM_CRASH_DAMAGE_SEEDS=0..5000 cargo test --test crash every_file   damaged files
 //! KVORUM_CRASH_SEED=… cargo test --test crash killed            the same random decisions again
 //! ```
 //!
@@ -16,6 +17,7 @@
 //! * [`snapshot`]: SIGKILL during saves, restores and imports.
 //! * [`power_cut`]: only the current content of the block device remains.
 //! * [`damage`]: torn, changed, swapped and missing files.
+//! * [`every_file`]: a member that starts despite damage in any file also starts the next time.
 //! * [`full_disk`]: no space left, slowly or at once.
 //! * [`history`]: the answers and events that clients got, and the comparison with them.
 
@@ -32,6 +34,7 @@ mod common;
 
 mod damage;
 mod disk;
+mod every_file;
 mod full_disk;
 mod history;
 mod killed;
@@ -45,6 +48,9 @@ mod watcher;
 use std::str::FromStr;
 
 use common::rng::Rng;
+
+/// With this flag, a member reads almost all values from its checkpoint.
+const SMALL_CACHE: &str = "--value-cache-bytes=20000";
 
 /// A number from the environment, or the default.
 fn setting<T: FromStr>(name: &str, default: T) -> T {

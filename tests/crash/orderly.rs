@@ -10,7 +10,7 @@ use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::PATIENCE;
 use crate::history::History;
 use crate::load::{Load, Mix};
-use crate::{seeded, watcher};
+use crate::{SMALL_CACHE, seeded, watcher};
 
 /// How long a stop under load may take.
 const STOP_MAX: Duration = Duration::from_secs(5);
@@ -23,7 +23,7 @@ const START_MAX: Duration = Duration::from_secs(3);
 async fn sigterm_under_load_stops_soon_and_loses_nothing() {
     let mut rng = seeded("sigterm");
     let directory = tempfile::tempdir().unwrap();
-    let flags = ["--snapshot-count=100", "--snapshot-catchup-entries=10"];
+    let flags = ["--snapshot-count=100", "--snapshot-catchup-entries=10", SMALL_CACHE];
     let mut node = TestServer::new(&kvorum(), directory.path(), "data", &flags);
     let history = Arc::new(History::new());
     let follower = tokio::spawn(watcher::follow(node.channel(), Arc::clone(&history)));

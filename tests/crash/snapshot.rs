@@ -142,7 +142,8 @@ impl Rig {
     async fn new() -> Rig {
         let mut rng = seeded("snapshot");
         let directory = tempfile::Builder::new().prefix("kvorum-test-").tempdir().unwrap();
-        let mut source = TestServer::new(&kvorum(), directory.path(), "source", &[]);
+        let mut source =
+            TestServer::new(&kvorum(), directory.path(), "source", &[crate::SMALL_CACHE]);
         let target = TestServer::new(&kvorum(), directory.path(), "restored", &[]);
         source.serve();
         fill(source.channel(), &mut rng).await;
