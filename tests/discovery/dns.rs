@@ -14,6 +14,8 @@ const NAMED: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 /// The record types that the server knows.
 const A: u16 = 1;
 const SRV: u16 = 33;
+/// No record type: marks a name whose lookups fail.
+const FAILS: u16 = 0;
 
 /// [`namespaces::enter`]. Programs trust the CA in `ca.pem` of the directory.
 pub(crate) fn enter(test: &str) -> Option<PathBuf> {
@@ -47,6 +49,12 @@ impl Dns {
         Dns::start_at(Ipv4Addr::LOCALHOST, directory, "# empty\n")
     }
 
+    /// Starts a further server without records. `/etc/resolv.conf` names it last.
+    pub(crate) fn start_fallback(directory: &Path, before: &str) -> Dns {
+        let address = Ipv4Addr::new(127, 0, 0, 54);
+        Dns::start_at(address, directory, &format!("{before}nameserver {address}\r\n"))
+    }
+
     fn start_at(address: Ipv4Addr, directory: &Path, resolv_conf: &str) -> Dns {
         replace("/etc/resolv.conf", directory, resolv_conf);
         let socket = UdpSocket::bind((address, 53)).unwrap();
@@ -66,6 +74,11 @@ impl Dns {
 
     fn add(&self, name: &str, kind: u16, data: Vec<u8>) {
         self.records.lock().unwrap().entry((name.to_owned(), kind)).or_default().push(data);
+    }
+
+    /// Answers every query for this name with SERVFAIL.
+    pub(crate) fn fail(&self, name: &str) {
+        self.add(name, FAILS, Vec::new());
     }
 
     /// Removes all records of a service.
@@ -106,8 +119,9 @@ fn answer(query: &[u8], records: &Records) -> Option<Vec<u8>> {
     let kind = u16::from_be_bytes([*query.get(at + 1)?, *query.get(at + 2)?]);
     let names: BTreeSet<&String> = records.keys().map(|(name, _)| name).collect();
     let found = records.get(&(name.clone(), kind)).map_or(&[][..], Vec::as_slice);
-    // The answer is authoritative. The code 3 means that there is no such name.
+    // The answer is authoritative. The code 3 means that there is no such name, and 2 a failure.
     let code = if names.contains(&name) { 0 } else { 3 };
+    let code = if records.contains_key(&(name, FAILS)) { 2 } else { code };
     let mut answer = [&query[..2], &[0x85, 0x80 | code, 0, 1, 0, found.len() as u8]].concat();
     answer.extend([0; 4]);
     answer.extend(question);

@@ -187,3 +187,32 @@ async fn a_member_waits_for_its_record() {
     let found = identity(&member).await.expect("it is healthy");
     assert_eq!(found.members[0].2, [format!("http://only-in-hosts:{port}")]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_name_server_of_a_file_from_windows_is_used() {
+    let test = "srv::the_first_name_server_of_a_file_from_windows_is_used";
+    let Some(directory) = dns::enter(test) else { return };
+    let dns = Dns::start(&directory, "");
+    let fallback = Dns::start_fallback(&directory, "domain (none)\r\nnameserver 127.0.0.53\r\n");
+    let ports = three(&dns, "_etcd-server-ssl._tcp.cluster.test");
+    let mut members = with_tls(&kvorum(), &directory, ports, &OF_HOSTS);
+    assert_eq!(names_and_urls(&start(&mut members).await), expected(urls(ports, "https")));
+
+    // One of the two lookups of etcdctl is enough.
+    for server in [&dns, &fallback] {
+        server.fail("_etcd-client-ssl._tcp.cluster.test");
+    }
+    let put = || {
+        let arguments = ["etcdctl", DOMAIN, "--command-timeout=30s", "put", "k", "v"];
+        std::process::Command::new(kvorum()).args(arguments).output().unwrap()
+    };
+    let failed = put();
+    assert!(
+        String::from_utf8_lossy(&failed.stderr).contains("lookup of _etcd-client-ssl"),
+        "{failed:?}"
+    );
+    let plain = TestServer::start(&kvorum(), &[]);
+    dns.add_service("_etcd-client._tcp.cluster.test", "n1.cluster.test", plain.client_port);
+    let done = put();
+    assert!(done.status.success(), "{done:?}");
+}
