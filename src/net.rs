@@ -30,12 +30,15 @@
 //!   applies.
 //! - **Identity.** The metadata of each call contains the cluster, the caller and the intended
 //!   receiver ([`identity`]). The receiving side is the service in `api/peer.rs`, which passes
-//!   incoming messages to a [`Receiver`].
+//!   incoming messages to a [`Receiver`]. `admission` checks that a caller is who it says.
+//! - **Versions.** `levels` keeps commands away from members that would ignore them.
 //!
 //! This module never decodes raft messages, and does not handle TLS or sockets: a [`Connector`]
 //! creates the channels.
 
+mod admission;
 pub mod identity;
+mod levels;
 mod link;
 pub mod pull;
 mod queue;
@@ -49,20 +52,23 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
+use tokio::sync::watch;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
-use self::identity::{Caller, Identity};
+use self::admission::Confirmed;
+use self::identity::{Caller, Identity, Secret};
 use self::link::Link;
 use crate::metrics::{Metrics, PeerMetrics};
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::refusal::Reason;
-use crate::pb::kvorumpb::{MemberRecord, Proposal};
+use crate::pb::kvorumpb::{self, MemberRecord, Proposal};
+use crate::version::Level;
 
 pub use self::queue::{
     BATCH_BYTES, BULK_QUEUE_BYTES, BULK_QUEUE_MESSAGES, URGENT_QUEUE_BYTES, URGENT_QUEUE_MESSAGES,
 };
-pub use self::receiver::{Receiver, Refusals, SnapshotReplies};
+pub use self::receiver::{Call, Receiver, Refusals, SnapshotReplies};
 
 /// Maximum time until a peer accepts a stream of messages, from the first packet of the connection.
 /// A member that is stopped by a signal (SIGSTOP) accepts connections, but never responds.
@@ -151,6 +157,21 @@ struct Shared {
     connector: Connector,
     events: Events,
     metrics: Arc<Metrics>,
+    secret: Secret,
+    confirmed: Confirmed,
+    /// The level that is in use.
+    level: watch::Sender<Level>,
+}
+
+impl Shared {
+    fn caller(&self, to: u64) -> Caller {
+        Caller::new(self.identity, &self.secret, to)
+    }
+}
+
+fn client(channel: Channel, caller: Caller) -> Client {
+    // Some responses are as large as a client's request may be, for example the keys of a lease.
+    PeerClient::with_interceptor(channel, caller).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
 }
 
 impl Peers {
@@ -161,8 +182,15 @@ impl Peers {
         events: Events,
         metrics: Arc<Metrics>,
     ) -> Peers {
-        let shared = Arc::new(Shared { identity, connector, events, metrics });
-        Peers { shared, links: Arc::default() }
+        let (secret, confirmed) = (Secret::random(), Confirmed::new());
+        let level = watch::Sender::new(Level::FIRST);
+        let shared = Shared { identity, connector, events, metrics, secret, confirmed, level };
+        Peers { shared: Arc::new(shared), links: Arc::default() }
+    }
+
+    /// The key of the proofs in this member's calls.
+    pub fn secret(&self) -> &Secret {
+        &self.shared.secret
     }
 
     /// Queues an encoded raft message for the member `to`. Never blocks. Returns `false` if the
@@ -186,6 +214,7 @@ impl Peers {
     pub fn update(&self, peers: &[MemberRecord]) {
         let mut links = self.links.write();
         links.retain(|id, _| peers.iter().any(|peer| peer.id == *id));
+        self.shared.confirmed.retain(|id| links.contains_key(&id));
         for peer in peers.iter().filter(|peer| peer.id != self.shared.identity.member_id) {
             if links.get(&peer.id).is_none_or(|link| link.urls() != peer.peer_urls) {
                 // Remove the old link first. Otherwise, its drop would reset the gauges of the new
@@ -193,13 +222,21 @@ impl Peers {
                 links.remove(&peer.id);
                 links.insert(peer.id, Link::new(Arc::clone(&self.shared), peer.clone()));
             }
+            if let Some(link) = links.get_mut(&peer.id) {
+                link.has_started = !peer.name.is_empty();
+            }
         }
     }
 
     /// Returns a client for calls to the member `to`, on a separate connection from raft's
     /// messages. `None` if the member is unknown or its URLs are unusable.
     pub fn client(&self, to: u64) -> Option<Client> {
-        self.links.read().get(&to)?.client()
+        self.client_for(to, None)
+    }
+
+    /// Like [`Peers::client`], for calls on behalf of a client.
+    pub fn client_for(&self, to: u64, client: Option<&kvorumpb::Identity>) -> Option<Client> {
+        self.links.read().get(&to)?.client(client)
     }
 
     /// Whether there are no other members.

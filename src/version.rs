@@ -21,6 +21,21 @@ pub const GIT_SHA: &str = match option_env!("KVORUM_GIT_SHA") {
     None => "Not provided (set KVORUM_GIT_SHA when building)",
 };
 
+/// A set of commands and their fields that a member can apply. Each level includes the lower ones.
+/// Members tell each other their levels, so a number never changes its meaning.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Level(pub u32);
+
+impl Level {
+    /// Keys, leases, alarms and members.
+    pub const FIRST: Level = Level(1);
+    /// Users and roles, the cluster version and downgrades.
+    pub const AUTH: Level = Level(2);
+    /// The level of this build.
+    pub const OWN: Level = Level::AUTH;
+}
+
 /// A version without its patch level, like the cluster version.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

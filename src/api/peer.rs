@@ -1,17 +1,17 @@
 //! The peer port: the gRPC service for other members, and HTTP endpoints for tools.
 //!
 //! ```text
-//! gRPC kvorumpb.Peer ─▶ check the cluster ID and the member IDs ─▶ net::Receiver
+//! gRPC kvorumpb.Peer ─▶ check the caller (`callers`) ─▶ net::Receiver
 //! GET /version, /members, /downgrade/enabled
 //! ```
 //!
-//! All calls except `Members` and the HTTP endpoints are refused if the caller belongs to another
-//! cluster, addresses another member ([`crate::net::identity`]) or was removed. The error says what
-//! to change, because it appears in the log of the member that cannot join.
+//! `Members`, `Confirm` and the HTTP endpoints are open to everybody, and change nothing.
 //!
 //! Raft messages and commands for the leader are passed to the receiver in batches as they arrive,
-//! in the task of their connection. A removed member gets an error when it sends the next message.
+//! in the task of their connection. The caller is checked again for each batch: it may have been removed,
+//! or authentication may have been enabled, since it opened the stream.
 
+mod callers;
 #[cfg(test)]
 mod tests;
 
@@ -30,25 +30,29 @@ use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
-use tonic::server::NamedService as _;
+use tonic::codegen::BoxFuture;
+use tonic::server::{Grpc, NamedService as _};
 use tonic::{Request, Response, Status, Streaming};
 
+use self::callers::Callers;
 use super::http::{JSON, Versions, method_not_allowed, not_found, version_answer};
 use super::status::status;
 use super::until_stopped::UntilStopped;
+use crate::engine::Audit;
 use crate::error::Error;
 use crate::metrics::{Metrics, PeerMetrics};
-use crate::net::identity::Named;
+use crate::net::identity::Secret;
 use crate::net::pull::ImageChunks;
-use crate::net::{PEER_MESSAGE_BYTES_MAX, Receiver, Refusals, SnapshotReplies, refusal};
+use crate::net::{Call, PEER_MESSAGE_BYTES_MAX, Receiver, Refusals, SnapshotReplies, refusal};
 use crate::pb::etcdserverpb::{
     HashKvRequest, HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberPromoteRequest, MemberPromoteResponse,
 };
 use crate::pb::kvorumpb::peer_server::{self, PeerServer};
 use crate::pb::kvorumpb::{
-    MembersRequest, MembersResponse, Proposal, PullImageRequest, RaftMessages, RaftMessagesReply,
-    Refusal, RollingHashesRequest, RollingHashesResponse, SnapshotChunk,
+    ConfirmRequest, ConfirmResponse, MembersRequest, MembersResponse, Proposal, PullImageRequest,
+    RaftMessages, RaftMessagesReply, Refusal, RollingHashesRequest, RollingHashesResponse,
+    SnapshotChunk,
 };
 
 /// Limit of refused commands in one reply. Further ones are in the next reply.
@@ -68,7 +72,8 @@ pub fn peer_router(
     stopping: watch::Receiver<bool>,
 ) -> Router {
     let counted = Mutex::default();
-    let peer = Peer { receiver: Arc::clone(&receiver), metrics, counted, stopping };
+    let callers = Arc::new(Callers::new(Arc::clone(&receiver)));
+    let peer = Peer { receiver: Arc::clone(&receiver), callers, metrics, counted, stopping };
     let grpc = PeerServer::new(peer).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
     let versions: Arc<dyn Fn() -> Versions + Send + Sync> = Arc::new(versions);
     Router::new()
@@ -77,6 +82,21 @@ pub fn peer_router(
         .route("/downgrade/enabled", any(downgrade_enabled).with_state(receiver))
         .route("/version", any(version).with_state(versions))
         .fallback(not_found)
+}
+
+/// The router of a member that calls its peers before it serves them. It only confirms its proofs.
+pub fn confirming_router(secret: Secret) -> Router {
+    let confirm = tower::service_fn(move |request: Request<ConfirmRequest>| {
+        std::future::ready(Ok::<_, Status>(Response::new(secret.confirm(&request))))
+    });
+    let confirm = move |request: HttpRequest| async move {
+        Grpc::new(tonic_prost::ProstCodec::default()).unary(confirm, request).await
+    };
+    let starting = || async {
+        Status::unavailable("kvorum: this member is starting").into_http::<axum::body::Body>()
+    };
+    let path = format!("/{}/Confirm", PeerServer::<Peer>::NAME);
+    Router::new().route(&path, any(confirm)).fallback(starting)
 }
 
 async fn version(
@@ -144,6 +164,7 @@ async fn downgrade_enabled(
 
 struct Peer {
     receiver: Arc<dyn Receiver>,
+    callers: Arc<Callers>,
     metrics: Arc<Metrics>,
     /// Callers that have metrics for received bytes.
     counted: Mutex<BTreeSet<u64>>,
@@ -151,35 +172,12 @@ struct Peer {
 }
 
 impl Peer {
-    /// Returns the caller's ID, or an error if its calls are not accepted.
-    fn caller<T>(&self, request: &Request<T>) -> Result<u64, Status> {
-        let Some(named) = Named::read(request.metadata()) else {
-            return Err(Status::invalid_argument(
-                "kvorum: the call does not say who calls whom: this port is for the members of \
-                 the cluster, clients use --listen-client-urls",
-            ));
-        };
-        let own = self.receiver.identity();
-        if named.cluster_id != own.cluster_id {
-            return Err(Status::failed_precondition(format!(
-                "kvorum: cluster ID mismatch: member {:x} belongs to cluster {:x}, the caller \
-                 {:x} to {:x}: check that --initial-cluster-token and --initial-cluster are the \
-                 same on all members, and that --data-dir is not of another cluster",
-                own.member_id, own.cluster_id, named.from, named.cluster_id
-            )));
+    /// The response to a call on behalf of a client.
+    fn answer_for<T>(&self, call: &Call, result: Result<T, Error>) -> Result<Response<T>, Status> {
+        match result {
+            Err(error) if Audit::is_denial(&error) => Err(self.callers.denied(call, status(error))),
+            result => answer(result),
         }
-        if self.receiver.is_removed(named.from) {
-            return Err(refusal::removed());
-        }
-        if named.to != own.member_id {
-            return Err(Status::failed_precondition(format!(
-                "kvorum: member ID mismatch: this is member {:x}, the caller {:x} means {:x}: \
-                 check the peer URLs of the members (etcdctl member list) and, if the data of a \
-                 member is lost, remove it and add it anew",
-                own.member_id, named.from, named.to
-            )));
-        }
-        Ok(named.from)
     }
 
     fn counters(&self, from: u64) -> Option<PeerMetrics> {
@@ -196,7 +194,10 @@ impl Peer {
 /// probes. Polling it also processes incoming messages.
 struct Messages {
     incoming: Streaming<RaftMessages>,
-    from: u64,
+    call: Call,
+    callers: Arc<Callers>,
+    /// A batch that waits until its sender is admitted again.
+    held: Option<BoxFuture<RaftMessages, Status>>,
     receiver: Arc<dyn Receiver>,
     counters: Option<PeerMetrics>,
     /// `None` after the last message.
@@ -205,6 +206,34 @@ struct Messages {
 }
 
 impl Messages {
+    /// The next batch, if its sender may still send it.
+    fn poll_batch(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<RaftMessages, Status>>> {
+        loop {
+            if let Some(held) = &mut self.held {
+                let batch = ready!(held.as_mut().poll(context));
+                self.held = None;
+                return Poll::Ready(Some(batch));
+            }
+            let batch = match ready!(Pin::new(&mut self.incoming).poll_next(context)) {
+                Some(Ok(batch)) => batch,
+                ended => return Poll::Ready(ended),
+            };
+            if self.receiver.is_removed(self.call.named.from) {
+                return Poll::Ready(Some(Err(refusal::removed())));
+            }
+            if self.receiver.is_admitted(&self.call) {
+                return Poll::Ready(Some(Ok(batch)));
+            }
+            // Ending the stream instead would lose commands, and look like the failure of a leader.
+            let (callers, call) = (Arc::clone(&self.callers), self.call.clone());
+            self.held =
+                Some(Box::pin(async move { callers.admit_again(&call).await.map(|()| batch) }));
+        }
+    }
+
     fn take(&self, messages: Vec<Bytes>, proposals: Vec<Proposal>) {
         if let Some(counters) = &self.counters {
             let commands = proposals.iter().map(|proposal| proposal.command.len());
@@ -212,7 +241,7 @@ impl Messages {
             counters.received_bytes.inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
         }
         if !messages.is_empty() {
-            self.receiver.messages(self.from, messages);
+            self.receiver.messages(self.call.named.from, messages);
         }
         if let Some(refusals) = &self.refusals
             && !proposals.is_empty()
@@ -237,23 +266,20 @@ impl Stream for Messages {
                 Poll::Pending if self.refusals.is_none() => return Poll::Pending,
                 Poll::Pending => {}
             }
-            let RaftMessages { messages, probe, proposals } =
-                match ready!(Pin::new(&mut self.incoming).poll_next(context)) {
-                    None => {
-                        self.refusals = None;
-                        continue;
+            let RaftMessages { messages, probe, proposals } = match ready!(self.poll_batch(context))
+            {
+                None => {
+                    self.refusals = None;
+                    continue;
+                }
+                Some(Ok(batch)) => batch,
+                Some(Err(status)) => {
+                    if let Some(counters) = &self.counters {
+                        counters.received_failures.inc();
                     }
-                    Some(Ok(batch)) => batch,
-                    Some(Err(status)) => {
-                        if let Some(counters) = &self.counters {
-                            counters.received_failures.inc();
-                        }
-                        return Poll::Ready(Some(Err(status)));
-                    }
-                };
-            if self.receiver.is_removed(self.from) {
-                return Poll::Ready(Some(Err(refusal::removed())));
-            }
+                    return Poll::Ready(Some(Err(status)));
+                }
+            };
             self.take(messages, proposals);
             if probe != 0 {
                 let refusals = Vec::new();
@@ -277,15 +303,17 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<Streaming<RaftMessages>>,
     ) -> Result<Response<Self::MessagesStream>, Status> {
-        let from = self.caller(&request)?;
+        let (call, incoming) = self.callers.admit("/kvorumpb.Peer/Messages", request).await?;
         let (refusals, refused) = mpsc::unbounded_channel();
         let messages = Messages {
             refusals: Some(refusals),
             refused,
-            incoming: request.into_inner(),
-            from,
+            incoming,
+            counters: self.counters(call.named.from),
+            call,
+            callers: Arc::clone(&self.callers),
+            held: None,
             receiver: Arc::clone(&self.receiver),
-            counters: self.counters(from),
         };
         Ok(Response::new(UntilStopped::new(messages, self.stopping.clone())))
     }
@@ -294,8 +322,8 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let from = self.caller(&request)?;
-        let replies = self.receiver.snapshot(from, request.into_inner());
+        let (call, chunks) = self.callers.admit("/kvorumpb.Peer/Snapshot", request).await?;
+        let replies = self.receiver.snapshot(call.named.from, chunks);
         let replies = UntilStopped::new(replies, self.stopping.clone());
         Ok(Response::new(Box::pin(replies)))
     }
@@ -304,8 +332,9 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<PullImageRequest>,
     ) -> Result<Response<Self::PullImageStream>, Status> {
-        let from = self.caller(&request)?;
-        let chunks = self.receiver.pull_image(from, request.into_inner().at_least).await?;
+        let (call, request) = self.callers.admit("/kvorumpb.Peer/PullImage", request).await?;
+        let chunks = self.receiver.pull_image(&call, request.at_least).await;
+        let chunks = chunks.map_err(|status| self.callers.denied(&call, status))?;
         Ok(Response::new(UntilStopped::new(chunks, self.stopping.clone())))
     }
 
@@ -313,40 +342,40 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<LeaseKeepAliveRequest>,
     ) -> Result<Response<LeaseKeepAliveResponse>, Status> {
-        self.caller(&request)?;
-        answer(self.receiver.lease_keep_alive(request.into_inner().id).await)
+        let (call, request) = self.callers.admit("/kvorumpb.Peer/LeaseKeepAlive", request).await?;
+        self.answer_for(&call, self.receiver.lease_keep_alive(&call, request.id).await)
     }
 
     async fn lease_time_to_live(
         &self,
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        self.caller(&request)?;
-        answer(self.receiver.lease_time_to_live(request.into_inner()).await)
+        let (call, request) = self.callers.admit("/kvorumpb.Peer/LeaseTimeToLive", request).await?;
+        self.answer_for(&call, self.receiver.lease_time_to_live(&call, request).await)
     }
 
     async fn member_promote(
         &self,
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
-        self.caller(&request)?;
-        answer(self.receiver.member_promote(request.into_inner().id).await)
+        let (call, request) = self.callers.admit("/kvorumpb.Peer/MemberPromote", request).await?;
+        self.answer_for(&call, self.receiver.member_promote(&call, request.id).await)
     }
 
     async fn hash_kv(
         &self,
         request: Request<HashKvRequest>,
     ) -> Result<Response<HashKvResponse>, Status> {
-        self.caller(&request)?;
-        answer(self.receiver.hash_kv(request.into_inner()).await)
+        let (_, request) = self.callers.admit("/kvorumpb.Peer/HashKV", request).await?;
+        answer(self.receiver.hash_kv(request).await)
     }
 
     async fn rolling_hashes(
         &self,
         request: Request<RollingHashesRequest>,
     ) -> Result<Response<RollingHashesResponse>, Status> {
-        self.caller(&request)?;
-        Ok(Response::new(self.receiver.rolling_hashes(request.into_inner())))
+        let (_, request) = self.callers.admit("/kvorumpb.Peer/RollingHashes", request).await?;
+        Ok(Response::new(self.receiver.rolling_hashes(request)))
     }
 
     async fn members(
@@ -354,5 +383,12 @@ impl peer_server::Peer for Peer {
         request: Request<MembersRequest>,
     ) -> Result<Response<MembersResponse>, Status> {
         answer(self.receiver.members(request.into_inner().linearizable).await)
+    }
+
+    async fn confirm(
+        &self,
+        request: Request<ConfirmRequest>,
+    ) -> Result<Response<ConfirmResponse>, Status> {
+        Ok(Response::new(self.receiver.secret().confirm(&request)))
     }
 }

@@ -1,7 +1,9 @@
-//! The audit log: who changed users, roles or members, and which requests were denied.
+//! The audit log: who changed users, roles or members, and which requests of clients and peers were
+//! denied.
 //!
 //! These log events have the target `kvorum::audit`. They never contain passwords, tokens or values.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -9,6 +11,7 @@ use parking_lot::Mutex;
 use super::Engine;
 use crate::auth::tokens::fingerprint;
 use crate::error::Error;
+use crate::net::Call;
 use crate::pb::kvorumpb::Identity;
 
 /// Denied requests that are logged per [`INTERVAL`]. Further ones are only counted, so that a client
@@ -39,6 +42,49 @@ impl Audit {
         denied.count += 1;
         (denied.count <= DENIED_MAX, omitted)
     }
+
+    /// Counts a refused call that has a line of another kind. Returns whether to log it.
+    pub(crate) fn has_room(&self) -> bool {
+        self.count().0
+    }
+
+    /// Logs a call to the peer port that was denied. `call` is `None` if it names no member.
+    pub(crate) fn note_denied_peer(
+        &self,
+        method: &str,
+        remote: Option<SocketAddr>,
+        call: Option<&Call>,
+        error: &str,
+    ) {
+        let (is_logged, omitted) = self.count();
+        if !is_logged {
+            return;
+        }
+        tracing::warn!(
+            target: "kvorum::audit",
+            method,
+            member = call.map(|call| format!("{:x}", call.named.from)),
+            user = user(call.and_then(|call| call.client.as_ref())),
+            certificate = call.and_then(|call| call.certificate.as_deref()),
+            remote = remote.map(tracing::field::display),
+            omitted = (omitted > 0).then_some(omitted),
+            error,
+            "denied request"
+        );
+    }
+
+    /// Whether the error means that a client may not do what it asked for.
+    pub(crate) fn is_denial(error: &Error) -> bool {
+        matches!(
+            error,
+            Error::PermissionDenied
+                | Error::UserEmpty
+                | Error::UserNotFound
+                | Error::InvalidAuthToken
+                | Error::AuthFailed
+                | Error::NoPasswordUser
+        )
+    }
 }
 
 impl Engine {
@@ -54,7 +100,7 @@ impl Engine {
     }
 
     fn note(&self, error: &Error, identity: Option<&Identity>, login: Option<&str>) {
-        let Some(client) = self.client.as_ref().filter(|_| is_denial(error)) else { return };
+        let Some(client) = self.client.as_ref().filter(|_| Audit::is_denial(error)) else { return };
         let (is_logged, omitted) = self.parts.audit.count();
         if !is_logged {
             return;
@@ -135,19 +181,6 @@ impl Engine {
             Some(_) => {}
         }
     }
-}
-
-/// Whether the error means that a client may not do what it asked for.
-pub(super) fn is_denial(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::PermissionDenied
-            | Error::UserEmpty
-            | Error::UserNotFound
-            | Error::InvalidAuthToken
-            | Error::AuthFailed
-            | Error::NoPasswordUser
-    )
 }
 
 /// etcdctl sends `name:password` as the name if it also has `--password`.

@@ -115,6 +115,37 @@ impl Engine {
         }
         Ok(identity)
     }
+
+    /// Checks a request that another member forwards for `client`. That member has verified the client's
+    /// token, but may not know of a revoked permission yet.
+    ///
+    /// # Errors
+    /// Those of [`StateMachine::authorize`], or no response from the cluster.
+    pub(crate) async fn authorize_forwarded(
+        &self,
+        client: Option<&Identity>,
+        access: Access<'_>,
+    ) -> Result<(), Error> {
+        let is_enabled = self.parts.shared.published.is_auth_enabled();
+        let Some(client) = client.filter(|_| is_enabled) else { return Ok(()) };
+        let check = || {
+            let state = self.parts.shared.state.read();
+            let current = Identity { auth_revision: state.auth().revision(), ..client.clone() };
+            state.authorize(Some(&current), access)
+        };
+        if check().is_ok() {
+            return Ok(());
+        }
+        // That member may also have applied a change of users before this one.
+        self.linearizable_barrier().await?;
+        check()
+    }
+
+    /// Whether the data may be protected by authentication. A joining member does not know that yet.
+    pub(crate) fn may_have_auth(&self) -> bool {
+        let published = &self.parts.shared.published;
+        published.is_auth_enabled() || published.applied_term() == 0
+    }
 }
 
 /// Checks that no user or role changed since the identity was proved. As in etcd, a read ends with

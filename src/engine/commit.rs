@@ -5,7 +5,7 @@
 use std::time::Instant;
 
 use super::Engine;
-use super::audit::is_denial;
+use super::audit::Audit;
 use crate::error::Error;
 use crate::pb::kvorumpb::Identity;
 use crate::pb::kvorumpb::command::Request;
@@ -47,7 +47,7 @@ impl Engine {
         let names_user = matches!(request, Request::Auth(_));
         let proposed = self.parts.proposer.propose_for(identity, trace, request).await;
         let mut response = proposed.map_err(|error| {
-            if is_denial(&error) && (!names_user || error == Error::PermissionDenied) {
+            if Audit::is_denial(&error) && (!names_user || error == Error::PermissionDenied) {
                 // Determined again, because copying it for each write would cost more.
                 let identity = self.client.as_ref().and_then(|client| self.proved(client));
                 self.note_denied(&error, identity.as_ref());

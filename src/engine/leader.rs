@@ -6,6 +6,7 @@ use super::Engine;
 use crate::error::Error;
 use crate::net::Client;
 use crate::pb::etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse};
+use crate::pb::kvorumpb::Identity;
 use crate::state::Access;
 
 /// Pause before a failed call to the leader is retried; etcd's value.
@@ -13,9 +14,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Engine {
     /// Has the leader answer a request: with `here` if this member is the leader, otherwise with
-    /// `there`. Waits for a leader and retries if leadership changes, up to the request timeout.
+    /// `there`, on behalf of `identity`. Waits for a leader and retries as soon as there is another one,
+    /// up to the request timeout.
     pub(super) async fn at_leader<T, Here, There>(
         &self,
+        identity: Option<&Identity>,
         here: impl Fn() -> Here,
         there: impl Fn(Client) -> There,
     ) -> Result<T, Error>
@@ -38,9 +41,11 @@ impl Engine {
                 if leader == self.member_id() {
                     return here().await;
                 }
-                let client = self.parts.peers.client(leader).ok_or(Error::NotLeader)?;
+                let client = self.parts.peers.client_for(leader, identity);
+                let answer = there(client.ok_or(Error::NotLeader)?).await;
                 // A member that does not answer may no longer be the leader.
-                there(client).await.map_err(|refused| refused.unwrap_or(Error::NotLeader))
+                let answer = answer.map_err(|refused| refused.unwrap_or(Error::NotLeader));
+                answer.inspect_err(|error| self.note_denied(error, identity))
             };
             match tokio::time::timeout_at(deadline.into(), asked).await {
                 Err(_) => return Err(Error::Timeout),

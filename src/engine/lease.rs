@@ -61,12 +61,13 @@ impl Engine {
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         self.serializable_check()?;
         let _span = self.span("lease_renew", || spans::lease(id));
-        self.authorize(Access::WriteLease(id))?;
+        let identity = self.authorize(Access::WriteLease(id))?;
         let header = Some(self.header());
         let there = |mut client: Client| async move {
             refusal::answered(client.lease_keep_alive(LeaseKeepAliveRequest { id }).await)
         };
-        let response = self.at_leader(|| self.keep_alive_here(id), there).await?;
+        let response =
+            self.at_leader(identity.as_ref(), || self.keep_alive_here(id), there).await?;
         Ok(LeaseKeepAliveResponse { header, ..response })
     }
 
@@ -89,13 +90,12 @@ impl Engine {
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
-        let access = if request.keys { Access::ReadLease(request.id) } else { Access::User };
-        let identity = self.authorize(access)?;
+        let identity = self.authorize(Engine::time_to_live_access(request))?;
         let there = |mut client: Client| async move {
             refusal::answered(client.lease_time_to_live(request).await)
         };
         let here = || self.time_to_live_here(request);
-        let response = self.at_leader(here, there).await?;
+        let response = self.at_leader(identity.as_ref(), here, there).await?;
         if identity.is_some() && !response.keys.is_empty() {
             // The leader may have known more keys, users and roles than this member.
             self.linearizable_barrier().await?;
@@ -109,6 +109,11 @@ impl Engine {
             allowed.inspect_err(|error| self.note_denied(error, identity.as_ref()))?;
         }
         Ok(LeaseTimeToLiveResponse { header: Some(self.header()), ..response })
+    }
+
+    /// What a client needs to ask for the remaining TTL.
+    pub(crate) fn time_to_live_access(request: LeaseTimeToLiveRequest) -> Access<'static> {
+        if request.keys { Access::ReadLease(request.id) } else { Access::User }
     }
 
     /// Returns the remaining TTL if this member is the leader.

@@ -8,6 +8,7 @@
 //! Only the leader promotes a learner, because only the leader knows the learner's progress. Other
 //! members forward the request to it.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::timeout;
@@ -15,7 +16,7 @@ use tokio::time::timeout;
 use super::Engine;
 use super::commit::response;
 use crate::error::Error;
-use crate::net::{Client, refusal};
+use crate::net::{Client, Peers, refusal};
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::{
     Identity, MemberChange, MemberPublish, MemberRecord, command::Request, member_change::Change,
@@ -54,6 +55,11 @@ impl Engine {
         let this = self.member_id();
         let members = self.member_records().into_iter().map(|member| member.id);
         members.filter(|id| *id != this).collect()
+    }
+
+    /// The connections to the other members.
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.parts.peers
     }
 
     /// Whether the member with this id was removed.
@@ -157,10 +163,29 @@ impl Engine {
         let identity = self.authorize(Access::Root)?;
         let id = request.id;
         let promote = |engine: Engine, identity: Option<Identity>| async move {
+            let unanswered = &AtomicUsize::new(0);
             let there = |mut client: Client| async move {
-                refusal::answered(client.member_promote(request).await)
+                unanswered.fetch_add(1, Ordering::Relaxed);
+                let answer = refusal::answered(client.member_promote(request).await);
+                if !matches!(answer, Err(None)) {
+                    unanswered.fetch_sub(1, Ordering::Relaxed);
+                }
+                answer
             };
-            engine.at_leader(|| engine.promote_here(identity.clone(), id), there).await
+            let was_learner =
+                engine.member_records().iter().any(|one| one.id == id && one.is_learner);
+            let here = || engine.promote_here(identity.clone(), id);
+            match engine.at_leader(identity.as_ref(), here, there).await {
+                // An earlier leader has promoted it, and did not answer any more.
+                Err(Error::MemberNotLearner)
+                    if was_learner && unanswered.load(Ordering::Relaxed) > 0 =>
+                {
+                    engine.linearizable_barrier().await?;
+                    let members = engine.parts.shared.state.read().members().list();
+                    Ok(MemberPromoteResponse { header: None, members })
+                }
+                answer => answer,
+            }
         };
         let response = self.audited("member_promote", format!("{id:x}"), identity, promote).await?;
         Ok(MemberPromoteResponse { header: self.cluster_header(), ..response })

@@ -12,8 +12,8 @@
 //! asks for them every second.
 //!
 //! A member of an earlier kvorum reports no version, and ignores changes of the versions. So a
-//! downgrade cannot be enabled while such a member answers. If it is down then, or if a member is
-//! rolled back later, it misses changes. The leader corrects this after the member's update.
+//! downgrade cannot be enabled while such a member answers. If it has missed changes, the leader
+//! corrects this after the member's update.
 //!
 //! **Concurrent changes.** Whoever changes the versions has read them before, and may have waited for
 //! other members since. The command therefore says up to which entry the log was applied at that
@@ -33,7 +33,7 @@ use crate::pb::kvorumpb::command::Request;
 use crate::pb::kvorumpb::{Identity, MemberRecord, MembersRequest, MembersResponse, VersionsSet};
 use crate::state::downgrade::{Agreed, check, is_complete, next_cluster_version, to_repeat};
 use crate::state::{Access, Response, StateMachine};
-use crate::version::{ETCD_VERSION, Minor};
+use crate::version::{ETCD_VERSION, Level, Minor};
 
 /// Time between two checks whether the versions have to change.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -63,8 +63,7 @@ fn reported(answer: &MembersResponse) -> Option<Agreed> {
 /// Another member, and its answer if there was one.
 type Asked = (MemberRecord, Option<MembersResponse>);
 
-/// Refuses a downgrade if a member would ignore it. A member that does not answer may do so too. The
-/// leader corrects it when it has been updated.
+/// Refuses a downgrade if a member that answers would ignore it.
 fn check_members(asked: &[Asked]) -> Result<(), Error> {
     let is_earlier = |answer: &MembersResponse| answer.server_version.is_empty();
     let earlier = asked.iter().find(|(_, answer)| answer.as_ref().is_some_and(is_earlier));
@@ -151,7 +150,25 @@ impl Engine {
             downgrade_target: state.downgrade_target().unwrap_or_default().to_owned(),
             versions_set_at: state.versions_set_at(),
             applied_index: state.applied().index,
+            level: Level::OWN.0,
         }
+    }
+
+    /// Sets the versions to what they are, unless they have been set before. The state then shows that
+    /// [`Level::AUTH`] is in use, also while authentication is disabled.
+    pub(super) async fn use_auth_level(&self) -> Result<(), Error> {
+        let unchanged = {
+            let state = self.parts.shared.state.read();
+            if state.versions_set_at() > 0 {
+                return Ok(());
+            }
+            VersionsSet {
+                cluster_version: state.cluster_version().to_owned(),
+                downgrade_target: String::new(),
+                decided_at: 0,
+            }
+        };
+        self.commit(None, Request::ClusterVersionSet(unchanged)).await.map(drop)
     }
 
     /// Keeps the cluster version up to date and equal on all members while this member is the leader.

@@ -4,18 +4,27 @@
 //! member of an old cluster still runs at an address that now belongs to a new one. A member that
 //! accepted messages for another member could vote twice or accept the wrong entries.
 
-use tonic::metadata::{AsciiMetadataValue, MetadataMap};
+use std::sync::Arc;
+
+use prost::Message as _;
+use tonic::metadata::{AsciiMetadataValue, BinaryMetadataValue, MetadataMap};
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
+use crate::auth::sha256::{HASH_BYTES, Hash, Key};
 pub use crate::log::Identity;
+use crate::pb::kvorumpb::{self, ConfirmRequest, ConfirmResponse, MembersResponse};
+use crate::version::Level;
 
 const CLUSTER: &str = "kvorum-cluster";
 const FROM: &str = "kvorum-from";
 const TO: &str = "kvorum-to";
+const LEVEL: &str = "kvorum-level";
+const PROOF: &str = "kvorum-proof-bin";
+const CLIENT: &str = "kvorum-client-bin";
 
-/// The members named in the metadata of a call.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The members named in the metadata of a call. It has no `Debug`, so that no proof gets into a log.
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Named {
     /// The cluster of the caller.
     pub cluster_id: u64,
@@ -23,14 +32,71 @@ pub struct Named {
     pub from: u64,
     /// The intended receiver.
     pub to: u64,
+    /// The level of the caller. An earlier kvorum sends none.
+    pub level: Option<Level>,
+    /// See [`Secret`]. An earlier kvorum sends none.
+    pub proof: Option<Hash>,
 }
 
 impl Named {
-    /// Reads the metadata; `None` if any of the three values is missing or invalid.
+    /// Reads the metadata; `None` if any of the three IDs is missing or invalid.
     pub fn read(metadata: &MetadataMap) -> Option<Named> {
-        let number = |key| metadata.get(key)?.to_str().ok()?.parse().ok();
-        Some(Named { cluster_id: number(CLUSTER)?, from: number(FROM)?, to: number(TO)? })
+        let number = |key| metadata.get(key)?.to_str().ok()?.parse::<u64>().ok();
+        let proof = metadata.get_bin(PROOF).and_then(|proof| proof.to_bytes().ok());
+        let proof = proof.and_then(|proof| proof.as_ref().try_into().ok());
+        // Who may call without a proof has no level to tell.
+        let level = proof.and(number(LEVEL)).and_then(|level| level.try_into().ok()).map(Level);
+        let (cluster_id, from, to) = (number(CLUSTER)?, number(FROM)?, number(TO)?);
+        Some(Named { cluster_id, from, to, level, proof })
     }
+}
+
+/// The client on whose behalf a member calls; `None` if it calls for itself or for the program that
+/// embeds it.
+///
+/// # Errors
+/// The value is invalid.
+pub fn client(metadata: &MetadataMap) -> Result<Option<kvorumpb::Identity>, Status> {
+    let Some(value) = metadata.get_bin(CLIENT) else { return Ok(None) };
+    let client = value.to_bytes().ok().and_then(|bytes| kvorumpb::Identity::decode(bytes).ok());
+    client.map(Some).ok_or_else(|| Status::invalid_argument(CLIENT))
+}
+
+/// The level of the member that has sent this answer.
+pub(super) fn level_of(answer: &MembersResponse) -> Level {
+    match answer.level {
+        0 if answer.server_version.is_empty() => Level::FIRST,
+        0 => Level::AUTH,
+        level => Level(level),
+    }
+}
+
+/// A random key that never leaves the memory of a member. It makes a different proof for each receiver, so
+/// that a receiver cannot use a proof elsewhere. Clones are the same key.
+#[derive(Clone)]
+pub struct Secret(Option<Arc<Key>>);
+
+impl Secret {
+    /// A new key. If the system has no random numbers, it makes and confirms no proofs.
+    pub fn random() -> Secret {
+        let mut key = [0; HASH_BYTES];
+        Secret(getrandom::fill(&mut key).ok().map(|()| Arc::new(Key::new(&key))))
+    }
+
+    /// Answers a member that has received a proof.
+    pub fn confirm(&self, request: &Request<ConfirmRequest>) -> ConfirmResponse {
+        let is_own = || {
+            let (key, asking) = (self.0.as_ref()?, Named::read(request.metadata())?);
+            let proof = request.get_ref().proof.as_ref().try_into().ok()?;
+            Some(key.verify(&signed(asking.cluster_id, asking.to, asking.from), proof))
+        };
+        ConfirmResponse { is_own: is_own().unwrap_or(false) }
+    }
+}
+
+/// What a proof signs.
+fn signed(cluster_id: u64, from: u64, to: u64) -> Vec<u8> {
+    [cluster_id, from, to].map(u64::to_be_bytes).concat()
 }
 
 /// Adds the metadata for one caller and one receiver to every call.
@@ -39,16 +105,36 @@ pub struct Caller {
     cluster: AsciiMetadataValue,
     from: AsciiMetadataValue,
     to: AsciiMetadataValue,
+    level: AsciiMetadataValue,
+    proof: Option<BinaryMetadataValue>,
+    client: Option<BinaryMetadataValue>,
 }
 
 impl Caller {
-    /// Creates the metadata for calls from `identity` to the member `to`.
-    pub fn new(identity: Identity, to: u64) -> Caller {
+    /// Creates the metadata for calls from `identity`, which has `secret`, to the member `to`.
+    pub fn new(identity: Identity, secret: &Secret, to: u64) -> Caller {
+        let Identity { cluster_id, member_id } = identity;
+        let proof = secret.0.as_ref().map(|key| {
+            let proof = key.sign(&[&signed(cluster_id, member_id, to)]);
+            let mut proof = BinaryMetadataValue::from_bytes(&proof);
+            proof.set_sensitive(true);
+            proof
+        });
         Caller {
-            cluster: identity.cluster_id.into(),
-            from: identity.member_id.into(),
+            cluster: cluster_id.into(),
+            from: member_id.into(),
             to: to.into(),
+            level: Level::OWN.0.into(),
+            proof,
+            client: None,
         }
+    }
+
+    /// The same for calls on behalf of a client.
+    #[must_use]
+    pub fn for_client(self, client: Option<&kvorumpb::Identity>) -> Caller {
+        let client = client.map(|client| BinaryMetadataValue::from_bytes(&client.encode_to_vec()));
+        Caller { client, ..self }
     }
 }
 
@@ -58,6 +144,12 @@ impl Interceptor for Caller {
         metadata.insert(CLUSTER, self.cluster.clone());
         metadata.insert(FROM, self.from.clone());
         metadata.insert(TO, self.to.clone());
+        metadata.insert(LEVEL, self.level.clone());
+        for (key, value) in [(PROOF, &self.proof), (CLIENT, &self.client)] {
+            if let Some(value) = value {
+                metadata.insert_bin(key, value.clone());
+            }
+        }
         Ok(request)
     }
 }
@@ -69,18 +161,42 @@ mod tests {
     #[test]
     fn what_is_written_is_read() {
         let identity = Identity { cluster_id: u64::MAX, member_id: 7 };
-        let request = Caller::new(identity, 8).call(Request::new(())).unwrap();
-        let named = Named { cluster_id: u64::MAX, from: 7, to: 8 };
-        assert_eq!(Named::read(request.metadata()), Some(named));
+        for sent in [None, Some(""), Some("é")] {
+            let sent = sent.map(|user| kvorumpb::Identity { user: user.into(), auth_revision: 0 });
+            let mut caller = Caller::new(identity, &Secret::random(), 8).for_client(sent.as_ref());
+            let request = caller.call(Request::new(())).unwrap();
+            let Named { cluster_id, from, to, level, .. } =
+                Named::read(request.metadata()).unwrap();
+            assert_eq!((cluster_id, from, to, level), (u64::MAX, 7, 8, Some(Level::OWN)));
+            assert_eq!(client(request.metadata()).unwrap(), sent);
+        }
+    }
+
+    #[test]
+    fn a_proof_is_confirmed_only_by_its_sender_and_only_to_its_receiver() {
+        let metadata = |secret: &Secret, member_id, to| {
+            let mut caller = Caller::new(Identity { cluster_id: 1, member_id }, secret, to);
+            caller.call(Request::new(())).unwrap().into_parts().0
+        };
+        let (own, other) = (Secret::random(), Secret::random());
+        let proof = Named::read(&metadata(&own, 7, 8)).unwrap().proof.unwrap();
+        let confirms = |secret: &Secret, asking, proof: &[u8]| {
+            let request = ConfirmRequest { proof: proof.to_vec().into() };
+            let metadata = metadata(&other, asking, 7);
+            secret.confirm(&Request::from_parts(metadata, Default::default(), request)).is_own
+        };
+        assert!(confirms(&own, 8, &proof));
+        assert!(!confirms(&own, 9, &proof) && !confirms(&other, 8, &proof));
+        assert!(!confirms(&own, 8, b""));
     }
 
     #[test]
     fn metadata_that_names_not_all_three_names_nobody() {
         let mut request = Request::new(());
-        assert_eq!(Named::read(request.metadata()), None);
+        assert!(Named::read(request.metadata()).is_none());
         for (key, value) in [(CLUSTER, "1"), (FROM, "2"), (TO, "three")] {
             request.metadata_mut().insert(key, value.parse().unwrap());
         }
-        assert_eq!(Named::read(request.metadata()), None);
+        assert!(Named::read(request.metadata()).is_none());
     }
 }

@@ -12,6 +12,9 @@
 //! handles the response stream: its start means that the peer accepts messages, its end means that
 //! it no longer does, and in between it contains the responses to probes.
 //!
+//! Before it opens the stream, it asks the peer for its level on the same connection. The log lines
+//! about connections have etcd's texts and fields, because scripts wait for them.
+//!
 //! While there is no connection, messages wait for the current or next attempt, and are dropped if
 //! it fails. So a vote request that is sent while a peer restarts does not have to wait for another
 //! election.
@@ -29,32 +32,37 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::identity::Caller;
+use super::identity::{Caller, level_of};
 use super::queue::{Dropped, Queue};
 use super::{
-    ACCEPT_TIMEOUT, BadUrl, Client, FIRST_RECONNECT_PAUSE, LINGER, Lane, PEER_MESSAGE_BYTES_MAX,
-    PROBE_INTERVAL, PeerEvent, RECONNECT_PAUSE, REFUSED_PAUSE, Shared, refusal,
+    ACCEPT_TIMEOUT, BadUrl, Client, FIRST_RECONNECT_PAUSE, LINGER, Lane, PROBE_INTERVAL, PeerEvent,
+    RECONNECT_PAUSE, REFUSED_PAUSE, Shared, client, refusal,
 };
 use crate::metrics::PeerMetrics;
-use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::refusal::Reason;
-use crate::pb::kvorumpb::{MemberRecord, Proposal};
+use crate::pb::kvorumpb::{Identity, MemberRecord, MembersRequest, Proposal};
+use crate::version::Level;
 
 /// Number of recent errors that are remembered per peer, so that they are not logged again as
 /// warnings.
 const REASONS_TOLD: usize = 8;
+/// etcd's name for a stream that carries all kinds of messages.
+const STREAM_TYPE: &str = "stream Message";
 
 /// The link to a peer. Dropping it closes the connection after the queued messages are sent, or
 /// after [`LINGER`].
 pub(super) struct Link {
     state: Arc<State>,
     closing: watch::Sender<bool>,
+    /// Whether the peer has ever published its name.
+    pub(super) has_started: bool,
 }
 
 /// Data shared by a link and its task.
 struct State {
     shared: Arc<Shared>,
     address: MemberRecord,
+    caller: Caller,
     queue: Arc<Queue>,
     metrics: PeerMetrics,
     standing: Mutex<Standing>,
@@ -66,6 +74,8 @@ struct Standing {
     /// The channel for calls, to the URL that last worked. It is separate from the connection for
     /// messages.
     calls: Option<(usize, Channel)>,
+    /// The level that the peer had when it was last heard.
+    level: Option<Level>,
     /// Whether the link was dropped. Its task must then not change the gauges, because a new link
     /// may use them.
     dropped: bool,
@@ -80,6 +90,8 @@ enum Broken {
     Silence,
     #[error("{}", refusal::reason(.0))]
     Status(#[from] Status),
+    #[error("{}", refusal::reason(.1))]
+    OtherCluster(u64, Status),
     #[error("the peer ended the stream")]
     Ended,
 }
@@ -89,8 +101,9 @@ impl Link {
     pub(super) fn new(shared: Arc<Shared>, address: MemberRecord) -> Link {
         let metrics = shared.metrics.peer(shared.identity.member_id, address.id);
         metrics.known.set(1);
-        let standing = Standing { active_since: None, calls: None, dropped: false };
+        let standing = Standing { active_since: None, calls: None, level: None, dropped: false };
         let state = Arc::new(State {
+            caller: shared.caller(address.id),
             shared,
             address,
             queue: Arc::new(Queue::new()),
@@ -104,7 +117,7 @@ impl Link {
         }
         let (closing, closed) = watch::channel(false);
         tokio::spawn(Arc::clone(&state).run(closed));
-        Link { state, closing }
+        Link { state, closing, has_started: false }
     }
 
     pub(super) fn send(&self, message: Bytes, lane: Lane) -> bool {
@@ -123,9 +136,18 @@ impl Link {
         &self.state.address.peer_urls
     }
 
-    pub(super) fn client(&self) -> Option<Client> {
+    pub(super) fn client(&self, of: Option<&Identity>) -> Option<Client> {
         let channel = self.state.standing.lock().calls.as_ref()?.1.clone();
-        Some(self.state.client(channel))
+        Some(client(channel, self.state.caller.clone().for_client(of)))
+    }
+
+    pub(super) fn level(&self) -> Option<Level> {
+        self.state.standing.lock().level
+    }
+
+    /// Notes the level in a call of the peer, unless the peer has answered this link.
+    pub(super) fn note_level(&self, level: Level) {
+        self.state.standing.lock().level.get_or_insert(level);
     }
 
     pub(super) fn active_since(&self) -> Option<Instant> {
@@ -210,13 +232,35 @@ impl State {
     /// Runs one connection from its first packet to its end.
     async fn messages(&self, at: usize, url: &str) -> Result<(), Broken> {
         // Each connection uses a new channel, so that problems of the previous one do not persist.
-        let mut client = self.client((self.shared.connector)(url)?);
-        let outgoing = self.queue.connect(self.metrics.clone());
-        let accepted = timeout(ACCEPT_TIMEOUT, client.messages(outgoing)).await;
-        let mut replies = accepted.map_err(|_| Broken::Silence)??.into_inner();
+        let mut client = client((self.shared.connector)(url)?, self.caller.clone());
+        let mut used = self.shared.level.subscribe();
+        let opened = async {
+            let answer = client.members(MembersRequest::default()).await?.into_inner();
+            let (cluster_id, level) = (answer.cluster_id, level_of(&answer));
+            let is_same_cluster = cluster_id == self.shared.identity.cluster_id;
+            if is_same_cluster {
+                self.standing.lock().level = Some(level);
+                if level < *used.borrow() {
+                    return Err(refusal::too_old(self.address.id).into());
+                }
+            }
+            match client.messages(self.queue.connect(self.metrics.clone())).await {
+                Ok(replies) => Ok((replies.into_inner(), level)),
+                Err(status) if is_same_cluster => Err(Broken::Status(status)),
+                Err(status) => Err(Broken::OtherCluster(cluster_id, status)),
+            }
+        };
+        let opened = timeout(ACCEPT_TIMEOUT, opened).await;
+        let (mut replies, level) = opened.map_err(|_| Broken::Silence)??;
         self.active(at);
         (self.shared.events)(PeerEvent::Connected(self.address.id));
-        tracing::info!(peer = self.name(), url, "peer became active");
+        tracing::info!("peer-id" = self.name(), url, "peer became active");
+        tracing::info!(
+            "stream-writer-type" = STREAM_TYPE,
+            "local-member-id" = self.own_name(),
+            "remote-peer-id" = self.name(),
+            "established TCP streaming connection with remote peer"
+        );
 
         let mut probes = interval(PROBE_INTERVAL);
         probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -232,6 +276,11 @@ impl State {
                     for refusal in reply.refusals {
                         let (sequence, reason) = (refusal.sequence, refusal.reason());
                         (self.shared.events)(PeerEvent::Refused { sequence, reason });
+                    }
+                }
+                Ok(()) = used.changed() => {
+                    if level < *used.borrow() {
+                        return Err(refusal::too_old(self.address.id).into());
                     }
                 }
                 _ = probes.tick() => {
@@ -273,13 +322,6 @@ impl State {
         true
     }
 
-    fn client(&self, channel: Channel) -> Client {
-        // Some responses are as large as a client's request may be, for example the keys of a
-        // lease.
-        PeerClient::with_interceptor(channel, Caller::new(self.shared.identity, self.address.id))
-            .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-    }
-
     /// Logs an error as a warning only once until the connection works again, instead of ten times
     /// a second. Returns whether the peer refused the connection, so that an early retry is
     /// useless.
@@ -291,7 +333,7 @@ impl State {
         dropped: usize,
         told: &mut Vec<String>,
     ) -> bool {
-        let mut refused = false;
+        let mut refused = matches!(broken, Broken::OtherCluster(..));
         if let Broken::Status(status) = broken {
             refused = status.code() == Code::FailedPrecondition;
             if refusal::is_removed(status) {
@@ -306,11 +348,32 @@ impl State {
         let is_new = !told.contains(&error);
         if was_active {
             tracing::warn!(
-                peer,
+                "stream-writer-type" = STREAM_TYPE,
+                "local-member-id" = self.own_name(),
+                "remote-peer-id" = peer,
                 url,
                 error,
                 dropped,
-                "lost connection to peer; reconnecting. If this repeats, check the network"
+                "lost TCP streaming connection with remote peer"
+            );
+            tracing::warn!(
+                "peer-id" = peer,
+                error,
+                advice = "if this repeats, check the network",
+                "peer became inactive (message send to peer failed)"
+            );
+        } else if let Broken::OtherCluster(cluster_id, _) = broken
+            && is_new
+        {
+            tracing::warn!(
+                "remote-peer-id" = peer,
+                "remote-peer-cluster-id" = format!("{cluster_id:x}"),
+                "local-member-id" = self.own_name(),
+                "local-member-cluster-id" = format!("{:x}", self.shared.identity.cluster_id),
+                url,
+                error = "cluster ID mismatch",
+                advice = error,
+                "request sent was ignored by remote peer due to cluster ID mismatch"
             );
         } else if is_new {
             tracing::warn!(
@@ -329,6 +392,10 @@ impl State {
             told.insert(0, error);
         }
         refused
+    }
+
+    fn own_name(&self) -> String {
+        format!("{:x}", self.shared.identity.member_id)
     }
 
     fn name(&self) -> String {

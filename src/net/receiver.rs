@@ -1,5 +1,6 @@
 //! The interface that handles calls from other members.
 
+use std::net::SocketAddr;
 use std::pin::Pin;
 
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 
-use super::identity::Identity;
+use super::identity::{Identity, Named, Secret};
 use super::pull::ImageChunks;
 use crate::error::Error;
 use crate::pb::etcdserverpb::{
@@ -15,8 +16,8 @@ use crate::pb::etcdserverpb::{
     LeaseTimeToLiveResponse, MemberPromoteResponse,
 };
 use crate::pb::kvorumpb::{
-    MembersResponse, Proposal, Refusal, RollingHashesRequest, RollingHashesResponse, SnapshotChunk,
-    SnapshotProgress,
+    self, MembersResponse, Proposal, Refusal, RollingHashesRequest, RollingHashesResponse,
+    SnapshotChunk, SnapshotProgress,
 };
 
 /// Progress messages that are sent while a snapshot is being received.
@@ -26,9 +27,24 @@ pub type SnapshotReplies = Pin<Box<dyn Stream<Item = Result<SnapshotProgress, St
 /// commands in progress.
 pub type Refusals = mpsc::UnboundedSender<Refusal>;
 
+/// Who makes a call.
+#[derive(Clone)]
+pub struct Call {
+    /// What the caller says about itself.
+    pub named: Named,
+    /// The client on whose behalf it calls.
+    pub client: Option<kvorumpb::Identity>,
+    /// The common name in its verified certificate.
+    pub certificate: Option<String>,
+    /// Its address, for the log.
+    pub remote: Option<SocketAddr>,
+    /// The method, for the log.
+    pub method: &'static str,
+}
+
 /// A member, as seen by other members. Before a method is called, it was checked that the caller
-/// belongs to this cluster, was not removed, and meant to call this member. Only
-/// [`Receiver::members`] is called without these checks.
+/// belongs to this cluster, was not removed, meant to call this member, and is admitted. Only
+/// [`Receiver::members`] and [`Receiver::downgrade_enabled`] are called without these checks.
 #[tonic::async_trait]
 pub trait Receiver: Send + Sync + 'static {
     /// The identity of this member.
@@ -36,6 +52,12 @@ pub trait Receiver: Send + Sync + 'static {
     /// Whether a member was permanently removed from the cluster. Called for each batch of
     /// messages.
     fn is_removed(&self, member: u64) -> bool;
+    /// The key of the proofs in this member's own calls.
+    fn secret(&self) -> Secret;
+    /// Checks that the caller is the member that it names, if that is necessary, and may take part.
+    async fn admit(&self, call: &Call) -> Result<(), Status>;
+    /// Whether [`Receiver::admit`] would succeed at once. Called for each batch of messages.
+    fn is_admitted(&self, call: &Call) -> bool;
     /// Handles raft messages from the member `from`, in the order in which they were sent. Never
     /// blocks.
     fn messages(&self, from: u64, messages: Vec<Bytes>);
@@ -45,18 +67,20 @@ pub trait Receiver: Send + Sync + 'static {
     /// Receives a snapshot from the member `from`. The returned stream is dropped when the caller
     /// disconnects.
     fn snapshot(&self, from: u64, chunks: Streaming<SnapshotChunk>) -> SnapshotReplies;
-    /// Returns a snapshot of this member's state to the member `from`, if it reaches at least the
+    /// Returns a snapshot of this member's state to the caller, if it reaches at least the
     /// entry `at_least`.
-    async fn pull_image(&self, from: u64, at_least: u64) -> Result<ImageChunks, Status>;
+    async fn pull_image(&self, call: &Call, at_least: u64) -> Result<ImageChunks, Status>;
     /// Keeps a lease alive, if this member is the leader.
-    async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error>;
+    async fn lease_keep_alive(&self, call: &Call, id: i64)
+    -> Result<LeaseKeepAliveResponse, Error>;
     /// Returns the remaining time of a lease, if this member is the leader.
     async fn lease_time_to_live(
         &self,
+        call: &Call,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error>;
     /// Promotes a learner to a voter, if this member is the leader.
-    async fn member_promote(&self, id: u64) -> Result<MemberPromoteResponse, Error>;
+    async fn member_promote(&self, call: &Call, id: u64) -> Result<MemberPromoteResponse, Error>;
     /// This member's hash of the keys.
     async fn hash_kv(&self, request: HashKvRequest) -> Result<HashKvResponse, Error>;
     /// This member's rolling hashes at the requested indexes, as far as it still has them.

@@ -19,7 +19,7 @@ const REMOVED: &str = "kvorum-removed";
 const REMOVED_TEXT: &str = "the member has been permanently removed from the cluster";
 
 /// The errors that members return to each other.
-const TOLD: [Error; 26] = [
+const TOLD: [Error; 29] = [
     Error::KeyNotFound,
     Error::RequestTooLarge,
     Error::Compacted,
@@ -39,6 +39,9 @@ const TOLD: [Error; 26] = [
     Error::BadLeaderTransferee,
     Error::NotLeader,
     Error::AuthNotEnabled,
+    Error::UserEmpty,
+    Error::UserNotFound,
+    Error::PermissionDenied,
     Error::NoLeader,
     Error::LeaderChanged,
     Error::Timeout,
@@ -89,6 +92,14 @@ pub fn removed() -> Status {
     let mut metadata = MetadataMap::new();
     metadata.insert(REMOVED, 1_u64.into());
     Status::with_metadata(Code::FailedPrecondition, REMOVED_TEXT, metadata)
+}
+
+/// Why a member of a lower level than the one in use cannot take part.
+pub fn too_old(member: u64) -> Status {
+    Status::failed_precondition(format!(
+        "kvorum: member {member:x} runs an earlier kvorum, which does not support features that \
+         this cluster uses: update it"
+    ))
 }
 
 /// Whether a call was refused because this member was removed from the cluster.

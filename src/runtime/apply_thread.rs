@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use prost::Message as _;
 // The same as std's, except in tests that control time.
 use tokio::time::Instant;
 
@@ -32,6 +31,7 @@ use crate::raft;
 use crate::snapshot::hashes::{HashJob, HashQueue};
 use crate::snapshot::rolling_hashes::At;
 use crate::state::answer::{OpAnswer, TxnAnswer};
+use crate::state::level::{self, Unknown};
 use crate::state::txn::NeededValues;
 use crate::state::{Effects, LeaseChange, Outcome, Response};
 use crate::watch_hub::Feed;
@@ -511,7 +511,7 @@ pub(crate) enum ApplyError {
         "entry {index} of the raft log is not a command that this version can decode ({error}); \
          start the version that wrote it, or restore from a snapshot"
     )]
-    Corrupt { index: u64, error: prost::DecodeError },
+    Corrupt { index: u64, error: Unknown },
     /// It needs a value that cannot be read from disk.
     #[error("{0}")]
     Unreadable(String),
@@ -520,7 +520,7 @@ pub(crate) enum ApplyError {
 fn decode(entry: Entry) -> Result<Decoded, ApplyError> {
     let mark = Mark { index: entry.index, term: entry.term };
     let is_change = raft::is_change(&entry);
-    let command = raft::command(&entry).map(|command| Command::decode(command.clone()));
+    let command = raft::command(&entry).map(level::decode);
     let command =
         command.transpose().map_err(|error| ApplyError::Corrupt { index: mark.index, error })?;
     Ok(Decoded { entry: mark, command, is_change })

@@ -10,9 +10,11 @@ use std::sync::Arc;
 use super::messages::Proposal;
 use super::proposer::Forwarder;
 use super::waiters::Waiters;
+use crate::error::Error;
 use crate::net::Peers;
 use crate::pb::kvorumpb;
 use crate::raft::Refused;
+use crate::version::Level;
 
 /// See the module documentation.
 pub struct PeerForwarder {
@@ -30,5 +32,9 @@ impl Forwarder for PeerForwarder {
         if !self.peers.propose(leader, proposal) {
             self.waiters.refuse(sequence, Refused::NotLeader);
         }
+    }
+
+    fn check_level(&self, level: Level) -> Result<(), Error> {
+        self.peers.check_level(level)
     }
 }

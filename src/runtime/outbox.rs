@@ -141,7 +141,7 @@ impl Shared {
         }
         let Some(client) = self.peers.client(to) else { return false };
         let member = format!("{to:x}");
-        tracing::info!(member, index = mark.index, "sending snapshot");
+        tracing::info!(target: "kvorum::audit", member, index = mark.index, "sending snapshot");
         let metrics = self.peers.metrics(to);
         let began = Instant::now();
         metrics.snapshot_send_inflights.inc();

@@ -24,19 +24,31 @@ use crate::error::Error;
 use crate::metrics::{Metrics, Op};
 use crate::pb::kvorumpb::{Command, Identity, command::Request, member_change};
 use crate::raft::{Change, Refused, Role};
-use crate::state::{Outcome, Response};
+use crate::state::{Outcome, Response, level};
 use crate::trace::Trace;
+use crate::version::Level;
 
 /// Base timeout of a request; two election timeouts are added to it. etcd's value.
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
 /// Pause before a refused command is proposed again, unless the leader changes earlier.
 const REFUSED_PAUSE: Duration = Duration::from_millis(20);
+/// How long a command waits until all members have its level. A member that has just started, or was just
+/// updated, is connected within this time.
+const LEVEL_WAIT: Duration = Duration::from_secs(2);
 
 /// Forwards commands to the leader.
 pub trait Forwarder: Send + Sync {
     /// Sends a command to `leader`, to be appended in `term`. Does not wait. A refusal is reported
     /// to the [`Waiters`]; a command that may have been lost on the way is not.
     fn forward(&self, leader: u64, term: u64, proposal: Proposal);
+
+    /// Checks that the other members can apply a command of this level.
+    ///
+    /// # Errors
+    /// [`Error::MemberTooOld`].
+    fn check_level(&self, _level: Level) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 /// See the module documentation.
@@ -100,6 +112,10 @@ impl Proposer {
     ) -> Result<Outcome, Error> {
         let deadline = Instant::now() + self.request_timeout();
         let pending = Pending::begin(&self.metrics);
+        let level = level::required(&request);
+        if level > Level::FIRST {
+            self.wait_for_level(level).await?;
+        }
         let change = change_of(&request);
         let identity_bytes = identity.as_ref().map_or((0, 0), identity_lens);
         let mut command = Command { header: None, identity, request: Some(request) };
@@ -173,6 +189,18 @@ impl Proposer {
                     });
                 }
             }
+        }
+    }
+
+    /// Waits for at most [`LEVEL_WAIT`] until all members can apply a command of this level.
+    async fn wait_for_level(&self, level: Level) -> Result<(), Error> {
+        let deadline = Instant::now() + LEVEL_WAIT;
+        loop {
+            let checked = self.forwarder.check_level(level);
+            if checked.is_ok() || Instant::now() >= deadline {
+                return checked;
+            }
+            tokio::time::sleep(REFUSED_PAUSE).await;
         }
     }
 

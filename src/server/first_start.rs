@@ -15,6 +15,9 @@
 //! data binds the peer listeners after it has loaded the data, which may take long. Until then its
 //! peers' connections are refused, so they know that it is not ready.
 //!
+//! A member that calls its peers earlier, to repair or check its data, listens meanwhile only to confirm
+//! that these calls are its own.
+//!
 //! Sockets that the server was given listen from the beginning. A new member closes the connections that
 //! arrive there while it asks.
 
@@ -26,9 +29,12 @@ use std::path::PathBuf;
 use futures_util::future::join_all;
 
 use super::StartError;
-use super::sockets::bind_peers;
-use crate::api::listener::{Listener, refuse};
+use super::sockets::{bind_peers, peer_serve_options};
+use crate::api::listener::{Listener, refuse, serve};
+use crate::api::peer::confirming_router;
 use crate::config::Config;
+use crate::engine::Engine;
+use crate::net::identity::Secret;
 
 /// The peer listeners, bound on demand.
 pub(super) struct PeerListeners<'a> {
@@ -50,7 +56,9 @@ impl<'a> PeerListeners<'a> {
     /// Binds the listeners unless they are already bound.
     pub(super) fn bind(&mut self) -> Result<(), StartError> {
         if self.bound.is_none() {
-            self.bound = Some(bind_peers(self.config, std::mem::take(&mut self.open))?);
+            // Copies, so that the sockets stay open when `confirm_during` drops the listeners.
+            let open = self.open.iter().map(OwnedFd::try_clone).collect::<Result<_, _>>();
+            self.bound = Some(bind_peers(self.config, open.map_err(StartError::Listen)?)?);
         }
         Ok(())
     }
@@ -79,6 +87,41 @@ impl<'a> PeerListeners<'a> {
             answer = question => Ok(answer),
             never = refusals => match never {},
         }
+    }
+
+    /// Waits for `calls` to other members, and confirms to them the proofs of `secret`. The listeners are
+    /// not bound afterwards.
+    pub(super) async fn confirm_during<T>(
+        &mut self,
+        secret: &Secret,
+        calls: impl Future<Output = T>,
+    ) -> Result<T, StartError> {
+        self.bind()?;
+        // Dropping the sender stops the listeners too, if this future is dropped.
+        let stop = tokio::sync::watch::Sender::new(());
+        let serve = |listener| {
+            let (router, mut stop) = (confirming_router(secret.clone()), stop.subscribe());
+            let stopped = async move { stop.changed().await.unwrap_or_default() };
+            serve(listener, router, peer_serve_options(self.config), stopped)
+        };
+        let tasks: Vec<_> = self.bound.take().into_iter().flatten().map(serve).collect();
+        let answer = calls.await;
+        tasks.iter().for_each(tokio::task::JoinHandle::abort);
+        join_all(tasks).await;
+        Ok(answer)
+    }
+
+    /// Runs the initial corruption check, in which `engine` calls the other members.
+    pub(super) async fn during_check(
+        &mut self,
+        engine: &Engine,
+        check: impl Future<Output = Result<(), StartError>>,
+    ) -> Result<(), StartError> {
+        // A member that is alone may listen on port 0, and must keep the port that it has got.
+        if engine.peers().is_empty() {
+            return check.await;
+        }
+        self.confirm_during(engine.peers().secret(), check).await?
     }
 
     /// Binds the listeners if necessary and returns them.

@@ -5,27 +5,28 @@ use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use prost::Message as _;
 use tokio::sync::Semaphore;
 use tokio_stream::StreamExt as _;
 use tonic::{Status, Streaming};
 
+use crate::config::Config;
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::metrics::PeerMetrics;
-use crate::net::identity::Identity;
+use crate::net::identity::{Identity, Secret};
 use crate::net::pull::{self, ImageChunks};
 use crate::net::snapshot::{Incoming, SnapshotSource as _};
-use crate::net::{Receiver, Refusals, SnapshotReplies};
+use crate::net::{Call, Receiver, Refusals, SnapshotReplies};
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::{
-    self, Command, MembersResponse, Refusal, RollingHash, RollingHashesRequest,
-    RollingHashesResponse, SnapshotChunk, SnapshotProgress,
+    self, MembersResponse, Refusal, RollingHash, RollingHashesRequest, RollingHashesResponse,
+    SnapshotChunk, SnapshotProgress,
 };
 use crate::raft::Refused;
 use crate::runtime::messages::{Proposal, RaftInput, Traced};
 use crate::runtime::proposer::change_of;
 use crate::snapshot::transfer::OutgoingSnapshots;
+use crate::state::{Access, level};
 
 /// How long a joining member's request waits for a majority to confirm the member list.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,6 +58,18 @@ impl Receiver for PeerService {
         self.engine.is_removed(member)
     }
 
+    fn secret(&self) -> Secret {
+        self.engine.peers().secret().clone()
+    }
+
+    async fn admit(&self, call: &Call) -> Result<(), Status> {
+        self.engine.peers().admit(call.named, self.needs_proof(call)).await
+    }
+
+    fn is_admitted(&self, call: &Call) -> bool {
+        self.engine.peers().is_admitted(&call.named, self.needs_proof(call))
+    }
+
     fn messages(&self, _from: u64, messages: Vec<Bytes>) {
         for message in messages {
             // An error means that this member is stopping. The sender notices that by other means.
@@ -70,7 +83,7 @@ impl Receiver for PeerService {
             // Reject a proposal that cannot be decoded: it would stop every member that applies it.
             // Derive the membership change from the command itself, not from what the sender says
             // about it. A stopping member accepts no proposals.
-            let input = Command::decode(command.clone()).ok().map(|decoded| {
+            let input = level::decode(&command).ok().map(|decoded| {
                 let change = decoded.request.as_ref().and_then(change_of);
                 let proposal =
                     Proposal { command, change, sequence, traced: self.traced(&traceparent) };
@@ -94,7 +107,15 @@ impl Receiver for PeerService {
         }))
     }
 
-    async fn pull_image(&self, from: u64, at_least: u64) -> Result<ImageChunks, Status> {
+    async fn pull_image(&self, call: &Call, at_least: u64) -> Result<ImageChunks, Status> {
+        let from = call.named.from;
+        // Anybody can call in the name of a member that has no proof.
+        if self.needs_proof(call) && call.named.proof.is_none() {
+            return Err(Status::permission_denied(format!(
+                "authentication is enabled, and member {from:x} runs an earlier kvorum, which \
+                 cannot prove who it is: update it"
+            )));
+        }
         self.engine.serializable_check().map_err(|error| Status::unavailable(error.to_string()))?;
         if !self.engine.member_records().iter().any(|member| member.id == from) {
             return Err(Status::failed_precondition(format!(
@@ -130,27 +151,38 @@ impl Receiver for PeerService {
             )));
         }
         tracing::info!(
+            target: "kvorum::audit",
             member = format!("{from:x}"),
+            certificate = call.certificate,
+            remote = call.remote.map(tracing::field::display),
             index,
             "sending a snapshot to a member that requested it"
         );
         Ok(pull::offer(source, self.bytes_per_sec, permit))
     }
 
-    async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
+    async fn lease_keep_alive(
+        &self,
+        call: &Call,
+        id: i64,
+    ) -> Result<LeaseKeepAliveResponse, Error> {
+        self.engine.authorize_forwarded(call.client.as_ref(), Access::WriteLease(id)).await?;
         self.engine.keep_alive_here(id).await
     }
 
     async fn lease_time_to_live(
         &self,
+        call: &Call,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
+        let access = Engine::time_to_live_access(request);
+        self.engine.authorize_forwarded(call.client.as_ref(), access).await?;
         self.engine.time_to_live_here(request).await
     }
 
-    async fn member_promote(&self, id: u64) -> Result<MemberPromoteResponse, Error> {
-        // The member that sent the request has checked its client.
-        self.engine.promote_here(None, id).await
+    async fn member_promote(&self, call: &Call, id: u64) -> Result<MemberPromoteResponse, Error> {
+        self.engine.authorize_forwarded(call.client.as_ref(), Access::Root).await?;
+        self.engine.promote_here(call.client.clone(), id).await
     }
 
     async fn hash_kv(&self, request: HashKvRequest) -> Result<HashKvResponse, Error> {
@@ -181,12 +213,32 @@ impl Receiver for PeerService {
 }
 
 impl PeerService {
+    /// Whether the caller must prove that it is a member. A member can do all that root can do.
+    fn needs_proof(&self, call: &Call) -> bool {
+        call.certificate.is_none() && self.engine.may_have_auth()
+    }
+
     /// Continues the trace of a command, if the sender sampled it and this member sends spans, too.
     fn traced(&self, traceparent: &str) -> Option<Traced> {
         let tracer = self.engine.tracer().filter(|_| !traceparent.is_empty())?;
         let trace = tracer.continued(traceparent)?;
         let queue = trace.stage("queue");
         Some(Traced { trace, queue })
+    }
+}
+
+/// Warns if authentication is enabled and a peer listener accepts callers without a certificate.
+pub(super) fn warn_if_unverified(config: &Config, engine: &Engine) {
+    let urls = &config.listen_peer_urls;
+    let is_verified =
+        config.peer_trusted_ca_file.is_some() && urls.iter().all(|url| url.scheme().is_tls());
+    if engine.auth_status().enabled && !is_verified {
+        tracing::warn!(
+            "authentication is enabled, but peers are not verified by certificates: whoever can \
+             read the traffic between members, or use the address of a member, can read and \
+             change all data. Use https in --listen-peer-urls, with --peer-trusted-ca-file and \
+             --peer-client-cert-auth"
+        );
     }
 }
 

@@ -8,8 +8,8 @@
 //!        ─▶ no usable snapshot within REPAIR_FOR: refuse to start
 //! ```
 //!
-//! [`crate::startup::repair`] explains why this is safe. The repair runs before this member binds
-//! its peer port or takes part in raft. Peers answer without a leader, so this also works while a
+//! [`crate::startup::repair`] explains why this is safe. The repair runs before this member takes
+//! part in raft; its peer port only confirms that the requests are its own. Peers answer without a leader, so this also works while a
 //! whole cluster starts and no leader is elected yet. A peer's state may be too old until the
 //! cluster commits more entries, so the member tries more than once.
 //!
@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use super::first_start::PeerListeners;
 use super::{StartError, discover};
-use crate::net::identity::Caller;
+use crate::net::identity::{Caller, Secret};
 use crate::net::pull::{PullError, Pulled, pull};
 use crate::net::{Connector, refusal};
 use crate::pb::kvorumpb::peer_client::PeerClient;
@@ -68,7 +68,7 @@ pub(super) async fn open(
     place: Place,
     bootstrap: Bootstrap,
     connector: &Connector,
-    _listeners: &mut PeerListeners<'_>,
+    listeners: &mut PeerListeners<'_>,
 ) -> Result<Recovery, StartError> {
     let opened = open_once(&place, &bootstrap).await?;
     let error = match opened {
@@ -88,7 +88,9 @@ pub(super) async fn open(
         blocking(move || damage.rebuild(&bootstrap)).await??;
         tracing::warn!("repaired the checkpoint from the raft log, which is complete");
     } else {
-        damage = from_a_peer(damage, connector).await?;
+        let secret = Secret::random();
+        let repaired = from_a_peer(damage, connector, &secret);
+        damage = listeners.confirm_during(&secret, repaired).await??;
         // This also releases the lock on the directory.
         drop(damage);
     }
@@ -104,10 +106,14 @@ async fn open_once(
 }
 
 /// Asks the peers until a snapshot from one of them has replaced the damaged checkpoint.
-async fn from_a_peer(mut damage: Damage, connector: &Connector) -> Result<Damage, StartError> {
+async fn from_a_peer(
+    mut damage: Damage,
+    connector: &Connector,
+    secret: &Secret,
+) -> Result<Damage, StartError> {
     let began = Instant::now();
     loop {
-        let (back, errors) = match attempt(damage, connector).await? {
+        let (back, errors) = match attempt(damage, connector, secret).await? {
             Ok(damage) => return Ok(damage),
             Err(failed) => failed,
         };
@@ -130,6 +136,7 @@ async fn from_a_peer(mut damage: Damage, connector: &Connector) -> Result<Damage
 async fn attempt(
     mut damage: Damage,
     connector: &Connector,
+    secret: &Secret,
 ) -> Result<Result<Damage, (Damage, Vec<String>)>, StartError> {
     let received_snapshots = damage.received_snapshots().map_err(StartError::Snapshots)?;
     let own = damage.identity();
@@ -148,7 +155,8 @@ async fn attempt(
     let mut errors = Vec::new();
     for peer in cluster.members.iter().filter(|peer| peer.id != own.member_id) {
         for url in &peer.peer_urls {
-            let pulled = pull_from(&damage, peer.id, url, connector, &received_snapshots).await?;
+            let caller = Caller::new(own, secret, peer.id);
+            let pulled = pull_from(&damage, caller, url, connector, &received_snapshots).await?;
             let pulled = match pulled {
                 Ok(pulled) => pulled,
                 Err(error) => {
@@ -189,7 +197,7 @@ async fn attempt(
 /// This member was removed from its cluster.
 async fn pull_from(
     damage: &Damage,
-    peer: u64,
+    caller: Caller,
     url: &str,
     connector: &Connector,
     received_snapshots: &ReceivedSnapshots,
@@ -198,7 +206,7 @@ async fn pull_from(
         Ok(channel) => channel,
         Err(error) => return Ok(Err(error.to_string())),
     };
-    let client = PeerClient::with_interceptor(channel, Caller::new(damage.identity(), peer));
+    let client = PeerClient::with_interceptor(channel, caller);
     tracing::info!(url, at_least = damage.at_least(), "requesting a snapshot from a peer");
     match pull(client, damage.at_least(), received_snapshots, &damage.has_room()).await {
         Err(PullError::Refused(why)) if refusal::is_removed(&why) => {

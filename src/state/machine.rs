@@ -199,12 +199,13 @@ impl StateMachine {
     /// the same result, except [`Error::Unreadable`]: then the entry does not count as applied, so that
     /// no checkpoint or snapshot claims to have it.
     pub fn apply(&mut self, entry: Mark, command: Command, effects: &mut Effects) -> Outcome {
-        let before = (self.applied, self.rolling.0);
+        let (before, level) = ((self.applied, self.rolling.0), self.level());
         self.apply_empty(entry);
         let outcome = self.execute(entry, command, effects);
         if matches!(outcome, Err(Error::Unreadable(_))) {
             (self.applied, self.rolling.0) = before;
         }
+        effects.members_changed |= self.level() != level;
         outcome
     }
 
@@ -274,7 +275,6 @@ impl StateMachine {
             }
             Request::Alarm(request) => Ok(Response::Alarm(self.alarm(request))),
             Request::MemberChange(request) => {
-                // Ignore kinds of changes that this version does not know.
                 let Some(change) = request.change else { return Ok(Response::Done) };
                 if let Some(max_learners) = request.max_learners {
                     self.members.check(&change)?;
@@ -286,7 +286,6 @@ impl StateMachine {
                 Ok(Response::Members(self.members.list()))
             }
             Request::Auth(AuthChange { change }) => {
-                // Ignore kinds of changes that this version does not know.
                 let changed = change.map_or_else(|| Ok(Vec::new()), |one| self.auth.apply(one))?;
                 for ((table, key), value) in changed {
                     self.rolling.auth_row(table as u64, &key, value.as_deref());

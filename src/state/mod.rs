@@ -9,6 +9,7 @@
 //! * [`txn`]: executes puts, deletes, ranges and transactions.
 //! * [`chunks`]: splits a streamed range into messages.
 //! * [`downgrade`]: the rules for the cluster version and for downgrades.
+//! * [`level`]: which members can apply a command.
 //! * [`members`]: the members of the cluster.
 //! * [`reconfig`]: checks whether a membership change is safe now.
 //! * [`rolling`]: a hash that differs between members that applied entries differently.
@@ -19,6 +20,7 @@ mod by_value;
 pub mod check;
 pub mod chunks;
 pub mod downgrade;
+pub mod level;
 pub mod machine;
 pub mod members;
 pub mod reconfig;

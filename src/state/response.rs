@@ -92,6 +92,7 @@ pub struct Effects {
     pub leases: Vec<LeaseChange>,
     /// Hash computations for compactions, started just before the compactions took effect.
     pub compactions: Vec<HashKv>,
-    /// Whether the membership changed: the set of members, which of them are voters, or their URLs.
+    /// Whether the membership changed: the set of members, which of them are voters, their URLs, or
+    /// the level that they need.
     pub members_changed: bool,
 }

@@ -10,11 +10,14 @@ mod cluster;
 mod commands;
 #[path = "../common/mod.rs"]
 mod common;
+mod levels;
 #[path = "../cluster/rig.rs"]
 #[allow(dead_code, unused_imports, reason = "a part of it is enough here")]
 mod members;
 mod moved;
+mod peers;
 mod permissions;
 mod rig;
+mod stand_in;
 mod streams;
 mod users;

@@ -12,10 +12,10 @@ use kvorum::api::http::Versions;
 use kvorum::api::peer::peer_router;
 use kvorum::log::Mark;
 use kvorum::metrics::Metrics;
-use kvorum::net::identity::Identity;
+use kvorum::net::identity::{Identity, Secret};
 use kvorum::net::pull::ImageChunks;
 use kvorum::net::snapshot::{Arrived, Incoming};
-use kvorum::net::{PEER_MESSAGE_BYTES_MAX, Receiver, Refusals, SnapshotReplies};
+use kvorum::net::{Call, PEER_MESSAGE_BYTES_MAX, Receiver, Refusals, SnapshotReplies};
 use kvorum::pb::etcdserverpb::*;
 use kvorum::pb::kvorumpb::snapshot_chunk::Part;
 use kvorum::pb::kvorumpb::*;
@@ -46,6 +46,18 @@ impl Receiver for Port {
         false
     }
 
+    fn secret(&self) -> Secret {
+        Secret::random()
+    }
+
+    async fn admit(&self, _: &Call) -> Result<(), Status> {
+        Ok(())
+    }
+
+    fn is_admitted(&self, _: &Call) -> bool {
+        true
+    }
+
     fn messages(&self, _: u64, _: Vec<Bytes>) {}
 
     fn propose(&self, proposals: Vec<Proposal>, refusals: &Refusals) {
@@ -58,23 +70,24 @@ impl Receiver for Port {
         Box::pin(self.incoming.receive(chunks))
     }
 
-    async fn pull_image(&self, _: u64, at_least: u64) -> Result<ImageChunks, Status> {
+    async fn pull_image(&self, _: &Call, at_least: u64) -> Result<ImageChunks, Status> {
         let chunk = SnapshotChunk { part: Some(Part::End(at_least)) };
         Ok(Box::pin(tokio_stream::once(Ok(chunk))))
     }
 
-    async fn lease_keep_alive(&self, _: i64) -> Result<LeaseKeepAliveResponse, Error> {
+    async fn lease_keep_alive(&self, _: &Call, _: i64) -> Result<LeaseKeepAliveResponse, Error> {
         Ok(LeaseKeepAliveResponse::default())
     }
 
     async fn lease_time_to_live(
         &self,
+        _: &Call,
         _: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         Ok(LeaseTimeToLiveResponse::default())
     }
 
-    async fn member_promote(&self, _: u64) -> Result<MemberPromoteResponse, Error> {
+    async fn member_promote(&self, _: &Call, _: u64) -> Result<MemberPromoteResponse, Error> {
         Ok(MemberPromoteResponse::default())
     }
 
@@ -127,6 +140,7 @@ fn calls() -> Vec<(&'static str, Vec<Vec<u8>>)> {
         ("Messages", vec![batch.encode_to_vec(); 2]),
         ("Snapshot", parts.into_iter().map(chunk).collect()),
         ("PullImage", vec![PullImageRequest { at_least: 7 }.encode_to_vec()]),
+        ("Confirm", vec![ConfirmRequest { proof: vec![7; 32].into() }.encode_to_vec()]),
         ("HashKV", vec![HashKvRequest { revision: 7 }.encode_to_vec()]),
         ("RollingHashes", vec![RollingHashesRequest { indexes: vec![1, 2, 300] }.encode_to_vec()]),
     ]

@@ -46,6 +46,18 @@ impl Receiver for Fake {
         self.removed.lock().contains(&member)
     }
 
+    fn secret(&self) -> Secret {
+        Secret::random()
+    }
+
+    async fn admit(&self, _: &Call) -> Result<(), Status> {
+        Ok(())
+    }
+
+    fn is_admitted(&self, _: &Call) -> bool {
+        true
+    }
+
     fn messages(&self, from: u64, messages: Vec<Bytes>) {
         for message in messages {
             let _ = self.received.send((from, message));
@@ -63,7 +75,7 @@ impl Receiver for Fake {
         }))
     }
 
-    async fn pull_image(&self, _from: u64, at_least: u64) -> Result<ImageChunks, Status> {
+    async fn pull_image(&self, _: &Call, at_least: u64) -> Result<ImageChunks, Status> {
         let chunk = SnapshotChunk { part: Some(snapshot_chunk::Part::End(at_least)) };
         Ok(Box::pin(tokio_stream::once(Ok(chunk))))
     }
@@ -85,7 +97,7 @@ impl Receiver for Fake {
         });
     }
 
-    async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
+    async fn lease_keep_alive(&self, _: &Call, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         match self.answer.lock().clone() {
             Some(error) => Err(error),
             None => Ok(LeaseKeepAliveResponse { id, ..Default::default() }),
@@ -94,12 +106,13 @@ impl Receiver for Fake {
 
     async fn lease_time_to_live(
         &self,
+        _: &Call,
         _request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         Err(Error::LeaseNotFound)
     }
 
-    async fn member_promote(&self, _id: u64) -> Result<MemberPromoteResponse, Error> {
+    async fn member_promote(&self, _: &Call, _id: u64) -> Result<MemberPromoteResponse, Error> {
         Err(Error::MemberNotLearner)
     }
 
@@ -460,6 +473,13 @@ async fn a_peer_that_accepts_and_is_silent_is_given_up() {
 async fn a_peer_that_does_not_read_fills_the_queue_and_no_more() {
     // This server accepts the stream but reads no messages.
     let router = Router::new().fallback(|request: HttpRequest| async move {
+        if request.uri().path().ends_with("/Members") {
+            let mut trailers = http::HeaderMap::new();
+            trailers.insert("grpc-status", 0.into());
+            let empty_message = http_body_util::Full::new(Bytes::from_static(&[0; 5]));
+            let body = empty_message.with_trailers(std::future::ready(Some(Ok(trailers))));
+            return ([(CONTENT_TYPE, "application/grpc")], axum::body::Body::new(body));
+        }
         let (sender, never) = mpsc::channel::<Result<http_body::Frame<Bytes>, Error>>(1);
         tokio::spawn(async move {
             let _held = (request, sender);

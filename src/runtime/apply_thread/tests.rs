@@ -1,5 +1,7 @@
 use std::sync::mpsc;
 
+use prost::Message as _;
+
 use super::*;
 use crate::pb::etcdserverpb::{CompactionRequest, PutRequest};
 use crate::pb::kvorumpb::command::Request;
@@ -59,6 +61,19 @@ fn a_compaction_is_hashed_unless_it_was_in_the_log_at_the_start() {
     assert_eq!(hashed(3, entries(4)), 0);
     assert_eq!(hashed(3, entries(5)), 1);
     assert_eq!(hashed(0, entries(5)), 2);
+}
+
+#[test]
+fn an_entry_of_a_later_version_stops_the_member() {
+    let mut later = entry(7, Some(Request::Put(PutRequest::default())));
+    let mut data = later.data.to_vec();
+    prost::encoding::bool::encode(999, &true, &mut data);
+    later.data = data.into();
+    let error = decode(later).err().expect("it must not be applied in part").to_string();
+    assert!(
+        error.contains("entry 7") && error.contains("start the version that wrote it"),
+        "{error}"
+    );
 }
 
 #[test]

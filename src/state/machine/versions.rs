@@ -1,11 +1,12 @@
 //! The cluster version and the downgrade in the state machine.
 //!
-//! Members of an earlier kvorum ignore the commands that set them. So the rolling hash does not cover
-//! them, and members can differ until the leader has them set again ([`super::super::downgrade`]).
+//! Members of an earlier kvorum may have ignored the commands that set them. So the rolling hash does not
+//! cover them, and members can differ until the leader has them set again ([`super::super::downgrade`]).
 
 use super::StateMachine;
 use crate::pb::kvorumpb::VersionsSet;
 use crate::state::response::Response;
+use crate::version::Level;
 
 /// The cluster version and the downgrade.
 #[derive(Debug, Default)]
@@ -32,6 +33,13 @@ impl StateMachine {
     /// The index of the entry that set the cluster version and the downgrade; 0 if none did.
     pub fn versions_set_at(&self) -> u64 {
         self.versions.set_at
+    }
+
+    /// The level that is in use: a member needs it to follow the log.
+    pub fn level(&self) -> Level {
+        // Users alone show nothing: a member of the first level keeps those that it imports from etcd.
+        // So the versions are set before the first change of users.
+        if self.versions.set_at > 0 || self.auth.is_enabled() { Level::AUTH } else { Level::FIRST }
     }
 
     /// Sets both, unless they were set after this was decided.

@@ -125,7 +125,7 @@ pub(super) fn cases(peer_urls: &[String]) -> Vec<Case> {
         case_of("grpc.health.v1.Health/Check", ANYONE, HealthCheckRequest::default()),
         case_of("grpc.health.v1.Health/Watch", ANYONE, HealthCheckRequest::default()),
     ]);
-    // Only other members may call these, on the peer listener.
+    // Only other members may call these, on the peer listener. `crate::peers` has its table.
     let internal = methods().into_iter().filter(|method| method.starts_with("kvorumpb."));
     cases.extend(internal.map(|method| case_of(&method, [NotServed; 8], ())));
     cases

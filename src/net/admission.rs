@@ -1,0 +1,180 @@
+//! Decides whether a call comes from the member that it names, and whether that member may take part.
+//!
+//! Anybody can read the IDs of the members. So a member sends a proof with its calls
+//! ([`Secret`](super::identity::Secret)). The receiver asks the member whether the proof is its own, on a
+//! new connection to the member's peer URLs, and remembers it:
+//!
+//! ```text
+//! caller ── call "from B", proof ──▶ A ── Confirm(proof) ──▶ peer URL of B
+//! ```
+//!
+//! A member of an earlier kvorum has no proof. Calls without a proof are accepted in its name if such a
+//! member answers at its URL, and until it has confirmed a proof.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::select_ok;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Status};
+
+use super::identity::{Named, level_of};
+use super::{Peers, refusal};
+use crate::auth::sha256::{Hash, sha256};
+use crate::pb::kvorumpb::{ConfirmRequest, MembersRequest};
+
+/// Maximum number of proofs that are being confirmed. Further callers wait.
+const CONFIRMATIONS_MAX: usize = 64;
+/// Time limit for a confirmation.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a member that refuses the connection is asked again. A starting member calls its peers
+/// shortly before it listens.
+const LISTENS_WITHIN: Duration = Duration::from_secs(1);
+/// Pause between these attempts.
+const PAUSE: Duration = Duration::from_millis(25);
+
+/// The proofs that members have confirmed.
+pub(super) struct Confirmed {
+    /// The last one of each member, or `None` if it has none. Hashed, so that the time of a comparison
+    /// reveals nothing.
+    proofs: Mutex<BTreeMap<u64, Option<Hash>>>,
+    turns: Arc<Semaphore>,
+}
+
+impl Confirmed {
+    pub(super) fn new() -> Confirmed {
+        Confirmed { proofs: Mutex::default(), turns: Arc::new(Semaphore::new(CONFIRMATIONS_MAX)) }
+    }
+
+    /// Forgets the proofs of all but these members.
+    pub(super) fn retain(&self, is_member: impl Fn(u64) -> bool) {
+        self.proofs.lock().retain(|id, _| is_member(*id));
+    }
+
+    fn has(&self, named: &Named) -> bool {
+        let hashed = hashed(named);
+        self.proofs.lock().get(&named.from) == Some(&hashed)
+    }
+}
+
+fn hashed(named: &Named) -> Option<Hash> {
+    named.proof.map(|proof| sha256(&proof))
+}
+
+impl Peers {
+    /// Whether [`Peers::admit`] would succeed without asking anybody.
+    pub fn is_admitted(&self, named: &Named, needs_proof: bool) -> bool {
+        !self.is_too_old(named) && (!needs_proof || self.shared.confirmed.has(named))
+    }
+
+    /// Checks the level of a caller and, if it `needs_proof`, that it is the member that it names.
+    ///
+    /// # Errors
+    /// The response to the caller.
+    pub async fn admit(&self, named: Named, needs_proof: bool) -> Result<(), Status> {
+        let from = named.from;
+        if self.is_too_old(&named) {
+            return Err(refusal::too_old(from));
+        }
+        if needs_proof && !self.shared.confirmed.has(&named) {
+            let turn = Arc::clone(&self.shared.confirmed.turns).acquire_owned().await;
+            let peers = self.clone();
+            // On a slow network the caller gives up first. The result then serves its next attempt.
+            let confirmed = tokio::spawn(async move {
+                let _turn = turn;
+                let confirmed = timeout(CONFIRM_TIMEOUT, peers.confirm(&named)).await;
+                confirmed.unwrap_or_else(|_| Err(format!("no answer within {CONFIRM_TIMEOUT:?}")))
+            });
+            confirmed.await.unwrap_or_else(|error| Err(error.to_string())).map_err(|why| {
+                Status::permission_denied(format!(
+                    "kvorum: the caller has not proved that it is member {from:x}: {why}. If it is \
+                     that member, check that its peer URLs (etcdctl member list) can be reached, \
+                     and update it if it runs an earlier kvorum"
+                ))
+            })?;
+        }
+        if let Some((level, link)) = named.level.zip(self.links.read().get(&from)) {
+            link.note_level(level);
+        }
+        Ok(())
+    }
+
+    fn is_too_old(&self, named: &Named) -> bool {
+        let level = named.level.or_else(|| self.links.read().get(&named.from)?.level());
+        level.is_some_and(|level| level < *self.shared.level.borrow())
+    }
+
+    /// Has the member confirm the proof, and remembers it. The error says why it did not.
+    async fn confirm(&self, named: &Named) -> Result<(), String> {
+        // Another call may have had the same proof.
+        if self.shared.confirmed.has(named) {
+            return Ok(());
+        }
+        let urls = self.urls_of(named.from).await.ok_or("there is no such member")?;
+        let began = Instant::now();
+        loop {
+            match first_ok(urls.iter().map(|url| self.ask(url, named))).await {
+                Ok(true) => break,
+                Ok(false) => return Err("that member does not confirm the call".to_owned()),
+                Err(error) if began.elapsed() >= LISTENS_WITHIN => return Err(error),
+                Err(_) => sleep(PAUSE).await,
+            }
+        }
+        self.shared.confirmed.proofs.lock().insert(named.from, hashed(named));
+        Ok(())
+    }
+
+    /// The peer URLs of a member. If this member is behind, only the others know a new one.
+    async fn urls_of(&self, id: u64) -> Option<Vec<String>> {
+        let others: Vec<_> = {
+            let links = self.links.read();
+            if let Some(link) = links.get(&id) {
+                return Some(link.urls().to_vec());
+            }
+            links.values().filter_map(|link| link.client(None)).collect()
+        };
+        let asked = others.into_iter().map(|mut client| async move {
+            let answer = client.members(MembersRequest::default()).await;
+            let answer = answer.map_err(|status| status.to_string())?.into_inner();
+            let is_same_cluster = answer.cluster_id == self.shared.identity.cluster_id;
+            let member = answer.members.into_iter().find(|one| is_same_cluster && one.id == id);
+            member.map(|member| member.peer_urls).ok_or_else(String::new)
+        });
+        first_ok(asked).await.ok()
+    }
+
+    /// Whether the member at this URL has made the call, or cannot tell because of its version.
+    async fn ask(&self, url: &str, named: &Named) -> Result<bool, String> {
+        let failed = |status: Status| format!("{url}: {}", refusal::reason(&status));
+        let channel = (self.shared.connector)(url).map_err(|error| error.to_string())?;
+        let mut client = super::client(channel, self.shared.caller(named.from));
+        let proof = named.proof.map(|proof| Bytes::copy_from_slice(&proof)).unwrap_or_default();
+        match client.confirm(ConfirmRequest { proof }).await {
+            Ok(answer) => Ok(answer.into_inner().is_own),
+            // Other servers and proxies return this code too.
+            Err(status) if status.code() == Code::Unimplemented && named.proof.is_none() => {
+                let answer = client.members(MembersRequest::default()).await;
+                let answer = answer.map_err(failed)?.into_inner();
+                Ok(answer.cluster_id == named.cluster_id
+                    && answer.level == 0
+                    && level_of(&answer) >= *self.shared.level.borrow())
+            }
+            Err(status) => Err(failed(status)),
+        }
+    }
+}
+
+/// Runs all calls at once. Returns the first success, or the last error.
+async fn first_ok<T>(
+    calls: impl Iterator<Item = impl Future<Output = Result<T, String>>>,
+) -> Result<T, String> {
+    let calls: Vec<_> = calls.map(Box::pin).collect();
+    if calls.is_empty() {
+        return Err("there is nobody to ask".to_owned());
+    }
+    select_ok(calls).await.map(|(first, _)| first)
+}

@@ -1,0 +1,47 @@
+//! Keeps commands away from members that would ignore them.
+//!
+//! A link asks its peer for its [`Level`] before each connection, and remembers the answer while the peer
+//! is down.
+//!
+//! - The first command of a level is proposed only if all members have that level.
+//! - From then on the level is *in use*, which the state shows. Its commands are proposed also while a
+//!   member is down. A member of a lower level that joins or returns is sent nothing, and its calls are
+//!   refused, until it is updated.
+
+use super::Peers;
+use crate::error::Error;
+use crate::version::Level;
+
+impl Peers {
+    /// Sets the level that is in use.
+    pub fn set_level(&self, level: Level) {
+        self.shared.level.send_if_modified(|used| std::mem::replace(used, level) != level);
+    }
+
+    /// Checks that a command of this level may be proposed.
+    ///
+    /// # Errors
+    /// [`Error::MemberTooOld`].
+    pub fn check_level(&self, level: Level) -> Result<(), Error> {
+        if level <= *self.shared.level.borrow() {
+            return Ok(());
+        }
+        for (id, link) in self.links.read().iter() {
+            let problem = match link.level() {
+                Some(known) if known >= level => continue,
+                Some(_) => "runs an earlier kvorum, which does not support this request: update it",
+                // It has no log yet, and cannot join with a lower level.
+                None if !link.has_started => continue,
+                None => {
+                    "does not answer, and may run an earlier kvorum, which does not support this \
+                     request: start or remove it"
+                }
+            };
+            let urls = link.urls().join(",");
+            return Err(Error::MemberTooOld(format!(
+                "kvorum: member {id:x} ({urls}) {problem}, then send the request again"
+            )));
+        }
+        Ok(())
+    }
+}
