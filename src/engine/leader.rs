@@ -30,9 +30,9 @@ impl Engine {
         let mut role = self.parts.shared.published.role.subscribe();
         let mut stopped = self.parts.shared.published.stopped.subscribe();
         loop {
-            let leader = tokio::select! {
+            let (leader, term) = tokio::select! {
                 role = role.wait_for(|role| role.leader != 0) => {
-                    role.map_err(|_| Error::Stopped)?.leader
+                    role.map(|role| (role.leader, role.term)).map_err(|_| Error::Stopped)?
                 }
                 _ = stopped.wait_for(|stopped| *stopped) => return Err(Error::Stopped),
                 () = tokio::time::sleep_until(deadline.into()) => return Err(Error::NoLeader),
@@ -47,7 +47,14 @@ impl Engine {
                 let answer = answer.map_err(|refused| refused.unwrap_or(Error::NotLeader));
                 answer.inspect_err(|error| self.note_denied(error, identity))
             };
-            match tokio::time::timeout_at(deadline.into(), asked).await {
+            let answer = tokio::select! {
+                biased;
+                answer = tokio::time::timeout_at(deadline.into(), asked) => answer,
+                // The call to a leader that hangs would fail only when its connection is given up.
+                Ok(_) = role.wait_for(|now| now.leader != 0 && now.term != term),
+                    if leader != self.member_id() => continue,
+            };
+            match answer {
                 Err(_) => return Err(Error::Timeout),
                 Ok(Err(Error::NotLeader | Error::NoLeader | Error::LeaderChanged)) => {
                     if Instant::now() + RETRY_PAUSE >= deadline {

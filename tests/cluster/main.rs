@@ -12,6 +12,7 @@ mod behind;
 mod common;
 mod every_member;
 mod faults;
+mod forwarded;
 mod hand_over;
 mod large;
 mod membership;
