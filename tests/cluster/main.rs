@@ -16,6 +16,7 @@ mod forwarded;
 mod hand_over;
 mod large;
 mod membership;
+mod peer_log;
 mod repair;
 mod restarts;
 mod restored;
