@@ -135,6 +135,10 @@ coredns:
     cargo build --release
     tests/replace/coredns.sh target/release/kvorum
 
+# Upgrade three members under load from each release, which is built from the git history.
+upgrade *commits:
+    tests/upgrade.sh {{commits}}
+
 # Run the storage tests of Kubernetes. `just kubernetes-storage -test.run=TestList` runs some.
 kubernetes-storage *flags:
     cargo build

@@ -21,4 +21,5 @@ mod repair;
 mod restarts;
 mod restored;
 mod rig;
+mod upgrade;
 mod watched;

@@ -63,6 +63,11 @@ impl Process {
         }
     }
 
+    /// Runs another program from the next start on.
+    pub(crate) fn replace_program(&mut self, program: &Path) {
+        self.program = program.to_owned();
+    }
+
     /// Ends it as a crash would: SIGKILL. Nothing happens if it has ended.
     pub(crate) fn kill(&mut self) {
         let Some(mut child) = self.child.take() else { return };

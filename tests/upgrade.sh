@@ -1,0 +1,22 @@
+#!/bin/sh
+# Builds the released commits, or the commits given, from the git history into target/upgrade, and
+# upgrades a cluster from each of them. A program that is there already is not built again.
+set -eu
+
+cd "$(dirname "$0")/.."
+[ $# -gt 0 ] || set -- 33c6825 2844bf6
+out=$PWD/target/upgrade
+
+for commit; do
+    commit=$(git rev-parse --short=12 "$commit^{commit}")
+    program=$out/kvorum-$commit
+    if [ ! -x "$program" ]; then
+        rm -rf "$out/source"
+        mkdir -p "$out/source"
+        # With the current time on all files, cargo does not take them for those of the last build.
+        git archive "$commit" | tar -xm -C "$out/source"
+        cargo build --locked --bin kvorum --manifest-path "$out/source/Cargo.toml" --target-dir "$out/build"
+        cp "$out/build/debug/kvorum" "$program"
+    fi
+    KVORUM_UPGRADE_FROM=$program cargo test --test cluster upgrade
+done
