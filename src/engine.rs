@@ -34,10 +34,12 @@ mod snapshot;
 mod versions;
 
 // What the requests share: `space` checks the space for a write, `commit` has it committed, `read`
-// waits until a read may run, `leader` sends a request to the leader, and `spans` traces requests.
+// waits until a read may run, `response_size` reserves memory for a response, `leader` sends a
+// request to the leader, and `spans` traces requests.
 mod commit;
 mod leader;
 mod read;
+mod response_size;
 mod space;
 mod spans;
 

@@ -76,6 +76,19 @@ pub enum Error {
     /// text names the file and the next step.
     #[error("{0}")]
     Unreadable(String),
+    /// The response does not fit into this member's memory limit, together with the other responses
+    /// that are being sent.
+    #[error(
+        "kvorum: {}{sizes}. Read the keys in pages with a limit or with RangeStream, and delete them \
+         without prev_kv",
+        if *is_applied { "the write was applied, but " } else { "" }
+    )]
+    ResponseTooLarge {
+        /// The needed and the free memory, as text.
+        sizes: String,
+        /// Whether the request was a write whose response grew after it was accepted. It has happened.
+        is_applied: bool,
+    },
     /// The CORRUPT alarm is raised.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
@@ -260,6 +273,7 @@ impl Error {
                 | Error::MemberRemoved
                 | Error::Stopped
                 | Error::Unreadable(_)
+                | Error::ResponseTooLarge { is_applied: true, .. }
                 | Error::Other(_)
         )
     }

@@ -15,6 +15,7 @@ pub(crate) mod block;
 mod cache;
 mod data_file;
 mod file;
+mod gather;
 mod place;
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ use bytes::Bytes;
 pub use self::cache::ReadCache;
 pub use self::data_file::DataFile;
 pub use self::file::{KvFile, ReadError};
+pub use self::gather::read_into;
 pub use self::place::{Location, Place};
 
 /// Maximum versions on disk that an async thread reads itself, if they are in the page cache.

@@ -5,6 +5,10 @@
 #![allow(clippy::unwrap_used, clippy::panic, reason = "this is test code")]
 
 mod common;
+#[path = "value_cache/large_responses.rs"]
+mod large_responses;
+#[path = "common/namespaces.rs"]
+mod namespaces;
 
 use std::fmt::Debug;
 use std::path::Path;

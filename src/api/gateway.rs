@@ -43,7 +43,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, TE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version};
 use http_body_util::BodyExt as _;
@@ -56,10 +56,12 @@ use serde::de::DeserializeSeed as _;
 use tonic::{Code, Status};
 use tower::Service as _;
 
+use super::caller::WantsJson;
 use super::clean_path::redirect;
 use super::grpc_timeout;
 use super::http::is_websocket;
 use super::listener::Connection;
+use crate::memory::{JSON_COPIES, LARGE_BYTES, Reservation};
 pub use certificates::without_certificates;
 use stream::{Deframer, JsonObjects, Lines, Requests};
 use unique::Unique;
@@ -232,9 +234,12 @@ impl Gateway {
             if let Some(trailers) = reply.trailers() {
                 ended(trailers)?;
             }
-            Ok((headers, Deframer::only(reply.to_bytes())?))
+            let mut reply = reply.aggregate();
+            // The engine has checked that this fits.
+            let reserved = Reservation::admitted(reply.remaining() * JSON_COPIES);
+            Ok((headers, Deframer::only(reply.copy_to_bytes(reply.remaining()))?, reserved))
         };
-        let (headers, message) = within(deadline, exchange).await?;
+        let (headers, message, _reserved) = within(deadline, exchange).await?;
         let json = if message.len() <= OFFLOAD_BYTES {
             to_json(&call.output, message)?
         } else {
@@ -285,6 +290,7 @@ impl Gateway {
         *request.method_mut() = Method::POST;
         *request.uri_mut() = call.path.parse().map_err(broken)?;
         *request.headers_mut() = forwarded(&parts.headers);
+        request.extensions_mut().insert(WantsJson);
         if let Some(connection) = parts.extensions.get::<Arc<Connection>>() {
             // The certificate identifies the HTTP client. The gateway authenticates
             // users only by token.

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::codegen::{BoxFuture, BoxStream, Service as _};
+use tonic::codegen::{BoxFuture, BoxStream};
 use tonic::{Request, Response, Status};
 
 use super::caller::acting_for;
 use super::forward::forward;
 use super::intercept::{self, RequestBody};
 use super::status::status;
-use super::unary;
+use super::{pieces, unary};
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::pb::etcdserverpb::kv_server::{Kv as _, KvServer};
@@ -32,7 +32,7 @@ impl Kv {
     pub(super) fn answer(
         self: Arc<Kv>,
         call: http::Request<RequestBody>,
-        mut generated: KvServer<Kv>,
+        generated: KvServer<Kv>,
     ) -> BoxFuture<intercept::Response, Infallible> {
         match call.uri().path() {
             "/etcdserverpb.KV/Put" => {
@@ -44,7 +44,7 @@ impl Kv {
             "/etcdserverpb.KV/Txn" => {
                 unary::answer(call, generated, |txn| async move { self.txn(txn).await })
             }
-            _ => generated.call(call),
+            _ => pieces::call(generated, call),
         }
     }
 }
@@ -53,9 +53,20 @@ impl Kv {
 impl kv_server::Kv for Kv {
     forward! {
         put(PutRequest) -> PutResponse;
-        delete_range(DeleteRangeRequest) -> DeleteRangeResponse;
-        txn(TxnRequest) -> TxnResponse;
         compact(CompactionRequest) -> CompactionResponse;
+    }
+
+    async fn delete_range(
+        &self,
+        request: Request<DeleteRangeRequest>,
+    ) -> Result<Response<DeleteRangeResponse>, Status> {
+        let engine = acting_for(&self.engine, &request).await;
+        engine.delete_range(request.into_inner()).await.map(pieces::respond).map_err(status)
+    }
+
+    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
+        let engine = acting_for(&self.engine, &request).await;
+        engine.txn(request.into_inner()).await.map(pieces::respond).map_err(status)
     }
 
     async fn range(
@@ -69,7 +80,7 @@ impl kv_server::Kv for Kv {
             return Err(status(Error::LearnerUnsupported));
         }
         let is_one_key = request.range_end.is_empty();
-        let range = async move { engine.range(request).await.map(Response::new).map_err(status) };
+        let range = async move { engine.range(request).await.map(pieces::respond).map_err(status) };
         if is_one_key { range.await } else { Box::pin(unary::apart(range)).await }
     }
 

@@ -40,6 +40,7 @@ pub mod listener;
 mod lock;
 mod maintenance;
 pub mod peer;
+mod pieces;
 mod pings;
 mod probe;
 pub mod status;
@@ -113,6 +114,9 @@ macro_rules! services {
                 let (service, _method) = request.uri().path().strip_prefix('/')?.split_once('/')?;
                 if service == KvServer::<kv::Kv>::NAME {
                     return Some(Arc::clone(&self.direct_kv).answer(request, self.kv.clone()));
+                }
+                if service == WatchServer::<watch::Watch>::NAME {
+                    return Some(pieces::call(self.watch.clone(), request));
                 }
                 match service {
                     // Cloning a server only increments a reference count.

@@ -71,7 +71,9 @@ pub fn code(error: &Error) -> Code {
         Error::DeadlineExceeded => Code::DeadlineExceeded,
         // etcd has no such error: it never aborts a snapshot.
         Error::SnapshotGivenUp(_) => Code::Aborted,
-        Error::NoSpace | Error::DiskFull(_) => Code::ResourceExhausted,
+        Error::NoSpace | Error::DiskFull(_) | Error::ResponseTooLarge { .. } => {
+            Code::ResourceExhausted
+        }
         Error::Corrupt => Code::DataLoss,
 
         Error::NoLeader
@@ -301,6 +303,12 @@ mod tests {
             (Error::Unimplemented("not here"), Unimplemented, "not here"),
             (Error::MemberCannotDowngrade("not m1".to_owned()), FailedPrecondition, "not m1"),
             (Error::MemberTooOld("not m2".to_owned()), FailedPrecondition, "not m2"),
+            (
+                Error::ResponseTooLarge { sizes: "it is large".to_owned(), is_applied: true },
+                ResourceExhausted,
+                "kvorum: the write was applied, but it is large. Read the keys in pages with a limit \
+                 or with RangeStream, and delete them without prev_kv",
+            ),
             (Error::Other("new".to_owned()), Unknown, "new"),
         ]
     }
@@ -380,10 +388,11 @@ mod tests {
             | Error::Unimplemented(_)
             | Error::MemberCannotDowngrade(_)
             | Error::MemberTooOld(_)
+            | Error::ResponseTooLarge { .. }
             | Error::Other(_) => (),
         }
     }
-    const VARIANTS: usize = 71;
+    const VARIANTS: usize = 72;
 
     #[test]
     fn every_error_has_etcds_code_and_text() {

@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use bytes::{BufMut as _, Bytes};
+use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue};
 use http_body::{Body, Frame};
@@ -20,11 +20,9 @@ use tonic::codegen::{BoxFuture, Service};
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 
 use super::intercept::{PREFIX_BYTES, RequestBody, Response};
+use super::pieces;
 use super::status::status;
 use crate::error::Error;
-
-/// A larger response is encoded in its own task.
-const INLINE_BYTES_MAX: usize = 1 << 20;
 
 /// Runs long work in its own task, so that it does not delay the other calls of the connection. Dropping
 /// the future cancels it.
@@ -45,7 +43,7 @@ pub(super) async fn apart<T: Send + 'static>(
 /// Answers a call with `method`, or else with the `generated` service.
 pub(super) fn answer<Q, A, F, S>(
     mut request: http::Request<RequestBody>,
-    mut generated: S,
+    generated: S,
     method: impl FnOnce(tonic::Request<Q>) -> F + Send + 'static,
 ) -> BoxFuture<Response, Infallible>
 where
@@ -57,37 +55,32 @@ where
         + 'static,
 {
     if request.headers().contains_key("grpc-encoding") {
-        return generated.call(request);
+        return pieces::call(generated, request);
     }
     Box::pin(async move {
         let message = request.body_mut().peek_only_message().await;
         let Some(message) = message.and_then(|message| Q::decode(message).ok()) else {
-            return generated.call(request).await;
+            return pieces::call(generated, request).await;
         };
         let (parts, _) = request.into_parts();
         let metadata = MetadataMap::from_headers(parts.headers);
         let answer = method(tonic::Request::from_parts(metadata, parts.extensions, message)).await;
-        let encoded = match answer.map(tonic::Response::into_inner) {
-            Ok(answer) if answer.encoded_len() <= INLINE_BYTES_MAX => encode(&answer),
-            Ok(answer) => apart(async move { encode(&answer) }).await,
-            Err(status) => Err(status),
-        };
-        Ok(encoded.unwrap_or_else(Status::into_http))
+        let response = answer.and_then(|mut answer| {
+            let body = pieces::detach(answer.extensions_mut());
+            let mut response = Response::new(body.map_or_else(|| encode(answer.get_ref()), Ok)?);
+            response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+            Ok(response)
+        });
+        Ok(response.unwrap_or_else(Status::into_http))
     })
 }
 
-fn encode(message: &impl Message) -> Result<Response, Status> {
+fn encode(message: &impl Message) -> Result<tonic::body::Body, Status> {
     let len = message.encoded_len();
-    let prefix = u32::try_from(len).map_err(|_| {
-        Status::resource_exhausted(format!("grpc: message too large ({len} bytes)"))
-    })?;
     let mut data = Vec::with_capacity(PREFIX_BYTES + len);
-    data.put_u8(0);
-    data.put_u32(prefix);
+    pieces::put_prefix(&mut data, len)?;
     message.encode_raw(&mut data);
-    let mut response = Response::new(tonic::body::Body::new(OneMessage::Data(data.into())));
-    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
-    Ok(response)
+    Ok(tonic::body::Body::new(OneMessage::Data(data.into())))
 }
 
 /// What the body of a successful response sends next.

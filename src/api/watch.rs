@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::spans::Spans;
 use super::caller::acting_for;
+use super::pieces;
 use super::status::status;
 use crate::engine::{self, Engine, WatchStream};
 use crate::error::Error;
@@ -34,16 +35,19 @@ pub(super) struct Watch {
 
 #[tonic::async_trait]
 impl watch_server::Watch for Watch {
-    type WatchStream = Responses;
+    type WatchStream = tokio_stream::Empty<Result<WatchResponse, Status>>;
 
     async fn watch(
         &self,
         request: Request<Streaming<WatchRequest>>,
-    ) -> Result<Response<Responses>, Status> {
+    ) -> Result<Response<Self::WatchStream>, Status> {
         let engine = acting_for(&self.engine, &request).await;
         let stream = engine.watch().map_err(status)?;
         let spans = engine.trace().cloned().map(Spans::new);
-        Ok(Response::new(Responses::new(request.into_inner(), stream, spans)))
+        Ok(pieces::attach(
+            tokio_stream::empty(),
+            Responses::new(request.into_inner(), stream, spans),
+        ))
     }
 }
 

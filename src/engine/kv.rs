@@ -20,7 +20,8 @@ impl Engine {
     /// A long range is read in steps, and writes continue between them.
     ///
     /// # Errors
-    /// [`Error::Compacted`], [`Error::FutureRevision`], or an invalid request.
+    /// [`Error::Compacted`], [`Error::FutureRevision`], [`Error::ResponseTooLarge`], or an invalid
+    /// request.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         check::check_range(&request)?;
         let _span = self.span("range", || spans::range(&request));
@@ -69,7 +70,7 @@ impl Engine {
     /// Deletes the keys of a range, in one revision.
     ///
     /// # Errors
-    /// An invalid request, or no response from the cluster.
+    /// An invalid request, [`Error::ResponseTooLarge`], or no response from the cluster.
     pub async fn delete_range(
         &self,
         request: DeleteRangeRequest,
@@ -78,15 +79,16 @@ impl Engine {
         let span = self.span("delete_range", || spans::delete_range(&request));
         let identity = self.authorize(Access::User)?;
         let request = Request::DeleteRange(request);
+        let allowance = self.reserve_response(identity.as_ref(), &request).await?;
         let committed = self.commit_in(span.as_deref(), identity, request).await?;
-        self.read_records(response!(DeleteRange, committed)?).await
+        self.respond_to_write(response!(DeleteRange, committed)?, allowance).await
     }
 
     /// Evaluates the comparisons and then runs one of the two operation lists, all in one revision.
     ///
     /// # Errors
     /// An invalid request, an error of an operation in the chosen branch (then nothing changes),
-    /// [`Error::NoSpace`], or no response from the cluster.
+    /// [`Error::NoSpace`], [`Error::ResponseTooLarge`], or no response from the cluster.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
         check::check_txn(&request, self.parts.limits.max_txn_ops)?;
         let span = self.span("txn", || spans::txn(&request));
@@ -98,8 +100,9 @@ impl Engine {
                 self.reserve(check::txn_write_cost(&request)).await?;
             }
             let request = Request::Txn(request);
+            let allowance = self.reserve_response(identity.as_ref(), &request).await?;
             let committed = self.commit_in(span.as_deref(), identity, request).await?;
-            self.read_records(response!(Txn, committed)?).await?
+            self.respond_to_write(response!(Txn, committed)?, allowance).await?
         };
         self.parts.shared.metrics.mvcc_txn_total.inc();
         Ok(response)

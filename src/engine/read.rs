@@ -17,6 +17,7 @@ use crate::kv::{self, Kv, Place, ReadCache};
 use crate::mvcc::Store;
 use crate::pb::etcdserverpb::TxnRequest;
 use crate::state::Access;
+use crate::state::allowance::Allowance;
 use crate::state::answer::Answer;
 use crate::state::txn::{NeededValues, Step};
 
@@ -49,7 +50,23 @@ impl Engine {
 
     /// Returns the response of an answer. Reads the records that are on disk, without delaying other
     /// requests: on a thread that may block, unless they are few and in the page cache.
-    pub(super) async fn read_records<A>(&self, mut answer: A) -> Result<A::Response, Error>
+    pub(super) fn read_records<A>(
+        &self,
+        answer: A,
+    ) -> impl Future<Output = Result<A::Response, Error>>
+    where
+        A: Answer + Send + 'static,
+        A::Response: Send + 'static,
+    {
+        self.read_records_within(answer, self.allowance())
+    }
+
+    /// Like [`Engine::read_records`], with memory that may be reserved already.
+    pub(super) async fn read_records_within<A>(
+        &self,
+        mut answer: A,
+        mut allowance: Allowance,
+    ) -> Result<A::Response, Error>
     where
         A: Answer + Send + 'static,
         A::Response: Send + 'static,
@@ -73,13 +90,12 @@ impl Engine {
                     // After an error, the response reads the record again and reports it.
                     answer.visit(&mut |kv| _ = load(&cache, kv, |place| place.read().ok()));
                 }
-                answer.response()
+                answer.response(&mut allowance)
             });
             reading.await.map_err(|_| Error::Stopped)?
         } else {
-            answer.response()
+            answer.response(&mut allowance)
         };
-        let read = read.map_err(|error| Error::Unreadable(error.to_string()));
         read.inspect_err(|error| self.note_unreadable(error))
     }
 

@@ -44,6 +44,7 @@ mod event;
 mod fan_out;
 mod history;
 mod index;
+mod large;
 mod slab;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -378,7 +379,7 @@ impl<O: Outbox> Watchers<O> {
         changes: impl IntoIterator<Item = &'a Change> + Clone,
         through: i64,
     ) {
-        let refused = self.fan_out(None, changes, None);
+        let refused = self.fan_out(None, changes, None, &[]);
         self.position = self.position.max(through);
         for slot in refused {
             self.fall_behind(slot);

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 
 use super::may_block::may_block;
-use crate::kv::{Kv, ReadError, is_short_read, read_all};
+use crate::kv::{Kv, ReadError, is_short_read, read_all, read_into};
+use crate::memory::{Reservation, TooLarge};
 use crate::mvcc::watch::{Compacted, Page};
 use crate::state::StateMachine;
 use crate::watch_hub::History;
@@ -49,5 +50,15 @@ impl History for StateHistory {
         let Ok(found) = may_block(|| read_all(wanted)).map_err(&self.failed) else { return false };
         on_disk.into_iter().zip(found).for_each(|(kv, found)| *kv = Kv::Memory(found));
         true
+    }
+
+    fn reserve(&self, bytes: usize) -> Result<Reservation, TooLarge> {
+        Reservation::new(bytes).inspect_err(|error| {
+            tracing::warn!(%error, "cancelled a watch with prev_kv; delete fewer keys at once, or raise the memory limit");
+        })
+    }
+
+    fn read_into(&self, buffer: &mut [u8], parts: Vec<(usize, &Kv)>) -> bool {
+        may_block(|| read_into(buffer, parts)).map_err(&self.failed).is_ok()
     }
 }

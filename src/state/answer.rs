@@ -4,8 +4,10 @@
 //! responses refer to records ([`Kv`]). The member that sends a response to a client reads them first
 //! ([`Answer::response`]). Other members that apply the same command do not.
 
+use super::allowance::Allowance;
 use super::by_value::ByValue;
-use crate::kv::{Kv, ReadError, read_all};
+use crate::error::Error;
+use crate::kv::Kv;
 use crate::pb::etcdserverpb::response_op::Response;
 use crate::pb::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse,
@@ -22,8 +24,8 @@ pub trait Answer {
     /// The message for the client. Blocks if records are on disk.
     ///
     /// # Errors
-    /// A record cannot be read.
-    fn response(self) -> Result<Self::Response, ReadError>;
+    /// [`Error::Unreadable`], [`Error::ResponseTooLarge`].
+    fn response(self, allowance: &mut Allowance) -> Result<Self::Response, Error>;
 }
 
 /// The answer to a range request.
@@ -87,6 +89,16 @@ pub enum OpAnswer {
     Nothing,
 }
 
+impl RangeAnswer {
+    /// The memory that the response needs, at most.
+    pub(crate) fn cost(&self, allowance: &Allowance) -> usize {
+        match &self.by_value {
+            Some(order) => order.cost(allowance),
+            None => self.kvs.iter().map(|kv| allowance.cost(kv)).sum(),
+        }
+    }
+}
+
 impl Answer for RangeAnswer {
     type Response = RangeResponse;
 
@@ -95,13 +107,16 @@ impl Answer for RangeAnswer {
         self.kvs.iter_mut().chain(versions).for_each(visit);
     }
 
-    fn response(self) -> Result<RangeResponse, ReadError> {
+    fn response(self, allowance: &mut Allowance) -> Result<RangeResponse, Error> {
         let RangeAnswer { header, kvs, more, count, by_value } = self;
         let kvs = match by_value {
-            Some(order) => order.sort(kvs)?,
+            Some(order) => {
+                let _values = allowance.take(order.cost(allowance))?;
+                order.sort(kvs)?
+            }
             None => kvs,
         };
-        Ok(RangeResponse { header, kvs: read_all(kvs)?, more, count })
+        Ok(RangeResponse { header, kvs: allowance.read(kvs)?, more, count })
     }
 }
 
@@ -112,7 +127,7 @@ impl Answer for PutAnswer {
         self.prev_kv.iter_mut().for_each(visit);
     }
 
-    fn response(self) -> Result<PutResponse, ReadError> {
+    fn response(self, _: &mut Allowance) -> Result<PutResponse, Error> {
         let prev_kv = self.prev_kv.map(Kv::into_bytes).transpose()?.unwrap_or_default();
         Ok(PutResponse { header: self.header, prev_kv })
     }
@@ -125,9 +140,9 @@ impl Answer for DeleteAnswer {
         self.prev_kvs.iter_mut().for_each(visit);
     }
 
-    fn response(self) -> Result<DeleteRangeResponse, ReadError> {
+    fn response(self, allowance: &mut Allowance) -> Result<DeleteRangeResponse, Error> {
         let DeleteAnswer { header, deleted, prev_kvs } = self;
-        Ok(DeleteRangeResponse { header, deleted, prev_kvs: read_all(prev_kvs)? })
+        Ok(DeleteRangeResponse { header, deleted, prev_kvs: allowance.read(prev_kvs)? })
     }
 }
 
@@ -146,18 +161,20 @@ impl Answer for TxnAnswer {
         }
     }
 
-    fn response(self) -> Result<TxnResponse, ReadError> {
+    fn response(self, allowance: &mut Allowance) -> Result<TxnResponse, Error> {
         let responses = self.operations.into_iter().map(|operation| {
             let response = match operation {
-                OpAnswer::Range(range) => Some(Response::ResponseRange(range.response()?)),
-                OpAnswer::Put(put) => Some(Response::ResponsePut(put.response()?)),
-                OpAnswer::Delete(delete) => Some(Response::ResponseDeleteRange(delete.response()?)),
-                OpAnswer::Txn(txn) => Some(Response::ResponseTxn(txn.response()?)),
+                OpAnswer::Range(range) => Some(Response::ResponseRange(range.response(allowance)?)),
+                OpAnswer::Put(put) => Some(Response::ResponsePut(put.response(allowance)?)),
+                OpAnswer::Delete(delete) => {
+                    Some(Response::ResponseDeleteRange(delete.response(allowance)?))
+                }
+                OpAnswer::Txn(txn) => Some(Response::ResponseTxn(txn.response(allowance)?)),
                 OpAnswer::Nothing => None,
             };
             Ok(ResponseOp { response })
         });
         let (header, succeeded) = (self.header, self.succeeded);
-        Ok(TxnResponse { header, succeeded, responses: responses.collect::<Result<_, _>>()? })
+        Ok(TxnResponse { header, succeeded, responses: responses.collect::<Result<_, Error>>()? })
     }
 }

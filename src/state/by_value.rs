@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::allowance::Allowance;
 use crate::kv::{Kv, ReadError, read_all};
 use crate::pb::mvccpb::KeyValue;
 
@@ -21,6 +22,13 @@ pub struct ByValue {
 }
 
 impl ByValue {
+    /// The most memory that [`ByValue::sort`] needs for values.
+    pub(super) fn cost(&self, allowance: &Allowance) -> usize {
+        let mut costs: Vec<usize> = self.versions.iter().map(|kv| allowance.cost(kv)).collect();
+        costs.sort_unstable();
+        costs.iter().rev().take(self.limit.saturating_mul(2).saturating_add(ROWS_PER_STEP)).sum()
+    }
+
     /// Returns the first rows. Those with equal values stay in key order. Blocks if values are on disk.
     pub(super) fn sort(&self, rows: Vec<Kv>) -> Result<Vec<Kv>, ReadError> {
         let (mut rows, mut ranked) = (rows.into_iter(), Vec::new());

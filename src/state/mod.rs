@@ -14,6 +14,7 @@
 //! * [`reconfig`]: checks whether a membership change is safe now.
 //! * [`rolling`]: a hash that differs between members that applied entries differently.
 
+pub mod allowance;
 pub mod answer;
 pub mod auth;
 mod by_value;

@@ -10,6 +10,7 @@
 //! slows the sender.
 
 use super::*;
+use crate::api::status::status;
 use http_body::Frame;
 
 /// Limit of bytes that are read and discarded after the first object of a body or after an error.
@@ -202,14 +203,14 @@ impl http_body::Body for Requests {
     }
 }
 
-/// Splits a gRPC response into messages.
+/// Splits a gRPC response into messages. Reserves the memory to convert a large one.
 #[derive(Default)]
-pub(super) struct Deframer(BytesMut);
+pub(super) struct Deframer(BytesMut, Option<Reservation>);
 
 impl Deframer {
     /// Returns the message of a response that contains exactly one.
     pub(super) fn only(reply: Bytes) -> Result<Bytes, Status> {
-        let mut deframer = Deframer(reply.into());
+        let mut deframer = Deframer(reply.into(), None);
         let message = deframer.next()?;
         message
             .filter(|_| deframer.0.is_empty())
@@ -230,6 +231,10 @@ impl Deframer {
         }
         let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).map_err(broken)?;
         if self.0.len() - PREFIX_BYTES < length {
+            if length >= LARGE_BYTES && self.1.is_none() {
+                let reserved = Reservation::new(length * JSON_COPIES);
+                self.1 = Some(reserved.map_err(|error| status(error.into()))?);
+            }
             self.0.reserve(PREFIX_BYTES + length - self.0.len());
             return Ok(None);
         }
@@ -277,6 +282,10 @@ impl Lines {
         let result = std::task::ready!(self.poll_message(cx));
         let line = result.and_then(|message| message.map(|message| self.line(message)).transpose());
         self.ended = !matches!(line, Ok(Some(_)));
+        if self.deframer.1.take().is_some() {
+            // The rest would keep the buffer of the large message.
+            self.deframer.0 = BytesMut::from(&self.deframer.0[..]);
+        }
         Poll::Ready(line.transpose())
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::index::{Index, Slot};
+use super::large::{LARGE_PREV_BYTES, Unbuilt};
 use super::{Compacted, History, Outbox, Page, StreamId, Watchers, header};
 use crate::kv::Kv;
 use crate::mvcc::Change;
@@ -54,16 +55,18 @@ impl<O: Outbox> Watchers<O> {
     /// Reads the records into memory that the Live watchers need of these changes. If that fails, they
     /// fall behind.
     pub fn load_for_live<H: History + ?Sized>(&self, changes: &mut [Change], history: &H) {
-        history.load(self.needed(&self.live, changes));
+        history.load(self.needed(&self.live, changes).0);
     }
 
-    /// The records on disk that the watchers in `index` need. One revision can delete more values than
-    /// fit into memory, so no others are read.
-    fn needed<'a>(&self, index: &Index, changes: &'a mut [Change]) -> Vec<&'a mut Kv> {
+    /// The records on disk that the watchers in `index` need, and whether the previous records are
+    /// left out because they are large. One revision can delete more values than fit into memory, so
+    /// no others are read.
+    fn needed<'a>(&self, index: &Index, changes: &'a mut [Change]) -> (Vec<&'a mut Kv>, bool) {
         let is_on_disk = |kv: &Kv| kv.in_memory().is_none();
-        let mut needed = Vec::new();
+        let (mut needed, mut previous, mut prev_bytes) = (Vec::new(), Vec::new(), 0);
         for Change { key, kv, prev, revision, .. } in changes {
-            if !is_on_disk(kv) && !prev.as_ref().is_some_and(is_on_disk) {
+            let prev = prev.as_mut().filter(|_| self.want_prev());
+            if !is_on_disk(kv) && prev.is_none() {
                 continue;
             }
             let (mut wants_kv, mut wants_prev) = (false, false);
@@ -73,10 +76,16 @@ impl<O: Outbox> Watchers<O> {
                     wants_prev |= watcher.prev_kv;
                 }
             });
-            let wanted = [wants_kv.then_some(kv), prev.as_mut().filter(|_| wants_prev)];
-            needed.extend(wanted.into_iter().flatten().filter(|kv| is_on_disk(kv)));
+            let prev = prev.filter(|_| wants_prev);
+            prev_bytes += prev.as_ref().map_or(0, |prev| prev.len());
+            needed.extend(Some(kv).filter(|kv| wants_kv && is_on_disk(kv)));
+            previous.extend(prev.filter(|prev| is_on_disk(prev)));
         }
-        needed
+        let is_large = prev_bytes >= LARGE_PREV_BYTES;
+        if !is_large {
+            needed.append(&mut previous);
+        }
+        (needed, is_large)
     }
 
     /// Whether [`Watchers::catch_up`] has work to do.
@@ -134,11 +143,21 @@ impl<O: Outbox> Watchers<O> {
                 index.insert(&watcher.range, slot);
             }
         }
-        if !history.load(self.needed(&index, &mut page.changes)) {
+        let (needed, is_large) = self.needed(&index, &mut page.changes);
+        if !history.load(needed) {
             return false;
         }
-        let refused: BTreeSet<Slot> =
-            self.fan_out(Some(&index), &page.changes, Some(self.position)).into_iter().collect();
+        let large = is_large.then(|| self.large_events(&index, &page.changes, history));
+        let large = match large.transpose() {
+            Ok(large) => large.unwrap_or_default(),
+            Err(Unbuilt::Unreadable) => return false,
+            Err(Unbuilt::TooLarge(error, slots)) => {
+                self.cancel_too_large(error, slots);
+                return true;
+            }
+        };
+        let refused = self.fan_out(Some(&index), &page.changes, Some(self.position), &large);
+        let refused: BTreeSet<Slot> = refused.into_iter().collect();
 
         for &(was, slot) in &group {
             let Some(watcher) = self.slab.get_mut(slot) else { continue };

@@ -63,6 +63,38 @@ impl<'a> SharedEvent<'a> {
         }
         event.clone()
     }
+
+    /// Takes an event that was built with [`SharedEvent::lay_out`], unless it is empty.
+    pub(super) fn set_with_prev(&mut self, event: Option<&Bytes>) {
+        self.with_prev = event.filter(|event| !event.is_empty()).cloned();
+    }
+
+    /// The size of the event with the previous record; 0 if there is no such record.
+    pub(super) fn len_with_prev(&self) -> usize {
+        let type_len = if self.change.deleted { TYPE_DELETE.len() } else { 0 };
+        self.prev.map_or(0, |prev| type_len + len_of(self.change.kv.len()) + len_of(prev.len()))
+    }
+
+    /// Writes the event with the previous record at `offset`, without its records. Adds these to
+    /// `parts`, with their offsets.
+    pub(super) fn lay_out(
+        &self,
+        buffer: &mut [u8],
+        offset: usize,
+        parts: &mut Vec<(usize, &'a Kv)>,
+    ) {
+        let end = buffer.len();
+        let (Some(prev), Some(mut rest)) = (self.prev, buffer.get_mut(offset..)) else { return };
+        if self.change.deleted {
+            rest.put_slice(&TYPE_DELETE);
+        }
+        for (tag, record) in [(KV_TAG, &self.change.kv), (PREV_KV_TAG, prev)] {
+            rest.put_u8(tag);
+            encode_varint(record.len() as u64, &mut rest);
+            parts.push((end - rest.len(), record));
+            rest = rest.get_mut(record.len()..).unwrap_or_default();
+        }
+    }
 }
 
 fn encode(deleted: bool, kv: &Bytes, prev: Option<&Bytes>) -> Bytes {
@@ -82,7 +114,11 @@ fn encode(deleted: bool, kv: &Bytes, prev: Option<&Bytes>) -> Bytes {
 
 /// The size of a length-delimited field with a one-byte tag, in bytes.
 pub(super) fn field_len(record: &Bytes) -> usize {
-    1 + encoded_len_varint(record.len() as u64) + record.len()
+    len_of(record.len())
+}
+
+fn len_of(record_len: usize) -> usize {
+    1 + encoded_len_varint(record_len as u64) + record_len
 }
 
 fn put_field(event: &mut Vec<u8>, tag: u8, record: &Bytes) {

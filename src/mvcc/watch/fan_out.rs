@@ -6,6 +6,7 @@ use prost::Message as _;
 
 use super::event::{SharedEvent, field_len};
 use super::index::{Index, Slot};
+use super::large::LARGE_PREV_BYTES;
 use super::{Outbox, Watcher, Watchers, header};
 use crate::mvcc::Change;
 use crate::pb::etcdserverpb::WatchResponse;
@@ -42,32 +43,46 @@ struct Sending {
 impl<O: Outbox> Watchers<O> {
     /// Sends `changes` to the watchers in `index` (if `None`: the Live watchers) that need them.
     /// Returns the watchers that missed changes, because their outbox had no room or a record was not in
-    /// memory; their `next` is the first revision they missed. The response headers contain `header_revision`, or the revision of the last event.
+    /// memory; their `next` is the first revision they missed. The response headers contain
+    /// `header_revision`, or the revision of the last event. `large_events` is empty, or the result of
+    /// [`Watchers::large_events`].
     pub(super) fn fan_out<'a>(
         &mut self,
         index: Option<&Index>,
         changes: impl IntoIterator<Item = &'a Change> + Clone,
         header_revision: Option<i64>,
+        large_events: &[Bytes],
     ) -> Vec<Slot> {
         let Watchers { slab, live, events, fragment_bytes, .. } = self;
         let how = Sending { fragment_bytes: *fragment_bytes, header_revision };
+        // Live watchers miss the previous records after this many bytes: see `large`.
+        let mut prev_bytes_left = if index.is_none() { LARGE_PREV_BYTES } else { usize::MAX };
         let index = index.unwrap_or(&*live);
         let mut filling: Vec<Slot> = Vec::new();
-        for change in changes.clone() {
+        for (position, change) in changes.clone().into_iter().enumerate() {
             let mut event = SharedEvent::new(change, changes.clone());
+            event.set_with_prev(large_events.get(position));
+            let mut has_prev = false;
             index.visit(&change.key, &mut |slot| {
                 let Some(watcher) = slab.get_mut(slot) else { return };
                 if watcher.wants(change) {
                     if watcher.batch.events.is_empty() {
                         filling.push(slot);
                     }
-                    let prev_kv = watcher.prev_kv && change.revision.main > watcher.compacted;
-                    match event.encoded(prev_kv) {
+                    let prev_kv = watcher.wants_prev(change);
+                    has_prev |= prev_kv;
+                    match (!prev_kv || prev_bytes_left > 0)
+                        .then(|| event.encoded(prev_kv))
+                        .flatten()
+                    {
                         Some(event) => *events += watcher.fill(event, change.revision.main, how),
                         None => watcher.miss(change.revision.main),
                     }
                 }
             });
+            if has_prev {
+                prev_bytes_left = prev_bytes_left.saturating_sub(event.len_with_prev());
+            }
         }
         filling.retain(|&slot| {
             let Some(watcher) = slab.get_mut(slot) else { return false };
@@ -79,9 +94,13 @@ impl<O: Outbox> Watchers<O> {
 }
 
 impl<O: Outbox> Watcher<O> {
-    fn wants(&self, change: &Change) -> bool {
+    pub(super) fn wants(&self, change: &Change) -> bool {
         let filtered = if change.deleted { self.no_delete } else { self.no_put };
         !filtered && !self.batch.refused && change.revision.main >= self.next
+    }
+
+    pub(super) fn wants_prev(&self, change: &Change) -> bool {
+        self.prev_kv && change.revision.main > self.compacted
     }
 
     /// Adds an event to the batch. Sends the previous events first if the batch is large enough.

@@ -1,6 +1,7 @@
 //! The history from which watchers that are behind read, one [`Page`] at a time.
 
-use crate::kv::Kv;
+use crate::kv::{Kv, read_into};
+use crate::memory::{Reservation, TooLarge};
 use crate::mvcc::{Change, Revision, Store};
 
 /// The changes of the store since its last compaction.
@@ -21,6 +22,16 @@ pub trait History {
     /// Reads these records into memory. Returns whether all are in memory now.
     fn load(&self, on_disk: Vec<&mut Kv>) -> bool {
         on_disk.is_empty()
+    }
+
+    /// Reserves memory for large events.
+    fn reserve(&self, _bytes: usize) -> Result<Reservation, TooLarge> {
+        Ok(Reservation::default())
+    }
+
+    /// Copies each record to its offset in `buffer`. Returns whether all could be read.
+    fn read_into(&self, buffer: &mut [u8], parts: Vec<(usize, &Kv)>) -> bool {
+        read_into(buffer, parts).is_ok()
     }
 }
 

@@ -29,9 +29,11 @@ fn messages(store: &Store, request: RangeRequest, max_keys: usize) -> Vec<RangeR
     loop {
         match chunks.step(store, max_keys) {
             Ready::Nothing => {}
-            Ready::Message => messages.push(chunks.take().response().unwrap()),
+            Ready::Message => {
+                messages.push(chunks.take().response(&mut Default::default()).unwrap())
+            }
             Ready::Last => {
-                messages.push(chunks.finish().response().unwrap());
+                messages.push(chunks.finish().response(&mut Default::default()).unwrap());
                 return messages;
             }
         }
@@ -50,7 +52,7 @@ fn sizes(store: &Store, request: &RangeRequest) -> Vec<usize> {
     merged.kvs = messages.iter().flat_map(|message| message.kvs.clone()).collect();
     let unary =
         RangeScan::new(request.clone(), store.revision(), store.compact_revision()).unwrap();
-    assert_eq!(merged, unary.run(store).response().unwrap(), "{request:?}");
+    assert_eq!(merged, unary.run(store).response(&mut Default::default()).unwrap(), "{request:?}");
     messages.iter().map(|message| message.kvs.len()).collect()
 }
 

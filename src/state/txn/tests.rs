@@ -24,7 +24,7 @@ fn range(store: &impl Reads, request: &RangeRequest) -> Result<RangeResponse, Er
 
 /// The message for the client.
 fn sent<A: Answer>(answer: A) -> A::Response {
-    answer.response().expect("records that can be read")
+    answer.response(&mut Default::default()).expect("records that can be read")
 }
 
 fn apply_put(

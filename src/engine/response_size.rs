@@ -1,0 +1,119 @@
+//! Reserves the memory for the response of a write, before the write is proposed.
+//!
+//! The size is that of the records that the write would return now. Other writes can add records
+//! before it is applied. If the response does not fit then, the error says that the write happened.
+
+use bytes::Bytes;
+
+use super::Engine;
+use crate::error::Error;
+use crate::mvcc::Store;
+use crate::pb::etcdserverpb::{RangeRequest, RequestOp, request_op};
+use crate::pb::kvorumpb::Identity;
+use crate::pb::kvorumpb::command::Request;
+use crate::state::Access;
+use crate::state::allowance::Allowance;
+use crate::state::answer::Answer;
+use crate::state::txn::RangeScan;
+
+/// Writes that return up to this many single keys are not measured, because that would slow down the
+/// usual transaction. `--max-request-bytes` limits the size of each key.
+const SINGLE_KEYS_UNMEASURED: usize = 4;
+
+impl Engine {
+    /// An empty allowance for a response to this engine's client.
+    pub(super) fn allowance(&self) -> Allowance {
+        Allowance::new(self.client.as_ref().is_some_and(|client| client.wants_json))
+    }
+
+    /// Reserves the memory for the response to a delete or a transaction.
+    pub(super) async fn reserve_response(
+        &self,
+        identity: Option<&Identity>,
+        request: &Request,
+    ) -> Result<Allowance, Error> {
+        let mut allowance = self.allowance();
+        // Which branch of a transaction runs is known only when it is applied.
+        let branches = match request {
+            Request::DeleteRange(delete) if delete.prev_kv => {
+                [vec![range(&delete.key, &delete.range_end)], Vec::new()]
+            }
+            Request::Txn(txn) => [returned(&txn.success), returned(&txn.failure)],
+            _ => return Ok(allowance),
+        };
+        let is_small = |ranges: &Vec<RangeRequest>| {
+            ranges.len() <= SINGLE_KEYS_UNMEASURED
+                && ranges.iter().all(|one| one.range_end.is_empty())
+        };
+        // A client that will be refused learns nothing about the data.
+        if branches.iter().all(is_small)
+            || self.parts.shared.state.read().authorize_command(identity, request).is_err()
+        {
+            return Ok(allowance);
+        }
+        let mut largest = 0;
+        for ranges in branches {
+            let mut bytes = 0;
+            for range in ranges {
+                bytes += Box::pin(self.measure(range, &allowance)).await;
+            }
+            largest = largest.max(bytes);
+        }
+        allowance.reserve(largest)?;
+        Ok(allowance)
+    }
+
+    /// The memory that the records of a range need.
+    async fn measure(&self, range: RangeRequest, allowance: &Allowance) -> usize {
+        let begin =
+            |store: &Store| RangeScan::new(range, store.revision(), store.compact_revision());
+        // The write itself reports errors, such as a compacted revision.
+        let scanned = self.scanned(Access::User, begin, RangeScan::at, RangeScan::step).await;
+        scanned.map_or(0, |scan| scan.finish().cost(allowance))
+    }
+
+    /// Returns the response to a write that has happened.
+    pub(super) async fn respond_to_write<A>(
+        &self,
+        answer: A,
+        allowance: Allowance,
+    ) -> Result<A::Response, Error>
+    where
+        A: Answer + Send + 'static,
+        A::Response: Send + 'static,
+    {
+        self.read_records_within(answer, allowance).await.map_err(|error| match error {
+            Error::ResponseTooLarge { sizes, .. } => {
+                Error::ResponseTooLarge { sizes, is_applied: true }
+            }
+            other => other,
+        })
+    }
+}
+
+fn range(key: &Bytes, range_end: &Bytes) -> RangeRequest {
+    RangeRequest { key: key.clone(), range_end: range_end.clone(), ..RangeRequest::default() }
+}
+
+/// The ranges whose records these operations return, with both branches of nested transactions.
+fn returned(operations: &[RequestOp]) -> Vec<RangeRequest> {
+    let mut ranges = Vec::new();
+    for request in operations.iter().filter_map(|operation| operation.request.as_ref()) {
+        match request {
+            request_op::Request::RequestRange(read) if !read.count_only => {
+                ranges.push(read.clone())
+            }
+            request_op::Request::RequestPut(put) if put.prev_kv => {
+                ranges.push(range(&put.key, &Bytes::new()));
+            }
+            request_op::Request::RequestDeleteRange(delete) if delete.prev_kv => {
+                ranges.push(range(&delete.key, &delete.range_end));
+            }
+            request_op::Request::RequestTxn(txn) => {
+                ranges.extend(returned(&txn.success).into_iter().chain(returned(&txn.failure)));
+            }
+            _ => {}
+        }
+    }
+    ranges
+}

@@ -1,0 +1,84 @@
+//! Reads the records of one response, within the memory limit of the process.
+
+use bytes::Bytes;
+
+use crate::error::Error;
+use crate::kv::{Kv, ReadError, read_all, read_into};
+use crate::memory::{JSON_COPIES, LARGE_BYTES, Reservation, TooLarge};
+
+/// What a record of a response takes beside its bytes: the lists that refer to it.
+const RECORD_OVERHEAD_BYTES: usize = 48;
+
+/// The memory of one response.
+#[derive(Debug, Default)]
+pub struct Allowance {
+    /// Whether the JSON gateway converts the response.
+    is_json: bool,
+    /// What was reserved before the request changed anything.
+    reserved: Reservation,
+    /// What the parts of the response have needed so far.
+    needed_bytes: usize,
+}
+
+impl Allowance {
+    /// For a response of which nothing is reserved yet.
+    pub(crate) fn new(is_json: bool) -> Allowance {
+        Allowance { is_json, ..Allowance::default() }
+    }
+
+    /// The memory that a record needs in this response. gRPC sends one in memory without a copy.
+    pub(crate) fn cost(&self, kv: &Kv) -> usize {
+        match kv {
+            _ if self.is_json => (kv.len() + RECORD_OVERHEAD_BYTES) * JSON_COPIES,
+            Kv::Disk(_) => kv.len() + RECORD_OVERHEAD_BYTES,
+            Kv::Memory(_) => 0,
+        }
+    }
+
+    /// Reserves memory for records that are read later.
+    pub(crate) fn reserve(&mut self, bytes: usize) -> Result<(), Error> {
+        if bytes >= LARGE_BYTES {
+            self.reserved = Reservation::new(bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Memory for a part of the response; `None` while the response is small.
+    pub(super) fn take(&mut self, bytes: usize) -> Result<Option<Reservation>, TooLarge> {
+        self.needed_bytes += bytes;
+        let is_large = bytes > 0 && self.needed_bytes >= LARGE_BYTES;
+        is_large.then(|| self.reserved.take(bytes)).transpose()
+    }
+
+    /// Returns the bytes of the records, in the same order. Blocks if some are on disk.
+    pub(super) fn read(&mut self, kvs: Vec<Kv>) -> Result<Vec<Bytes>, Error> {
+        let Some(reservation) = self.take(kvs.iter().map(|kv| self.cost(kv)).sum())? else {
+            return Ok(read_all(kvs)?);
+        };
+        let (mut parts, mut len) = (Vec::new(), 0);
+        for kv in kvs.iter().filter(|kv| kv.in_memory().is_none()) {
+            parts.push((len, kv));
+            len += kv.len();
+        }
+        let mut buffer = reservation.into_buffer(len);
+        read_into(&mut buffer.bytes, parts)?;
+        let mut rest = buffer.freeze();
+        let records = kvs.into_iter().map(|kv| match kv {
+            Kv::Memory(kv) => kv,
+            Kv::Disk(_) => rest.split_to(kv.len()),
+        });
+        Ok(records.collect())
+    }
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Error {
+        Error::Unreadable(error.to_string())
+    }
+}
+
+impl From<TooLarge> for Error {
+    fn from(error: TooLarge) -> Error {
+        Error::ResponseTooLarge { sizes: error.to_string(), is_applied: false }
+    }
+}
