@@ -4,6 +4,10 @@
 pub(crate) const RESTORE: &str = "restore a snapshot (`kvorum snapshot restore <file> --data-dir <empty \
     directory>`) and start with that directory";
 
+/// How to get the data of a member that does not start.
+pub(crate) const RESCUE: &str = "To save the data that is intact, run `kvorum snapshot rescue <data \
+    directory> <file>`";
+
 /// What to do with a member that lost its votes; `member` is 0 when its ID is unknown.
 pub(crate) fn re_add(member: u64) -> String {
     let id = if member == 0 { "<id>".to_owned() } else { format!("{member:x}") };

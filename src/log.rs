@@ -104,6 +104,7 @@ mod memory;
 mod open_segments;
 mod recover;
 mod replay;
+pub(crate) mod salvage;
 mod spans;
 mod spares;
 #[cfg(test)]

@@ -93,7 +93,7 @@ pub enum StartError {
     #[error(transparent)]
     Config(#[from] ConfigErrors),
     /// The data cannot be opened. The text says what to do; the variants of the error may change.
-    #[error(transparent)]
+    #[error("{0}{advice}", advice = .0.advice())]
     Open(#[from] OpenError),
     /// A certificate or key cannot be used.
     #[error(transparent)]
@@ -106,7 +106,7 @@ pub enum StartError {
     #[error(transparent)]
     Discover(#[from] NobodyAnswered),
     /// The checkpoint is damaged, and no peer sent a usable copy of its state.
-    #[error(transparent)]
+    #[error("{0}. {advice}", advice = crate::advice::RESCUE)]
     NotHealed(#[from] NotHealed),
     /// The snapshot directory cannot be used.
     #[error("cannot use the snapshot directory member/snap in --data-dir: {0}")]

@@ -51,6 +51,8 @@ pub use faulty::{FaultyDisk, FaultyStorage};
 pub use generations::{DiskGenerations, Generations, MemoryGenerations};
 pub use memory::MemoryStorage;
 pub use sled_storage::SledStorage;
+pub(crate) use sled_storage::salvage::Tables;
+pub(crate) use version_file::salvage::{Found, versions};
 
 /// Maximum number of changes that a batch should hold. sled blocks all readers in the process while
 /// it applies a batch, so this should take less than a millisecond or two.

@@ -19,6 +19,8 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "this is test code")]
 
 mod common;
+#[path = "restore/rescue.rs"]
+mod rescue;
 
 use std::fs;
 use std::path::{Path, PathBuf};

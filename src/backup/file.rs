@@ -30,14 +30,13 @@ pub enum FileError {
         error: io::Error,
     },
     /// The path is a directory or a device.
-    #[error("{} is not a regular file: give a snapshot file, or member/snap/db of an etcd data \
-             directory", .0.display())]
+    #[error("{} is not a regular file: give a snapshot file or a data directory", .0.display())]
     NoFile(PathBuf),
     /// The file was copied from a kvorum data directory.
     #[error(
         "{} is not a snapshot file: it was copied from a kvorum data directory, where \
-         member/snap/db holds no data. Save a snapshot while the server runs: `etcdctl snapshot \
-         save <file>`", .0.display()
+         member/snap/db holds no data. Give the whole data directory, or save a snapshot while the \
+         server runs: `etcdctl snapshot save <file>`", .0.display()
     )]
     Marker(PathBuf),
     /// The file cannot be read.

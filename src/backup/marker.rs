@@ -22,6 +22,7 @@ const TEXT: &str = "\n\
     This file is not an etcd database, and holds no data. It is here because tools look for\n\
     member/snap/db to find out whether a member exists.\n\n\
     Back up:  etcdctl snapshot save <file>\n\
+    Stopped:  kvorum snapshot rescue <data directory> <file>\n\
     Restore:  kvorum snapshot restore <file> --data-dir <new directory>\n";
 /// The name of the file until it is complete.
 const TEMPORARY: &str = "db.kvorum";

@@ -53,6 +53,11 @@ impl Location {
         Location { position: rest.get_u64_le(), len: rest.get_u32_le(), check: rest.get_u32_le() }
     }
 
+    /// The length of the `KeyValue`.
+    pub(crate) fn len(self) -> usize {
+        self.len as usize
+    }
+
     /// The offset after the last byte to read.
     pub(crate) fn end(self) -> u64 {
         self.offset() + self.stored_len() as u64

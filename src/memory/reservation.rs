@@ -118,7 +118,7 @@ impl Drop for Reservation {
 /// The records of a large response. They are in one allocation, which the allocator returns to the
 /// operating system at once.
 #[derive(Debug)]
-pub struct Buffer {
+pub(crate) struct Buffer {
     pub(crate) bytes: Vec<u8>,
     _reservation: Reservation,
 }

@@ -13,15 +13,17 @@
 //! | 0 | success |
 //! | 1 | the command failed, or the command or flag is unknown |
 //! | 2 | wrong number of arguments, flags that exclude each other, or a wrong value of a flag of `test-cluster` |
+//! | 3 | `snapshot rescue` wrote a file that lacks data |
 //! | 4 | unknown output format |
 //! | 5 | no server was reached, or it returned an error |
 //!
-//! These are etcd's codes, except for 2. etcd uses 128, which shells take for a signal.
+//! These are etcd's codes, except for 2 and 3. etcd uses 128, which shells take for a signal.
 
 pub(crate) mod arguments;
 pub(crate) mod completion;
 pub(crate) mod connection;
 pub(crate) mod password;
+mod rescue;
 mod restore;
 pub(crate) mod save;
 mod status;
@@ -98,7 +100,11 @@ const TOPICS: [(&str, &str, &str); 5] = [
     ("help", "[command]", "Shows the flags of the server, or the help of a command"),
     ("version", "", "Shows the version of kvorum, and of etcd whose behaviour it implements"),
     ("completion", "bash|fish|zsh", "Prints a script for shell completion of commands and flags"),
-    ("snapshot", "save|status|restore", "Saves, shows and restores snapshots of a server's data"),
+    (
+        "snapshot",
+        "save|status|restore|rescue",
+        "Saves, shows and restores snapshots of a server's data",
+    ),
     (test_cluster::COMMAND.name, test_cluster::COMMAND.arguments, test_cluster::COMMAND.help),
 ];
 
@@ -116,7 +122,7 @@ const COMMANDS: &[Command] = &[
         name: "status",
         path: "snapshot status",
         arguments: "<filename>",
-        help: "Shows the hash, the revision, the number of keys and the size of a snapshot file",
+        help: "Shows the hash, the revision, the number of keys and the size of a snapshot file or data directory",
         flags: &[WRITE_OUT],
         variables: "",
         run: status::run,
@@ -125,10 +131,19 @@ const COMMANDS: &[Command] = &[
         name: "restore",
         path: "snapshot restore",
         arguments: "<filename> --data-dir {output dir} [options]",
-        help: "Creates the data directory of a member of a new cluster from a snapshot file",
+        help: "Creates the data directory of a member of a new cluster from a snapshot file or data directory",
         flags: restore::FLAGS,
         variables: "",
         run: restore::run,
+    },
+    Command {
+        name: "rescue",
+        path: "snapshot rescue",
+        arguments: "<data-dir> <filename> [options]",
+        help: "Saves what is intact in a stopped or damaged data directory, and lists what is missing",
+        flags: rescue::FLAGS,
+        variables: "",
+        run: rescue::run,
     },
 ];
 

@@ -79,7 +79,8 @@ pub fn key(revision: Revision) -> Bytes {
     Bytes::from(key)
 }
 
-fn revision(key: &[u8]) -> Option<Revision> {
+/// The revision in the key of an MVCC record.
+pub(crate) fn revision(key: &[u8]) -> Option<Revision> {
     let (main, sub) = key.split_at_checked(8)?;
     let main = i64::from_be_bytes(main.try_into().ok()?);
     let sub = i64::from_be_bytes(sub.try_into().ok()?);
@@ -412,7 +413,7 @@ fn recover_with(
 }
 
 /// Decodes an MVCC record.
-fn version(key: &[u8], mut value: Bytes) -> Result<Record, &'static str> {
+pub(crate) fn version(key: &[u8], mut value: Bytes) -> Result<Record, &'static str> {
     let revision = revision(key).ok_or("the key is not a revision")?;
     let tombstone = value.try_get_u8().map_err(|_| "the value is empty")? == 1;
     Ok((revision, tombstone, value))

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::force::ForceError;
 use super::import::ImportError;
 use super::join::JoinError;
-use crate::advice::{RESTORE, re_add};
+use crate::advice::{RESCUE, RESTORE, re_add};
 use crate::log::LogError;
 use crate::snapshot::records::RecoverError;
 use crate::storage::StorageError;
@@ -143,6 +143,24 @@ impl OpenError {
                 matches!(lost, Lost::Current | Lost::NewCheckpoint)
             }
             _ => false,
+        }
+    }
+
+    /// What to add to the text if the data itself keeps the member from starting.
+    pub(crate) fn advice(&self) -> String {
+        use OpenError::{Checkpoint, Choose, Log, MixedWithEtcd, PutBack, ReAdd, Restore, Storage};
+        match self {
+            Storage(StorageError::Locked { .. } | StorageError::NewerFormat { .. })
+            | Log(LogError::Locked { .. } | LogError::Format { .. }) => String::new(),
+            MixedWithEtcd(_)
+            | PutBack { .. }
+            | Choose(_)
+            | Restore(_)
+            | ReAdd { .. }
+            | Storage(_)
+            | Checkpoint(_)
+            | Log(_) => format!(". {RESCUE}"),
+            _ => String::new(),
         }
     }
 

@@ -10,6 +10,8 @@
 //! | damaged `CURRENT`  | write it again                         | [`current`]           |
 //! | damaged checkpoint | replace it with the state of a peer    | [`repair`]            |
 //!
+//! [`rescue`] saves the data of a member that does not start.
+//!
 //! [`assemble`](crate::runtime::assemble) then creates the parts of the running member.
 
 pub mod claim;
@@ -23,5 +25,6 @@ mod install_tests;
 pub mod join;
 pub mod recover;
 pub mod repair;
+pub mod rescue;
 pub mod restore;
 pub mod stage;

@@ -211,8 +211,13 @@ impl DiskGenerations {
 
     /// The checkpoint named by `CURRENT`, if the name is valid and the checkpoint exists.
     pub fn counting(&self) -> Option<PathBuf> {
-        let text = fs::read(self.member_dir.join(CURRENT)).ok()?;
-        Some(self.dir(current::decode(&text).ok()?)).filter(|dir| dir.is_dir())
+        DiskGenerations::named(&self.member_dir)
+    }
+
+    /// Like [`DiskGenerations::counting`], without a lock.
+    pub fn named(member_dir: &Path) -> Option<PathBuf> {
+        let number = current::decode(&fs::read(member_dir.join(CURRENT)).ok()?).ok()?;
+        Some(member_dir.join(format!("ckpt-{number}"))).filter(|dir| dir.is_dir())
     }
 
     /// All checkpoints that `CURRENT` may have named, sorted by number.

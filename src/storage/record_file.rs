@@ -13,6 +13,8 @@
 //! without reading its last block, so a checksum cannot continue the previous one, and all records
 //! belong to one table.
 
+pub(super) mod salvage;
+
 use std::fmt::Display;
 use std::fs::OpenOptions;
 use std::io;

@@ -22,6 +22,7 @@
 //! cache size is.
 
 mod database;
+pub(super) mod salvage;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -25,6 +25,8 @@
 //! may be compacted. So it is only reported here ([`VersionFile::is_suspect`],
 //! [`VersionFile::verify_some`]). The caller finds out whether a version that is needed is damaged.
 
+pub(super) mod salvage;
+
 use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
 use std::sync::Arc;

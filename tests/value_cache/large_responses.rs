@@ -18,7 +18,7 @@ const VALUE_BYTES: usize = 1 << 20;
 /// All values together do not fit into the limit. Those below `FITTING` fit once, and not twice.
 const VALUES: usize = 90;
 const FITTING: usize = 48;
-const FREE_BYTES: usize = 72 << 20;
+const FREE_BYTES: usize = 80 << 20;
 
 fn first(count: usize) -> RangeRequest {
     RangeRequest { key: key(0), range_end: key(count), ..RangeRequest::default() }

@@ -9,6 +9,7 @@ use kvorum::startup::restore::{self, Restore, Restored};
 
 use super::Failure;
 use super::arguments::{Arguments, Flag, WRITE_OUT, duration, string, switch, uint};
+use super::rescue::Source;
 
 /// The flags.
 pub(super) const FLAGS: &[Flag] = &[
@@ -62,14 +63,16 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
     check_cluster(&name, &initial_cluster, advertised)?;
     let directory =
         |name| Some(arguments.get(name)).filter(|dir| !dir.is_empty()).map(PathBuf::from);
+    let skip_hash_check = arguments.is_set("skip-hash-check");
+    let source = Source::of(&file, skip_hash_check)?;
     let restore = Restore {
-        file,
+        file: source.file.clone(),
         data_dir: directory("data-dir").unwrap_or_else(|| restore::default_data_dir(&name)),
         wal_dir: directory("wal-dir"),
         name,
         initial_cluster,
         cluster_token: arguments.get("initial-cluster-token").to_owned(),
-        skip_hash_check: arguments.is_set("skip-hash-check"),
+        skip_hash_check,
         bump_revision,
         disable_auth: arguments.is_set("disable-auth"),
     };
@@ -81,7 +84,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
         io::stderr(),
         "restored snapshot {}: revision {revision}, {records} rows, member {member_id:x} of \
          cluster {cluster_id:x}, data-dir {}",
-        restore.file.display(),
+        file.display(),
         restore.data_dir.display()
     );
     Ok(String::new())

@@ -5,6 +5,7 @@ use std::path::Path;
 use kvorum::backup::file::SnapshotFile;
 use kvorum::backup::status::{Status, status};
 
+use super::rescue::Source;
 use super::table::{self, human_bytes};
 use super::{Arguments, EXIT_BAD_FEATURE, Failure};
 
@@ -21,7 +22,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
             return Err(Failure { message: message.to_owned(), exit_code: EXIT_BAD_FEATURE });
         }
     };
-    let file = SnapshotFile::open(Path::new(path)).map_err(Failure::new)?;
+    let source = Source::of(Path::new(path), true)?;
+    let file = SnapshotFile::open(&source.file).map_err(Failure::new)?;
     let database = file.database().map_err(Failure::new)?;
     let status = status(&database).map_err(|error| {
         let error = file.content_error(error);

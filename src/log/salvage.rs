@@ -1,0 +1,144 @@
+//! Reads the intact entries of a log that may be damaged. Changes nothing.
+//!
+//! Each record has its own checksums, so the records after a damaged one can be found. The rule that
+//! tells a torn write from damage is that of [`super::recover`].
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use bytes::Bytes;
+
+use super::dir::Listing;
+use super::format::{
+    BadHeader, FORMAT_VERSION, Place, RECORD_ALIGN_BYTES, RECORD_HEADER_BYTES, Record,
+    RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader,
+};
+use super::{Entry, Identity, LogError};
+
+/// Where the salt is in a segment's header.
+const SALT_OFFSET: usize = 40;
+/// A file that cannot be read at once is read in pieces of this size, in bytes.
+const SECTOR_BYTES: usize = 4096;
+
+/// What is left of a log.
+#[derive(Debug, Default)]
+pub(crate) struct Salvaged {
+    /// The member whose log it is, if a header is intact.
+    pub(crate) identity: Option<Identity>,
+    /// The intact entries by index. There may be gaps.
+    pub(crate) entries: BTreeMap<u64, Entry>,
+    /// The index of the first intact entry, even if it is not in `entries`.
+    pub(crate) first_index: Option<u64>,
+    /// The log once reached at least this index.
+    pub(crate) last_index: u64,
+    /// Whether synced records after the last intact entry are lost.
+    pub(crate) lacks_end: bool,
+    commit: u64,
+}
+
+/// Reads the entries from index `from` on. `None` if the directory has no log.
+///
+/// # Errors
+/// A file cannot be opened, or has a later format.
+pub(crate) fn read(dir: &Path, from: u64) -> Result<Option<Salvaged>, LogError> {
+    let segments = Listing::of(dir)?.segments;
+    let Some(mut expected) = segments.first().map(|(sequence, ..)| *sequence) else {
+        return Ok(None);
+    };
+    let (mut log, mut is_continued) = (Salvaged::default(), true);
+    for (sequence, first_index, path) in segments {
+        log.lacks_end |= sequence != expected;
+        log.last_index = first_index.saturating_sub(1);
+        expected = sequence + 1;
+        let bytes = readable(&path).map_err(|error| LogError::io("read", &path, error))?;
+        match SegmentHeader::decode(&bytes) {
+            Ok(header) => {
+                log.identity = Some(header.identity);
+                log.commit = header.hard_state.commit;
+                is_continued = log.add_segment(&bytes, sequence, from);
+                log.lacks_end |= !is_continued && (bytes.len() as u64) < header.file_bytes;
+            }
+            Err(BadHeader::Version(version)) => {
+                return Err(LogError::Format { file: path, version, known: FORMAT_VERSION });
+            }
+            // Its records can be read if the salt is intact.
+            Err(BadHeader::NotASegment | BadHeader::Checksum) => {
+                log.lacks_end = true;
+                is_continued = log.add_segment(&bytes, sequence, from);
+            }
+        }
+    }
+    log.lacks_end |= is_continued;
+    log.last_index = log.last_index.max(log.commit);
+    Ok(Some(log))
+}
+
+/// The content of a file, with zeros for the sectors that cannot be read.
+fn readable(path: &Path) -> std::io::Result<Vec<u8>> {
+    let file = File::open(path)?;
+    let mut bytes = vec![0; file.metadata()?.len() as usize];
+    if file.read_exact_at(&mut bytes, 0).is_err() {
+        for (offset, sector) in (0..).step_by(SECTOR_BYTES).zip(bytes.chunks_mut(SECTOR_BYTES)) {
+            // The checksums find what is missing.
+            let _ = file.read_exact_at(sector, offset);
+        }
+    }
+    Ok(bytes)
+}
+
+impl Salvaged {
+    /// Adds the records of a segment. Returns whether it says that a next segment exists.
+    fn add_segment(&mut self, bytes: &[u8], sequence: u64, from: u64) -> bool {
+        let salt = bytes.get(SALT_OFFSET..).and_then(<[u8]>::first_chunk);
+        let salt = salt.map_or(0, |salt| u64::from_le_bytes(*salt));
+        // The first offset at which no valid record starts.
+        let (mut at, mut invalid_at) = (SEGMENT_HEADER_BYTES as usize, None);
+        while let Some((header, rest)) = bytes.get(at..).and_then(<[u8]>::split_first_chunk) {
+            let offset = at as u64;
+            let Some(header) = RecordHeader::decode(header, Place { salt, sequence, offset })
+            else {
+                invalid_at.get_or_insert(offset);
+                let is_empty = rest.starts_with(&[0; SECTOR_BYTES]) && *header == [0; 24];
+                at += if is_empty { SECTOR_BYTES } else { RECORD_ALIGN_BYTES };
+                continue;
+            };
+            self.lacks_end |=
+                invalid_at.take_if(|invalid_at| header.synced > *invalid_at).is_some();
+            if header.continues() {
+                return true;
+            }
+            let payload = rest.get(..header.payload_bytes as usize).filter(|it| header.matches(it));
+            match payload.and_then(|payload| header.record(Bytes::copy_from_slice(payload))) {
+                Some(record) => self.add(record, from),
+                None => drop(invalid_at.get_or_insert(offset)),
+            }
+            at += RECORD_HEADER_BYTES as usize + header.payload_bytes as usize;
+        }
+        false
+    }
+
+    fn add(&mut self, record: Record, from: u64) {
+        if let Some(start) = record.start.filter(|_| record.resets) {
+            self.entries.clear();
+            (self.first_index, self.last_index, self.lacks_end) = (None, start.index, false);
+        }
+        if let Some((first, last)) = record.entries.first().zip(record.entries.last()) {
+            let is_other_term =
+                self.entries.values().next_back().is_some_and(|old| old.term != first.term);
+            // A lost record may have replaced the entries that were not committed.
+            let kept = if self.lacks_end && is_other_term {
+                self.commit.saturating_add(1)
+            } else {
+                u64::MAX
+            };
+            self.entries.split_off(&first.index.min(kept));
+            self.first_index.get_or_insert(first.index);
+            (self.last_index, self.lacks_end) = (last.index, false);
+        }
+        self.commit = record.hard_state.map_or(self.commit, |state| state.commit);
+        let wanted = record.entries.into_iter().filter(|entry| entry.index >= from);
+        self.entries.extend(wanted.map(|entry| (entry.index, entry)));
+    }
+}

@@ -1,0 +1,170 @@
+//! Builds a state from what is left of a checkpoint.
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::missing::Missing;
+use super::replay::Candidate;
+use super::{RescueError, TemporaryDirectory};
+use crate::files;
+use crate::mvcc::{Restore, Revision};
+use crate::pb::kvorumpb::CheckpointHead;
+use crate::pb::mvccpb::KeyValue;
+use crate::snapshot::records;
+use crate::state::{AuthRow, AuthStore, AuthTable, Restored, StateMachine};
+use crate::storage::{DiskGenerations, Found, Table, Tables, versions};
+
+/// A checkpoint that may be damaged.
+pub(super) struct Checkpoint {
+    dir: PathBuf,
+    tables: Tables,
+}
+
+/// The checkpoints of a member, also those that a repair has set aside.
+pub(super) fn all(member_dir: &Path) -> Vec<PathBuf> {
+    let mut dirs = files::entries(member_dir).unwrap_or_default();
+    dirs.retain(|dir| {
+        let name = dir.file_name().unwrap_or_default().to_string_lossy();
+        name.trim_start_matches("damaged-").starts_with("ckpt-") && dir.is_dir()
+    });
+    dirs
+}
+
+impl Checkpoint {
+    /// The checkpoint that `CURRENT` names. Without that, the one with the most entries or versions.
+    pub(super) fn find(member_dir: &Path) -> Result<Option<Checkpoint>, RescueError> {
+        let named = DiskGenerations::named(member_dir);
+        let mut found = Vec::new();
+        for dir in named.map_or_else(|| all(member_dir), |dir| vec![dir]) {
+            let tables = Tables::read(&dir, TemporaryDirectory::new()?.path())?;
+            found.push(Checkpoint { dir, tables });
+        }
+        let is_alone = found.len() == 1;
+        Ok(found.into_iter().max_by_key(|checkpoint| {
+            let applied = checkpoint.head().map(|head| head.applied_index);
+            (!is_alone).then(|| (checkpoint.last_revision().unwrap_or_default(), applied))
+        }))
+    }
+
+    pub(super) fn head(&self) -> Option<CheckpointHead> {
+        let head = self.decoded::<CheckpointHead>(Table::Head).next();
+        head.filter(|head| Restore::new(head.revision, head.compact_revision).is_ok())
+    }
+
+    pub(super) fn has_latest_head(&self) -> bool {
+        self.tables.is_latest && self.head().is_some()
+    }
+
+    fn decoded<M: Message + Default>(&self, table: Table) -> impl Iterator<Item = M> {
+        self.tables.rows(table).filter_map(|(_, value)| M::decode(value.clone()).ok())
+    }
+
+    /// The highest revision of the head and the intact versions.
+    fn last_revision(&self) -> Result<i64, RescueError> {
+        let mut last = self.head().map_or(1, |head| head.revision);
+        versions(&self.dir, &mut |found| {
+            last = last.max(records::revision(&found.key).unwrap_or_default().main);
+        })?;
+        Ok(last)
+    }
+
+    /// The state with all intact versions, whatever the head says. No entry can be applied to it,
+    /// because its index is unknown.
+    pub(super) fn load_all(
+        &self,
+        head: Option<CheckpointHead>,
+        lost_value: &Bytes,
+    ) -> Result<Candidate, RescueError> {
+        let revision = self.last_revision()?;
+        // A rewrite has removed the versions before the compact revision.
+        let history = (head.is_none() && revision > 1).then_some(Missing::History(revision));
+        let compact_revision = if history.is_some() { revision } else { -1 };
+        let head = head.unwrap_or(CheckpointHead { compact_revision, ..CheckpointHead::default() });
+        let mut candidate = self.load(CheckpointHead { revision, ..head }, lost_value)?;
+        candidate.doubt_tables();
+        let cause = "the checkpoint's position in the raft log is lost".to_owned();
+        candidate.missing.push(Missing::Writes { revision, cause, changed: Default::default() });
+        candidate.missing.extend(history);
+        Ok(candidate)
+    }
+
+    /// The state as of this head.
+    pub(super) fn load(
+        &self,
+        head: CheckpointHead,
+        lost_value: &Bytes,
+    ) -> Result<Candidate, RescueError> {
+        let mut candidate = Candidate::empty(lost_value);
+        candidate.is_outdated = !self.tables.is_latest;
+        candidate.may_be_ahead = head.installed && self.tables.is_latest;
+        let Ok(mut store) = Restore::new(head.revision, head.compact_revision) else {
+            return Ok(candidate);
+        };
+        let (mut last, mut is_lacking) = (Revision::default(), false);
+        versions(&self.dir, &mut |Found { key, value, place, lacks_value, follows_gap }| {
+            is_lacking |= follows_gap;
+            let Ok((revision, tombstone, mut kv)) = records::version(&key, value) else { return };
+            if revision.main > head.revision {
+                return;
+            }
+            if lacks_value {
+                let value = lost_value.clone();
+                kv = KeyValue { value, ..KeyValue::decode(kv).unwrap_or_default() }
+                    .encode_to_vec()
+                    .into();
+                candidate.has_lost_values = true;
+            } else if place.is_none() {
+                // A slice would keep its block in memory.
+                kv = Bytes::copy_from_slice(&kv);
+            }
+            if store.add((revision, tombstone, kv), place).is_err() {
+                is_lacking = true;
+                return;
+            }
+            if std::mem::take(&mut is_lacking) {
+                candidate.missing.push(between(last, revision.main - i64::from(revision.sub == 0)));
+            }
+            last = revision;
+        })?;
+        let expected = records::revision(&self.tables.last_version).unwrap_or_default();
+        if last < expected {
+            candidate.missing.push(between(last, expected.main));
+        }
+        let tables = [AuthTable::Auth, AuthTable::User, AuthTable::Role];
+        let rows = tables.into_iter().flat_map(|table| {
+            let row = move |(key, value): (&Bytes, &Bytes)| AuthRow {
+                table,
+                key: key.clone(),
+                value: value.clone(),
+            };
+            self.tables.rows(records::auth_table(table)).map(row)
+        });
+        let auth = AuthStore::from_rows(&rows.collect::<Vec<AuthRow>>(), head.token_key.clone());
+        if auth.is_err()
+            || !tables.iter().all(|it| self.tables.is_complete(records::auth_table(*it)))
+        {
+            candidate
+                .missing
+                .push(Missing::Auth { is_enabled: auth.as_ref().is_ok_and(AuthStore::is_enabled) });
+        }
+        if !self.tables.is_complete(Table::Lease) {
+            candidate.missing.push(Missing::Leases);
+        }
+        candidate.state = StateMachine::restore(Restored {
+            head,
+            members: self.decoded(Table::Member).collect(),
+            leases: self.decoded(Table::Lease).collect(),
+            auth: auth.unwrap_or_default(),
+            store: store.finish(),
+        });
+        Ok(candidate)
+    }
+}
+
+/// The changes after the record `last`, up to a revision. The revision of `last` may have had more.
+fn between(last: Revision, to: i64) -> Missing {
+    let from = last.main.max(2);
+    Missing::Revisions { from, to: to.max(from) }
+}

@@ -1,0 +1,198 @@
+//! Applies the intact entries of a raft log to a rescued state, as far as their effects are certain.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use super::missing::{Missing, quoted};
+use crate::error::Error;
+use crate::log::salvage::Salvaged;
+use crate::log::{Entry, Mark};
+use crate::mvcc::KeyRange;
+use crate::pb::etcdserverpb::compare::CompareTarget;
+use crate::pb::etcdserverpb::{DeleteRangeRequest, TxnRequest, request_op};
+use crate::pb::kvorumpb::Command;
+use crate::pb::kvorumpb::command::Request;
+use crate::pb::mvccpb::KeyValue;
+use crate::raft;
+use crate::state::members::Members;
+use crate::state::{Effects, StateMachine};
+
+/// A state that the snapshot file can have.
+pub(super) struct Candidate {
+    pub(super) state: StateMachine,
+    /// Stands for the values that are lost. No client knows it.
+    pub(super) lost_value: Bytes,
+    /// Whether the state has such values.
+    pub(super) has_lost_values: bool,
+    /// Whether the checkpoint once had a later state. Only the log can replace that.
+    pub(super) is_outdated: bool,
+    /// Whether the state can be ahead of the log, as after a snapshot from the leader.
+    pub(super) may_be_ahead: bool,
+    /// What it lacks, except for values.
+    pub(super) missing: Vec<Missing>,
+}
+
+impl Candidate {
+    /// The state before the first entry of a cluster. No key, lease or user depends on its members.
+    pub(super) fn empty(lost_value: &Bytes) -> Candidate {
+        Candidate {
+            state: StateMachine::bootstrap(
+                0,
+                Members::restore(0, Vec::new(), Vec::new()),
+                String::new(),
+            ),
+            lost_value: lost_value.clone(),
+            has_lost_values: false,
+            is_outdated: false,
+            may_be_ahead: false,
+            missing: Vec::new(),
+        }
+    }
+
+    pub(super) fn revision(&self) -> i64 {
+        self.state.store().revision()
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.missing.is_empty() && !self.has_lost_values
+    }
+
+    /// Notes that leases, users and roles may be lost or outdated.
+    pub(super) fn doubt_tables(&mut self) {
+        let auth = Missing::Auth { is_enabled: self.state.auth().is_enabled() };
+        self.missing.retain(|missing| ![&Missing::Leases, &auth].contains(&missing));
+        self.missing.extend([Missing::Leases, auth]);
+    }
+
+    /// Applies the entries that follow the state. A member that is alone acknowledges an entry before
+    /// its log says that it is committed, so all of them count.
+    pub(super) fn replay(&mut self, log: Option<&Salvaged>, dir: &Path) {
+        let missing = match log {
+            None => Missing::Log { dir: dir.to_owned(), revision: self.revision() },
+            Some(log) => {
+                let Err(cause) = self.apply_all(log) else { return };
+                let mut changed = BTreeSet::new();
+                for (_, entry) in log.entries.range(self.state.applied().index.saturating_add(1)..)
+                {
+                    let request = command(entry).ok().flatten().and_then(|command| command.request);
+                    changed.extend(request.iter().flat_map(changed_by));
+                }
+                Missing::Writes { revision: self.revision(), cause, changed }
+            }
+        };
+        self.missing.push(missing);
+        if self.is_outdated {
+            self.doubt_tables();
+        }
+    }
+
+    /// Returns why not all entries were applied.
+    fn apply_all(&mut self, log: &Salvaged) -> Result<(), String> {
+        let applied = self.state.applied();
+        if log.entries.get(&applied.index).is_some_and(|entry| entry.term != applied.term) {
+            // A snapshot from the leader has replaced this log.
+            return Ok(());
+        }
+        for index in applied.index.saturating_add(1)..=log.last_index {
+            let Some(entry) = log.entries.get(&index) else {
+                let next = log.entries.range(index..).next().map(|(next, _)| next - 1);
+                return Err(match next.unwrap_or(log.last_index) {
+                    last if last == index => format!("entry {index} of the raft log is lost"),
+                    last => format!("entries {index} to {last} of the raft log are lost"),
+                });
+            };
+            let mark = Mark { index, term: entry.term };
+            let Some(command) = command(entry)? else {
+                self.state.apply_empty(mark);
+                continue;
+            };
+            let compares_lost =
+                matches!(&command.request, Some(Request::Txn(txn)) if self.compares_lost(txn));
+            if compares_lost || !self.missing.is_empty() {
+                return Err(format!(
+                    "entry {index} of the raft log may depend on data that is lost"
+                ));
+            }
+            if let Err(Error::Unreadable(error)) =
+                self.state.apply(mark, command, &mut Effects::default())
+            {
+                return Err(error);
+            }
+        }
+        if log.lacks_end || (log.last_index < applied.index && !self.may_be_ahead) {
+            return Err("the end of the raft log is lost".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Whether a transaction compares a value that is lost.
+    fn compares_lost(&self, txn: &TxnRequest) -> bool {
+        let store = self.state.store();
+        let mut is_lost = false;
+        let compares = txn.compare.iter().filter(|one| one.target == CompareTarget::Value as i32);
+        for compare in compares.filter(|_| self.has_lost_values) {
+            let range = KeyRange::from_wire(compare.key.clone(), compare.range_end.clone());
+            store.scan(&range, store.revision(), usize::MAX, usize::MAX, &mut |_, version| {
+                is_lost |= version.kv.in_memory().is_some_and(|kv| self.lost_key(kv).is_some());
+            });
+        }
+        is_lost
+            || operations(txn).any(|request| {
+                matches!(request, request_op::Request::RequestTxn(nested) if self.compares_lost(nested))
+            })
+    }
+
+    /// The key of an encoded `KeyValue` whose value is lost.
+    pub(super) fn lost_key(&self, kv: &Bytes) -> Option<Bytes> {
+        let kv = self.has_lost_values.then(|| KeyValue::decode(kv.clone()));
+        kv?.ok().filter(|kv| kv.value == self.lost_value).map(|kv| kv.key)
+    }
+}
+
+fn command(entry: &Entry) -> Result<Option<Command>, String> {
+    let Some(command) = raft::command(entry) else { return Ok(None) };
+    let known = Command::decode(command.clone()).ok().filter(|command| command.request.is_some());
+    known.map(Some).ok_or_else(|| {
+        format!("entry {} of the raft log needs a later version of kvorum", entry.index)
+    })
+}
+
+fn operations(txn: &TxnRequest) -> impl Iterator<Item = &request_op::Request> {
+    txn.success.iter().chain(&txn.failure).filter_map(|operation| operation.request.as_ref())
+}
+
+/// Describes what a command may change.
+fn changed_by(request: &Request) -> Vec<String> {
+    let lease = |id: &i64| format!("lease {id:016x} and its keys");
+    match request {
+        Request::Put(put) => vec![format!("key {}", quoted(&put.key))],
+        Request::DeleteRange(delete) => vec![deleted_by(delete)],
+        Request::Txn(txn) => changed_by_txn(txn),
+        Request::LeaseGrant(grant) => vec![lease(&grant.id)],
+        Request::LeaseRevoke(revoke) => vec![lease(&revoke.id)],
+        Request::LeaseExpire(expire) => expire.ids.iter().map(lease).collect(),
+        Request::Auth(_) => vec!["users, roles or whether authentication is enabled".to_owned()],
+        _ => Vec::new(),
+    }
+}
+
+fn changed_by_txn(txn: &TxnRequest) -> Vec<String> {
+    let changed = operations(txn).flat_map(|request| match request {
+        request_op::Request::RequestPut(put) => vec![format!("key {}", quoted(&put.key))],
+        request_op::Request::RequestDeleteRange(delete) => vec![deleted_by(delete)],
+        request_op::Request::RequestTxn(nested) => changed_by_txn(nested),
+        request_op::Request::RequestRange(_) => Vec::new(),
+    });
+    changed.collect()
+}
+
+fn deleted_by(DeleteRangeRequest { key, range_end, .. }: &DeleteRangeRequest) -> String {
+    match &range_end[..] {
+        [] => format!("key {}", quoted(key)),
+        [0] => format!("keys from {}", quoted(key)),
+        end => format!("keys from {} to before {}", quoted(key), quoted(end)),
+    }
+}
