@@ -18,6 +18,10 @@
 //! [`SAVE_STALL_MAX`], or when the pin keeps [too much](super::held). When the client disconnects,
 //! the pin is released.
 
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -31,9 +35,10 @@ use super::pins::{Pin, Pins};
 use crate::backup::encode::{self, Rest};
 use crate::backup::{Bucket, Digest};
 use crate::bolt::write::{Plan, WriteError, Writer};
+use crate::files;
 use crate::kv::ReadError;
 use crate::metrics::Metrics;
-use crate::mvcc::{RevisionWalk, read_records};
+use crate::mvcc::{Record, RevisionWalk, read_records};
 use crate::state::StateMachine;
 use crate::time_slice::TimeSlice;
 
@@ -77,6 +82,9 @@ pub enum SaveError {
     /// A version of a key cannot be read from this member's disk.
     #[error("kvorum: saving the snapshot was aborted: {0}")]
     Unreadable(#[from] ReadError),
+    /// The file of [`Save::write_file`] cannot be written.
+    #[error("{0}")]
+    File(String),
     /// The state holds data that the file format cannot represent.
     #[error("kvorum: the state does not fit into a snapshot file: {0}")]
     Write(#[from] WriteError),
@@ -134,8 +142,8 @@ impl Save {
         tokio::task::spawn_blocking(move || {
             let _slot = slot;
             let began = Instant::now();
-            let mut out = Out { blobs, runtime, digest: Digest::new(), left: 0 };
-            let made = self.make(&mut out);
+            let mut client = Client { blobs, runtime };
+            let made = self.make(&mut client);
             let (revision, took) = (self.revision(), began.elapsed());
             drop(self);
             metrics.disk_backend_snapshot_duration_seconds.observe(took.as_secs_f64());
@@ -150,7 +158,7 @@ impl Save {
                     );
                     // A client that takes nothing sees the end of the stream when it reads again.
                     if error != SaveError::Stalled {
-                        let _ = out.send(Err(error));
+                        let _ = client.send(Err(error));
                     }
                 }
             }
@@ -158,8 +166,32 @@ impl Save {
         receiver
     }
 
+    /// Creates the file `path`, which only its owner may read. It is complete or absent afterwards.
+    /// `replace` returns the record to write for each record, and sees each one twice. Blocks.
+    ///
+    /// # Errors
+    /// A value cannot be read, or the file cannot be written.
+    pub fn write_file(
+        mut self,
+        path: &Path,
+        replace: impl FnMut(Record) -> Record,
+    ) -> io::Result<()> {
+        let mut part = path.as_os_str().to_owned();
+        part.push(".part");
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&part)?;
+        let mut sink = ToFile { file, replace };
+        let written = self.make(&mut sink).map_err(io::Error::other).and_then(|_| {
+            sink.file.sync_all()?;
+            fs::rename(&part, path)?;
+            files::sync_parent(path)
+        });
+        // If it cannot be removed, a restore refuses it, because it has no checksum.
+        written.inspect_err(|_| drop(fs::remove_file(&part)))
+    }
+
     /// Does both passes. Returns the size of the database.
-    fn make(&mut self, out: &mut Out) -> Result<u64, SaveError> {
+    fn make(&mut self, sink: &mut dyn Sink) -> Result<u64, SaveError> {
+        let out = &mut Out { sink, digest: Digest::new(), left: 0 };
         let plan = self.pass(Writer::planning(), out)?;
         out.left = plan.file_bytes();
         self.pass(Writer::writing(plan), out)?;
@@ -167,7 +199,7 @@ impl Save {
         Ok(plan.file_bytes())
     }
 
-    fn pass(&mut self, mut writer: Writer, out: &mut Out) -> Result<Plan, SaveError> {
+    fn pass(&mut self, mut writer: Writer, out: &mut Out<'_>) -> Result<Plan, SaveError> {
         for bucket in Bucket::ALL {
             for (key, value) in self.rest.rows(bucket) {
                 writer.row(key, value)?;
@@ -184,7 +216,7 @@ impl Save {
         Ok(plan)
     }
 
-    fn keys(&mut self, writer: &mut Writer, out: &mut Out) -> Result<(), SaveError> {
+    fn keys(&mut self, writer: &mut Writer, out: &mut Out<'_>) -> Result<(), SaveError> {
         let (mut walk, mut slice) = (self.start.clone(), TimeSlice::begin());
         while !walk.is_done() {
             slice.yield_if_over();
@@ -203,13 +235,13 @@ impl Save {
             {
                 for record in read_records(found)? {
                     slice.yield_if_over();
-                    let (key, value) = encode::key_row(record);
+                    let (key, value) = encode::key_row(out.sink.replace(record));
                     writer.row(key, value)?;
                     out.take(writer)?;
                 }
             }
             // While nothing is sent, only this check detects that the client is gone.
-            if out.blobs.is_closed() {
+            if out.sink.is_gone() {
                 return Err(SaveError::Gone);
             }
         }
@@ -217,16 +249,43 @@ impl Save {
     }
 }
 
-/// Sends the file to the client.
-struct Out {
-    blobs: mpsc::Sender<Result<Blob, SaveError>>,
-    runtime: tokio::runtime::Handle,
+/// Takes the blobs of a file.
+trait Sink {
+    fn take(&mut self, blob: Blob) -> Result<(), SaveError>;
+
+    fn is_gone(&self) -> bool {
+        false
+    }
+
+    fn replace(&mut self, record: Record) -> Record {
+        record
+    }
+}
+
+struct ToFile<F> {
+    file: File,
+    replace: F,
+}
+
+impl<F: FnMut(Record) -> Record> Sink for ToFile<F> {
+    fn take(&mut self, blob: Blob) -> Result<(), SaveError> {
+        self.file.write_all(&blob.bytes).map_err(|error| SaveError::File(error.to_string()))
+    }
+
+    fn replace(&mut self, record: Record) -> Record {
+        (self.replace)(record)
+    }
+}
+
+/// Cuts the file into blobs, and adds its checksum.
+struct Out<'a> {
+    sink: &'a mut dyn Sink,
     digest: Digest,
     /// Number of bytes of the database not sent yet.
     left: u64,
 }
 
-impl Out {
+impl Out<'_> {
     /// Sends the writer's data in whole blobs.
     fn take(&mut self, writer: &mut Writer) -> Result<(), SaveError> {
         while let Some(bytes) = writer.take(BLOB_BYTES) {
@@ -246,15 +305,32 @@ impl Out {
     fn database(&mut self, bytes: Bytes) -> Result<(), SaveError> {
         self.digest.add(&bytes);
         self.left = self.left.saturating_sub(bytes.len() as u64);
-        self.send(Ok(Blob { bytes, remaining_bytes: self.left }))
+        self.sink.take(Blob { bytes, remaining_bytes: self.left })
     }
 
     /// Sends the SHA-256 at the end of the file.
     fn end(&mut self) -> Result<(), SaveError> {
         let bytes = std::mem::take(&mut self.digest).finish();
-        self.send(Ok(Blob { bytes: Bytes::copy_from_slice(&bytes), remaining_bytes: 0 }))
+        self.sink.take(Blob { bytes: Bytes::copy_from_slice(&bytes), remaining_bytes: 0 })
+    }
+}
+
+struct Client {
+    blobs: mpsc::Sender<Result<Blob, SaveError>>,
+    runtime: tokio::runtime::Handle,
+}
+
+impl Sink for Client {
+    fn take(&mut self, blob: Blob) -> Result<(), SaveError> {
+        self.send(Ok(blob))
     }
 
+    fn is_gone(&self) -> bool {
+        self.blobs.is_closed()
+    }
+}
+
+impl Client {
     /// Sends a blob; waits if the client is behind.
     fn send(&self, blob: Result<Blob, SaveError>) -> Result<(), SaveError> {
         let blob = match self.blobs.try_send(blob) {

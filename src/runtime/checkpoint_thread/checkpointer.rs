@@ -19,8 +19,7 @@ use crate::state::StateMachine;
 const DIRTY_AGE_MAX: Duration = Duration::from_secs(1);
 /// Changes of this size are written without waiting for that age.
 const DIRTY_BYTES_SOON: usize = 4 * 1024 * 1024;
-/// Entries of this size cause a snapshot before `--snapshot-count` does. A start reads the whole log
-/// into memory.
+/// Entries of this size cause a snapshot before `--snapshot-count` does. A start checks the whole log.
 const SNAPSHOT_BYTES: usize = 256 * 1024 * 1024;
 /// While there are changes, the apply thread checks this often whether a delta has become due
 /// because a disk is low on space.

@@ -4,18 +4,12 @@
 //! starts as usual, with its votes. In all other cases the state is written to a snapshot file. Nothing
 //! is overwritten, and no directory is created: an operator may have removed or replaced it on purpose.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
-
-use tokio::sync::Semaphore;
 
 use super::check::{Files, Loss};
 use crate::advice::re_add;
-use crate::files;
 use crate::log::OpenSegment;
 use crate::runtime::shared::Shared;
 use crate::snapshot::save::Save;
@@ -60,33 +54,10 @@ fn save_anywhere(files: &Files, shared: &Shared) -> io::Result<PathBuf> {
     for dir in dirs.chain(files.log_dir()).chain([std::env::temp_dir()]).filter(|dir| dir.is_dir())
     {
         let path = dir.join(&name);
-        match save_to(&path, shared) {
+        match Save::new(&shared.state, &shared.pins).write_file(&path, |record| record) {
             Ok(()) => return Ok(path),
             Err(error) => drop(first_error.get_or_insert(error)),
         }
     }
     Err(first_error.unwrap_or_else(|| io::ErrorKind::NotFound.into()))
-}
-
-fn save_to(path: &Path, shared: &Shared) -> io::Result<()> {
-    // The server's runtime may have ended.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-    let slot = Arc::new(Semaphore::new(1)).try_acquire_owned().map_err(io::Error::other)?;
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    let written = runtime.block_on(async {
-        let mut blobs =
-            Save::new(&shared.state, &shared.pins).begin(Arc::clone(&shared.metrics), slot);
-        // The checksum follows the last blob of the database.
-        let mut is_last = false;
-        while let Some(blob) = blobs.recv().await {
-            let blob = blob.map_err(io::Error::other)?;
-            file.write_all(&blob.bytes)?;
-            if std::mem::replace(&mut is_last, blob.remaining_bytes == 0) {
-                return file.sync_all().and_then(|()| files::sync_parent(path));
-            }
-        }
-        Err(io::ErrorKind::UnexpectedEof.into())
-    });
-    // If it cannot be removed, a restore refuses it, because it has no checksum.
-    written.inspect_err(|_| drop(fs::remove_file(path)))
 }

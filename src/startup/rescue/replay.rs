@@ -136,7 +136,10 @@ impl Candidate {
         for compare in compares.filter(|_| self.has_lost_values) {
             let range = KeyRange::from_wire(compare.key.clone(), compare.range_end.clone());
             store.scan(&range, store.revision(), usize::MAX, usize::MAX, &mut |_, version| {
-                is_lost |= version.kv.in_memory().is_some_and(|kv| self.lost_key(kv).is_some());
+                is_lost |= version
+                    .kv
+                    .in_memory()
+                    .is_some_and(|kv| lost_key(kv, &self.lost_value).is_some());
             });
         }
         is_lost
@@ -144,12 +147,11 @@ impl Candidate {
                 matches!(request, request_op::Request::RequestTxn(nested) if self.compares_lost(nested))
             })
     }
+}
 
-    /// The key of an encoded `KeyValue` whose value is lost.
-    pub(super) fn lost_key(&self, kv: &Bytes) -> Option<Bytes> {
-        let kv = self.has_lost_values.then(|| KeyValue::decode(kv.clone()));
-        kv?.ok().filter(|kv| kv.value == self.lost_value).map(|kv| kv.key)
-    }
+/// The key of an encoded `KeyValue` whose value is lost.
+pub(super) fn lost_key(kv: &Bytes, lost_value: &Bytes) -> Option<Bytes> {
+    KeyValue::decode(kv.clone()).ok().filter(|kv| kv.value == lost_value).map(|kv| kv.key)
 }
 
 fn command(entry: &Entry) -> Result<Option<Command>, String> {
