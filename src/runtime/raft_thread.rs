@@ -548,7 +548,7 @@ impl RaftThread {
             let member = format!("{:x}", self.parts.shared.identity.member_id);
             let leader = format!("{:x}", role.leader);
             if role.is_leader {
-                tracing::info!(member, term = role.term, "became leader");
+                tracing::info!(member, term = role.term, "{member} became leader at term {}", role.term);
             } else if role.leader == 0 {
                 let leader = format!("{:x}", before.leader);
                 tracing::warn!(
@@ -560,6 +560,10 @@ impl RaftThread {
                 );
             } else {
                 tracing::info!(member, term = role.term, leader, "following leader");
+            }
+            if role.leader != 0 {
+                // etcd's text, which scripts look for.
+                tracing::info!("raft.node: {member} elected leader {leader} at term {}", role.term);
             }
         }
     }
