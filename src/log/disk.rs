@@ -110,7 +110,7 @@ impl Log {
 
         let Found { bounds, spans, mut segments, repaired } = recover::read(&dir, run, reaches)?;
         for path in &listing.temporaries {
-            fs::remove_file(path).map_err(|e| LogError::io("remove", path, e))?;
+            super::spares::remove_unused(path);
         }
         guard::put(dir.path());
         dir.sync()?;

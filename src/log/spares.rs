@@ -79,7 +79,7 @@ impl Spares {
             if right_size && ready.len() < SPARES_MAX {
                 ready.push(path);
             } else {
-                fs::remove_file(&path).map_err(|e| LogError::io("remove", &path, e))?;
+                remove_unused(&path);
             }
         }
         let state = State { ready, retired, next_number, ..State::default() };
@@ -134,6 +134,14 @@ impl Drop for Spares {
             // A panic of the thread can be ignored: its only state is files.
             let _ = thread.join();
         }
+    }
+}
+
+/// Removes a file that the log does not need. The log also works if the file stays.
+pub(super) fn remove_unused(path: &Path) {
+    if let Err(error) = fs::remove_file(path) {
+        let path = path.display();
+        tracing::warn!(%error, %path, "raft log: cannot remove an unused file; remove it to free its space");
     }
 }
 
