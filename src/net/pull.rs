@@ -138,7 +138,7 @@ where
         match chunk.and_then(|chunk| chunk.part) {
             Some(Part::Begin(first)) if begin.is_none() => begin = Some(first),
             Some(Part::Data(data)) => {
-                if !has_room(received_snapshot.len() + data.len() as u64) {
+                if !has_room(received_snapshot.stored_bytes() + data.len() as u64) {
                     return Err(PullError::NoRoom);
                 }
                 received_snapshot =
