@@ -548,7 +548,12 @@ impl RaftThread {
             let member = format!("{:x}", self.parts.shared.identity.member_id);
             let leader = format!("{:x}", role.leader);
             if role.is_leader {
-                tracing::info!(member, term = role.term, "{member} became leader at term {}", role.term);
+                tracing::info!(
+                    member,
+                    term = role.term,
+                    "{member} became leader at term {}",
+                    role.term
+                );
             } else if role.leader == 0 {
                 let leader = format!("{:x}", before.leader);
                 tracing::warn!(

@@ -26,14 +26,10 @@ pub(in crate::storage) fn blocks(file: &File) -> impl Iterator<Item = (Block, bo
 }
 
 fn block_at(file: &File, offset: u64, len: u64) -> Option<Block> {
-    let mut start = [0; 4];
-    file.read_exact_at(&mut start, offset).ok()?;
-    let (stored_bytes, is_compressed) = block::measure(start);
-    let mut stored =
-        (offset + u64::from(stored_bytes) <= len).then(|| vec![0; stored_bytes as usize])?;
-    file.read_exact_at(&mut stored, offset).ok()?;
-    let content = block::decode(offset, &stored.into())?;
-    Some(Block { offset, stored_bytes, is_compressed, content })
+    let stored = block::read(file, offset, len).ok()??;
+    let (stored_bytes, is_compressed) =
+        (stored.len().try_into().ok()?, block::is_compressed(&stored));
+    Some(Block { offset, stored_bytes, is_compressed, content: block::decode(offset, &stored)? })
 }
 
 /// The first intact block after `from`. A checksum covers the offset of its block, so a copy of a block

@@ -44,7 +44,8 @@ pub(crate) fn versions(dir: &Path, visit: &mut dyn FnMut(Found)) -> Result<(), S
     let failed = |error| StorageError::io(dir, "open the version file", error);
     let open = |name| files::if_there(File::open(dir.join(name))).map_err(failed);
     let (data, index) = (open(FILE)?, open(INDEX)?);
-    let reader = open(FILE)?.map(|file| Arc::new(KvFile::new(file, &dir.join(FILE), None)));
+    let reader =
+        open(FILE)?.map(|file| Arc::new(KvFile::new(Arc::new(file), &dir.join(FILE), None)));
     let place = |record: &Record| reader.as_ref().map(|file| Place::new(file, record.location));
     let mut data = data.iter().flat_map(|file| records(file, false)).peekable();
     let mut index = index.iter().flat_map(|file| records(file, true)).peekable();
