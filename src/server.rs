@@ -204,7 +204,7 @@ impl Server {
         traces.keep();
         let engine = member.engine.clone();
         if config.feature_gates.enabled(Gate::InitialCorruptCheck)
-            && let Err(error) = member.check().await
+            && let Err(error) = peers.during_check(&engine, member.check()).await
         {
             member.stop.finish().await;
             return Err(error);
@@ -273,6 +273,7 @@ impl Server {
                 return Err(error);
             }
         };
+        peer_service::warn_if_unverified(&config, &engine);
         let Routers { all, grpc, http } = routers;
         let router = if http_only.is_empty() { all.clone() } else { grpc.router };
         let traffic = if http_only.is_empty() { "grpc+http" } else { "grpc" };
