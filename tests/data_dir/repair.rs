@@ -174,16 +174,18 @@ async fn a_damaged_checkpoint_is_fetched_from_a_peer() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_to_a_value_that_nobody_reads_is_found_and_repaired() {
     let mut cluster = Cluster::start().await;
-    // More than a start checks.
-    for number in 0..70 {
-        put(cluster.server(0), &format!("large {number}"), &"v".repeat(256 << 10)).await;
+    // More than a start checks, also after compression.
+    let noise = crate::common::rng::Rng::new(0).noise(1 << 20);
+    let value: String = noise.into_iter().map(|byte| char::from(byte >> 1)).collect();
+    for number in 0..65 {
+        put(cluster.server(0), &format!("large {number}"), &value).await;
     }
     cluster.server(0).engine().defragment().await.unwrap();
     cluster.stop(0).await;
     let data_dir = cluster.configs[0].data_dir.clone();
     let file = checkpoint(&data_dir).join("frozen");
     let mut content = fs::read(&file).unwrap();
-    *content.last_mut().unwrap() ^= 1;
+    content[500_000] ^= 1;
     fs::write(&file, content).unwrap();
 
     let fatal = match Server::start(cluster.configs[0].clone()).await {
