@@ -211,6 +211,10 @@ impl CheckpointThread {
     /// Removes the new checkpoint if it filled the disk. Other errors are fatal.
     fn give_up(&mut self, error: StorageError, needed_bytes: u64) -> Rewritten {
         if !error.is_full() {
+            // A repair would keep the incomplete checkpoint as a damaged one.
+            if matches!(error, StorageError::Read(_)) {
+                self.generations.discard();
+            }
             return Err(error);
         }
         self.generations.discard();
