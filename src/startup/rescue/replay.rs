@@ -18,7 +18,7 @@ use crate::pb::kvorumpb::command::Request;
 use crate::pb::mvccpb::KeyValue;
 use crate::raft;
 use crate::state::members::Members;
-use crate::state::{Effects, StateMachine};
+use crate::state::{Effects, StateMachine, level};
 
 /// A state that the snapshot file can have.
 pub(super) struct Candidate {
@@ -156,10 +156,9 @@ pub(super) fn lost_key(kv: &Bytes, lost_value: &Bytes) -> Option<Bytes> {
 
 fn command(entry: &Entry) -> Result<Option<Command>, String> {
     let Some(command) = raft::command(entry) else { return Ok(None) };
-    let known = Command::decode(command.clone()).ok().filter(|command| command.request.is_some());
-    known.map(Some).ok_or_else(|| {
-        format!("entry {} of the raft log needs a later version of kvorum", entry.index)
-    })
+    let unknown =
+        |_| format!("entry {} of the raft log needs a later version of kvorum", entry.index);
+    level::decode(command).map(Some).map_err(unknown)
 }
 
 fn operations(txn: &TxnRequest) -> impl Iterator<Item = &request_op::Request> {
