@@ -17,7 +17,6 @@ const GATEWAY_KEY: &str = "grpcgateway-accept";
 
 /// In the extensions of a request of this server's JSON gateway.
 #[derive(Clone, Copy)]
-#[cfg_attr(not(feature = "gateway"), expect(dead_code, reason = "only the gateway sets it"))]
 pub(super) struct WantsJson;
 
 /// An engine that acts for the client that sent the request.
