@@ -30,7 +30,7 @@ use crate::rig::{checkpoint, config, everything, files_below, put, soon};
 
 const MANIFEST: &str = "MANIFEST";
 /// All that were released.
-const FORMATS: &[&str] = &["format-1", "format-2"];
+const FORMATS: &[&str] = &["format-1", "format-2", "format-3"];
 
 fn released() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data_dir/released")
