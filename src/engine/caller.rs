@@ -146,7 +146,7 @@ impl Engine {
     /// Whether the data may be protected by authentication. A joining member does not know that yet.
     pub(crate) fn may_have_auth(&self) -> bool {
         let published = &self.parts.shared.published;
-        published.is_auth_enabled() || published.applied_term() == 0
+        published.applied_term() == 0 || published.is_joining() || published.is_auth_enabled()
     }
 }
 

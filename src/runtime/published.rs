@@ -45,6 +45,7 @@ pub struct Published {
     /// When leadership was last confirmed, by `boot_clock`.
     confirmed: Mutex<Option<Duration>>,
     learner: AtomicBool,
+    joining: AtomicBool,
     removed: RwLock<BTreeSet<u64>>,
     auth_enabled: AtomicBool,
 }
@@ -66,6 +67,7 @@ impl Published {
             confirmed: Mutex::default(),
             progress: watch::Sender::default(),
             learner: AtomicBool::new(false),
+            joining: AtomicBool::new(false),
             removed: RwLock::default(),
             auth_enabled: AtomicBool::new(false),
             size_bytes: AtomicU64::new(0),
@@ -124,6 +126,12 @@ impl Published {
         self.learner.load(Ordering::Relaxed)
     }
 
+    /// Whether this member has yet to apply the entry with its own name. Until then it may also lack
+    /// entries from before it was added.
+    pub fn is_joining(&self) -> bool {
+        self.joining.load(Ordering::Acquire)
+    }
+
     /// Whether the member with this ID was removed, as of the last applied entry. Called for every
     /// message from a peer, so it does not wait for the state's lock.
     pub fn is_removed(&self, id: u64) -> bool {
@@ -144,6 +152,8 @@ impl Published {
     /// Called by the apply thread, and by the server when it starts.
     pub fn set_members(&self, state: &StateMachine) {
         self.learner.store(state.is_learner(), Ordering::Relaxed);
+        let own = state.members().get(state.member_id());
+        self.joining.store(own.is_none_or(|own| own.name.is_empty()), Ordering::Release);
         *self.removed.write() = state.members().removed().into_iter().collect();
         self.members.send_modify(|changes| *changes += 1);
     }
