@@ -16,8 +16,8 @@ use crate::state::allowance::Allowance;
 use crate::state::answer::Answer;
 use crate::state::txn::RangeScan;
 
-/// Writes that return up to this many single keys are not measured, because that would slow down the
-/// usual transaction. `--max-request-bytes` limits the size of each key.
+/// Writes that return up to this many single keys are neither measured nor refused, because that would
+/// slow down the usual transaction. `--max-request-bytes` limits the size of each key.
 const SINGLE_KEYS_UNMEASURED: usize = 4;
 
 impl Engine {
@@ -45,8 +45,9 @@ impl Engine {
             ranges.len() <= SINGLE_KEYS_UNMEASURED
                 && ranges.iter().all(|one| one.range_end.is_empty())
         };
+        allowance.is_admitted = branches.iter().all(is_small);
         // A client that will be refused learns nothing about the data.
-        if branches.iter().all(is_small)
+        if allowance.is_admitted
             || self.parts.shared.state.read().authorize_command(identity, request).is_err()
         {
             return Ok(allowance);

@@ -86,7 +86,6 @@ impl Reservation {
     }
 
     /// Counts memory for a response that was admitted before.
-    #[cfg(feature = "gateway")]
     pub(crate) fn admitted(bytes: usize) -> Reservation {
         BUDGET.lock().reserved_bytes += bytes as u64;
         Reservation { bytes: bytes as u64 }

@@ -16,6 +16,8 @@ pub struct Allowance {
     is_json: bool,
     /// What was reserved before the request changed anything.
     reserved: Reservation,
+    /// Whether the response is known to be small enough, and is never refused.
+    pub(crate) is_admitted: bool,
     /// What the parts of the response have needed so far.
     needed_bytes: usize,
 }
@@ -47,7 +49,14 @@ impl Allowance {
     pub(super) fn take(&mut self, bytes: usize) -> Result<Option<Reservation>, TooLarge> {
         self.needed_bytes += bytes;
         let is_large = bytes > 0 && self.needed_bytes >= LARGE_BYTES;
-        is_large.then(|| self.reserved.take(bytes)).transpose()
+        let take = || {
+            if self.is_admitted {
+                Ok(Reservation::admitted(bytes))
+            } else {
+                self.reserved.take(bytes)
+            }
+        };
+        is_large.then(take).transpose()
     }
 
     /// Returns the bytes of the records, in the same order. Blocks if some are on disk.
