@@ -7,8 +7,7 @@
 //! 2. The raft log alone, if it was never truncated.
 //! 3. All versions in the checkpoint, also those that its damaged head does not count.
 //!
-//! An entry is applied only if it has the effect that it had in the member. So a snapshot never has a
-//! value that the cluster did not have.
+//! An entry is applied only if its effect does not depend on data that is lost.
 
 mod checkpoint;
 mod missing;
@@ -82,8 +81,8 @@ pub struct Rescued {
     pub revision: i64,
     /// The number of keys at that revision.
     pub keys: u64,
-    /// The number of members in the cluster. Others may have later writes.
-    pub members: usize,
+    /// Whether the member is known to be the only one. Others may have later writes.
+    pub is_alone: bool,
     /// Empty if the file has all data of the member.
     pub missing: Vec<Missing>,
 }
@@ -161,8 +160,9 @@ fn choose(
     if let Some(checkpoint) = checkpoint.filter(|checkpoint| !checkpoint.has_latest_head()) {
         candidates.push(checkpoint.load_all(head, lost_value)?);
     }
-    // Of equal ones, the first is chosen.
-    Ok(candidates.into_iter().rev().max_by_key(Candidate::revision))
+    // Leases and users do not raise the revision. Of equal candidates, the first is chosen.
+    let rank = |one: &Candidate| (one.revision(), one.is_complete(), one.state.applied().index);
+    Ok(candidates.into_iter().rev().max_by_key(rank))
 }
 
 /// A directory for temporary files that only its owner can read. Dropping it removes it.

@@ -165,6 +165,21 @@ async fn lost_values_and_writes_are_named() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_lease_in_the_checkpoint_is_kept_if_the_log_has_lost_it() {
+    let Some(stage) = Stage::new("rescue") else { return };
+    let mut node = stage.kvorum("data", &[]);
+    put(&node, "key", b"value".to_vec()).await;
+    let ttl = 0x0001_2345;
+    LeaseClient::new(node.channel()).lease_grant(LeaseGrantRequest { id: 7, ttl }).await.unwrap();
+    let mut maintenance = MaintenanceClient::new(node.channel());
+    maintenance.defragment(kvorum::pb::etcdserverpb::DefragmentRequest {}).await.unwrap();
+    assert!(node.started.terminate().success());
+    flip(&stage.path("data/member/wal"), "", &LeaseGrantRequest { id: 7, ttl }.encode_to_vec());
+    rescue(&stage.path("data"), None, &stage.path("saved")).unwrap();
+    assert_eq!(contents(&stage.path("saved")).1, [7]);
+}
+
 /// Whether the report says that this version may be absent.
 fn is_named(missing: &Missing, at: Revision) -> bool {
     match missing {

@@ -25,13 +25,11 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let wal_dir = Some(arguments.get("wal-dir")).filter(|dir| !dir.is_empty()).map(Path::new);
     let file = Path::new(file);
     let rescued = rescue::rescue(Path::new(data_dir), wal_dir, file).map_err(Failure::new)?;
-    let Rescued { revision, keys, members, missing } = rescued;
+    let Rescued { revision, keys, is_alone, missing } = rescued;
     let mut text =
         format!("Snapshot saved at {}: revision {revision}, {keys} keys\n", file.display());
-    if members > 1 {
-        text.push_str(&format!(
-            "The cluster has {members} members. The others may have later writes.\n"
-        ));
+    if !is_alone {
+        text.push_str("If the cluster has other members, they may have later writes.\n");
     }
     if missing.is_empty() {
         return Ok(text + "Nothing is missing.\n");

@@ -80,12 +80,17 @@ impl Checkpoint {
         let revision = self.last_revision()?;
         // A rewrite has removed the versions before the compact revision.
         let history = (head.is_none() && revision > 1).then_some(Missing::History(revision));
+        // A crash can leave a part of the last revision, unless the head counts it.
+        let may_be_partial = revision > head.as_ref().map_or(1, |head| head.revision);
         let compact_revision = if history.is_some() { revision } else { -1 };
         let head = head.unwrap_or(CheckpointHead { compact_revision, ..CheckpointHead::default() });
         let mut candidate = self.load(CheckpointHead { revision, ..head }, lost_value)?;
         candidate.doubt_tables();
         let cause = "the checkpoint's position in the raft log is lost".to_owned();
         candidate.missing.push(Missing::Writes { revision, cause, changed: Default::default() });
+        candidate
+            .missing
+            .extend(may_be_partial.then_some(Missing::Revisions { from: revision, to: revision }));
         candidate.missing.extend(history);
         Ok(candidate)
     }

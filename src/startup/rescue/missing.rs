@@ -71,7 +71,7 @@ impl fmt::Display for Missing {
             }
             Missing::Revisions { from, to } => write!(
                 f,
-                "changes of unknown keys in revisions {from} to {to}. These keys are absent or have an \
+                "possibly changes of unknown keys in revisions {from} to {to}. Such keys are absent or have an \
                  earlier value, also if they were deleted"
             ),
             Missing::History(revision) => write!(f, "the history before revision {revision}"),

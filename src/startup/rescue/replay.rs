@@ -92,9 +92,10 @@ impl Candidate {
     /// Returns why not all entries were applied.
     fn apply_all(&mut self, log: &Salvaged) -> Result<(), String> {
         let applied = self.state.applied();
+        let end_lost = || Err("the end of the raft log is lost".to_owned());
         if log.entries.get(&applied.index).is_some_and(|entry| entry.term != applied.term) {
-            // A snapshot from the leader has replaced this log.
-            return Ok(());
+            // A snapshot from the leader has replaced these entries, or a record that is lost has.
+            return if self.may_be_ahead && !log.lacks_end { Ok(()) } else { end_lost() };
         }
         for index in applied.index.saturating_add(1)..=log.last_index {
             let Some(entry) = log.entries.get(&index) else {
@@ -123,7 +124,7 @@ impl Candidate {
             }
         }
         if log.lacks_end || (log.last_index < applied.index && !self.may_be_ahead) {
-            return Err("the end of the raft log is lost".to_owned());
+            return end_lost();
         }
         Ok(())
     }

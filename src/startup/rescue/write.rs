@@ -25,7 +25,9 @@ pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, Rescue
     });
     written.map_err(failed("write", path))?;
     let state = state.read();
-    let (store, members) = (state.store(), state.members().records().len());
+    // Without the checkpoint's head, the first members of the cluster are unknown.
+    let (store, is_alone) =
+        (state.store(), state.member_id() != 0 && state.members().records().len() == 1);
     let (mut keys, mut missing) = (store.keys_total(), Vec::new());
     for (at, key) in lost {
         let is_current = store.get(&key, store.revision()).is_some_and(|now| now.revision == at);
@@ -33,5 +35,5 @@ pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, Rescue
         missing.push(Missing::Value { key, revision: at.main, is_current });
     }
     missing.extend(others);
-    Ok(Rescued { revision: store.revision(), keys, members, missing })
+    Ok(Rescued { revision: store.revision(), keys, is_alone, missing })
 }
