@@ -392,7 +392,7 @@ mod tests {
             | Error::Other(_) => (),
         }
     }
-    const VARIANTS: usize = 72;
+    const VARIANTS: usize = 73;
 
     #[test]
     fn every_error_has_etcds_code_and_text() {
