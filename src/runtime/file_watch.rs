@@ -21,6 +21,7 @@ use std::thread;
 use std::time::Duration;
 
 use self::check::{Files, Loss};
+pub use self::save::saved_in;
 use super::messages::RaftInput;
 use super::shared::Shared;
 use crate::log::OpenSegments;

@@ -76,6 +76,14 @@ pub enum OpenError {
          directory", .0.display()
     )]
     RestoreCutShort(PathBuf),
+    /// Restore the file that the member saved when it lost its files.
+    #[error(
+        "this member has lost its files, and has saved its data in {file}. Move that file out of the data \
+         directory and keep it. If the other members have a majority, {again}. Otherwise restore the file \
+         (`kvorum snapshot restore <file> --data-dir <empty directory>`)",
+        file = .0.display(), again = re_add(0)
+    )]
+    Saved(PathBuf),
     /// Put files back.
     #[error(
         "{problem}; put the missing files back. If they are lost and the other members have a majority, {}. \

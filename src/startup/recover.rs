@@ -59,6 +59,7 @@ use crate::backup::marker;
 use crate::log::{self, HardState, Identity, Log, LogError, LogStore, Mark, Recovered};
 use crate::pb::kvorumpb::MembersResponse;
 use crate::raft::{APPLIED_BYTES_MAX_ALONE, Configuration, Start};
+use crate::runtime::file_watch;
 use crate::snapshot::records;
 use crate::state::StateMachine;
 use crate::storage::{DiskGenerations, Generations, Storage};
@@ -241,6 +242,7 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
             let claim = claim.ok_or_else(|| OpenError::InUse(data_dir.clone()))?;
             adopt(&claim, wal_dir.as_deref(), *fsync, bootstrap.force_new_cluster)?;
             let opened = if DiskGenerations::is_new(&disk.member_dir)? {
+                refuse_if_saved(data_dir, &disk.member_dir)?;
                 disk.begin(wal_dir.is_some(), bootstrap)
             } else {
                 disk.recover(bootstrap)
@@ -258,6 +260,14 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
             marker::put(&disk.member_dir);
             Ok(recovery)
         }
+    }
+}
+
+/// Keeps a member that has lost all its files from starting again without data.
+fn refuse_if_saved(data_dir: &Path, member_dir: &Path) -> Result<(), OpenError> {
+    match file_watch::saved_in(data_dir) {
+        Some(file) if DiskGenerations::any(member_dir)?.is_none() => Err(OpenError::Saved(file)),
+        _ => Ok(()),
     }
 }
 

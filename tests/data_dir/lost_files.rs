@@ -97,6 +97,7 @@ async fn survives(used: PathBuf, name: &str, harm: Harm, stops: bool) {
         "sealed segment" => segments(&data_dir).remove(0),
         "last segment" => segments(&data_dir).remove(1),
         "data directory" => data_dir.clone(),
+        "member" => data_dir.join(name),
         "checkpoint" => checkpoint(&data_dir),
         "wal" | "CURRENT" => data_dir.join("member").join(name),
         _ => checkpoint(&data_dir).join(name),
@@ -121,6 +122,10 @@ async fn survives(used: PathBuf, name: &str, harm: Harm, stops: bool) {
     if name.ends_with("segment") && harm == Harm::Removed {
         assert!(error.contains("start the member again"), "{what}: {error}");
     } else {
+        if name == "member" {
+            let refused = Server::start(config.clone()).await.map(drop).unwrap_err().to_string();
+            assert!(refused.contains("has saved its data in"), "{refused}");
+        }
         let file = error.split("snapshot file ").nth(1).and_then(|rest| rest.split(". ").next());
         config.data_dir = dir.path().join("restored");
         let restored = Restore {
@@ -153,7 +158,7 @@ async fn a_member_that_loses_a_file_stops_and_saves_what_it_has_acknowledged() {
         }
     };
     add(&["sealed segment", "last segment", "CURRENT", "db", "frozen", "conf"], Harm::Removed);
-    add(&["wal", "checkpoint", "data directory"], Harm::Removed);
+    add(&["wal", "checkpoint", "member", "data directory"], Harm::Removed);
     add(&["last segment", "CURRENT", "frozen", "synced"], Harm::Replaced);
     add(&["sealed segment", "last segment", "db"], Harm::Truncated);
     cases.join_all().await;

@@ -14,6 +14,18 @@ use crate::log::OpenSegment;
 use crate::runtime::shared::Shared;
 use crate::snapshot::save::Save;
 
+/// The name of a snapshot file begins with this. The member's ID follows, and then `INFIX`.
+const PREFIX: &str = "kvorum-";
+const INFIX: &str = "-revision-";
+
+/// A snapshot file that a member has saved in this directory, if there is one.
+pub fn saved_in(dir: &Path) -> Option<PathBuf> {
+    crate::files::entries(dir).ok()?.into_iter().find(|path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.starts_with(PREFIX) && name.contains(INFIX) && name.ends_with(".db")
+    })
+}
+
 /// Returns the sentences that say what was saved, and what the operator does next. Blocks.
 pub(super) fn save(files: &Files, losses: &[Loss], shared: &Shared) -> String {
     let segments = files.segments.lock().clone();
@@ -46,7 +58,7 @@ pub(super) fn save(files: &Files, losses: &[Loss], shared: &Shared) -> String {
 fn save_anywhere(files: &Files, shared: &Shared) -> io::Result<PathBuf> {
     let revision = shared.state.read().store().revision();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let name = format!("kvorum-{:x}-revision-{revision}-at-{now}.db", shared.identity.member_id);
+    let name = format!("{PREFIX}{:x}{INFIX}{revision}-at-{now}.db", shared.identity.member_id);
     let member_dir = std::path::absolute(&files.member_dir)?;
     // The data directory, and the one above it.
     let dirs = member_dir.ancestors().skip(1).take(2).map(Path::to_owned);
