@@ -30,7 +30,7 @@ pub enum FileError {
         error: io::Error,
     },
     /// The path is a directory or a device.
-    #[error("{} is not a regular file: give a snapshot file or a data directory", .0.display())]
+    #[error("{} is not a regular file: give a snapshot file, or a data directory that has `member`", .0.display())]
     NoFile(PathBuf),
     /// The file was copied from a kvorum data directory.
     #[error(

@@ -316,7 +316,7 @@ impl Damage {
             let start = self.log.start.index;
             return Err(OpenError::Restore(format!(
                 "{}. This member has no peers to get the state from, and its raft log has only the \
-                 entries {} to {}: older keys and leases in {} are lost",
+                 entries {} to {}: older keys and leases in {} may be lost",
                 self.what,
                 start + 1,
                 self.log.last_index(),

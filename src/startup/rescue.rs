@@ -41,8 +41,11 @@ pub enum RescueError {
     )]
     NoData(PathBuf),
     /// The file could be a backup.
-    #[error("{} exists: give the name of a new file", .0.display())]
+    #[error("{} exists: give the data directory, and then the name of a new file", .0.display())]
     Exists(PathBuf),
+    /// `--wal-dir` may be mistyped.
+    #[error("--wal-dir {} is not a directory: correct it, or leave it out if the raft log is lost", .0.display())]
+    NoLogDirectory(PathBuf),
     /// A server runs.
     #[error(
         "{} is in use by a server: stop it first, or run `kvorum snapshot save`", .0.display()
@@ -104,6 +107,10 @@ pub fn member_dir(path: &Path) -> Option<PathBuf> {
 /// # Errors
 /// [`RescueError`]. No file is created then.
 pub fn rescue(path: &Path, wal_dir: Option<&Path>, file: &Path) -> Result<Rescued, RescueError> {
+    fs::metadata(path).map_err(failed("read", path))?;
+    if let Some(dir) = wal_dir.filter(|dir| !dir.is_dir()) {
+        return Err(RescueError::NoLogDirectory(dir.to_owned()));
+    }
     if file.symlink_metadata().is_ok() {
         return Err(RescueError::Exists(file.to_owned()));
     }

@@ -49,7 +49,7 @@ pub enum RestoreError {
     /// The data directory is not empty.
     #[error(
         "data-dir {0:?} not empty or could not be read: use a directory that does not exist yet, \
-         or remove its content"
+         or move its content to another directory"
     )]
     DataDir(PathBuf),
     /// The log directory already exists.

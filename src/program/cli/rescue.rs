@@ -76,8 +76,7 @@ impl Source {
             }
             [Missing::Log { .. }] => {
                 return Err(Failure::new(format!(
-                    "{lacks}\nIf the member has a --wal-dir, run {command} with that flag. If the raft log \
-                     is lost, add --skip-hash-check"
+                    "{lacks}\nIf the raft log is lost, add --skip-hash-check"
                 )));
             }
             _ => return Err(Failure::new(format!("{lacks}\nRun {command} to save the rest"))),

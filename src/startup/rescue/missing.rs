@@ -85,7 +85,8 @@ impl fmt::Display for Missing {
             Missing::Log { dir, revision } => write!(
                 f,
                 "all writes after revision {revision}, if there were any, because {} has no raft log. \
-                 These are usually the writes of the member's last second",
+                 These are usually the writes of the member's last second. If the member has a --wal-dir, give \
+                 it to `kvorum snapshot rescue`",
                 dir.display()
             ),
             Missing::Writes { revision, cause, changed } => {
