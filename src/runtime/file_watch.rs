@@ -1,7 +1,7 @@
 //! Stops a member whose files another program removes, replaces or truncates.
 //!
 //! Writes to an open file succeed even if it has lost its name, so the member would go on acknowledging
-//! writes that the next start does not find. A thread therefore checks the files every [`INTERVAL`], and
+//! writes that the next start does not find. A thread therefore checks the files every `INTERVAL`, and
 //! once more when the member stops. After a loss it does this:
 //!
 //! ```text

@@ -4,7 +4,7 @@
 //! member/snap/incoming-7.image      being received, or waiting for the sender to resume
 //! ```
 //!
-//! The file consists of [blocks](crate::kv::block) like those of the version file. So it takes about as
+//! The file consists of blocks (`kv::block`) like those of the version file. So it takes about as
 //! much space as the checkpoint that is made from it.
 //!
 //! Data is only appended to a received snapshot, and the file is deleted when the received snapshot
