@@ -168,7 +168,8 @@ impl Engine {
                 decided_at: 0,
             }
         };
-        self.commit(None, Request::ClusterVersionSet(unchanged)).await.map(drop)
+        // As in etcd, the trace of the client has one proposal.
+        self.commit_in(None, None, Request::ClusterVersionSet(unchanged)).await.map(drop)
     }
 
     /// Keeps the cluster version up to date and equal on all members while this member is the leader.
