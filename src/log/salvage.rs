@@ -1,7 +1,7 @@
 //! Reads the intact entries of a log that may be damaged. Changes nothing.
 //!
-//! Each record has its own checksums, so the records after a damaged one can be found. The rule that
-//! tells a torn write from damage is that of [`super::recover`].
+//! Each record has its own checksums, so the records after a damaged one can be found. Unlike
+//! [`super::recover`], this module also reports a last write that may only be torn.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -116,6 +116,9 @@ impl Salvaged {
             }
             at += RECORD_HEADER_BYTES as usize + header.payload_bytes as usize;
         }
+        // Zeros follow the last record. Anything else may have been acknowledged before it was damaged.
+        let end = invalid_at.and_then(|at| bytes.get(at as usize..)).unwrap_or_default();
+        self.lacks_end |= end.iter().take(RECORD_HEADER_BYTES as usize).any(|byte| *byte != 0);
         false
     }
 
