@@ -73,7 +73,9 @@ pub(super) fn parse_with(
         args.into_iter().zip(1..).map(|(arg, number)| arg.into_string().map_err(|_| number));
     let texts = match texts.collect::<Result<Vec<_>, usize>>() {
         Ok(texts) => texts,
-        Err(number) => return usage_error(&[format!("argument {number} is not UTF-8")]),
+        Err(number) => {
+            return usage_error(&[format!("argument {number} is not UTF-8: convert it to UTF-8")]);
+        }
     };
     if let Some(command @ ("gateway" | "grpc-proxy")) = texts.first().map(String::as_str) {
         return Outcome::Fail {

@@ -33,19 +33,18 @@ impl Engine {
         request: &Request,
     ) -> Result<Allowance, Error> {
         let mut allowance = self.allowance();
+        let deleted;
         // Which branch of a transaction runs is known only when it is applied.
-        let branches = match request {
+        let branches: [&[RequestOp]; 2] = match request {
             Request::DeleteRange(delete) if delete.prev_kv => {
-                [vec![range(&delete.key, &delete.range_end)], Vec::new()]
+                let request = Some(request_op::Request::RequestDeleteRange(delete.clone()));
+                deleted = [RequestOp { request }];
+                [&deleted, &[]]
             }
-            Request::Txn(txn) => [returned(&txn.success), returned(&txn.failure)],
+            Request::Txn(txn) => [&txn.success, &txn.failure],
             _ => return Ok(allowance),
         };
-        let is_small = |ranges: &Vec<RangeRequest>| {
-            ranges.len() <= SINGLE_KEYS_UNMEASURED
-                && ranges.iter().all(|one| one.range_end.is_empty())
-        };
-        allowance.is_admitted = branches.iter().all(is_small);
+        allowance.is_admitted = branches.into_iter().all(is_small);
         // A client that will be refused learns nothing about the data.
         if allowance.is_admitted
             || self.parts.shared.state.read().authorize_command(identity, request).is_err()
@@ -53,7 +52,9 @@ impl Engine {
             return Ok(allowance);
         }
         let mut largest = 0;
-        for ranges in branches {
+        for operations in branches {
+            let mut ranges = Vec::new();
+            each_returned(operations, &mut |range| ranges.push(range.clone()));
             let mut bytes = 0;
             for range in ranges {
                 bytes += Box::pin(self.measure(range, &allowance)).await;
@@ -96,25 +97,31 @@ fn range(key: &Bytes, range_end: &Bytes) -> RangeRequest {
     RangeRequest { key: key.clone(), range_end: range_end.clone(), ..RangeRequest::default() }
 }
 
-/// The ranges whose records these operations return, with both branches of nested transactions.
-fn returned(operations: &[RequestOp]) -> Vec<RangeRequest> {
-    let mut ranges = Vec::new();
+fn is_small(operations: &[RequestOp]) -> bool {
+    let (mut count, mut has_interval) = (0, false);
+    each_returned(operations, &mut |range| {
+        count += 1;
+        has_interval |= !range.range_end.is_empty();
+    });
+    count <= SINGLE_KEYS_UNMEASURED && !has_interval
+}
+
+/// Visits the ranges whose records these operations return, in both branches of nested transactions.
+fn each_returned(operations: &[RequestOp], visit: &mut impl FnMut(&RangeRequest)) {
     for request in operations.iter().filter_map(|operation| operation.request.as_ref()) {
         match request {
-            request_op::Request::RequestRange(read) if !read.count_only => {
-                ranges.push(read.clone())
-            }
+            request_op::Request::RequestRange(read) if !read.count_only => visit(read),
             request_op::Request::RequestPut(put) if put.prev_kv => {
-                ranges.push(range(&put.key, &Bytes::new()));
+                visit(&range(&put.key, &Bytes::new()));
             }
             request_op::Request::RequestDeleteRange(delete) if delete.prev_kv => {
-                ranges.push(range(&delete.key, &delete.range_end));
+                visit(&range(&delete.key, &delete.range_end));
             }
             request_op::Request::RequestTxn(txn) => {
-                ranges.extend(returned(&txn.success).into_iter().chain(returned(&txn.failure)));
+                each_returned(&txn.success, visit);
+                each_returned(&txn.failure, visit);
             }
             _ => {}
         }
     }
-    ranges
 }

@@ -205,7 +205,9 @@ pub(crate) fn parse(
         }
         let text = |argument: OsString| {
             // The argument is not shown, because it may be a password.
-            argument.into_string().map_err(|_| Failure::usage("a flag or its value is not UTF-8"))
+            argument.into_string().map_err(|_| {
+                Failure::usage("a flag or its value is not UTF-8: convert it to UTF-8")
+            })
         };
         let argument = text(argument)?;
         let (name, value) = name_and_value(&argument);
