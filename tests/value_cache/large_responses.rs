@@ -144,8 +144,9 @@ async fn a_response_needs_its_size_and_is_refused_if_that_is_not_free() {
     let revision = deleted.header.unwrap().revision;
     assert_deletes(&mut watch(server.channel(), VALUES, revision).await, FITTING).await;
     let grown = status_bytes(&server, "VmHWM") - before;
-    // A debug build also loads several MiB of its code.
-    assert!(grown < FITTING * VALUE_BYTES * 13 / 10, "the server has grown by {grown} bytes");
+    // The allocator keeps 10 to 20 MiB of freed buffers, depending on which threads ran. A second copy
+    // of the response would exceed the limit.
+    assert!(grown < FREE_BYTES, "the server has grown by {grown} bytes");
 
     // Only the watcher whose events do not fit is cancelled.
     let _unread = unread(&server, RangeRequest { revision: revision - 1, ..first(FITTING) }).await;
