@@ -22,27 +22,30 @@ use crate::program::cli::table::{human_bytes, table};
 
 /// The flag of commands that can ask all members.
 pub(super) const CLUSTER: Flag =
-    switch("cluster", "Use the endpoints of all members instead of --endpoints");
+    switch("cluster", "Run on every member; --endpoints is only used to find them");
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         words: "endpoint hashkv",
         arguments: "",
-        help: "Prints the KV history hash for each endpoint in --endpoints",
-        flags: &[CLUSTER, string("rev", "0", "Maximum revision to hash; 0 means the latest")],
+        help: "Prints a checksum of the keys and revisions on each server",
+        flags: &[
+            CLUSTER,
+            string("rev", "0", "Leave out changes after this revision; 0 leaves out none"),
+        ],
         run: hashkv,
     },
     Command {
         words: "endpoint health",
         arguments: "",
-        help: "Checks the healthiness of endpoints specified in `--endpoints` flag",
+        help: "Tests that each server answers a read and has no alarm",
         flags: &[CLUSTER],
         run: health,
     },
     Command {
         words: "endpoint status",
         arguments: "",
-        help: "Prints out the status of endpoints specified in `--endpoints` flag",
+        help: "Shows version, database size and raft state of each server",
         flags: &[CLUSTER],
         run: status,
     },

@@ -29,64 +29,68 @@ const DELETE_PAUSE: Duration = Duration::from_secs(2);
 const NO_END: Bytes = Bytes::from_static(b"\0");
 
 pub(super) const GET_FLAGS: &[Flag] = &[
-    string("consistency", "l", "Linearizable (l) or serializable (s) read"),
-    string("order", "", "Order of the results: ASCEND (default) or DESCEND"),
-    string("sort-by", "", "Sort by CREATE, KEY, MODIFY, VALUE or VERSION"),
-    string("limit", "0", "Maximum number of results; 0 means no limit"),
-    switch("prefix", "Get the keys that begin with the key"),
-    switch("from-key", "Get the keys that are greater than or equal to the key"),
-    string("rev", "0", "Revision to read; 0 means the latest"),
-    switch("keys-only", "Get only the keys"),
-    switch("count-only", "Get only the number of keys; needs -w fields"),
-    switch("print-value-only", "Print only the values; needs -w simple"),
-    string("min-create-rev", "0", "Minimum create revision"),
-    string("max-create-rev", "0", "Maximum create revision"),
-    string("min-mod-rev", "0", "Minimum modification revision"),
-    string("max-mod-rev", "0", "Maximum modification revision"),
-    switch("stream", "Use the RangeStream method"),
+    string(
+        "consistency",
+        "l",
+        "l reads the latest state; s reads the member's copy, which may be older",
+    ),
+    string("order", "", "Direction of the sort: ASCEND, or DESCEND for the largest first"),
+    string("sort-by", "", "Field that decides the order: KEY, VALUE, VERSION, CREATE or MODIFY"),
+    string("limit", "0", "Return at most this many keys; 0 means all"),
+    switch("prefix", "Read all keys that begin with <key>"),
+    switch("from-key", "Read <key> and all keys that sort after it"),
+    string("rev", "0", "Read the state at this revision; 0 means the latest"),
+    switch("keys-only", "Leave out the values"),
+    switch("count-only", "Print how many keys match; needs -w fields"),
+    switch("print-value-only", "Leave out the keys; needs -w simple"),
+    string("min-create-rev", "0", "Skip keys created before this revision"),
+    string("max-create-rev", "0", "Skip keys created after this revision; 0 skips none"),
+    string("min-mod-rev", "0", "Skip keys last changed before this revision"),
+    string("max-mod-rev", "0", "Skip keys last changed after this revision; 0 skips none"),
+    switch("stream", "Receive the result in several messages"),
 ];
 
 pub(super) const PUT_FLAGS: &[Flag] = &[
-    string("lease", "0", "ID of the lease to attach to the key, in hexadecimal"),
+    string("lease", "0", "Delete the key when the lease with this hexadecimal ID ends"),
     switch("prev-kv", "Print the previous value"),
-    switch("ignore-value", "Keep the current value"),
-    switch("ignore-lease", "Keep the current lease"),
+    switch("ignore-value", "Leave the value as it is; the key must exist"),
+    switch("ignore-lease", "Leave the lease as it is; the key must exist"),
 ];
 
 pub(super) const DEL_FLAGS: &[Flag] = &[
-    switch("prefix", "Delete the keys that begin with the key"),
-    switch("prev-kv", "Print the deleted keys and values"),
-    switch("from-key", "Delete the keys that are greater than or equal to the key"),
-    switch("range", "Delete the range of keys without a delay"),
+    switch("prefix", "Remove all keys that begin with <key>"),
+    switch("prev-kv", "Also print what was deleted"),
+    switch("from-key", "Remove <key> and all keys that sort after it"),
+    switch("range", "Confirm that [range_end] is meant, and skip the pause of 2 seconds"),
 ];
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         words: "get",
         arguments: "[options] <key> [range_end]",
-        help: "Gets the key or a range of keys",
+        help: "Prints keys with their values",
         flags: GET_FLAGS,
         run: get,
     },
     Command {
         words: "put",
         arguments: "[options] <key> <value> (<value> can also be given from stdin)",
-        help: "Puts the given key into the store",
+        help: "Sets the value of a key",
         flags: PUT_FLAGS,
         run: put,
     },
     Command {
         words: "del",
         arguments: "[options] <key> [range_end]",
-        help: "Removes the specified key or range of keys [key, range_end)",
+        help: "Deletes keys and prints how many there were",
         flags: DEL_FLAGS,
         run: del,
     },
     Command {
         words: "compaction",
         arguments: "[options] <revision>",
-        help: "Compacts the event history in etcd",
-        flags: &[switch("physical", "Wait until the old revisions are removed from the disk")],
+        help: "Discards old values, so that earlier revisions cannot be read",
+        flags: &[switch("physical", "Answer only when the server has finished the compaction")],
         run: compaction,
     },
 ];

@@ -35,14 +35,14 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         words: "elect",
         arguments: "<election-name> [proposal]",
-        help: "Observes and participates in leader election",
-        flags: &[switch("listen", "Observe the election; -l for short")],
+        help: "Waits to become the leader of an election, or prints its leaders",
+        flags: &[switch("listen", "Print each new leader and do not take part; -l for short")],
         run: elect,
     },
     Command {
         words: "lock",
         arguments: "<lockname> [exec-command arg1 arg2 ...]",
-        help: "Acquires a named lock",
+        help: "Waits for a lock, and holds it while a program runs or until interrupted",
         flags: &[string("ttl", "10", "Seconds until the lock is released if this process dies")],
         run: lock,
     },

@@ -16,7 +16,8 @@ use super::{Call, Command, Failure, Flag, bad_arguments, fields};
 use crate::program::cli::arguments::{string, switch};
 use crate::program::cli::table::table;
 
-const PEER_URLS: Flag = string("peer-urls", "", "Peer URLs of the member, separated by commas");
+const PEER_URLS: Flag =
+    string("peer-urls", "", "Where the other members reach it: URLs, separated by commas");
 
 const NO_ID: &str = "member ID is not provided";
 
@@ -24,35 +25,39 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         words: "member add",
         arguments: "<memberName> [options]",
-        help: "Adds a member into the cluster",
+        help: "Registers a new member and prints the settings to start it with",
         flags: &[PEER_URLS, switch("learner", "Add it as a learner, which does not vote")],
         run: add,
     },
     Command {
         words: "member list",
         arguments: "",
-        help: "Lists all members in the cluster",
-        flags: &[string("consistency", "l", "Linearizable (l) or serializable (s) read")],
+        help: "Prints the ID, name and URLs of each member",
+        flags: &[string(
+            "consistency",
+            "l",
+            "l reads the latest state; s reads the member's copy, which may be older",
+        )],
         run: list,
     },
     Command {
         words: "member promote",
         arguments: "<memberID>",
-        help: "Promotes a non-voting member in the cluster",
+        help: "Lets a learner vote",
         flags: &[],
         run: promote,
     },
     Command {
         words: "member remove",
         arguments: "<memberID>",
-        help: "Removes a member from the cluster",
+        help: "Ends the membership of a server permanently",
         flags: &[],
         run: remove,
     },
     Command {
         words: "member update",
         arguments: "<memberID> [options]",
-        help: "Updates a member in the cluster",
+        help: "Replaces the peer URLs of a member",
         flags: &[PEER_URLS],
         run: update,
     },

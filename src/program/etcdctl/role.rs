@@ -29,44 +29,50 @@ const GRANT_NEEDS: &str =
     "role grant command requires role name, permission type, and key [endkey] as its argument";
 
 const RANGE: &[Flag] = &[
-    switch("prefix", "The permission is for the keys that begin with the key"),
-    switch("from-key", "The permission is for the keys that are greater than or equal to the key"),
+    switch("prefix", "Cover all keys that begin with <key>"),
+    switch("from-key", "Cover <key> and all keys that sort after it"),
 ];
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         words: "role add",
         arguments: "<role name>",
-        help: "Adds a new role",
+        help: "Creates a role, which has no permissions at first",
         flags: &[],
         run: add,
     },
     Command {
         words: "role delete",
         arguments: "<role name>",
-        help: "Deletes a role",
+        help: "Removes a role, also from the users who have it",
         flags: &[],
         run: delete,
     },
     Command {
         words: "role get",
         arguments: "<role name>",
-        help: "Gets detailed information of a role",
+        help: "Prints the keys that a role may read and write",
         flags: &[],
         run: get,
     },
     Command {
         words: "role grant-permission",
         arguments: "[options] <role name> <permission type> <key> [endkey]",
-        help: "Grants a key to a role",
+        help: "Allows a role to read or write a key or range",
         flags: RANGE,
         run: grant_permission,
     },
-    Command { words: "role list", arguments: "", help: "Lists all roles", flags: &[], run: list },
+    Command {
+        words: "role list",
+        arguments: "",
+        help: "Prints the name of each role",
+        flags: &[],
+        run: list,
+    },
     Command {
         words: "role revoke-permission",
         arguments: "<role name> <key> [endkey]",
-        help: "Revokes a key from a role",
+        help: "Removes the permission that a role has for a key or range",
         flags: RANGE,
         run: revoke_permission,
     },

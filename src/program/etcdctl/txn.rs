@@ -22,7 +22,7 @@ use crate::program::cli::arguments::switch;
 pub(super) const COMMANDS: &[Command] = &[Command {
     words: "txn",
     arguments: "[options]",
-    help: "Txn processes all the requests in one transaction",
+    help: "Reads conditions and requests from standard input, and runs them atomically",
     flags: &[switch("interactive", "Print what to enter next; -i for short")],
     run: txn,
 }];

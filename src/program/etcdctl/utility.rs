@@ -10,7 +10,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         words: "version",
         arguments: "",
-        help: "Prints the version of etcdctl",
+        help: "Shows which etcd release this client is compatible with",
         flags: &[],
         run: version,
     },

@@ -42,7 +42,7 @@ const BAD_NUMBER: &str = "bad number of arguments";
 const FLAGS: &[Flag] = &[
     switch("interactive", "Read watches from standard input; -i for short"),
     switch("prefix", "Watch the keys that begin with the key"),
-    string("rev", "0", "Revision at which to start; 0 means now"),
+    string("rev", "0", "Print past changes too, from this revision on; 0 means only new ones"),
     switch("prev-kv", "Print the previous value too"),
     switch("progress-notify", "Print the revision from time to time if there is no event"),
 ];
@@ -50,7 +50,7 @@ const FLAGS: &[Flag] = &[
 pub(super) const COMMANDS: &[Command] = &[Command {
     words: "watch",
     arguments: "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
-    help: "Watches events stream on keys or prefixes",
+    help: "Prints each change of a key or range when it happens",
     flags: FLAGS,
     run: watch,
 }];
