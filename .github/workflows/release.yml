@@ -1,71 +1,35 @@
 # Publishes a release for each tag such as v0.1.0: the files of `just release` for each system, and a
-# container image for two architectures.
+# container image for two architectures. Started by hand, it builds and tests the files, and keeps them
+# as artifacts of the run.
 name: release
 
 on:
   push:
     tags: ["v*"]
+  workflow_dispatch:
 
 permissions:
   contents: read
 
-env:
-  # The same version for all systems, so that everybody can build the same bytes.
-  RUST_VERSION: "1.95.0"
-
 jobs:
-  build:
-    name: ${{ matrix.target }}
-    runs-on: ${{ matrix.runner }}
-    timeout-minutes: 60
-    strategy:
-      matrix:
-        include:
-          - { runner: ubuntu-24.04, target: x86_64-unknown-linux-musl }
-          - { runner: ubuntu-24.04-arm, target: aarch64-unknown-linux-musl }
-          - { runner: macos-15-intel, target: x86_64-apple-darwin }
-          - { runner: macos-15, target: aarch64-apple-darwin }
-    env:
-      TARGET: ${{ matrix.target }}
+  version:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
       - name: Compare the tag with the version
-        run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - uses: actions/setup-go@v5
-        if: runner.os == 'Linux'
-        with:
-          go-version: "1.25"
-          cache: false
-      - name: Install tools
-        run: |
-          rustup toolchain install "$RUST_VERSION" --profile minimal --target "$TARGET"
-          rustup default "$RUST_VERSION"
-          if [ "$RUNNER_OS" = Linux ]; then
-            sudo apt-get update
-            sudo apt-get install --yes musl-tools debootstrap debian-archive-keyring rpm
-          fi
-      # The raft crate needs protoc 3, and brings it for all other systems.
-      - name: Install protoc
-        if: matrix.target == 'aarch64-apple-darwin'
-        working-directory: ${{ runner.temp }}
-        run: |
-          curl --fail --location --output protoc.zip \
-            https://github.com/protocolbuffers/protobuf/releases/download/v21.12/protoc-21.12-osx-aarch_64.zip
-          unzip protoc.zip -d protoc
-          echo "PROTOC=$PWD/protoc/bin/protoc" >>"$GITHUB_ENV"
-      - run: packaging/release.sh "$TARGET"
-      - name: Test
-        if: runner.os == 'Linux'
-        run: sudo packaging/test.sh
-      - name: Test the crate
-        run: cargo publish --dry-run --locked --package kvorum
-      - uses: actions/upload-artifact@v4
-        with:
-          name: ${{ matrix.target }}
-          path: target/release-artifacts/
-          if-no-files-found: error
+        if: github.ref_type == 'tag'
+        run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+
+  build:
+    needs: version
+    uses: ./.github/workflows/build.yml
 
   publish:
+    # A run by hand publishes nothing, even if it is started on a tag.
+    if: github.event_name == 'push'
     needs: build
     runs-on: ubuntu-24.04
     timeout-minutes: 15
@@ -75,7 +39,7 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           path: artifacts
           merge-multiple: true

@@ -1,0 +1,66 @@
+# Builds the files of `just release` for each of the four targets, tests them on Linux, and keeps them
+# as artifacts of the run. It publishes nothing.
+name: build
+
+on:
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  build:
+    name: ${{ matrix.target }}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    strategy:
+      # Show the result of every target.
+      fail-fast: false
+      matrix:
+        include:
+          - { runner: ubuntu-24.04, target: x86_64-unknown-linux-musl }
+          - { runner: ubuntu-24.04-arm, target: aarch64-unknown-linux-musl }
+          - { runner: macos-26-intel, target: x86_64-apple-darwin }
+          - { runner: macos-26, target: aarch64-apple-darwin }
+    env:
+      TARGET: ${{ matrix.target }}
+      # The oldest macOS that the binary runs on. Without it, C code is built for the runner's version.
+      MACOSX_DEPLOYMENT_TARGET: "11.0"
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+        with:
+          target: ${{ matrix.target }}
+      - uses: actions/setup-go@v7
+        if: runner.os == 'Linux'
+        with:
+          go-version: "1.26"
+          cache: false
+      - name: Install tools
+        if: runner.os == 'Linux'
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes musl-tools debootstrap debian-archive-keyring rpm
+      # The raft crate needs protoc 3, and brings it for all other systems.
+      - name: Install protoc
+        if: matrix.target == 'aarch64-apple-darwin'
+        working-directory: ${{ runner.temp }}
+        run: |
+          curl --fail --location --output protoc.zip \
+            https://github.com/protocolbuffers/protobuf/releases/download/v21.12/protoc-21.12-osx-aarch_64.zip
+          unzip protoc.zip -d protoc
+          echo "PROTOC=$PWD/protoc/bin/protoc" >>"$GITHUB_ENV"
+      - run: packaging/release.sh "$TARGET"
+      - name: Test
+        if: runner.os == 'Linux'
+        run: sudo packaging/test.sh
+      - name: Test the crate
+        run: cargo publish --dry-run --locked --package kvorum
+      - uses: actions/upload-artifact@v7
+        with:
+          name: ${{ matrix.target }}
+          path: target/release-artifacts/
+          if-no-files-found: error
+          retention-days: 7
