@@ -1,80 +1,39 @@
-//! Load for an etcd server, any etcd server: it speaks nothing but etcd's gRPC.
+//! Benchmarks of kvorum and etcd. `kvorum-bench help` lists the commands.
 //!
-//! ```text
-//! kvorum-bench put --clients 100 --conns 10 --seconds 10
-//! kvorum-bench range --endpoint 127.0.0.1:2379 --serializable
-//! kvorum-bench compare --etcd target/judge/etcd --kvorum target/release/kvorum --dir /var/tmp
-//! kvorum-bench cluster --assert
-//! ```
+//! | Module | Job |
+//! |---|---|
+//! | [`scenarios`] | one module for each command that compares the two programs |
+//! | [`report`] | collects results, and prints tables and plots |
+//! | [`servers`] | starts and stops servers and clusters |
+//! | [`load`] | sends requests, and measures latency, processor time and memory |
 //!
-//! Closed loop: every client sends its next request when the last is answered. So
-//! latencies are of a system at its own speed, and a slower server gets less load.
-//! The generator is one thread with its own HTTP/2 hot loop ([`client`]) and requests
-//! encoded in advance ([`requests`]); what it costs is printed beside what the server
-//! costs, and a run in which the generator was the limit says so.
+//! A module uses only modules after it in this order:
 //!
-//! [`compare`] checks the [`targets`], [`throughput`] measures clusters of three, and
-//! [`failover`], [`rolling`] and [`catchup`] what happens to clusters whose members
-//! are killed, restarted, or left behind. [`test_clusters`] is about how long tests wait for
-//! their clusters, [`window`] and [`defragment`] are about the disk, [`snapshot`] is about
-//! backups, and [`authenticate`] and [`idle`] are about what many clients do to others.
-//! [`plots`] shows how cost grows.
+//! main → scenarios → report → servers → load → {args, error}
 
 mod args;
-mod authenticate;
-mod beyond_memory;
-mod catchup;
-mod cgroup;
-mod client;
-mod cluster;
-mod compare;
-mod crowd;
-mod defragment;
-mod empty_server;
-mod failover;
-mod figures;
-mod fill;
-mod growth;
-mod harness;
-mod histogram;
-mod idle;
-mod in_process;
-mod kubernetes;
-mod large;
-mod objects;
-mod physical;
-mod plan;
-mod plots;
-mod probe;
-mod process;
-mod puts;
+mod error;
+mod load;
 mod report;
-mod requests;
-mod rolling;
-mod server;
-mod single;
-mod slow_disk;
-mod snapshot;
-mod svg;
-mod tables;
-mod targets;
-mod test_clusters;
-mod throughput;
-mod values;
-mod verdicts;
-mod waits;
-mod watch_stream;
-mod watchers;
-mod window;
-mod workload;
+mod scenarios;
+mod servers;
 
-use std::error::Error;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use args::Args;
 use tokio::signal::unix::{SignalKind, signal};
-use workload::{Kind, Load};
+
+use crate::args::Args;
+use crate::error::Failure;
+use crate::load::workload::{self, Kind, Load};
+use crate::load::{usage, waits};
+use crate::report::outcome;
+use crate::scenarios::compare::{self, million};
+use crate::scenarios::{
+    authenticate, catchup, defragment, failover, idle, plots, rolling, snapshot, test_clusters,
+    throughput, window,
+};
+use crate::servers::{empty, in_process};
 
 const USAGE: &str = "\
 kvorum-bench <workload> [flags]    load one server and print what it did
@@ -216,7 +175,7 @@ fn main() -> ExitCode {
 }
 
 /// Why to stop, when somebody asks for it.
-async fn interrupted() -> Box<dyn Error> {
+async fn interrupted() -> Failure {
     let signals = [SignalKind::interrupt(), SignalKind::terminate()].map(signal);
     match signals {
         [Ok(mut interrupt), Ok(mut terminate)] => {
@@ -227,7 +186,7 @@ async fn interrupted() -> Box<dyn Error> {
     }
 }
 
-async fn run() -> Result<(), Box<dyn Error>> {
+async fn run() -> Result<(), Failure> {
     let mut args = Args::parse(
         std::env::args().skip(1),
         &["serializable", "preload", "assert", "random", "help"],
@@ -244,7 +203,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
         "compare" => return compare::run(args).await,
         "plots" => return plots::run(args).await,
         // What compare starts.
-        "empty-server" => return empty_server::run(args).await,
+        "empty-server" => return empty::run(args).await,
         "cluster" => return throughput::run(args).await,
         "failover" => return failover::run(args).await,
         "test-clusters" => return test_clusters::run(args).await,
@@ -257,7 +216,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
         "snapshot" => return snapshot::run(args).await,
         "authenticate" => return authenticate::run(args).await,
         "idle" => return idle::run(args).await,
-        "large" => return large::run(args).await,
+        "large" => return million::run(args).await,
         _ => {}
     }
     let kind =
@@ -281,7 +240,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let preload = args.flag("preload");
     let pid = match args.optional("pid")? {
         Some(pid) => u32::try_from(pid).ok(),
-        None => process::listening_on(&load.endpoints[0]),
+        None => usage::listening_on(&load.endpoints[0]),
     };
     let pids = pid.as_slice();
     args.finish()?;
@@ -294,7 +253,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
         _ => None,
     };
     let outcome = workload::run(&load, pids).await?;
-    println!("{}", report::one(&load, &outcome));
+    println!("{}", outcome::render(&load, &outcome));
     if let Some(before) = before {
         let after = waits::Counters::read(&load.endpoints[0]).await;
         // The counters include the first put of each client, which is not measured.

@@ -1,0 +1,74 @@
+//! Single calls, each on a new connection.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvorum::pb::etcdserverpb::{
+    CompactionRequest, CompactionResponse, PutRequest, RangeRequest, RangeResponse, StatusRequest,
+    StatusResponse,
+};
+use prost::Message;
+
+use crate::error::Failure;
+use crate::load::client::{Connection, frame};
+
+/// How long a member may take to say how it is.
+pub const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
+/// How long a member may take for work on all it has.
+pub const WORK_PATIENCE: Duration = Duration::from_secs(300);
+
+/// The status of the member at `endpoint`.
+pub async fn status(endpoint: &str) -> Result<StatusResponse, Failure> {
+    call(endpoint, "etcdserverpb.Maintenance/Status", &StatusRequest {}, ANSWER_PATIENCE).await
+}
+
+/// Forgets history older than what is `behind` revisions back on the member at `endpoint`.
+pub async fn compact(endpoint: &str, behind: i64) -> Result<(), Failure> {
+    let revision =
+        status(endpoint).await?.header.ok_or("a status without a header")?.revision - behind;
+    if revision > 0 {
+        let compact = CompactionRequest { revision, physical: true };
+        let method = "etcdserverpb.KV/Compact";
+        let _: CompactionResponse = call(endpoint, method, &compact, WORK_PATIENCE).await?;
+    }
+    Ok(())
+}
+
+/// One call on a connection of its own.
+pub async fn call<T: Message + Default>(
+    endpoint: &str,
+    method: &str,
+    request: &impl Message,
+    patience: Duration,
+) -> Result<T, Failure> {
+    let answer = tokio::time::timeout(patience, async {
+        let mut connection = Connection::open(endpoint).await?;
+        let path = connection.path(method)?;
+        connection.unary(&path, frame(request)).await
+    });
+    let answer =
+        answer.await.map_err(|_| format!("{method} of {endpoint}: no answer in {patience:?}"))?;
+    Ok(T::decode(answer.map_err(|error| format!("{method} of {endpoint}: {error}"))?)?)
+}
+
+const FIRST_KEY: &[u8] = b"first";
+
+/// Puts the first key, as soon as the server lets it.
+pub async fn first_put(endpoint: &str) -> Result<(), Failure> {
+    let mut connection = Connection::open(endpoint).await?;
+    let path = connection.path("etcdserverpb.KV/Put")?;
+    let put = PutRequest { key: Bytes::from_static(FIRST_KEY), ..Default::default() };
+    connection.unary(&path, frame(&put)).await.map(drop)
+}
+
+/// Gets the key that [`first_put`] has put, which must be there.
+pub async fn first_get(endpoint: &str) -> Result<(), Failure> {
+    let mut connection = Connection::open(endpoint).await?;
+    let path = connection.path("etcdserverpb.KV/Range")?;
+    let get = RangeRequest { key: Bytes::from_static(FIRST_KEY), ..Default::default() };
+    let answer = connection.unary(&path, frame(&get)).await?;
+    match RangeResponse::decode(answer)?.count {
+        1 => Ok(()),
+        count => Err(format!("the first key is there {count} times").into()),
+    }
+}

@@ -1,0 +1,60 @@
+//! Opens streams of watchers, and waits for their events.
+
+use std::time::{Duration, Instant};
+
+use kvorum::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
+use tokio::task::JoinSet;
+
+use crate::error::Failure;
+use crate::load::client::{Connection, Stream, frame};
+use crate::load::requests::scan_watch;
+
+/// Watchers that share a stream, as the watches of one client do.
+pub const WATCHERS_PER_STREAM: usize = 10;
+/// How long an event may take to reach a watcher before the run gives up.
+pub const EVENT_PATIENCE: Duration = Duration::from_secs(30);
+/// How often the events are counted while some are missing.
+const POLL: Duration = Duration::from_millis(1);
+
+/// A stream with `count` equal watchers, all of which the server has created.
+pub async fn open(
+    connection: &Connection,
+    create: &WatchCreateRequest,
+    count: usize,
+) -> Result<Stream, Failure> {
+    let create = RequestUnion::CreateRequest(create.clone());
+    let create = frame(&WatchRequest { request_union: Some(create) });
+    let path = connection.path("etcdserverpb.Watch/Watch")?;
+    let mut stream = connection.clone().open_stream(&path, create.clone()).await?;
+    for _ in 1..count {
+        stream.send(create.clone())?;
+    }
+    let mut created = 0;
+    while created < count {
+        let scan = scan_watch(&stream.next().await?).ok_or("not a WatchResponse")?;
+        if scan.canceled {
+            return Err("the server refuses the watchers".into());
+        }
+        created += usize::from(scan.created);
+    }
+    Ok(stream)
+}
+
+/// Waits until the `expected` number of events has `arrived`, or one of `tasks` has failed.
+pub async fn wait(
+    tasks: &mut JoinSet<Result<(), Failure>>,
+    expected: u64,
+    arrived: impl Fn() -> u64,
+) -> Result<(), Failure> {
+    let begun = Instant::now();
+    while arrived() < expected {
+        while let Some(ended) = tasks.try_join_next() {
+            ended??;
+        }
+        if begun.elapsed() > EVENT_PATIENCE {
+            return Err(format!("only {} of {expected} events arrived", arrived()).into());
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,549 @@
+//! What the clients do.
+//!
+//! Everything runs on one thread: clients are local tasks that share their counts
+//! without locks. Every client does its operation once before the clock starts, so
+//! connections, keys and caches are there.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use kvorum::pb::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, TxnResponse, WatchCreateRequest,
+    response_op::Response,
+};
+use kvorum::pb::health::HealthCheckRequest;
+use kvorum::pb::mvccpb::KeyValue;
+use prost::Message as _;
+use tokio::sync::{Barrier, Notify};
+use tokio::task::JoinSet;
+
+use crate::error::Failure;
+use crate::load::client::{Connection, Path, Stream, frame};
+use crate::load::histogram::Histogram;
+use crate::load::random::split_mix_64;
+use crate::load::requests::{self, Template, scan_watch};
+use crate::load::watch_stream::{self, EVENT_PATIENCE, WATCHERS_PER_STREAM};
+use crate::load::{usage, values};
+
+/// The usual sizes of a key and of a value.
+pub const KEY_BYTES: usize = 32;
+pub const VALUE_BYTES: usize = 256;
+/// Longer than any run: leases are to live.
+const LEASE_TTL_SECONDS: i64 = 3_600;
+
+/// What is done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Put,
+    Range,
+    List,
+    ListAll,
+    TxnUpdate,
+    Watch,
+    KeepAlive,
+    Kubernetes,
+    Load,
+    Window,
+    /// A health check, which has no content.
+    Empty,
+}
+
+impl Kind {
+    /// The workload called `name`.
+    pub fn parse(name: &str) -> Option<Kind> {
+        Some(match name {
+            "put" => Kind::Put,
+            "range" => Kind::Range,
+            "list" => Kind::List,
+            "list-all" => Kind::ListAll,
+            "txn-update" => Kind::TxnUpdate,
+            "watch" => Kind::Watch,
+            "keepalive" => Kind::KeepAlive,
+            "kubernetes" => Kind::Kubernetes,
+            "load" => Kind::Load,
+            _ => return None,
+        })
+    }
+
+    /// The key space if none is given.
+    pub fn usual_keys(self) -> usize {
+        if matches!(self, Kind::List | Kind::ListAll | Kind::Load) { 100_000 } else { 10_000 }
+    }
+}
+
+/// A run.
+#[derive(Debug, Clone)]
+pub struct Load {
+    pub kind: Kind,
+    /// `host:port` of every server; connections go to them in turns.
+    pub endpoints: Vec<String>,
+    /// Requests in flight.
+    pub clients: usize,
+    pub conns: usize,
+    pub duration: Duration,
+    /// Operations after which to stop, instead of by time.
+    pub total: Option<u64>,
+    /// The number of the first operation, which counts towards `total`.
+    pub first: u64,
+    /// Key space.
+    pub keys: usize,
+    pub key_size: usize,
+    pub val_size: usize,
+    /// Keys of a page.
+    pub limit: usize,
+    pub serializable: bool,
+    pub watchers: usize,
+}
+
+impl Load {
+    /// Puts each of so many keys once: a state for what is measured afterwards.
+    pub fn state(endpoint: &str, keys: usize, key_size: usize, val_size: usize) -> Load {
+        Load {
+            kind: Kind::Load,
+            endpoints: vec![endpoint.to_owned()],
+            clients: 50,
+            conns: 5,
+            duration: Duration::ZERO,
+            total: None,
+            first: 0,
+            keys,
+            key_size,
+            val_size,
+            limit: 0,
+            serializable: false,
+            watchers: 0,
+        }
+    }
+}
+
+/// What a run did.
+#[derive(Clone)]
+pub struct Outcome {
+    pub latencies: Histogram,
+    pub elapsed: Duration,
+    pub errors: u64,
+    pub first_error: Option<String>,
+    /// Bytes of answers, where they are counted.
+    pub bytes: u64,
+    /// Events delivered to watchers.
+    pub events: u64,
+    /// Processor time of the servers, if it is known.
+    pub server_cpu: Option<Duration>,
+    /// Processor time of this generator.
+    pub own_cpu: Duration,
+    /// Memory of the servers at the end.
+    pub server_resident_bytes: Option<u64>,
+}
+
+impl Outcome {
+    /// Operations per second.
+    pub fn rate(&self) -> f64 {
+        self.latencies.count() as f64 / self.elapsed.as_secs_f64()
+    }
+}
+
+/// Measures the time of a run, and what it costs the servers and the generator.
+pub struct Meter {
+    pids: Vec<u32>,
+    cpu: Option<Duration>,
+    own_cpu: Duration,
+    start: Instant,
+}
+
+impl Meter {
+    /// Begins now; `pids` are the servers.
+    pub fn start(pids: &[u32]) -> Meter {
+        let own_cpu = usage::cpu(std::process::id()).unwrap_or_default();
+        Meter { pids: pids.to_vec(), cpu: usage::cpu_of_all(pids), own_cpu, start: Instant::now() }
+    }
+
+    /// Ends a run whose operations took `latencies`.
+    pub fn finish(self, latencies: Histogram) -> Outcome {
+        let elapsed = self.start.elapsed();
+        let cpu = self.cpu.zip(usage::cpu_of_all(&self.pids));
+        Outcome {
+            latencies,
+            elapsed,
+            errors: 0,
+            first_error: None,
+            bytes: 0,
+            events: 0,
+            server_cpu: cpu.map(|(before, after)| after - before),
+            own_cpu: usage::cpu(std::process::id()).unwrap_or_default() - self.own_cpu,
+            server_resident_bytes: usage::resident_bytes_of_all(&self.pids),
+        }
+    }
+}
+
+/// What the clients share.
+struct Shared {
+    load: Load,
+    latencies: RefCell<Histogram>,
+    errors: Cell<u64>,
+    first_error: RefCell<Option<String>>,
+    bytes: Cell<u64>,
+    events: Cell<u64>,
+    /// Operations begun.
+    begun: Cell<u64>,
+    start: Cell<Option<Instant>>,
+    ready: Barrier,
+}
+
+impl Shared {
+    /// The number of the next operation, or `None` when there shall be no more.
+    fn next(&self) -> Option<u64> {
+        let number = self.begun.get();
+        match (self.load.total, self.start.get()) {
+            (Some(total), _) if number >= total => return None,
+            (None, Some(start)) if start.elapsed() >= self.load.duration => return None,
+            _ => {}
+        }
+        self.begun.set(number + 1);
+        Some(number)
+    }
+
+    fn fail(&self, error: &Failure) {
+        self.errors.set(self.errors.get() + 1);
+        self.first_error.borrow_mut().get_or_insert_with(|| error.to_string());
+    }
+}
+
+/// Carries out `load`; `pids` are the servers that are here.
+pub async fn run(load: &Load, pids: &[u32]) -> Result<Outcome, Failure> {
+    let mut load = load.clone();
+    if load.kind == Kind::Load {
+        load.total = Some(load.keys as u64);
+    }
+    if load.kind == Kind::Watch {
+        load.clients = 1;
+    }
+    let mut connections = Vec::new();
+    for endpoint in load.endpoints.iter().cycle().take(load.conns) {
+        connections.push(Connection::open(endpoint).await?);
+    }
+    let (clients, first) = (load.clients, load.first);
+    let shared = Rc::new(Shared {
+        load,
+        latencies: RefCell::new(Histogram::new()),
+        errors: Cell::new(0),
+        first_error: RefCell::new(None),
+        bytes: Cell::new(0),
+        events: Cell::new(0),
+        begun: Cell::new(first),
+        start: Cell::new(None),
+        ready: Barrier::new(clients + 1),
+    });
+    let watchers = if shared.load.kind == Kind::Watch {
+        Some(Watchers::start(&connections, &shared).await?)
+    } else {
+        None
+    };
+    // The clients end with a run that is given up.
+    let mut tasks = JoinSet::new();
+    for index in 0..clients {
+        let connection = connections[index % connections.len()].clone();
+        let mut client = Client::new(index, connection, &shared)?;
+        client.watchers = watchers.clone();
+        tasks.spawn_local(client.run());
+    }
+    // Everyone has done it once; now it counts.
+    shared.ready.wait().await;
+    let meter = Meter::start(pids);
+    shared.start.set(Some(meter.start));
+    shared.ready.wait().await;
+    while let Some(ended) = tasks.join_next().await {
+        ended?;
+    }
+    let outcome = meter.finish(shared.latencies.take());
+    let first_error = shared.first_error.borrow().clone();
+    if outcome.latencies.count() == 0 {
+        return Err(first_error.unwrap_or_else(|| "nothing was done".to_owned()).into());
+    }
+    Ok(Outcome {
+        errors: shared.errors.get(),
+        first_error,
+        bytes: shared.bytes.get(),
+        events: shared.events.get(),
+        ..outcome
+    })
+}
+
+/// As [`run`], for servers that might not answer any more.
+pub async fn run_within(patience: Duration, load: &Load, pids: &[u32]) -> Result<Outcome, Failure> {
+    tokio::time::timeout(patience, run(load, pids))
+        .await
+        .map_err(|_| format!("{:?} has not ended after {patience:?}", load.kind))?
+}
+
+/// One request at a time.
+struct Client {
+    index: usize,
+    connection: Connection,
+    shared: Rc<Shared>,
+    random: u64,
+    put: Template,
+    get: Template,
+    page: Template,
+    delete: Template,
+    /// Mod revisions of the keys that are this client's own; 0 if not known.
+    own: Vec<i64>,
+    lease: Option<(i64, Stream)>,
+    watchers: Option<Rc<Watchers>>,
+    paths: Paths,
+}
+
+struct Paths {
+    put: Path,
+    range: Path,
+    delete: Path,
+    txn: Path,
+    grant: Path,
+    keep_alive: Path,
+    health: Path,
+}
+
+impl Client {
+    fn new(index: usize, connection: Connection, shared: &Rc<Shared>) -> Result<Client, Failure> {
+        let load = &shared.load;
+        let random = 0x9e37_79b9_7f4a_7c15 ^ (index as u64);
+        // Key i belongs to client i modulo the number of clients.
+        let own = (load.keys + load.clients - 1 - index.min(load.keys - 1)) / load.clients;
+        Ok(Client {
+            index,
+            shared: Rc::clone(shared),
+            random,
+            put: Template::put(load.key_size, load.val_size),
+            get: Template::get(load.key_size, load.serializable),
+            page: Template::page(load.key_size, load.limit, load.serializable),
+            delete: Template::delete(load.key_size),
+            own: vec![0; own.max(1)],
+            lease: None,
+            watchers: None,
+            paths: Paths {
+                put: connection.path("etcdserverpb.KV/Put")?,
+                range: connection.path("etcdserverpb.KV/Range")?,
+                delete: connection.path("etcdserverpb.KV/DeleteRange")?,
+                txn: connection.path("etcdserverpb.KV/Txn")?,
+                grant: connection.path("etcdserverpb.Lease/LeaseGrant")?,
+                keep_alive: connection.path("etcdserverpb.Lease/LeaseKeepAlive")?,
+                health: connection.path("grpc.health.v1.Health/Check")?,
+            },
+            connection,
+        })
+    }
+
+    async fn run(mut self) {
+        let shared = Rc::clone(&self.shared);
+        if !matches!(shared.load.kind, Kind::Load | Kind::Window)
+            && let Err(error) = self.operation(self.index as u64).await
+        {
+            shared.fail(&error);
+        }
+        shared.ready.wait().await;
+        shared.ready.wait().await;
+        while let Some(number) = shared.next() {
+            let begun = Instant::now();
+            match self.operation(number).await {
+                Ok(()) => shared.latencies.borrow_mut().record(begun.elapsed()),
+                Err(error) => {
+                    shared.fail(&error);
+                    // A server that is gone answers at once: do not spin.
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            }
+        }
+    }
+
+    async fn operation(&mut self, number: u64) -> Result<(), Failure> {
+        match self.shared.load.kind {
+            Kind::Put => {
+                let key = self.any_key();
+                self.put(key).await
+            }
+            Kind::Load => self.put(number).await,
+            Kind::Window => {
+                // Turn by turn a key comes and the oldest goes.
+                let oldest = number / 2;
+                if number.is_multiple_of(2) {
+                    return self.put(oldest + self.shared.load.keys as u64).await;
+                }
+                let request = self.delete.with(oldest);
+                self.connection.unary(&self.paths.delete, request).await.map(drop)
+            }
+            Kind::Empty => {
+                let request = frame(&HealthCheckRequest::default());
+                self.connection.unary(&self.paths.health, request).await.map(drop)
+            }
+            Kind::Range => self.get().await,
+            Kind::List => self.list().await,
+            Kind::ListAll => {
+                let request = requests::everything(self.shared.load.serializable);
+                self.count(request).await
+            }
+            Kind::TxnUpdate => self.update().await,
+            Kind::KeepAlive => self.keep_alive().await,
+            Kind::Watch => self.put_and_wait().await,
+            Kind::Kubernetes => match split_mix_64(&mut self.random) % 100 {
+                // Status updates and renewals of leases are most of it.
+                0..55 => self.update().await,
+                55..90 => self.get().await,
+                90..95 => self.list().await,
+                95..98 => {
+                    let key = self.any_key();
+                    self.put(key).await
+                }
+                _ => {
+                    let key = self.any_key();
+                    let request = self.delete.with(key);
+                    self.connection.unary(&self.paths.delete, request).await.map(drop)
+                }
+            },
+        }
+    }
+
+    fn any_key(&mut self) -> u64 {
+        split_mix_64(&mut self.random) % self.shared.load.keys as u64
+    }
+
+    async fn put(&mut self, key: u64) -> Result<(), Failure> {
+        let request = self.put.with(key);
+        self.connection.unary(&self.paths.put, request).await.map(drop)
+    }
+
+    async fn get(&mut self) -> Result<(), Failure> {
+        let key = self.any_key();
+        let request = self.get.with(key);
+        self.connection.unary(&self.paths.range, request).await.map(drop)
+    }
+
+    async fn list(&mut self) -> Result<(), Failure> {
+        let key = self.any_key();
+        let request = self.page.with(key);
+        self.count(request).await
+    }
+
+    async fn count(&mut self, request: Bytes) -> Result<(), Failure> {
+        let bytes = self.connection.count(&self.paths.range, request).await?;
+        self.shared.bytes.set(self.shared.bytes.get() + bytes);
+        Ok(())
+    }
+
+    async fn update(&mut self) -> Result<(), Failure> {
+        let load = &self.shared.load;
+        let slot = (split_mix_64(&mut self.random) % self.own.len() as u64) as usize;
+        let number = (slot * load.clients + self.index) as u64;
+        let key = requests::key(number, load.key_size);
+        // Not known, or changed by another workload's write: the answer tells.
+        loop {
+            let request = requests::update(&key, &values::next(load.val_size), self.own[slot]);
+            let answer = self.connection.unary(&self.paths.txn, request).await?;
+            let answer = TxnResponse::decode(answer)?;
+            if answer.succeeded {
+                let header = answer.header.ok_or("a TxnResponse without header")?;
+                self.own[slot] = header.revision;
+                return Ok(());
+            }
+            let Some(Response::ResponseRange(range)) =
+                answer.responses.into_iter().next().and_then(|response| response.response)
+            else {
+                return Err("a TxnResponse without the range asked for".into());
+            };
+            self.own[slot] = match range.kvs.into_iter().next() {
+                Some(kv) => KeyValue::decode(kv)?.mod_revision,
+                None => 0,
+            };
+        }
+    }
+
+    async fn keep_alive(&mut self) -> Result<(), Failure> {
+        let (id, stream) = match &mut self.lease {
+            Some(lease) => lease,
+            None => {
+                let grant = frame(&LeaseGrantRequest { ttl: LEASE_TTL_SECONDS, id: 0 });
+                let granted = self.connection.unary(&self.paths.grant, grant).await?;
+                let id = LeaseGrantResponse::decode(granted)?.id;
+                let first = frame(&LeaseKeepAliveRequest { id });
+                let mut stream = self.connection.open_stream(&self.paths.keep_alive, first).await?;
+                stream.next().await?;
+                self.lease.insert((id, stream))
+            }
+        };
+        stream.send(frame(&LeaseKeepAliveRequest { id: *id }))?;
+        stream.next().await.map(drop)
+    }
+
+    async fn put_and_wait(&mut self) -> Result<(), Failure> {
+        let watchers = self.watchers.clone().ok_or("no watchers were started")?;
+        watchers.expect();
+        self.put(0).await?;
+        tokio::time::timeout(EVENT_PATIENCE, watchers.delivered())
+            .await
+            .map_err(|_| "an event did not reach all watchers".into())
+    }
+}
+
+/// Watchers of one key.
+struct Watchers {
+    shared: Rc<Shared>,
+    count: u64,
+    /// Events still to come.
+    missing: Cell<u64>,
+    all: Notify,
+}
+
+impl Watchers {
+    async fn start(
+        connections: &[Connection],
+        shared: &Rc<Shared>,
+    ) -> Result<Rc<Watchers>, Failure> {
+        let load = &shared.load;
+        let watchers = Rc::new(Watchers {
+            shared: Rc::clone(shared),
+            count: load.watchers as u64,
+            missing: Cell::new(0),
+            all: Notify::new(),
+        });
+        let create =
+            WatchCreateRequest { key: requests::key(0, load.key_size), ..Default::default() };
+        let mut left = load.watchers;
+        for index in 0..load.watchers.div_ceil(WATCHERS_PER_STREAM) {
+            let connection = &connections[index % connections.len()];
+            let here = left.min(WATCHERS_PER_STREAM);
+            left -= here;
+            let stream = watch_stream::open(connection, &create, here).await?;
+            tokio::task::spawn_local(Rc::clone(&watchers).receive(stream));
+        }
+        Ok(watchers)
+    }
+
+    async fn receive(self: Rc<Self>, mut stream: Stream) {
+        loop {
+            let scan = match stream.next().await {
+                Ok(message) => scan_watch(&message).ok_or_else(|| "not a WatchResponse".into()),
+                Err(error) => Err(error),
+            };
+            match scan {
+                Ok(scan) => {
+                    self.shared.events.set(self.shared.events.get() + scan.events);
+                    self.missing.set(self.missing.get().saturating_sub(scan.events));
+                    if self.missing.get() == 0 {
+                        self.all.notify_one();
+                    }
+                }
+                Err(error) => return self.shared.fail(&error),
+            }
+        }
+    }
+
+    fn expect(&self) {
+        self.missing.set(self.count);
+    }
+
+    async fn delivered(&self) {
+        while self.missing.get() > 0 {
+            self.all.notified().await;
+        }
+    }
+}

@@ -1,0 +1,297 @@
+//! Clients that authenticate all at once, and what others notice of it.
+//!
+//! ```text
+//! add --users ─▶ AuthEnable ─▶ put for a while: the normal p99
+//!             ─▶ --clients authenticate, while puts go on ─▶ p99 meanwhile, processor, memory
+//! ```
+//!
+//! That is what follows when a network was down, or tokens were lost with a restart. A password
+//! costs 50 ms of a processor at the default `--bcrypt-cost`, and whoever puts has a token. Each
+//! client has a connection, and authenticates again after `--pause-ms`, more or less, until
+//! `--seconds` are over, and once at least.
+
+use std::cell::RefCell;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use kvorum::pb::authpb::{Permission, permission::Type};
+use kvorum::pb::etcdserverpb::{
+    AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest, AuthRoleAddResponse,
+    AuthRoleGrantPermissionRequest, AuthRoleGrantPermissionResponse, AuthUserAddRequest,
+    AuthUserAddResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse, AuthenticateRequest,
+    AuthenticateResponse,
+};
+use prost::Message;
+use tokio::task::JoinSet;
+
+use crate::args::Args;
+use crate::error::Failure;
+use crate::load::client::{Connection, frame};
+use crate::load::crowd::{self, Crowd};
+use crate::load::puts::{Latencies, Puts};
+use crate::load::random::split_mix_64;
+use crate::load::requests::{PREFIX, PREFIX_END};
+use crate::load::{calls, usage};
+use crate::report::numbers::{MIB, number};
+use crate::report::tables::Columns;
+use crate::report::{self, latencies};
+use crate::scenarios::options::Options;
+use crate::servers::server::Server;
+
+/// How long puts are measured before.
+const USUAL: Duration = Duration::from_secs(15);
+/// How long a call may take that adds a user or a role.
+const SETUP_PATIENCE: Duration = Duration::from_secs(60);
+/// Users that are added at a time.
+const ADDED_AT_ONCE: usize = 8;
+/// How long all clients may take.
+const PATIENCE: Duration = Duration::from_secs(1_800);
+const AUTHENTICATE: &str = "etcdserverpb.Auth/Authenticate";
+const ROOT: &str = "root";
+/// Who puts, and the role that lets it.
+const WRITER: &str = "writer";
+
+/// Who authenticates, and how often.
+#[derive(Clone)]
+struct Clients {
+    count: usize,
+    users: usize,
+    duration: Duration,
+    pause: Duration,
+}
+
+/// What was measured of one server.
+struct Measured {
+    /// Until each client had authenticated once.
+    all_once: Duration,
+    authentications: Latencies,
+    usual: Latencies,
+    meanwhile: Latencies,
+    /// Of one processor.
+    usual_cpu_percent: f64,
+    meanwhile_cpu_percent: f64,
+    memory_before_mib: f64,
+    memory_most_mib: f64,
+}
+
+/// `kvorum-bench authenticate`.
+pub async fn run(mut args: Args) -> Result<(), Failure> {
+    let options = Options::from(&mut args)?;
+    let clients = Clients {
+        count: args.number("clients", 1_000)?.max(1),
+        users: args.number("users", 10)?.max(1),
+        duration: Duration::from_secs_f64(args.real("seconds", 10.0)?),
+        pause: Duration::from_millis(args.optional("pause-ms")?.unwrap_or(1_000)),
+    };
+    let rate = args.number("rate", 500)?.max(1);
+    let only = args.text("only", "");
+    args.finish()?;
+    usage::allow_connections(clients.count)?;
+    let mut sides = Vec::new();
+    for (name, program) in options.sides(&only) {
+        let measured = measure(program, &options.directory, &clients, rate).await;
+        let measured = measured.map_err(|error| format!("{}: {error}", program.display()))?;
+        sides.push((name, measured));
+    }
+    println!(
+        "{} clients authenticate at once as {} users, and again after {:?} until {:?} are over, \
+         with {rate} puts per second of others: {}\n",
+        clients.count,
+        clients.users,
+        clients.pause,
+        clients.duration,
+        report::contestants(&options.programs)
+    );
+    let table = Columns::head(&sides);
+    table.row("all clients authenticated after, s", |side| number(side.all_once.as_secs_f64()));
+    table.row("authentications", |side| side.authentications.all.count().to_string());
+    table.row("of them failed", |side| side.authentications.failed.to_string());
+    table.row("puts normally: p50, p99, max, ms", |side| latencies::render(&side.usual));
+    table.row("puts meanwhile: p50, p99, max, ms", |side| latencies::render(&side.meanwhile));
+    table.row("of them failed", |side| (side.usual.failed + side.meanwhile.failed).to_string());
+    table.row("CPU normally, % of one processor", |side| number(side.usual_cpu_percent));
+    table.row("CPU meanwhile, % of one processor", |side| number(side.meanwhile_cpu_percent));
+    table.row("memory before, MiB", |side| number(side.memory_before_mib));
+    table.row("memory at most meanwhile, MiB", |side| number(side.memory_most_mib));
+    report::verdict(options.assert, &table.side("kvorum").map_or(Vec::new(), broken))
+}
+
+/// What kvorum promised and did not keep.
+fn broken(kvorum: &Measured) -> Vec<String> {
+    let mut broken = latencies::broken(&kvorum.usual, &kvorum.meanwhile);
+    broken.extend(kvorum.authentications.failures("authentications"));
+    broken
+}
+
+async fn measure(
+    program: &Path,
+    parent: &Path,
+    clients: &Clients,
+    rate: usize,
+) -> Result<Measured, Failure> {
+    let server = Server::start(program, parent, &[]).await?;
+    let endpoint = server.endpoint().to_owned();
+    eprintln!("{}: adding {} users", program.display(), clients.users);
+    enable(&endpoint, clients.users).await?;
+    let authenticate = AuthenticateRequest { name: WRITER.to_owned(), password: password(WRITER) };
+    let writer: AuthenticateResponse = call(&endpoint, AUTHENTICATE, &authenticate).await?;
+    let token = Some(writer.token.as_str());
+
+    let usual_cpu = Cpu::of(&server);
+    let usual = Puts::alone(&endpoint, rate, token, USUAL).await?;
+    let usual_cpu_percent = usual_cpu.percent();
+
+    let crowd = {
+        let (endpoint, count, clients) = (endpoint.clone(), clients.count, clients.clone());
+        let connect = async move || crowd::connect(&endpoint, count).await;
+        Crowd::gather(connect, async move |connections| clients.authenticate(connections).await)
+    };
+    let crowd = crowd.await?;
+    let memory_before = usage::resident_bytes(server.pid()).unwrap_or(0);
+    let memory = usage::Watch::start(server.pid());
+    let puts = Puts::start(&endpoint, rate, token).await?;
+    let meanwhile_cpu = Cpu::of(&server);
+    let (all_once, authentications) = tokio::time::timeout(PATIENCE, crowd.go())
+        .await
+        .map_err(|_| format!("clients still authenticate after {PATIENCE:?}"))??;
+    let meanwhile_cpu_percent = meanwhile_cpu.percent();
+    Ok(Measured {
+        all_once,
+        authentications,
+        usual,
+        meanwhile: puts.done().await,
+        usual_cpu_percent,
+        meanwhile_cpu_percent,
+        memory_before_mib: memory_before as f64 / MIB,
+        memory_most_mib: memory.most_bytes() as f64 / MIB,
+    })
+}
+
+/// The processor time of a server, from here on.
+struct Cpu {
+    pid: u32,
+    used: Duration,
+    since: Instant,
+}
+
+impl Cpu {
+    fn of(server: &Server) -> Cpu {
+        let pid = server.pid();
+        Cpu { pid, used: usage::cpu(pid).unwrap_or_default(), since: Instant::now() }
+    }
+
+    fn percent(&self) -> f64 {
+        let used = usage::cpu(self.pid).unwrap_or_default().saturating_sub(self.used);
+        100.0 * used.as_secs_f64() / self.since.elapsed().as_secs_f64()
+    }
+}
+
+impl Clients {
+    /// Until each has authenticated once, and how long all took.
+    async fn authenticate(self, connections: Vec<Connection>) -> (Duration, Latencies) {
+        let latencies = Rc::new(RefCell::new(Latencies::default()));
+        let begun = Instant::now();
+        let mut tasks = JoinSet::new();
+        for (number, connection) in connections.into_iter().enumerate() {
+            let (clients, latencies) = (self.clone(), Rc::clone(&latencies));
+            tasks.spawn_local(async move {
+                clients.authenticate_one(number, connection, begun, &latencies).await
+            });
+        }
+        let first = tasks.join_all().await;
+        let latencies = latencies.borrow().clone();
+        (first.into_iter().max().unwrap_or_default(), latencies)
+    }
+
+    /// When the client had authenticated once.
+    async fn authenticate_one(
+        &self,
+        number: usize,
+        mut connection: Connection,
+        begun: Instant,
+        latencies: &RefCell<Latencies>,
+    ) -> Duration {
+        let name = user(number % self.users);
+        let request = frame(&AuthenticateRequest { password: password(&name), name });
+        let mut random = number as u64;
+        let mut first = None;
+        loop {
+            let since = Instant::now();
+            let result = match connection.path(AUTHENTICATE) {
+                Ok(path) => connection.unary(&path, request.clone()).await.map(drop),
+                Err(error) => Err(error),
+            };
+            latencies.borrow_mut().count(since, result);
+            let first = *first.get_or_insert_with(|| begun.elapsed());
+            // Between none and two pauses, so that clients do not stay in step.
+            let per_mille = split_mix_64(&mut random) % 2_000;
+            tokio::time::sleep(self.pause * per_mille as u32 / 1_000).await;
+            if begun.elapsed() >= self.duration {
+                return first;
+            }
+        }
+    }
+}
+
+fn user(number: usize) -> String {
+    format!("user-{number}")
+}
+
+fn password(user: &str) -> String {
+    format!("password of {user}")
+}
+
+/// Adds the users, and lets nobody in without a password from here on.
+async fn enable(endpoint: &str, users: usize) -> Result<(), Failure> {
+    for name in [ROOT, WRITER] {
+        let role = AuthRoleAddRequest { name: name.to_owned() };
+        let _: AuthRoleAddResponse = call(endpoint, "etcdserverpb.Auth/RoleAdd", &role).await?;
+    }
+    let permission = Permission {
+        perm_type: Type::Readwrite as i32,
+        key: PREFIX.into(),
+        range_end: PREFIX_END.into(),
+    };
+    let grant = AuthRoleGrantPermissionRequest { name: WRITER.to_owned(), perm: Some(permission) };
+    let method = "etcdserverpb.Auth/RoleGrantPermission";
+    let _: AuthRoleGrantPermissionResponse = call(endpoint, method, &grant).await?;
+    let mut names = [ROOT, WRITER].map(str::to_owned).into_iter().chain((0..users).map(user));
+    let mut adding = JoinSet::new();
+    loop {
+        while adding.len() < ADDED_AT_ONCE
+            && let Some(name) = names.next()
+        {
+            let endpoint = endpoint.to_owned();
+            adding.spawn_local(async move {
+                add(&endpoint, name).await.map_err(|error| error.to_string())
+            });
+        }
+        match adding.join_next().await {
+            Some(added) => added??,
+            None => break,
+        }
+    }
+    let method = "etcdserverpb.Auth/AuthEnable";
+    let _: AuthEnableResponse = call(endpoint, method, &AuthEnableRequest {}).await?;
+    Ok(())
+}
+
+async fn add(endpoint: &str, name: String) -> Result<(), Failure> {
+    let role = if name == ROOT { ROOT } else { WRITER }.to_owned();
+    let user =
+        AuthUserAddRequest { name: name.clone(), password: password(&name), ..Default::default() };
+    let _: AuthUserAddResponse = call(endpoint, "etcdserverpb.Auth/UserAdd", &user).await?;
+    let grant = AuthUserGrantRoleRequest { user: name, role };
+    let method = "etcdserverpb.Auth/UserGrantRole";
+    let _: AuthUserGrantRoleResponse = call(endpoint, method, &grant).await?;
+    Ok(())
+}
+
+async fn call<T: Message + Default>(
+    endpoint: &str,
+    method: &str,
+    request: &impl Message,
+) -> Result<T, Failure> {
+    calls::call(endpoint, method, request, SETUP_PATIENCE).await
+}

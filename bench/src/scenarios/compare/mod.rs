@@ -1,0 +1,142 @@
+//! etcd and kvorum in turns, and the table of [targets](crate::scenarios::compare::targets).
+//!
+//! Measurements come in groups; each group starts a server with an empty
+//! directory, measures, and stops it. Within a round a group runs on one server
+//! and at once on the other, and who goes first changes with the round, so what slows
+//! the machine for a while slows both. The medians of a group are printed after its last
+//! round. A failure ends only one round of one server.
+
+mod beyond_memory;
+mod kubernetes;
+pub mod million;
+mod physical;
+mod single;
+mod slow_disk;
+mod targets;
+mod verdicts;
+
+use std::time::{Duration, Instant};
+
+use crate::args::Args;
+use crate::error::Failure;
+use crate::report::figures::Figures;
+use crate::report::{self, ETCD, KVORUM, SIDES, tables};
+use crate::scenarios::compare::beyond_memory::Sizes;
+use crate::scenarios::compare::targets::Group;
+use crate::scenarios::compare::verdicts::Measured;
+use crate::scenarios::plan::{self, Plan};
+use crate::scenarios::throughput;
+
+/// How long a round of one server may take, besides the time of [`RUNS_MAX`] runs.
+const PATIENCE: Duration = Duration::from_secs(600);
+const BEYOND_MEMORY_PATIENCE: Duration = Duration::from_secs(3_600);
+const RUNS_MAX: u32 = 24;
+
+/// `kvorum-bench compare`.
+pub async fn run(mut args: Args) -> Result<(), Failure> {
+    let plan = Plan::from(&mut args, 5.0)?;
+    let sizes = Sizes::from(&mut args, &plan)?;
+    let rounds = args.number("rounds", 3)?.max(1);
+    let mut groups = plan::select(&mut args, &Group::ALL, Group::name)?;
+    args.finish()?;
+    // A target of puts refers to the physical figures.
+    if groups.contains(&Group::Put) && !groups.contains(&Group::Physical) {
+        groups.insert(0, Group::Physical);
+    }
+    let trial = plan.trial().map(|trial| trial + "\n\n").unwrap_or_default();
+    println!(
+        "{trial}{}",
+        report::header(&plan.options.programs, (rounds, plan.duration.as_secs_f64()))
+    );
+    let (mut earlier, mut all_rows) = (Vec::new(), Vec::new());
+    for group in groups {
+        println!("## {}\n", group.name());
+        let rounds = introduce(group, &sizes, rounds);
+        let measured = in_turns(group, &plan, &sizes, rounds).await;
+        print!("{}", tables::render(&measured.sides));
+        let rows = verdicts::rows(&measured, &earlier);
+        if !rows.is_empty() {
+            println!("{}", verdicts::table(&rows));
+        }
+        all_rows.extend(rows);
+        earlier.push(measured);
+    }
+    println!("## All targets\n\n{trial}{}", verdicts::table(&all_rows));
+    let failed = all_rows.iter().filter(|row| row.fails()).count();
+    let summary = format!("{failed} of {} targets were missed or not compared", all_rows.len());
+    if plan.options.assert && failed > 0 {
+        return Err(summary.into());
+    }
+    println!("{summary}.");
+    Ok(())
+}
+
+/// Prints what the names of a group's rows do not say. Returns the number of its rounds.
+fn introduce(group: Group, sizes: &Sizes, rounds: usize) -> usize {
+    match group {
+        Group::Cluster => println!("Three members. Processor time and memory are sums.\n"),
+        Group::Million => println!(
+            "1,000,000 keys of 1 KiB, put in transactions. etcd gets second versions and compacts \
+             them in the first round only.\n"
+        ),
+        Group::SlowDisk => println!("Three members of the kvorum library in one process.\n"),
+        Group::BeyondMemory => {
+            if let Err(why) = sizes.cgroup() {
+                println!("Not measured: {why}.\n");
+                return 0;
+            }
+            println!("{} One round.\n", sizes.told());
+            return 1;
+        }
+        _ => {}
+    }
+    rounds
+}
+
+async fn in_turns(group: Group, plan: &Plan, sizes: &Sizes, rounds: usize) -> Measured {
+    let patience = if group == Group::BeyondMemory { BEYOND_MEMORY_PATIENCE } else { PATIENCE };
+    let patience = patience + plan.duration * RUNS_MAX;
+    let (begun, mut sides) = (Instant::now(), [Vec::new(), Vec::new()]);
+    for round in 0..rounds {
+        let order: &[usize] = match group {
+            Group::Physical | Group::SlowDisk => &[KVORUM],
+            _ if round.is_multiple_of(2) => &[ETCD, KVORUM],
+            _ => &[KVORUM, ETCD],
+        };
+        for &side in order {
+            eprintln!("round {} of {rounds}, {}, {}", round + 1, group.name(), SIDES[side]);
+            let mut figures = Figures::default();
+            let measuring = measure(group, plan, sizes, (round, side), &mut figures);
+            match tokio::time::timeout(patience, measuring).await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => figures.fail(&error),
+                Err(_) => figures.fail(&format!("not finished after {patience:?}").into()),
+            }
+            sides[side].push(figures);
+        }
+    }
+    eprintln!("{} took {} s", group.name(), begun.elapsed().as_secs());
+    Measured { group, sides }
+}
+
+async fn measure(
+    group: Group,
+    plan: &Plan,
+    sizes: &Sizes,
+    (round, side): (usize, usize),
+    figures: &mut Figures,
+) -> Result<(), Failure> {
+    match group {
+        Group::Physical => physical::measure(plan, figures).await,
+        Group::Put => single::put(plan, side, figures).await,
+        Group::Small => single::small(plan, side, figures).await,
+        Group::Large => single::large(plan, side, figures).await,
+        Group::Watch => single::watch(plan, side, figures).await,
+        Group::Cluster => throughput::with_fixed_puts(plan, side, figures).await,
+        // etcd's compaction takes long, and no target depends on it.
+        Group::Million => million::million(plan, side, side == KVORUM || round == 0, figures).await,
+        Group::Kubernetes => kubernetes::measure(plan, side, figures).await,
+        Group::SlowDisk => slow_disk::measure(plan, figures).await,
+        Group::BeyondMemory => beyond_memory::measure(plan, sizes, side, figures).await,
+    }
+}

@@ -1,0 +1,177 @@
+//! Compares figures with their [targets](crate::scenarios::compare::targets), as rows of a table.
+//!
+//! A figure that kvorum failed to deliver misses its target.
+
+use crate::report::figures::{Aspect, Figures, cell, middle};
+use crate::report::{ETCD, KVORUM};
+use crate::scenarios::compare::targets::{Goal, Group, Target};
+
+const HEADER: &str = "\
+| group | measurement | etcd | kvorum | ratio | target | result |
+|---|---|---|---|---|---|---|
+";
+
+/// The rounds of etcd and kvorum in a group. There are none if this machine cannot run it.
+pub struct Measured {
+    pub group: Group,
+    pub sides: [Vec<Figures>; 2],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Verdict {
+    Met,
+    Missed,
+    /// The figure to compare with is missing.
+    NotCompared,
+    NotMeasured,
+}
+
+/// A target and what became of it.
+pub struct Row {
+    text: String,
+    verdict: Verdict,
+}
+
+impl Row {
+    /// Whether `--assert` fails because of it.
+    pub fn fails(&self) -> bool {
+        matches!(self.verdict, Verdict::Missed | Verdict::NotCompared)
+    }
+}
+
+/// The rows of one group. They may refer to `earlier` groups.
+pub fn rows(measured: &Measured, earlier: &[Measured]) -> Vec<Row> {
+    measured.group.targets().into_iter().map(|target| row(target, measured, earlier)).collect()
+}
+
+/// The rows as a table.
+pub fn table(rows: &[Row]) -> String {
+    rows.iter().fold(HEADER.to_owned(), |table, row| table + &row.text)
+}
+
+fn row((name, aspect, goal): Target, measured: &Measured, earlier: &[Measured]) -> Row {
+    let Measured { group, sides } = measured;
+    let [etcd, kvorum] = sides.each_ref().map(|rounds| middle(rounds, name, aspect));
+    let (base, target) = match goal {
+        Goal::AtLeast(times) => (etcd.clone(), format!("≥ {times}x")),
+        Goal::AtMost(times) => (etcd.clone(), format!("≤ {times}x")),
+        Goal::Works => (etcd.clone(), "works".to_owned()),
+        Goal::Within(times, group, name) => {
+            let other = earlier.iter().chain([measured]).find(|other| other.group == group);
+            let base = middle(other.map_or(&[], |other| &other.sides[KVORUM]), name, aspect);
+            let target = format!("≤ {times}x of {} ({name})", cell(&base));
+            (base, target)
+        }
+    };
+    let ratio = kvorum.as_ref().ok().zip(base.ok()).map(|(ours, base)| ours.0 / base.0);
+    // An etcd that worked until the data outgrew its memory has no rate. Any rate is more than that.
+    let outgrown = *group == Group::BeyondMemory
+        && sides[ETCD].iter().any(|round| round.failure.is_some() && !round.samples.is_empty());
+    let verdict = match (goal, ratio.filter(|ratio| ratio.is_finite())) {
+        _ if sides[KVORUM].is_empty() => Verdict::NotMeasured,
+        _ if kvorum.is_err() => Verdict::Missed,
+        (Goal::Works, _) => Verdict::Met,
+        (Goal::AtLeast(_), None) if outgrown => Verdict::Met,
+        (_, None) => Verdict::NotCompared,
+        (Goal::AtLeast(times), Some(ratio)) if ratio >= times => Verdict::Met,
+        (Goal::AtMost(times) | Goal::Within(times, ..), Some(ratio)) if ratio <= times => {
+            Verdict::Met
+        }
+        _ => Verdict::Missed,
+    };
+    let aspect = match aspect {
+        Aspect::Amount => "",
+        Aspect::Rate => ": rate",
+        Aspect::P50 => ": p50",
+        Aspect::P99 => ": p99",
+        Aspect::Max => ": max",
+        Aspect::Cpu => ": CPU per operation",
+    };
+    let result = match verdict {
+        Verdict::Met => "met",
+        Verdict::Missed => "**missed**",
+        Verdict::NotCompared => "**not compared**",
+        Verdict::NotMeasured => "not measured",
+    };
+    let ratio = ratio.map(|ratio| format!("{ratio:.2}x")).unwrap_or_default();
+    let (group, etcd, kvorum) = (group.name(), cell(&etcd), cell(&kvorum));
+    let text = format!(
+        "| {group} | {name}{aspect} | {etcd} | {kvorum} | {ratio} | {target} | {result} |\n"
+    );
+    Row { text, verdict }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::load::puts::Latencies;
+
+    /// Rounds that have "before", and then have "x" or fail.
+    fn rounds(values: &[Option<f64>]) -> Vec<Figures> {
+        let round = |value: &Option<f64>| {
+            let mut figures = Figures::default();
+            figures.amount("before", 10.0, "ms");
+            match value {
+                Some(value) => figures.amount("x", *value, "ms"),
+                None => figures.fail(&"killed".into()),
+            }
+            figures
+        };
+        values.iter().map(round).collect()
+    }
+
+    fn judge(group: Group, goal: Goal, etcd: &[Option<f64>], kvorum: &[Option<f64>]) -> Row {
+        let physical = Measured { group: Group::Physical, sides: [vec![], rounds(&[Some(2.0)])] };
+        row(
+            ("x", Aspect::Amount, goal),
+            &Measured { group, sides: [etcd, kvorum].map(rounds) },
+            &[physical],
+        )
+    }
+
+    #[test]
+    fn the_median_meets_a_target_up_to_its_bound() {
+        for (goal, met, missed) in [
+            (Goal::AtLeast(3.0), 300.0, 299.0),
+            (Goal::AtMost(0.5), 50.0, 51.0),
+            (Goal::Within(1.5, Group::Put, "before"), 15.0, 16.0),
+            (Goal::Within(1.5, Group::Physical, "x"), 3.0, 3.1),
+        ] {
+            let of = |value| judge(Group::Put, goal, &[Some(100.0)], &[0.0, 1e6, value].map(Some));
+            assert_eq!([of(met).verdict, of(missed).verdict], [Verdict::Met, Verdict::Missed]);
+        }
+    }
+
+    #[test]
+    fn one_failed_round_of_kvorum_is_shown_and_misses() {
+        let row = judge(Group::Put, Goal::Works, &[Some(2.0)], &[Some(1.0), None, Some(1.0)]);
+        assert_eq!(row.text, "| put | x | 2.00 ms | failed: killed |  | works | **missed** |\n");
+        assert!(row.fails());
+    }
+
+    #[test]
+    fn a_failure_of_etcd_meets_a_target_only_beyond_its_memory() {
+        let of = |group, kvorum| judge(group, Goal::AtLeast(1.0), &[None], &[kvorum]).verdict;
+        assert_eq!(of(Group::Put, Some(1.0)), Verdict::NotCompared);
+        assert_eq!(of(Group::BeyondMemory, Some(1.0)), Verdict::Met);
+        assert_eq!(of(Group::BeyondMemory, None), Verdict::Missed);
+        assert!(judge(Group::Put, Goal::AtLeast(1.0), &[Some(0.0)], &[Some(1.0)]).fails());
+    }
+
+    #[test]
+    fn a_group_that_cannot_run_is_not_measured() {
+        let row = judge(Group::BeyondMemory, Goal::Works, &[], &[]);
+        assert_eq!((row.verdict, row.fails()), (Verdict::NotMeasured, false));
+    }
+
+    #[test]
+    fn failed_puts_and_no_puts_have_no_latency() {
+        let mut failed = Latencies::default();
+        failed.count(std::time::Instant::now(), Err("no leader".into()));
+        for latencies in [failed, Latencies::default()] {
+            let mut figures = Figures::default();
+            figures.paced("x", latencies);
+            assert!(figures.value("x", Aspect::P99).is_err());
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Defragmentation beside etcd's, and what clients notice of it.
+//!
+//! ```text
+//! load --size-mib ─▶ put every second key again ─▶ compact ─▶ put for a while: the normal p99
+//!                 ─▶ Defragment, while puts go on ─▶ p99 meanwhile, time, most memory
+//! ```
+//!
+//! Half of what is on the disk is then not needed. kvorum gives that back by itself, and
+//! may have done so before it is asked to. Puts come at a steady rate ([`puts`]), `--rate` a
+//! second.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use kvorum::pb::etcdserverpb::{DefragmentRequest, DefragmentResponse};
+
+use crate::args::Args;
+use crate::error::Failure;
+use crate::load::puts::{Latencies, Puts};
+use crate::load::workload::{self, Load};
+use crate::load::{calls, usage};
+use crate::report::numbers::{MIB, number};
+use crate::report::tables::Columns;
+use crate::report::{self, latencies};
+use crate::scenarios::options::Options;
+use crate::servers::server::Server;
+
+const KEY_BYTES: usize = 32;
+/// Bytes of a value of the state.
+const STATE_VALUE_BYTES: usize = 4 << 10;
+/// How long the state may take to load, and a defragmentation.
+const PATIENCE: Duration = Duration::from_secs(1_800);
+/// How long a server is left alone after the state was loaded: checkpoints, and rewrites.
+const SETTLING: Duration = Duration::from_secs(15);
+/// How long puts are measured before.
+const USUAL: Duration = Duration::from_secs(15);
+
+/// What was measured of one server.
+struct Measured {
+    seconds: f64,
+    disk_before_mib: f64,
+    disk_after_mib: f64,
+    memory_before_mib: f64,
+    memory_most_mib: f64,
+    usual: Latencies,
+    meanwhile: Latencies,
+}
+
+/// `kvorum-bench defragment`.
+pub async fn run(mut args: Args) -> Result<(), Failure> {
+    let options = Options::from(&mut args)?;
+    let size_mib = args.number("size-mib", 1_024)?.max(1);
+    let rate = args.number("rate", 500)?.max(1);
+    let only = args.text("only", "");
+    args.finish()?;
+    let mut sides = Vec::new();
+    for (name, program) in options.sides(&only) {
+        let measured = measure(program, &options.directory, size_mib << 20, rate).await;
+        let measured = measured.map_err(|error| format!("{}: {error}", program.display()))?;
+        sides.push((name, measured));
+    }
+    println!(
+        "Defragment with {size_mib} MiB of data and half as much garbage, {rate} puts per second \
+         meanwhile: {}\n",
+        report::contestants(&options.programs)
+    );
+    let table = Columns::head(&sides);
+    table.row("Defragment, s", |side| number(side.seconds));
+    table.row("disk without the log before, MiB", |side| number(side.disk_before_mib));
+    table.row("disk without the log after, MiB", |side| number(side.disk_after_mib));
+    table.row("memory before, MiB", |side| number(side.memory_before_mib));
+    table.row("memory at most meanwhile, MiB", |side| number(side.memory_most_mib));
+    table.row("puts normally: p50, p99, max, ms", |side| latencies::render(&side.usual));
+    table.row("puts meanwhile: p50, p99, max, ms", |side| latencies::render(&side.meanwhile));
+    table.row("of them failed", |side| (side.usual.failed + side.meanwhile.failed).to_string());
+    let kept = table.side("kvorum").map_or(Vec::new(), |kvorum| broken(table.side("etcd"), kvorum));
+    report::verdict(options.assert, &kept)
+}
+
+/// What kvorum promised and did not keep.
+fn broken(etcd: Option<&Measured>, kvorum: &Measured) -> Vec<String> {
+    let mut broken = Vec::new();
+    if let Some(etcd) = etcd {
+        if kvorum.seconds > etcd.seconds {
+            let [ours, theirs] = [kvorum.seconds, etcd.seconds].map(number);
+            broken.push(format!("Defragment took {ours} s, etcd's {theirs} s"));
+        }
+        if kvorum.memory_most_mib > etcd.memory_most_mib {
+            let [ours, theirs] = [kvorum.memory_most_mib, etcd.memory_most_mib].map(number);
+            broken.push(format!("{ours} MiB of memory, etcd {theirs} MiB"));
+        }
+    }
+    broken.extend(latencies::broken(&kvorum.usual, &kvorum.meanwhile));
+    broken
+}
+
+async fn measure(
+    program: &Path,
+    parent: &Path,
+    size: usize,
+    rate: usize,
+) -> Result<Measured, Failure> {
+    let server = Server::start(program, parent, &[]).await?;
+    let endpoint = server.endpoint().to_owned();
+    let keys = (size / STATE_VALUE_BYTES).max(2);
+    eprintln!("{}: loading {keys} values of {STATE_VALUE_BYTES} bytes", program.display());
+    for keys in [keys, keys / 2] {
+        let state = Load::state(&endpoint, keys, KEY_BYTES, STATE_VALUE_BYTES);
+        workload::run_within(PATIENCE, &state, &[]).await?;
+    }
+    calls::compact(&endpoint, 0).await?;
+    tokio::time::sleep(SETTLING).await;
+    let usual = Puts::alone(&endpoint, rate, None, USUAL).await?;
+    let disk_before = server.disk_bytes();
+    let memory_before = usage::resident_bytes(server.pid()).unwrap_or(0);
+    let memory = usage::Watch::start(server.pid());
+    let puts = Puts::start(&endpoint, rate, None).await?;
+    let begun = Instant::now();
+    let method = "etcdserverpb.Maintenance/Defragment";
+    let _: DefragmentResponse =
+        calls::call(&endpoint, method, &DefragmentRequest {}, PATIENCE).await?;
+    let seconds = begun.elapsed().as_secs_f64();
+    let meanwhile = puts.done().await;
+    Ok(Measured {
+        seconds,
+        disk_before_mib: disk_before as f64 / MIB,
+        disk_after_mib: server.disk_bytes() as f64 / MIB,
+        memory_before_mib: memory_before as f64 / MIB,
+        memory_most_mib: memory.most_bytes() as f64 / MIB,
+        usual,
+        meanwhile,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn measured(seconds: f64, memory_most_mib: f64, p99_ms: u64) -> Measured {
+        let of = |milliseconds| {
+            let mut latencies = Latencies::default();
+            latencies.all.record(Duration::from_millis(milliseconds));
+            latencies
+        };
+        Measured {
+            seconds,
+            disk_before_mib: 1.0,
+            disk_after_mib: 1.0,
+            memory_before_mib: 1.0,
+            memory_most_mib,
+            usual: of(10),
+            meanwhile: of(p99_ms),
+        }
+    }
+
+    #[test]
+    fn what_is_slower_or_larger_is_a_broken_promise() {
+        let etcd = measured(5.0, 100.0, 5_000);
+        assert_eq!(broken(Some(&etcd), &measured(5.0, 100.0, 19)).len(), 0);
+        assert_eq!(broken(Some(&etcd), &measured(5.1, 101.0, 21)).len(), 3);
+        assert_eq!(broken(None, &measured(5.1, 101.0, 21)).len(), 1);
+        let [calm, mut failing] = [19, 19].map(|p99_ms| measured(5.0, 100.0, p99_ms));
+        failing.meanwhile.failed = 1;
+        failing.meanwhile.first_error = Some("timed out".to_owned());
+        assert_eq!(broken(Some(&failing), &calm).len(), 0, "etcd's may fail");
+        assert_eq!(broken(Some(&calm), &failing).len(), 1);
+    }
+}

@@ -1,0 +1,204 @@
+//! Clients that only hold a connection, or open a watch and never read it: what they cost, and
+//! what others notice of them.
+//!
+//! ```text
+//! put for a while: the normal p99 ─▶ --connections that do nothing ─▶ --watchers that do not read
+//!   ─▶ put for --seconds: events pile up ─▶ p99 meanwhile, most memory ─▶ all leave
+//! ```
+//!
+//! Every watch is of all keys that are put, so each put is an event for each of them. A client
+//! that does not read stops the server by HTTP/2's flow control, with 64 KiB on their way. What
+//! comes after that, the server keeps for it or reads again from the history.
+
+use std::path::Path;
+use std::time::Duration;
+
+use kvorum::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
+
+use crate::args::Args;
+use crate::error::Failure;
+use crate::load::client::{Connection, Stream, frame};
+use crate::load::crowd::{self, Crowd};
+use crate::load::puts::{Latencies, Puts};
+use crate::load::requests::{PREFIX, PREFIX_END};
+use crate::load::usage;
+use crate::report::numbers::{MIB, number};
+use crate::report::tables::Columns;
+use crate::report::{self, latencies};
+use crate::scenarios::options::Options;
+use crate::servers::server::Server;
+
+/// How long puts are measured before.
+const USUAL: Duration = Duration::from_secs(15);
+/// How long a server is left alone after clients came or went.
+const SETTLING: Duration = Duration::from_secs(5);
+/// How much memory kvorum may take for a connection that does nothing.
+const PROMISED_CONNECTION_KIB: f64 = 64.0;
+/// How much it may take for a watch that nobody reads, with its connection: the queue of its
+/// stream, and what is on its way.
+const PROMISED_WATCH_KIB: f64 = 1_024.0;
+const KIB: f64 = 1_024.0;
+
+/// Who is there.
+#[derive(Clone, Copy)]
+struct Clients {
+    connections: usize,
+    watchers: usize,
+}
+
+/// What was measured of one server.
+struct Measured {
+    usual: Latencies,
+    meanwhile: Latencies,
+    memory_before_mib: f64,
+    memory_connections_mib: f64,
+    memory_most_mib: f64,
+    memory_after_mib: f64,
+}
+
+/// `kvorum-bench idle`.
+pub async fn run(mut args: Args) -> Result<(), Failure> {
+    let options = Options::from(&mut args)?;
+    let clients = Clients {
+        connections: args.number("connections", 10_000)?,
+        watchers: args.number("watchers", 1_000)?,
+    };
+    let rate = args.number("rate", 500)?.max(1);
+    let duration = Duration::from_secs_f64(args.real("seconds", 60.0)?);
+    let only = args.text("only", "");
+    args.finish()?;
+    usage::allow_connections(clients.connections + clients.watchers)?;
+    let mut sides = Vec::new();
+    for (name, program) in options.sides(&only) {
+        let measured = measure(program, &options.directory, clients, rate, duration).await;
+        let measured = measured.map_err(|error| format!("{}: {error}", program.display()))?;
+        sides.push((name, measured));
+    }
+    println!(
+        "{} idle connections and {} watches that nobody reads, {rate} puts per second for \
+         {duration:?}: {}\n",
+        clients.connections,
+        clients.watchers,
+        report::contestants(&options.programs)
+    );
+    let table = Columns::head(&sides);
+    table.row("puts before: p50, p99, max, ms", |side| latencies::render(&side.usual));
+    table.row("puts meanwhile: p50, p99, max, ms", |side| latencies::render(&side.meanwhile));
+    table.row("of them failed", |side| (side.usual.failed + side.meanwhile.failed).to_string());
+    table.row("memory before, MiB", |side| number(side.memory_before_mib));
+    table.row("memory with the connections, MiB", |side| number(side.memory_connections_mib));
+    table.row("memory with the watches at most, MiB", |side| number(side.memory_most_mib));
+    table.row("memory after all have left, MiB", |side| number(side.memory_after_mib));
+    table.row("per connection, KiB", |side| number(side.connection_kib(clients)));
+    table.row("per watch at most, KiB", |side| number(side.watch_kib(clients)));
+    let kvorum = table.side("kvorum");
+    report::verdict(options.assert, &kvorum.map_or(Vec::new(), |kvorum| broken(kvorum, clients)))
+}
+
+impl Measured {
+    fn connection_kib(&self, clients: Clients) -> f64 {
+        let more = self.memory_connections_mib - self.memory_before_mib;
+        more * KIB / clients.connections.max(1) as f64
+    }
+
+    /// The history of what was put is part of it.
+    fn watch_kib(&self, clients: Clients) -> f64 {
+        let more = self.memory_most_mib - self.memory_connections_mib;
+        more * KIB / clients.watchers.max(1) as f64
+    }
+}
+
+/// What kvorum promised and did not keep.
+fn broken(kvorum: &Measured, clients: Clients) -> Vec<String> {
+    let mut broken = latencies::broken(&kvorum.usual, &kvorum.meanwhile);
+    for (what, kib, promised) in [
+        ("an idle connection", kvorum.connection_kib(clients), PROMISED_CONNECTION_KIB),
+        ("a watch that nobody reads", kvorum.watch_kib(clients), PROMISED_WATCH_KIB),
+    ] {
+        if kib > promised {
+            broken.push(format!("{what} takes {} KiB, not {promised} at most", number(kib)));
+        }
+    }
+    broken
+}
+
+async fn measure(
+    program: &Path,
+    parent: &Path,
+    clients: Clients,
+    rate: usize,
+    duration: Duration,
+) -> Result<Measured, Failure> {
+    let server = Server::start(program, parent, &[]).await?;
+    let endpoint = server.endpoint().to_owned();
+    let memory_mib = || usage::resident_bytes(server.pid()).unwrap_or(0) as f64 / MIB;
+    let usual = Puts::alone(&endpoint, rate, None, USUAL).await?;
+    let memory_before_mib = memory_mib();
+
+    eprintln!("{}: {} connections", program.display(), clients.connections);
+    let at = endpoint.clone();
+    let connect = async move || crowd::connect(&at, clients.connections).await;
+    let connections = Crowd::gather(connect, async |_| ()).await?;
+    tokio::time::sleep(SETTLING).await;
+    let memory_connections_mib = memory_mib();
+
+    eprintln!("{}: {} watches", program.display(), clients.watchers);
+    let memory = usage::Watch::start(server.pid());
+    let at = endpoint.clone();
+    let watch = async move || watch(crowd::connect(&at, clients.watchers).await?).await;
+    let watches = Crowd::gather(watch, async |_| ()).await?;
+    let meanwhile = Puts::alone(&endpoint, rate, None, duration).await?;
+    let memory_most_mib = memory.most_bytes() as f64 / MIB;
+
+    drop((connections, watches));
+    tokio::time::sleep(SETTLING).await;
+    Ok(Measured {
+        usual,
+        meanwhile,
+        memory_before_mib,
+        memory_connections_mib,
+        memory_most_mib,
+        memory_after_mib: memory_mib(),
+    })
+}
+
+/// A watch of all keys on each connection.
+async fn watch(connections: Vec<Connection>) -> Result<Vec<(Connection, Stream)>, Failure> {
+    let create = WatchCreateRequest {
+        key: PREFIX.into(),
+        range_end: PREFIX_END.into(),
+        ..Default::default()
+    };
+    let create = RequestUnion::CreateRequest(create);
+    let create = frame(&WatchRequest { request_union: Some(create) });
+    let mut watches = Vec::with_capacity(connections.len());
+    for mut connection in connections {
+        let path = connection.path("etcdserverpb.Watch/Watch")?;
+        let stream = connection.open_stream(&path, create.clone()).await?;
+        watches.push((connection, stream));
+    }
+    Ok(watches)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_beyond_what_is_promised_for_each_client_is_a_broken_promise() {
+        let clients = Clients { connections: 10_000, watchers: 1_000 };
+        let mut latencies = Latencies::default();
+        latencies.all.record(Duration::from_millis(1));
+        let measured = |memory_connections_mib, memory_most_mib| Measured {
+            usual: latencies.clone(),
+            meanwhile: latencies.clone(),
+            memory_before_mib: 20.0,
+            memory_connections_mib,
+            memory_most_mib,
+            memory_after_mib: 20.0,
+        };
+        assert_eq!(broken(&measured(620.0, 1_600.0), clients).len(), 0);
+        assert_eq!(broken(&measured(720.0, 1_600.0), clients).len(), 1);
+        assert_eq!(broken(&measured(620.0, 1_700.0), clients).len(), 1);
+    }
+}

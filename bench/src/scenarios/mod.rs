@@ -1,0 +1,16 @@
+//! The benchmarks. Each public module is one command, with its measurements and its targets.
+
+pub mod authenticate;
+pub mod catchup;
+pub mod compare;
+pub mod defragment;
+pub mod failover;
+pub mod idle;
+mod options;
+mod plan;
+pub mod plots;
+pub mod rolling;
+pub mod snapshot;
+pub mod test_clusters;
+pub mod throughput;
+pub mod window;

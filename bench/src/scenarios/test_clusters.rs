@@ -1,0 +1,305 @@
+//! How long tests wait for their clusters, by what they start them with.
+//!
+//! ```text
+//! start … a put succeeds through every member | kill the leader … a put succeeds in a new term
+//! |<---------------- ready ----------------->| |<------------- new leader ------------------>|
+//! ```
+//!
+//! All harnesses start a cluster in turns, so that a busy moment of the machine is not that of one of
+//! them. Each uses its own defaults: this includes the election timeout, where the data is, and whether
+//! writes are synced. A harness that replaces etcd in tests is compared with all ways to start etcd.
+//! The program `kvorum` with its default settings is compared with the program `etcd`.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::args::Args;
+use crate::error::Failure;
+use crate::load::probe::Probe;
+use crate::load::random::split_mix_64;
+use crate::report;
+use crate::report::numbers::{MIB, median, number, percentile};
+use crate::scenarios::options::{self, Options};
+use crate::servers::cluster::WAIT_TIMEOUT;
+use crate::servers::harness::Harness;
+
+/// The sizes of the clusters.
+const SIZES: [usize; 2] = [3, 1];
+/// The leader is killed at a random time of this length after the start, two heartbeats of etcd.
+const PHASE_MS: u64 = 200;
+
+/// What a harness is compared with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Side {
+    /// etcd, and its program with default settings.
+    Etcd,
+    EtcdProgram,
+    /// kvorum for tests, and its program with default settings.
+    Kvorum,
+    KvorumProgram,
+}
+
+/// The harnesses with the names in the table, and what each measured.
+struct Contestant {
+    name: &'static str,
+    side: Side,
+    harness: Harness,
+    /// By index of [`SIZES`].
+    rounds: [Vec<Round>; SIZES.len()],
+}
+
+/// One cluster.
+#[derive(Debug, Clone, Copy)]
+struct Round {
+    ready: Duration,
+    cpu: Duration,
+    resident_bytes: u64,
+    /// A single member has no other that could lead.
+    new_leader: Option<Duration>,
+}
+
+/// `kvorum-bench test-clusters`.
+pub async fn run(mut args: Args) -> Result<(), Failure> {
+    let options = Options::from(&mut args)?;
+    let count = args.number("rounds", 20)?.max(1);
+    let only = args.text("only", "");
+    let go_clusters: PathBuf = args.text("go-clusters", "target/judge/clusters").into();
+    let mut random = options::seed(&mut args)?;
+    args.finish()?;
+    let mut contestants = contestants(&options, &go_clusters)?;
+    contestants.retain(|contestant| contestant.name.contains(&only));
+    for round in 0..count {
+        for (size, members) in SIZES.into_iter().enumerate() {
+            for turn in 0..contestants.len() {
+                let index = (round + turn) % contestants.len();
+                let Contestant { name, harness, rounds, .. } = &mut contestants[index];
+                let phase = Duration::from_millis(split_mix_64(&mut random) % PHASE_MS);
+                let measured = measure(harness, members, phase).await;
+                let measured = measured.map_err(|error| format!("{name}: {error}"))?;
+                let new_leader = measured.new_leader.map(|took| took.as_millis());
+                eprintln!(
+                    "round {} of {count}, {members} by {name}: ready after {} ms, new leader \
+                     {new_leader:?}",
+                    round + 1,
+                    measured.ready.as_millis()
+                );
+                rounds[size].push(measured);
+            }
+        }
+    }
+    println!(
+        "Test clusters: {}; {count} rounds. In ms: from the start until a put succeeds through every \
+         member, and from the kill of the leader until a put succeeds.\n",
+        report::contestants(&options.programs)
+    );
+    println!(
+        "| members | started by | ready: median | p90 | new leader: median | p90 | CPU ms | \
+         memory MiB |\n|---|---|---|---|---|---|---|---|"
+    );
+    for (size, members) in SIZES.into_iter().enumerate() {
+        for contestant in &contestants {
+            println!("{}", row(members, contestant.name, &contestant.rounds[size]));
+        }
+    }
+    let broken: Vec<String> =
+        SIZES.iter().enumerate().flat_map(|(size, _)| broken(size, &contestants)).collect();
+    report::verdict(options.assert, &broken)
+}
+
+fn contestants(
+    options: &Options,
+    go_clusters: &std::path::Path,
+) -> Result<Vec<Contestant>, Failure> {
+    let [etcd, kvorum] = &options.programs;
+    let directory = &options.directory;
+    let log = |name: &str| directory.join(format!("{name}-{}.log", std::process::id()));
+    let go = |name: &str| Harness::program(go_clusters, &["-harness", name], log(name));
+    let this = std::env::current_exe()?;
+    let all = [
+        ("`kvorum::testing::Cluster`", Side::Kvorum, {
+            Harness::program(&this, &["in-process"], log("in-process"))?
+        }),
+        ("`kvorum test-cluster`", Side::Kvorum, Harness::command(kvorum, log("test-cluster"))),
+        ("a script with `kvorum`", Side::KvorumProgram, Harness::script(kvorum, directory)),
+        ("a script with `etcd`", Side::EtcdProgram, Harness::script(etcd, directory)),
+        ("Go: `embed.StartEtcd`", Side::Etcd, go("embed")?),
+        ("Go: etcd's `integration.NewCluster`", Side::Etcd, go("integration")?),
+    ];
+    let all = all.into_iter().map(|(name, side, harness)| {
+        let rounds = [const { Vec::new() }; SIZES.len()];
+        Contestant { name, side, harness, rounds }
+    });
+    Ok(all.collect())
+}
+
+/// Starts a cluster, kills its leader if it has others, and ends it.
+async fn measure(harness: &mut Harness, members: usize, phase: Duration) -> Result<Round, Failure> {
+    let cpu_before = harness.cpu();
+    let began = Instant::now();
+    let endpoints = harness.start(members).await?;
+    if endpoints.len() != members {
+        return Err(format!("{} members instead of {members}", endpoints.len()).into());
+    }
+    let probes = endpoints.iter().map(|endpoint| Probe::new(endpoint)).collect();
+    let (probes, term) =
+        timeout(WAIT_TIMEOUT, all(probes)).await.map_err(|_| "it is never ready")??;
+    let ready = began.elapsed();
+    let cpu = harness.cpu().saturating_sub(cpu_before);
+    let resident_bytes = harness.resident_bytes();
+    let mut new_leader = None;
+    if members > 1 {
+        tokio::time::sleep(phase).await;
+        let killed = harness.kill_leader().await?;
+        timeout(WAIT_TIMEOUT, first(probes, term))
+            .await
+            .map_err(|_| "there is no new leader")??;
+        new_leader = Some(killed.elapsed());
+        harness.killed().await?;
+    }
+    harness.end().await?;
+    Ok(Round { ready, cpu, resident_bytes, new_leader })
+}
+
+/// Waits until puts have succeeded through all members. Returns the probes, which are connected, and the
+/// latest term.
+async fn all(probes: Vec<Probe>) -> Result<(Vec<Probe>, u64), Failure> {
+    let mut waiting = start(probes, 0);
+    let (mut probes, mut latest) = (Vec::new(), 0);
+    while let Some(acknowledged) = waiting.join_next().await {
+        let (probe, term) = acknowledged?;
+        probes.push(probe);
+        latest = latest.max(term);
+    }
+    Ok((probes, latest))
+}
+
+/// Waits until a put has succeeded through any member in a later term than `term`.
+async fn first(probes: Vec<Probe>, term: u64) -> Result<(), Failure> {
+    let mut waiting = start(probes, term);
+    waiting.join_next().await.ok_or("there are no members")??;
+    Ok(())
+}
+
+fn start(probes: Vec<Probe>, term: u64) -> JoinSet<(Probe, u64)> {
+    let mut waiting = JoinSet::new();
+    for mut probe in probes {
+        waiting.spawn_local(async move {
+            let term = probe.acknowledged_after(term).await;
+            (probe, term)
+        });
+    }
+    waiting
+}
+
+fn milliseconds(durations: impl Iterator<Item = Duration>) -> Vec<f64> {
+    durations.map(|duration| duration.as_secs_f64() * 1e3).collect()
+}
+
+fn ready(rounds: &[Round]) -> Vec<f64> {
+    milliseconds(rounds.iter().map(|round| round.ready))
+}
+
+fn new_leader(rounds: &[Round]) -> Vec<f64> {
+    milliseconds(rounds.iter().filter_map(|round| round.new_leader))
+}
+
+fn row(members: usize, name: &str, rounds: &[Round]) -> String {
+    let both = |values: &[f64]| match values {
+        [] => "– | –".to_owned(),
+        _ => format!("{} | {}", number(median(values)), number(percentile(values, 90.0))),
+    };
+    // The kernel counts hundredths of a second: a median would be one of few values.
+    let cpu = milliseconds(rounds.iter().map(|round| round.cpu));
+    let cpu = cpu.iter().sum::<f64>() / cpu.len() as f64;
+    let memory: Vec<f64> = rounds.iter().map(|round| round.resident_bytes as f64 / MIB).collect();
+    format!(
+        "| {members} | {name} | {} | {} | {} | {} |",
+        both(&ready(rounds)),
+        both(&new_leader(rounds)),
+        number(cpu),
+        number(median(&memory))
+    )
+}
+
+/// Where kvorum is not faster than etcd.
+fn broken(size: usize, contestants: &[Contestant]) -> Vec<String> {
+    let mut broken = Vec::new();
+    let members = SIZES[size];
+    for kvorum in contestants {
+        let is_rival = |etcd: &&Contestant| match kvorum.side {
+            Side::Kvorum => matches!(etcd.side, Side::Etcd | Side::EtcdProgram),
+            Side::KvorumProgram => etcd.side == Side::EtcdProgram,
+            Side::Etcd | Side::EtcdProgram => false,
+        };
+        for etcd in contestants.iter().filter(is_rival) {
+            let mut compare = |what: &str, measured: fn(&[Round]) -> Vec<f64>| {
+                let [ours, theirs] =
+                    [kvorum, etcd].map(|side| median(&measured(&side.rounds[size])));
+                // Written so that what is not a number is a broken promise too.
+                let is_faster = ours < theirs;
+                if !is_faster {
+                    broken.push(format!(
+                        "{what}, {members} members: {} takes {} ms, and {} {} ms",
+                        kvorum.name,
+                        number(ours),
+                        etcd.name,
+                        number(theirs)
+                    ));
+                }
+            };
+            compare("ready", ready);
+            if members > 1 {
+                compare("new leader", new_leader);
+            }
+        }
+    }
+    broken
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    fn contestant(side: Side, ready_ms: u64, new_leader_ms: u64) -> Contestant {
+        let round = |new_leader| Round {
+            ready: Duration::from_millis(ready_ms),
+            cpu: Duration::from_millis(10),
+            resident_bytes: 3 << 20,
+            new_leader,
+        };
+        let leader = Some(Duration::from_millis(new_leader_ms));
+        let harness = Harness::script(Path::new("none"), Path::new("none"));
+        let rounds = [vec![round(leader)], vec![round(None)]];
+        Contestant { name: "a", side, harness, rounds }
+    }
+
+    #[test]
+    fn each_way_is_compared_with_those_that_it_replaces() {
+        let slow = contestant(Side::EtcdProgram, 900, 1_500);
+        let quick = contestant(Side::Etcd, 300, 150);
+        let count = |side, ready, new_leader| {
+            let all = [contestant(side, ready, new_leader)];
+            let rivals = [contestant(slow.side, 900, 1_500), contestant(quick.side, 300, 150)];
+            let all: Vec<Contestant> = all.into_iter().chain(rivals).collect();
+            [0, 1].map(|size| broken(size, &all).len())
+        };
+        assert_eq!(count(Side::Kvorum, 30, 60), [0, 0]);
+        assert_eq!(count(Side::Kvorum, 30, 160), [1, 0]);
+        assert_eq!(count(Side::Kvorum, 950, 60), [2, 2]);
+        assert_eq!(count(Side::KvorumProgram, 400, 200), [0, 0], "it has etcd's timeouts");
+        assert_eq!(count(Side::KvorumProgram, 900, 1_500), [2, 1]);
+    }
+
+    #[test]
+    fn a_single_member_has_no_new_leader() {
+        let contestant = contestant(Side::Kvorum, 30, 60);
+        let row = |size: usize| row(SIZES[size], "a", &contestant.rounds[size]);
+        assert_eq!(row(0), "| 3 | a | 30.0 | 30.0 | 60.0 | 60.0 | 10.0 | 3.0 |");
+        assert_eq!(row(1), "| 1 | a | 30.0 | 30.0 | – | – | 10.0 | 3.0 |");
+    }
+}

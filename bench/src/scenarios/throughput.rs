@@ -1,0 +1,236 @@
+//! Three members of etcd and three of kvorum in turns.
+//!
+//! As [`compare`](crate::scenarios::compare) does with single members: every round starts a
+//! cluster of each with empty directories and default flags, who goes first changes
+//! with the round, and the table has medians. Connections go to all members in turns,
+//! as those of etcd's own benchmark tool do when it is given all endpoints, the leader's
+//! coming last: so a single client writes through a follower. Processor time and memory
+//! are sums over the three members.
+//!
+//! A run during which leadership moved is measured again: it would tell about an
+//! election. What is promised ([`broken`]) is throughput of writes and processor time.
+
+use std::path::Path;
+use std::time::Duration;
+
+use crate::args::Args;
+use crate::error::Failure;
+use crate::load::workload::{self, Kind, Load, Outcome};
+use crate::report;
+use crate::report::figures::{self, Figures};
+use crate::report::numbers::number;
+use crate::report::tables::{self, Summary};
+use crate::scenarios::options::Options;
+use crate::scenarios::plan::Plan;
+use crate::servers::cluster::{Cluster, WAIT_TIMEOUT};
+
+pub const PUT_1: &str = "put, 1 client, of a follower";
+pub const PUT_100: &str = "put, 100 clients";
+pub const MEMORY: &str = "memory of three, after all runs";
+pub const MEMORY_FIXED: &str = "memory of three, after 50,000 puts";
+
+const FIXED_PUTS: usize = 50_000;
+/// How often a run is repeated because leadership moved, before that is an error.
+const ATTEMPTS: usize = 3;
+/// How long a cluster is left alone before its idle memory is looked at.
+const IDLE: Duration = Duration::from_secs(1);
+
+/// Who is connected to.
+#[derive(Clone, Copy, PartialEq)]
+enum To {
+    All,
+    Leader,
+}
+
+const RUNS: [(&str, Kind, usize, To); 8] = [
+    (PUT_1, Kind::Put, 1, To::All),
+    ("put, 10 clients", Kind::Put, 10, To::All),
+    (PUT_100, Kind::Put, 100, To::All),
+    ("put, 1,000 clients", Kind::Put, 1_000, To::All),
+    ("put, 1 client, of the leader", Kind::Put, 1, To::Leader),
+    ("put, 100 clients, of the leader", Kind::Put, 100, To::Leader),
+    ("put, 1,000 clients, of the leader", Kind::Put, 1_000, To::Leader),
+    ("get, linearizable, 100 clients", Kind::Range, 100, To::All),
+];
+
+/// `kvorum-bench cluster`.
+pub async fn run(mut args: Args) -> Result<(), Failure> {
+    let options = Options::from(&mut args)?;
+    let rounds = args.number("rounds", 3)?.max(1);
+    let seconds = args.real("seconds", 5.0)?;
+    args.finish()?;
+    let mut sides = [Vec::new(), Vec::new()];
+    for round in 0..rounds {
+        let order = if round.is_multiple_of(2) { [0, 1] } else { [1, 0] };
+        for side in order {
+            let program = &options.programs[side];
+            eprintln!("round {} of {rounds}, {}", round + 1, ["etcd", "kvorum"][side]);
+            let mut figures = Figures::default();
+            let measured = measure(program, &options.directory, seconds, &mut figures).await;
+            measured.map_err(|error| format!("{}: {error}", program.display()))?;
+            sides[side].push(figures);
+        }
+    }
+    println!("Clusters of three: {}", report::header(&options.programs, (rounds, seconds)));
+    let mut broken_promises = Vec::new();
+    print!("{}", tables::render(&sides));
+    for (name, kind, ..) in RUNS {
+        let [etcd, kvorum] =
+            sides.each_ref().map(|rounds| Summary::of(figures::runs(rounds, name)));
+        broken_promises.extend(broken(name, kind, &etcd, &kvorum));
+    }
+    report::verdict(options.assert, &broken_promises)
+}
+
+/// A round as a group of `compare`. The faster cluster holds more versions after runs of the same
+/// time. So memory is also measured in a new cluster, after the same number of puts.
+pub async fn with_fixed_puts(
+    plan: &Plan,
+    side: usize,
+    figures: &mut Figures,
+) -> Result<(), Failure> {
+    let (program, parent) = (plan.program(side), &plan.options.directory);
+    measure(program, parent, plan.duration.as_secs_f64(), figures).await?;
+    let cluster = Cluster::start(program, parent, &[]).await?;
+    let total = Some(plan.scaled(FIXED_PUTS) as u64);
+    let puts = Load { total, ..load(&cluster, Kind::Put, 100, To::All, 0, 0.0) };
+    let pids = cluster.pids();
+    figures
+        .run("50,000 puts, 100 clients", workload::run_within(WAIT_TIMEOUT, &puts, &pids).await?)?;
+    figures.memory(MEMORY_FIXED, &pids)
+}
+
+/// What kvorum promised and did not keep.
+fn broken(name: &str, kind: Kind, etcd: &Summary, kvorum: &Summary) -> Vec<String> {
+    let mut broken = Vec::new();
+    // Written so that a rate that is not a number is a broken promise too.
+    let as_fast = kvorum.rate >= etcd.rate;
+    if kind == Kind::Put && !as_fast {
+        let ratio = kvorum.rate / etcd.rate;
+        broken.push(format!("{name}: {ratio:.2} of etcd's throughput, not 1.00 or more"));
+    }
+    let as_cheap = kvorum.cpu_us <= etcd.cpu_us;
+    if !as_cheap {
+        let costs = [kvorum, etcd].map(|summary| number(summary.cpu_us));
+        broken
+            .push(format!("{name}: {} us of processor per operation, etcd {}", costs[0], costs[1]));
+    }
+    broken
+}
+
+async fn measure(
+    program: &Path,
+    parent: &Path,
+    seconds: f64,
+    figures: &mut Figures,
+) -> Result<(), Failure> {
+    let mut cluster = Cluster::start(program, parent, &[]).await?;
+    let pids = cluster.pids();
+    tokio::time::sleep(IDLE).await;
+    figures.memory("memory of three, idle", &pids)?;
+    let preload = Load { kind: Kind::Load, ..load(&cluster, Kind::Put, 100, To::All, 0, seconds) };
+    workload::run_within(WAIT_TIMEOUT, &preload, &[]).await?;
+    for (name, kind, clients, to) in RUNS {
+        let outcome = settled_run(&mut cluster, kind, clients, to, seconds).await;
+        figures.run(name, outcome.map_err(|error| format!("{name}: {error}"))?)?;
+    }
+    figures.memory(MEMORY, &pids)
+}
+
+/// A run with the same leader from beginning to end.
+async fn settled_run(
+    cluster: &mut Cluster,
+    kind: Kind,
+    clients: usize,
+    to: To,
+    seconds: f64,
+) -> Result<Outcome, Failure> {
+    let pids = cluster.pids();
+    let mut why = String::new();
+    for _ in 0..ATTEMPTS {
+        let leader = cluster.settled().await?;
+        let term = cluster.status(leader).await?.raft_term;
+        let load = load(cluster, kind, clients, to, leader, seconds);
+        let outcome = workload::run_within(WAIT_TIMEOUT + load.duration, &load, &pids).await?;
+        let after = cluster.settled().await?;
+        let term_after = cluster.status(after).await?.raft_term;
+        if (leader, term) == (after, term_after) {
+            return match outcome.errors {
+                0 => Ok(outcome),
+                errors => {
+                    let first = outcome.first_error.unwrap_or_default();
+                    Err(format!("{errors} errors, the first: {first}").into())
+                }
+            };
+        }
+        why = format!(
+            "leadership moved from member {leader} in term {term} to {after} in {term_after}; {} errors",
+            outcome.errors
+        );
+        eprintln!("{why}; once more");
+    }
+    Err(format!("{ATTEMPTS} times {why}").into())
+}
+
+fn load(
+    cluster: &Cluster,
+    kind: Kind,
+    clients: usize,
+    to: To,
+    leader: usize,
+    seconds: f64,
+) -> Load {
+    let endpoints = endpoints(cluster.endpoints(), to, leader);
+    Load {
+        kind,
+        clients,
+        conns: clients.div_ceil(10).max(endpoints.len()).min(clients),
+        endpoints,
+        duration: Duration::from_secs_f64(seconds),
+        total: None,
+        first: 0,
+        keys: 10_000,
+        key_size: 32,
+        val_size: 256,
+        limit: 500,
+        serializable: false,
+        watchers: 0,
+    }
+}
+
+/// The members to connect to, the leader last.
+fn endpoints(mut all: Vec<String>, to: To, leader: usize) -> Vec<String> {
+    let of_leader = all.remove(leader);
+    if to == To::Leader {
+        all.clear();
+    }
+    all.push(of_leader);
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn summary(rate: f64, cpu_us: f64) -> Summary {
+        Summary { rate, rates: String::new(), latencies: String::new(), cpu_us }
+    }
+
+    #[test]
+    fn the_leader_comes_last() {
+        let all = || ["a", "b", "c"].map(str::to_owned).to_vec();
+        assert_eq!(endpoints(all(), To::All, 0), ["b", "c", "a"]);
+        assert_eq!(endpoints(all(), To::Leader, 1), ["b"]);
+    }
+
+    #[test]
+    fn slower_or_dearer_is_a_broken_promise() {
+        let etcd = summary(100.0, 10.0);
+        let count = |kind, rate, cpu_us| broken("x", kind, &etcd, &summary(rate, cpu_us)).len();
+        assert_eq!(count(Kind::Put, 100.0, 10.0), 0);
+        assert_eq!(count(Kind::Put, 99.0, 11.0), 2);
+        assert_eq!(count(Kind::Put, f64::NAN, f64::NAN), 2);
+        assert_eq!(count(Kind::Range, 99.0, 10.0), 0);
+        assert_eq!(count(Kind::Range, 99.0, 10.1), 1);
+    }
+}

@@ -1,0 +1,295 @@
+//! What tests start their clusters with: a harness starts a cluster, kills its leader, and ends it.
+//!
+//! ```text
+//! Harness::start ──▶ endpoints ──▶ kill_leader ──▶ end ──▶ start …
+//! ```
+//!
+//! There are three kinds. One starts the server's program for every member, as a script does. One is the
+//! command `kvorum test-cluster`. The third is a program that starts clusters in its own process, and is
+//! told to by lines on its standard input ([`in_process`](crate::servers::in_process) lists them).
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+
+use crate::error::Failure;
+use crate::load::usage;
+use crate::servers::cluster::{Cluster, WAIT_TIMEOUT};
+
+/// Bytes of the log that an error quotes.
+const LOG_TAIL_BYTES: usize = 2_048;
+
+/// Something that starts clusters, one after another.
+pub enum Harness {
+    /// The program of the server, with its default settings.
+    Script { program: PathBuf, directory: PathBuf, cluster: Option<Cluster> },
+    /// `kvorum test-cluster`.
+    Command { program: PathBuf, log: PathBuf, cluster: Option<CommandCluster> },
+    /// A program that starts clusters in its process.
+    Program(Program),
+}
+
+/// What `kvorum test-cluster` started.
+pub struct CommandCluster {
+    process: Lines,
+    /// `host:port` of its HTTP API.
+    control: String,
+    /// The connection of a request whose answer nobody has waited for.
+    asked: Option<TcpStream>,
+}
+
+/// See [`Harness::Program`].
+pub struct Program {
+    process: Lines,
+}
+
+/// A process that prints lines.
+pub struct Lines {
+    child: Child,
+    input: Option<ChildStdin>,
+    output: BufReader<ChildStdout>,
+    log: PathBuf,
+}
+
+impl Harness {
+    /// Starts `program` for every member, with data below `directory`.
+    pub fn script(program: &Path, directory: &Path) -> Harness {
+        Harness::Script {
+            program: program.to_owned(),
+            directory: directory.to_owned(),
+            cluster: None,
+        }
+    }
+
+    /// Starts `program test-cluster`.
+    pub fn command(program: &Path, log: PathBuf) -> Harness {
+        Harness::Command { program: program.to_owned(), log, cluster: None }
+    }
+
+    /// Starts clusters in a process of `program`, which starts now.
+    pub fn program(program: &Path, arguments: &[&str], log: PathBuf) -> Result<Harness, Failure> {
+        Ok(Harness::Program(Program { process: Lines::start(program, arguments, log)? }))
+    }
+
+    /// Starts a cluster with so many members, and waits as long as the harness itself does. Returns
+    /// the client URLs.
+    pub async fn start(&mut self, members: usize) -> Result<Vec<String>, Failure> {
+        match self {
+            Harness::Script { program, directory, cluster } => {
+                let started = Cluster::launch(members, &[], program, directory, &[])?;
+                Ok(cluster.insert(started).endpoints())
+            }
+            Harness::Command { program, log, cluster } => {
+                let members = members.to_string();
+                let arguments = ["test-cluster", "--members", &members];
+                let mut process = Lines::start(program, &arguments, log.clone())?;
+                let line = process.read().await?;
+                let (control, endpoints) = read_ready(&line)?;
+                *cluster = Some(CommandCluster { process, control, asked: None });
+                Ok(endpoints)
+            }
+            Harness::Program(program) => {
+                program.process.write(&format!("start {members}")).await?;
+                let line = program.process.expect("ready").await?;
+                Ok(line.split_whitespace().skip(1).map(str::to_owned).collect())
+            }
+        }
+    }
+
+    /// Lets the harness end the leader at once, and does not wait for it. Returns when that began.
+    pub async fn kill_leader(&mut self) -> Result<Instant, Failure> {
+        match self {
+            Harness::Script { cluster, .. } => {
+                let cluster = cluster.as_mut().ok_or("there is no cluster")?;
+                let leader = cluster.settled().await?;
+                let began = Instant::now();
+                cluster.kill(leader)?;
+                Ok(began)
+            }
+            Harness::Command { cluster, .. } => {
+                let cluster = cluster.as_mut().ok_or("there is no cluster")?;
+                let began = Instant::now();
+                let mut connection = TcpStream::connect(&cluster.control).await?;
+                let host = &cluster.control;
+                let request = format!(
+                    "POST /kill-leader HTTP/1.1\r\nHost: {host}\r\nContent-Length: 0\r\n\
+                     Connection: close\r\n\r\n"
+                );
+                connection.write_all(request.as_bytes()).await?;
+                cluster.asked = Some(connection);
+                Ok(began)
+            }
+            Harness::Program(program) => {
+                let began = Instant::now();
+                program.process.write("kill-leader").await?;
+                Ok(began)
+            }
+        }
+    }
+
+    /// Waits until the harness has ended the leader, after [`Harness::kill_leader`].
+    pub async fn killed(&mut self) -> Result<(), Failure> {
+        match self {
+            Harness::Script { .. } => Ok(()),
+            Harness::Command { cluster, .. } => {
+                let asked = cluster.as_mut().and_then(|cluster| cluster.asked.take());
+                let mut answer = String::new();
+                asked.ok_or("nothing was asked")?.read_to_string(&mut answer).await?;
+                match answer.starts_with("HTTP/1.1 200") {
+                    true => Ok(()),
+                    false => Err(format!("kill-leader: {answer}").into()),
+                }
+            }
+            Harness::Program(program) => program.process.expect("killed").await.map(drop),
+        }
+    }
+
+    /// Ends the cluster.
+    pub async fn end(&mut self) -> Result<(), Failure> {
+        match self {
+            Harness::Script { cluster, .. } => drop(cluster.take()),
+            Harness::Command { cluster, .. } => {
+                let mut cluster = cluster.take().ok_or("there is no cluster")?;
+                let pid = cluster.process.pid().and_then(|pid| i32::try_from(pid).ok());
+                let pid = pid.and_then(rustix::process::Pid::from_raw).ok_or("it has ended")?;
+                rustix::process::kill_process(pid, rustix::process::Signal::TERM)?;
+                tokio::time::timeout(WAIT_TIMEOUT, cluster.process.child.wait()).await??;
+            }
+            Harness::Program(program) => {
+                program.process.write("end").await?;
+                program.process.expect("ended").await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The processes with the members.
+    fn pids(&self) -> Vec<u32> {
+        match self {
+            Harness::Script { cluster, .. } => cluster.iter().flat_map(Cluster::pids).collect(),
+            Harness::Command { cluster, .. } => {
+                cluster.iter().filter_map(|cluster| cluster.process.pid()).collect()
+            }
+            Harness::Program(program) => program.process.pid().into_iter().collect(),
+        }
+    }
+
+    /// The processor time of all processes with members, since their start.
+    pub fn cpu(&self) -> Duration {
+        usage::cpu_of_all(&self.pids()).unwrap_or_default()
+    }
+
+    /// The memory of these processes, in bytes.
+    pub fn resident_bytes(&self) -> u64 {
+        usage::resident_bytes_of_all(&self.pids()).unwrap_or_default()
+    }
+}
+
+impl Lines {
+    /// Starts `program`, with its standard error in `log`.
+    pub fn start(program: &Path, arguments: &[&str], log: PathBuf) -> Result<Lines, Failure> {
+        let mut child = Command::new(program)
+            .args(arguments)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(File::create(&log)?)
+            .kill_on_drop(true)
+            .spawn()
+            .map_err(|error| format!("{} does not start: {error}", program.display()))?;
+        let input = child.stdin.take();
+        let output = child.stdout.take().ok_or("the process has no output")?;
+        Ok(Lines { child, input, output: BufReader::new(output), log })
+    }
+
+    /// The process, while it runs.
+    pub fn pid(&self) -> Option<u32> {
+        self.child.id()
+    }
+
+    async fn write(&mut self, line: &str) -> Result<(), Failure> {
+        let input = self.input.as_mut().ok_or("the process has no input")?;
+        Ok(input.write_all(format!("{line}\n").as_bytes()).await?)
+    }
+
+    /// The next line.
+    async fn read(&mut self) -> Result<String, Failure> {
+        let mut line = String::new();
+        let read = tokio::time::timeout(WAIT_TIMEOUT, self.output.read_line(&mut line)).await;
+        match read {
+            Ok(Ok(1..)) => Ok(line),
+            Ok(Err(error)) => Err(error.into()),
+            Ok(Ok(0)) => Err(format!("it has ended:\n{}", self.log()).into()),
+            Err(_) => Err(format!("no answer in {WAIT_TIMEOUT:?}:\n{}", self.log()).into()),
+        }
+    }
+
+    /// The next line, which must begin with `word`.
+    pub async fn expect(&mut self, word: &str) -> Result<String, Failure> {
+        let line = self.read().await?;
+        match line.split_whitespace().next() == Some(word) {
+            true => Ok(line),
+            false => Err(format!("{:?} instead of {word:?}:\n{}", line.trim(), self.log()).into()),
+        }
+    }
+
+    /// Writes a line, and returns what follows `word` in the answer.
+    pub async fn ask(&mut self, line: &str, word: &str) -> Result<String, Failure> {
+        self.write(line).await?;
+        Ok(self.expect(word).await?.trim_start_matches(word).trim().to_owned())
+    }
+
+    /// The end of its log.
+    fn log(&self) -> String {
+        let log = std::fs::read(&self.log).unwrap_or_default();
+        let tail = &log[log.len().saturating_sub(LOG_TAIL_BYTES)..];
+        String::from_utf8_lossy(tail).into_owned()
+    }
+}
+
+impl Drop for Lines {
+    fn drop(&mut self) {
+        let _removed = std::fs::remove_file(&self.log);
+    }
+}
+
+/// `host:port` of the HTTP API and the client URLs, from what `kvorum test-cluster` prints.
+fn read_ready(line: &str) -> Result<(String, Vec<String>), Failure> {
+    let ready: serde_json::Value = serde_json::from_str(line)?;
+    let control = ready["control"].as_str().and_then(|url| url.strip_prefix("http://"));
+    let endpoints = ready["endpoints"].as_array().into_iter().flatten();
+    let endpoints = endpoints.filter_map(|url| url.as_str().map(str::to_owned)).collect();
+    Ok((control.ok_or_else(|| format!("no control in {line}"))?.to_owned(), endpoints))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_line_of_a_test_cluster_is_understood() {
+        let line = r#"{"control":"http://127.0.0.1:7","endpoints":["http://127.0.0.1:8"],"pid":1}"#;
+        let (control, endpoints) = read_ready(line).expect("a line");
+        assert_eq!(control, "127.0.0.1:7");
+        assert_eq!(endpoints, ["http://127.0.0.1:8"]);
+        assert!(read_ready("{}").is_err());
+        assert!(read_ready("kvorum: no").is_err());
+    }
+
+    #[tokio::test]
+    async fn a_program_that_fails_is_quoted() {
+        let directory = std::env::temp_dir();
+        let log = directory.join(format!("kvorum-bench-harness-{}", std::process::id()));
+        let script = "read line; echo failed; echo reason >&2; read line";
+        let harness = Harness::program(Path::new("/bin/sh"), &["-c", script], log.clone());
+        let mut harness = harness.expect("a shell");
+        let error = harness.start(3).await.expect_err("it said so").to_string();
+        assert!(error.contains("\"failed\" instead of \"ready\""), "{error}");
+        drop(harness);
+        assert!(!log.exists());
+    }
+}
