@@ -108,21 +108,18 @@ impl Connection {
         Ok(data)
     }
 
-    /// Calls `path` with one framed message and only counts the bytes that come.
-    pub async fn count(&mut self, path: &Path, message: Bytes) -> Result<u64, Failure> {
+    /// Calls `path` with one framed message and discards the response.
+    pub async fn discard(&mut self, path: &Path, message: Bytes) -> Result<(), Failure> {
         let (mut stream, answer) = self.start(path).await?;
         stream.send_data(message, true)?;
         let answer = answer.await?;
         check_status(answer.headers())?;
         let mut body = answer.into_body();
-        let mut bytes = 0;
         while let Some(data) = body.data().await {
             let data = data?;
             body.flow_control().release_capacity(data.len())?;
-            bytes += data.len() as u64;
         }
-        end(&mut body).await?;
-        Ok(bytes)
+        end(&mut body).await
     }
 
     /// Opens a stream in both directions and sends its first message.

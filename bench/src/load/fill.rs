@@ -15,7 +15,6 @@ use tokio::task::JoinSet;
 
 use crate::error::Failure;
 use crate::load::client::{Connection, frame};
-use crate::load::workload::KEY_BYTES;
 use crate::load::{requests, values};
 
 /// etcd's default for `--max-txn-ops`.
@@ -36,7 +35,7 @@ pub async fn keys(
     value_bytes: usize,
 ) -> Result<f64, Failure> {
     let put = |number| PutRequest {
-        key: requests::key(number as u64, KEY_BYTES),
+        key: requests::key(number as u64),
         value: values::next(value_bytes),
         ..Default::default()
     };

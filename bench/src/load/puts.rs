@@ -15,7 +15,8 @@ use crate::load::client::Connection;
 use crate::load::histogram::Histogram;
 use crate::load::requests::Template;
 
-const KEY_BYTES: usize = 32;
+/// The usual number of puts per second.
+pub const RATE: usize = 500;
 const VALUE_BYTES: usize = 256;
 /// Where the keys begin that are put, and how many there are.
 const FIRST_KEY: u64 = 1_000_000_000;
@@ -114,7 +115,7 @@ impl Told {
         connections: &[Connection],
         rate: usize,
     ) -> Result<(), Failure> {
-        let put = Template::put(KEY_BYTES, VALUE_BYTES);
+        let put = Template::put(VALUE_BYTES);
         let every = Duration::from_secs(1) / rate as u32;
         let mut due = Instant::now();
         let mut under_way = JoinSet::new();

@@ -18,8 +18,8 @@ pub const PREFIX: &[u8] = b"/bench/";
 pub const PREFIX_END: &[u8] = b"/bench0";
 /// Digits of a key's number.
 const DIGITS: usize = 10;
-/// The shortest key.
-pub const MIN_KEY_BYTES: usize = PREFIX.len() + DIGITS;
+/// The size of every key.
+pub const KEY_BYTES: usize = 32;
 
 /// A framed request with room for a key's number.
 pub struct Template {
@@ -31,45 +31,45 @@ pub struct Template {
 }
 
 impl Template {
-    fn new(message: &impl prost::Message, key_size: usize) -> Template {
+    fn new(message: &impl prost::Message) -> Template {
         let frame = frame(message).to_vec();
-        let key = key(0, key_size);
+        let key = key(0);
         let starts = frame.windows(key.len()).enumerate().filter(|(_, window)| *window == key);
         let at = starts.map(|(start, _)| start + key.len() - DIGITS).collect();
         Template { frame, at, value_bytes: 0 }
     }
 
     /// Puts a key, with another value each time.
-    pub fn put(key_size: usize, value_bytes: usize) -> Template {
+    pub fn put(value_bytes: usize) -> Template {
         let value = values::next(value_bytes);
-        let put = PutRequest { key: key(0, key_size), value, ..Default::default() };
-        let mut template = Template { value_bytes, ..Template::new(&put, key_size) };
+        let put = PutRequest { key: key(0), value, ..Default::default() };
+        let mut template = Template { value_bytes, ..Template::new(&put) };
         // The value is the last field.
         template.frame.truncate(template.frame.len() - value_bytes);
         template
     }
 
     /// Gets a key.
-    pub fn get(key_size: usize, serializable: bool) -> Template {
-        let range = RangeRequest { key: key(0, key_size), serializable, ..Default::default() };
-        Template::new(&range, key_size)
+    pub fn get(serializable: bool) -> Template {
+        let range = RangeRequest { key: key(0), serializable, ..Default::default() };
+        Template::new(&range)
     }
 
     /// Gets a page of `limit` keys that begins at a key.
-    pub fn page(key_size: usize, limit: usize, serializable: bool) -> Template {
+    pub fn page(limit: usize, serializable: bool) -> Template {
         let range = RangeRequest {
-            key: key(0, key_size),
+            key: key(0),
             range_end: Bytes::from_static(PREFIX_END),
             limit: limit as i64,
             serializable,
             ..Default::default()
         };
-        Template::new(&range, key_size)
+        Template::new(&range)
     }
 
     /// Deletes a key.
-    pub fn delete(key_size: usize) -> Template {
-        Template::new(&DeleteRangeRequest { key: key(0, key_size), ..Default::default() }, key_size)
+    pub fn delete() -> Template {
+        Template::new(&DeleteRangeRequest { key: key(0), ..Default::default() })
     }
 
     /// The request for key `number`.
@@ -85,8 +85,8 @@ impl Template {
 }
 
 /// Key `number`.
-pub fn key(number: u64, key_size: usize) -> Bytes {
-    let mut key = vec![b'0'; key_size.max(MIN_KEY_BYTES)];
+pub fn key(number: u64) -> Bytes {
+    let mut key = vec![b'0'; KEY_BYTES];
     key[..PREFIX.len()].copy_from_slice(PREFIX);
     let digits = key.len() - DIGITS;
     write_digits(&mut key[digits..], number);
@@ -188,18 +188,18 @@ mod tests {
 
     #[test]
     fn a_template_is_the_request_for_its_key() {
-        let template = Template::put(32, 200);
+        let template = Template::put(200);
         assert_ne!(template.with(1), template.with(1));
         let frame = template.with(1_234_567);
         let put = PutRequest::decode(&frame[FRAME_HEADER_BYTES..]).expect("a request");
-        assert_eq!(put.key, key(1_234_567, 32));
+        assert_eq!(put.key, key(1_234_567));
         assert_eq!(put.key.len(), 32);
         assert_eq!(put.value.len(), 200);
         assert_eq!(frame[1..5], (frame.len() as u32 - 5).to_be_bytes());
-        let range = Template::page(20, 500, true).with(7);
+        let range = Template::page(500, true).with(7);
         let range = RangeRequest::decode(&range[FRAME_HEADER_BYTES..]).expect("a request");
-        assert_eq!((range.key, range.limit), (key(7, 20), 500));
-        assert!(key(9_999_999_999, 17).as_ref() < PREFIX_END);
+        assert_eq!((range.key, range.limit), (key(7), 500));
+        assert!(key(9_999_999_999).as_ref() < PREFIX_END);
     }
 
     #[test]

@@ -17,7 +17,7 @@ use crate::load::client::{Connection, Stream, frame};
 use crate::load::histogram::Histogram;
 use crate::load::puts::TIMER;
 use crate::load::watch_stream::{self, WATCHERS_PER_STREAM};
-use crate::load::workload::{KEY_BYTES, Meter, Outcome, VALUE_BYTES};
+use crate::load::workload::{Meter, Outcome, VALUE_BYTES};
 use crate::load::{requests, values};
 
 const EVENTS_PER_SECOND: f64 = 50_000.0;
@@ -58,7 +58,7 @@ impl Watchers {
 
     /// Adds watchers until there are so many.
     pub async fn grow_to(&mut self, count: usize) -> Result<(), Failure> {
-        let create = WatchCreateRequest { key: requests::key(0, KEY_BYTES), ..Default::default() };
+        let create = WatchCreateRequest { key: requests::key(0), ..Default::default() };
         while self.count < count {
             let connection = &self.connections[self.count / WATCHERS_PER_STREAM % CONNECTIONS];
             let here = WATCHERS_PER_STREAM.min(count - self.count);
@@ -82,7 +82,7 @@ impl Watchers {
             let since = Instant::now().min(due + TIMER) - self.epoch;
             let mut value = (since.as_nanos() as u64).to_le_bytes().to_vec();
             values::append(&mut value, VALUE_BYTES - size_of::<u64>());
-            let key = requests::key(0, KEY_BYTES);
+            let key = requests::key(0);
             let put = frame(&PutRequest { key, value: value.into(), ..Default::default() });
             let (mut connection, path) = (connection.clone(), path.clone());
             self.tasks.spawn_local(async move { connection.unary(&path, put).await.map(drop) });

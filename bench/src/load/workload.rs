@@ -27,9 +27,14 @@ use crate::load::requests::{self, Template, scan_watch};
 use crate::load::watch_stream::{self, EVENT_PATIENCE, WATCHERS_PER_STREAM};
 use crate::load::{usage, values};
 
-/// The usual sizes of a key and of a value.
-pub const KEY_BYTES: usize = 32;
+/// The usual size of a value.
 pub const VALUE_BYTES: usize = 256;
+/// The usual key space, for runs that are not about the size of the state.
+pub const USUAL_KEYS: usize = 10_000;
+/// Keys of a page of [`Kind::List`].
+const PAGE_KEYS: usize = 500;
+/// Watchers of [`Kind::Watch`].
+const WATCHERS: usize = 1_000;
 /// Longer than any run: leases are to live.
 const LEASE_TTL_SECONDS: i64 = 3_600;
 
@@ -41,6 +46,7 @@ pub enum Kind {
     List,
     ListAll,
     TxnUpdate,
+    /// Puts, and waits until all watchers have the event. For one client only.
     Watch,
     KeepAlive,
     Kubernetes,
@@ -48,29 +54,6 @@ pub enum Kind {
     Window,
     /// A health check, which has no content.
     Empty,
-}
-
-impl Kind {
-    /// The workload called `name`.
-    pub fn parse(name: &str) -> Option<Kind> {
-        Some(match name {
-            "put" => Kind::Put,
-            "range" => Kind::Range,
-            "list" => Kind::List,
-            "list-all" => Kind::ListAll,
-            "txn-update" => Kind::TxnUpdate,
-            "watch" => Kind::Watch,
-            "keepalive" => Kind::KeepAlive,
-            "kubernetes" => Kind::Kubernetes,
-            "load" => Kind::Load,
-            _ => return None,
-        })
-    }
-
-    /// The key space if none is given.
-    pub fn usual_keys(self) -> usize {
-        if matches!(self, Kind::List | Kind::ListAll | Kind::Load) { 100_000 } else { 10_000 }
-    }
 }
 
 /// A run.
@@ -89,32 +72,30 @@ pub struct Load {
     pub first: u64,
     /// Key space.
     pub keys: usize,
-    pub key_size: usize,
     pub val_size: usize,
-    /// Keys of a page.
-    pub limit: usize,
     pub serializable: bool,
-    pub watchers: usize,
 }
 
 impl Load {
-    /// Puts each of so many keys once: a state for what is measured afterwards.
-    pub fn state(endpoint: &str, keys: usize, key_size: usize, val_size: usize) -> Load {
+    /// The usual run, with ten clients on each connection.
+    pub fn new(endpoint: &str, kind: Kind, clients: usize, duration: Duration) -> Load {
         Load {
-            kind: Kind::Load,
+            kind,
             endpoints: vec![endpoint.to_owned()],
-            clients: 50,
-            conns: 5,
-            duration: Duration::ZERO,
+            clients,
+            conns: clients.div_ceil(10),
+            duration,
             total: None,
             first: 0,
-            keys,
-            key_size,
-            val_size,
-            limit: 0,
+            keys: USUAL_KEYS,
+            val_size: VALUE_BYTES,
             serializable: false,
-            watchers: 0,
         }
+    }
+
+    /// Puts each of `keys` keys once, to prepare a measurement.
+    pub fn state(endpoint: &str, clients: usize, keys: usize, val_size: usize) -> Load {
+        Load { keys, val_size, ..Load::new(endpoint, Kind::Load, clients, Duration::ZERO) }
     }
 }
 
@@ -125,10 +106,6 @@ pub struct Outcome {
     pub elapsed: Duration,
     pub errors: u64,
     pub first_error: Option<String>,
-    /// Bytes of answers, where they are counted.
-    pub bytes: u64,
-    /// Events delivered to watchers.
-    pub events: u64,
     /// Processor time of the servers, if it is known.
     pub server_cpu: Option<Duration>,
     /// Processor time of this generator.
@@ -168,8 +145,6 @@ impl Meter {
             elapsed,
             errors: 0,
             first_error: None,
-            bytes: 0,
-            events: 0,
             server_cpu: cpu.map(|(before, after)| after - before),
             own_cpu: usage::cpu(std::process::id()).unwrap_or_default() - self.own_cpu,
             server_resident_bytes: usage::resident_bytes_of_all(&self.pids),
@@ -183,8 +158,6 @@ struct Shared {
     latencies: RefCell<Histogram>,
     errors: Cell<u64>,
     first_error: RefCell<Option<String>>,
-    bytes: Cell<u64>,
-    events: Cell<u64>,
     /// Operations begun.
     begun: Cell<u64>,
     start: Cell<Option<Instant>>,
@@ -216,9 +189,6 @@ pub async fn run(load: &Load, pids: &[u32]) -> Result<Outcome, Failure> {
     if load.kind == Kind::Load {
         load.total = Some(load.keys as u64);
     }
-    if load.kind == Kind::Watch {
-        load.clients = 1;
-    }
     let mut connections = Vec::new();
     for endpoint in load.endpoints.iter().cycle().take(load.conns) {
         connections.push(Connection::open(endpoint).await?);
@@ -229,8 +199,6 @@ pub async fn run(load: &Load, pids: &[u32]) -> Result<Outcome, Failure> {
         latencies: RefCell::new(Histogram::new()),
         errors: Cell::new(0),
         first_error: RefCell::new(None),
-        bytes: Cell::new(0),
-        events: Cell::new(0),
         begun: Cell::new(first),
         start: Cell::new(None),
         ready: Barrier::new(clients + 1),
@@ -261,13 +229,7 @@ pub async fn run(load: &Load, pids: &[u32]) -> Result<Outcome, Failure> {
     if outcome.latencies.count() == 0 {
         return Err(first_error.unwrap_or_else(|| "nothing was done".to_owned()).into());
     }
-    Ok(Outcome {
-        errors: shared.errors.get(),
-        first_error,
-        bytes: shared.bytes.get(),
-        events: shared.events.get(),
-        ..outcome
-    })
+    Ok(Outcome { errors: shared.errors.get(), first_error, ..outcome })
 }
 
 /// As [`run`], for servers that might not answer any more.
@@ -314,10 +276,10 @@ impl Client {
             index,
             shared: Rc::clone(shared),
             random,
-            put: Template::put(load.key_size, load.val_size),
-            get: Template::get(load.key_size, load.serializable),
-            page: Template::page(load.key_size, load.limit, load.serializable),
-            delete: Template::delete(load.key_size),
+            put: Template::put(load.val_size),
+            get: Template::get(load.serializable),
+            page: Template::page(PAGE_KEYS, load.serializable),
+            delete: Template::delete(),
             own: vec![0; own.max(1)],
             lease: None,
             watchers: None,
@@ -380,7 +342,7 @@ impl Client {
             Kind::List => self.list().await,
             Kind::ListAll => {
                 let request = requests::everything(self.shared.load.serializable);
-                self.count(request).await
+                self.read(request).await
             }
             Kind::TxnUpdate => self.update().await,
             Kind::KeepAlive => self.keep_alive().await,
@@ -421,20 +383,18 @@ impl Client {
     async fn list(&mut self) -> Result<(), Failure> {
         let key = self.any_key();
         let request = self.page.with(key);
-        self.count(request).await
+        self.read(request).await
     }
 
-    async fn count(&mut self, request: Bytes) -> Result<(), Failure> {
-        let bytes = self.connection.count(&self.paths.range, request).await?;
-        self.shared.bytes.set(self.shared.bytes.get() + bytes);
-        Ok(())
+    async fn read(&mut self, request: Bytes) -> Result<(), Failure> {
+        self.connection.discard(&self.paths.range, request).await
     }
 
     async fn update(&mut self) -> Result<(), Failure> {
         let load = &self.shared.load;
         let slot = (split_mix_64(&mut self.random) % self.own.len() as u64) as usize;
         let number = (slot * load.clients + self.index) as u64;
-        let key = requests::key(number, load.key_size);
+        let key = requests::key(number);
         // Not known, or changed by another workload's write: the answer tells.
         loop {
             let request = requests::update(&key, &values::next(load.val_size), self.own[slot]);
@@ -487,7 +447,6 @@ impl Client {
 /// Watchers of one key.
 struct Watchers {
     shared: Rc<Shared>,
-    count: u64,
     /// Events still to come.
     missing: Cell<u64>,
     all: Notify,
@@ -498,21 +457,15 @@ impl Watchers {
         connections: &[Connection],
         shared: &Rc<Shared>,
     ) -> Result<Rc<Watchers>, Failure> {
-        let load = &shared.load;
         let watchers = Rc::new(Watchers {
             shared: Rc::clone(shared),
-            count: load.watchers as u64,
             missing: Cell::new(0),
             all: Notify::new(),
         });
-        let create =
-            WatchCreateRequest { key: requests::key(0, load.key_size), ..Default::default() };
-        let mut left = load.watchers;
-        for index in 0..load.watchers.div_ceil(WATCHERS_PER_STREAM) {
+        let create = WatchCreateRequest { key: requests::key(0), ..Default::default() };
+        for index in 0..WATCHERS / WATCHERS_PER_STREAM {
             let connection = &connections[index % connections.len()];
-            let here = left.min(WATCHERS_PER_STREAM);
-            left -= here;
-            let stream = watch_stream::open(connection, &create, here).await?;
+            let stream = watch_stream::open(connection, &create, WATCHERS_PER_STREAM).await?;
             tokio::task::spawn_local(Rc::clone(&watchers).receive(stream));
         }
         Ok(watchers)
@@ -526,7 +479,6 @@ impl Watchers {
             };
             match scan {
                 Ok(scan) => {
-                    self.shared.events.set(self.shared.events.get() + scan.events);
                     self.missing.set(self.missing.get().saturating_sub(scan.events));
                     if self.missing.get() == 0 {
                         self.all.notify_one();
@@ -538,7 +490,7 @@ impl Watchers {
     }
 
     fn expect(&self) {
-        self.missing.set(self.count);
+        self.missing.set(WATCHERS as u64);
     }
 
     async fn delivered(&self) {

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use crate::load::workload::{Load, Outcome};
-use crate::report::numbers::{MIB, micros, milliseconds};
+use crate::report::numbers::{micros, milliseconds};
 
 /// The share of one processor at which the generator is the limit.
 const SATURATED: f64 = 0.9;
@@ -26,14 +26,6 @@ pub fn render(load: &Load, outcome: &Outcome) -> String {
     let max = milliseconds(outcome.latencies.max());
     let _ =
         writeln!(text, "latency  p50 {p50}  p90 {p90}  p99 {p99}  p99.9 {p999}  max {max}  (ms)");
-    if outcome.bytes > 0 {
-        let mebibytes = outcome.bytes as f64 / MIB;
-        let _ = writeln!(text, "answers  {mebibytes:.0} MiB, {:.0} MiB/s", mebibytes / elapsed);
-    }
-    if outcome.events > 0 {
-        let rate = outcome.events as f64 / elapsed;
-        let _ = writeln!(text, "events   {}, {rate:.0} per second", outcome.events);
-    }
     if let Some(cpu) = outcome.server_cpu {
         let _ = write!(text, "server   {:.1} us of processor per operation", micros(cpu, count));
         if let Some(bytes) = outcome.server_resident_bytes {

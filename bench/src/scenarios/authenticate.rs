@@ -29,7 +29,7 @@ use crate::args::Args;
 use crate::error::Failure;
 use crate::load::client::{Connection, frame};
 use crate::load::crowd::{self, Crowd};
-use crate::load::puts::{Latencies, Puts};
+use crate::load::puts::{Latencies, Puts, RATE};
 use crate::load::random::split_mix_64;
 use crate::load::requests::{PREFIX, PREFIX_END};
 use crate::load::{calls, usage};
@@ -39,6 +39,9 @@ use crate::report::{self, latencies};
 use crate::scenarios::options::Options;
 use crate::servers::server::Server;
 
+const CLIENTS: usize = 1_000;
+/// The average time until a client authenticates again.
+const PAUSE: Duration = Duration::from_secs(1);
 /// How long puts are measured before.
 const USUAL: Duration = Duration::from_secs(15);
 /// How long a call may take that adds a user or a role.
@@ -55,10 +58,8 @@ const WRITER: &str = "writer";
 /// Who authenticates, and how often.
 #[derive(Clone)]
 struct Clients {
-    count: usize,
     users: usize,
     duration: Duration,
-    pause: Duration,
 }
 
 /// What was measured of one server.
@@ -79,27 +80,22 @@ struct Measured {
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
     let clients = Clients {
-        count: args.number("clients", 1_000)?.max(1),
         users: args.number("users", 10)?.max(1),
         duration: Duration::from_secs_f64(args.real("seconds", 10.0)?),
-        pause: Duration::from_millis(args.optional("pause-ms")?.unwrap_or(1_000)),
     };
-    let rate = args.number("rate", 500)?.max(1);
     let only = args.text("only", "");
     args.finish()?;
-    usage::allow_connections(clients.count)?;
+    usage::allow_connections(CLIENTS)?;
     let mut sides = Vec::new();
     for (name, program) in options.sides(&only) {
-        let measured = measure(program, &options.directory, &clients, rate).await;
+        let measured = measure(program, &options.directory, &clients).await;
         let measured = measured.map_err(|error| format!("{}: {error}", program.display()))?;
         sides.push((name, measured));
     }
     println!(
-        "{} clients authenticate at once as {} users, and again after {:?} until {:?} are over, \
-         with {rate} puts per second of others: {}\n",
-        clients.count,
+        "{CLIENTS} clients authenticate at once as {} users, and again after {PAUSE:?} until {:?} are over, \
+         with {RATE} puts per second of others: {}\n",
         clients.users,
-        clients.pause,
         clients.duration,
         report::contestants(&options.programs)
     );
@@ -124,13 +120,8 @@ fn broken(kvorum: &Measured) -> Vec<String> {
     broken
 }
 
-async fn measure(
-    program: &Path,
-    parent: &Path,
-    clients: &Clients,
-    rate: usize,
-) -> Result<Measured, Failure> {
-    let server = Server::start(program, parent, &[]).await?;
+async fn measure(program: &Path, parent: &Path, clients: &Clients) -> Result<Measured, Failure> {
+    let server = Server::start(program, parent).await?;
     let endpoint = server.endpoint().to_owned();
     eprintln!("{}: adding {} users", program.display(), clients.users);
     enable(&endpoint, clients.users).await?;
@@ -139,18 +130,18 @@ async fn measure(
     let token = Some(writer.token.as_str());
 
     let usual_cpu = Cpu::of(&server);
-    let usual = Puts::alone(&endpoint, rate, token, USUAL).await?;
+    let usual = Puts::alone(&endpoint, RATE, token, USUAL).await?;
     let usual_cpu_percent = usual_cpu.percent();
 
     let crowd = {
-        let (endpoint, count, clients) = (endpoint.clone(), clients.count, clients.clone());
-        let connect = async move || crowd::connect(&endpoint, count).await;
+        let (endpoint, clients) = (endpoint.clone(), clients.clone());
+        let connect = async move || crowd::connect(&endpoint, CLIENTS).await;
         Crowd::gather(connect, async move |connections| clients.authenticate(connections).await)
     };
     let crowd = crowd.await?;
     let memory_before = usage::resident_bytes(server.pid()).unwrap_or(0);
     let memory = usage::Watch::start(server.pid());
-    let puts = Puts::start(&endpoint, rate, token).await?;
+    let puts = Puts::start(&endpoint, RATE, token).await?;
     let meanwhile_cpu = Cpu::of(&server);
     let (all_once, authentications) = tokio::time::timeout(PATIENCE, crowd.go())
         .await
@@ -226,7 +217,7 @@ impl Clients {
             let first = *first.get_or_insert_with(|| begun.elapsed());
             // Between none and two pauses, so that clients do not stay in step.
             let per_mille = split_mix_64(&mut random) % 2_000;
-            tokio::time::sleep(self.pause * per_mille as u32 / 1_000).await;
+            tokio::time::sleep(PAUSE * per_mille as u32 / 1_000).await;
             if begun.elapsed() >= self.duration {
                 return first;
             }

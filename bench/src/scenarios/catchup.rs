@@ -35,8 +35,10 @@ use crate::servers::cluster::{Cluster, MEMBERS};
 
 /// Entries of the log between checkpoints, and kept behind them.
 const LOG_ENTRIES: &str = "1000";
-/// Bytes of a key, and of a value that is written meanwhile.
-const KEY_BYTES: usize = 32;
+/// Clients that load the state.
+const CLIENTS: usize = 50;
+/// Writes per second meanwhile, and the size of their values.
+const WRITE_RATE: u32 = 200;
 const VALUE_BYTES: usize = 64;
 /// The keys that are written meanwhile: how many, and the first, which is not of the state.
 const CHANGING_KEYS: u64 = 100;
@@ -82,21 +84,19 @@ struct Measured {
 /// `kvorum-bench snapshot-catchup`.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
-    let size_mib = args.number("size", 1_024)?.max(1);
-    let rate = args.number("write-rate", 200)?.max(1);
+    let size_mib = args.number("size-mib", 1_024)?.max(1);
     let limit = args.optional("send-bytes-per-sec")?;
     args.finish()?;
     let environment: Vec<_> =
         limit.map(|bytes| (SEND_LIMIT, bytes.to_string())).into_iter().collect();
     let mut sides = Vec::new();
     for program in &options.programs {
-        let measured =
-            measure(program, &environment, &options.directory, size_mib * MIB, rate).await;
+        let measured = measure(program, &environment, &options.directory, size_mib * MIB).await;
         sides.push(measured.map_err(|error| format!("{}: {error}", program.display()))?);
     }
     let [etcd, kvorum] = &sides[..] else { return Err("nothing was measured".into()) };
     println!(
-        "A member that is {size_mib} MiB behind catches up: {}; {rate} writes per second meanwhile{}.\n",
+        "A member that is {size_mib} MiB behind catches up: {}; {WRITE_RATE} writes per second meanwhile{}.\n",
         report::contestants(&options.programs),
         limit
             .map(|bytes| format!("; kvorum sends at most {bytes} bytes per second"))
@@ -119,7 +119,8 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
 fn broken(kvorum: &Measured) -> Vec<String> {
     let mut broken = Vec::new();
     if kvorum.kills < KILLS.len() {
-        broken.push("the member had caught up before it could be killed: a larger --size".into());
+        broken
+            .push("the member had caught up before it could be killed: a larger --size-mib".into());
     }
     // Written so that what is not a number is a broken promise too.
     let bounded = kvorum.extra_mib < PROMISED_MIB;
@@ -135,7 +136,6 @@ async fn measure(
     environment: &[(&'static str, String)],
     parent: &Path,
     size: usize,
-    rate: usize,
 ) -> Result<Measured, Failure> {
     let flags = [
         ["--snapshot-count", LOG_ENTRIES],
@@ -152,7 +152,7 @@ async fn measure(
     cluster.settled().await?;
 
     let pid = cluster.pid(leader).ok_or("the leader does not run")?;
-    let background = Background::start(&endpoint, pid, rate);
+    let background = Background::start(&endpoint, pid);
     // What loading took goes back first.
     cluster.wait("memory is given back", async |_| background.compacted(SETTLING)).await?;
     background.most_bytes.set(0);
@@ -216,7 +216,7 @@ async fn measure(
 /// Puts `size` bytes of values.
 fn state(endpoint: &str, size: usize) -> Load {
     let val_size = (size / MIN_VALUES).clamp(1, MAX_VALUE_BYTES);
-    Load::state(endpoint, size / val_size, KEY_BYTES, val_size)
+    Load::state(endpoint, CLIENTS, size / val_size, val_size)
 }
 
 /// Bytes of all files below `directory`; what vanishes meanwhile is not counted.
@@ -269,10 +269,10 @@ impl std::ops::Deref for Background {
 }
 
 impl Background {
-    fn start(endpoint: &str, pid: u32, rate: usize) -> Background {
+    fn start(endpoint: &str, pid: u32) -> Background {
         let shared = Rc::new(Shared::default());
         let mut tasks = JoinSet::new();
-        tasks.spawn_local(Rc::clone(&shared).write(endpoint.to_owned(), rate));
+        tasks.spawn_local(Rc::clone(&shared).write(endpoint.to_owned()));
         tasks.spawn_local(Rc::clone(&shared).compact(endpoint.to_owned()));
         tasks.spawn_local(Rc::clone(&shared).sample(pid));
         Background { shared, _tasks: tasks }
@@ -291,8 +291,8 @@ impl Shared {
         Ok(())
     }
 
-    async fn write(self: Rc<Self>, endpoint: String, rate: usize) {
-        let mut tick = tokio::time::interval(Duration::from_secs(1) / rate as u32);
+    async fn write(self: Rc<Self>, endpoint: String) {
+        let mut tick = tokio::time::interval(Duration::from_secs(1) / WRITE_RATE);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let Err(error) = self.write_while_connected(&endpoint, &mut tick).await;
@@ -306,7 +306,7 @@ impl Shared {
         endpoint: &str,
         tick: &mut Interval,
     ) -> Result<Infallible, Failure> {
-        let put = Template::put(KEY_BYTES, VALUE_BYTES);
+        let put = Template::put(VALUE_BYTES);
         let mut connection = Connection::open(endpoint).await?;
         let path = connection.path("etcdserverpb.KV/Put")?;
         loop {

@@ -16,7 +16,7 @@ use kvorum::pb::etcdserverpb::{DefragmentRequest, DefragmentResponse};
 
 use crate::args::Args;
 use crate::error::Failure;
-use crate::load::puts::{Latencies, Puts};
+use crate::load::puts::{Latencies, Puts, RATE};
 use crate::load::workload::{self, Load};
 use crate::load::{calls, usage};
 use crate::report::numbers::{MIB, number};
@@ -25,7 +25,8 @@ use crate::report::{self, latencies};
 use crate::scenarios::options::Options;
 use crate::servers::server::Server;
 
-const KEY_BYTES: usize = 32;
+/// Clients that load the state.
+const CLIENTS: usize = 50;
 /// Bytes of a value of the state.
 const STATE_VALUE_BYTES: usize = 4 << 10;
 /// How long the state may take to load, and a defragmentation.
@@ -50,17 +51,16 @@ struct Measured {
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
     let size_mib = args.number("size-mib", 1_024)?.max(1);
-    let rate = args.number("rate", 500)?.max(1);
     let only = args.text("only", "");
     args.finish()?;
     let mut sides = Vec::new();
     for (name, program) in options.sides(&only) {
-        let measured = measure(program, &options.directory, size_mib << 20, rate).await;
+        let measured = measure(program, &options.directory, size_mib << 20).await;
         let measured = measured.map_err(|error| format!("{}: {error}", program.display()))?;
         sides.push((name, measured));
     }
     println!(
-        "Defragment with {size_mib} MiB of data and half as much garbage, {rate} puts per second \
+        "Defragment with {size_mib} MiB of data and half as much garbage, {RATE} puts per second \
          meanwhile: {}\n",
         report::contestants(&options.programs)
     );
@@ -94,27 +94,22 @@ fn broken(etcd: Option<&Measured>, kvorum: &Measured) -> Vec<String> {
     broken
 }
 
-async fn measure(
-    program: &Path,
-    parent: &Path,
-    size: usize,
-    rate: usize,
-) -> Result<Measured, Failure> {
-    let server = Server::start(program, parent, &[]).await?;
+async fn measure(program: &Path, parent: &Path, size: usize) -> Result<Measured, Failure> {
+    let server = Server::start(program, parent).await?;
     let endpoint = server.endpoint().to_owned();
     let keys = (size / STATE_VALUE_BYTES).max(2);
     eprintln!("{}: loading {keys} values of {STATE_VALUE_BYTES} bytes", program.display());
     for keys in [keys, keys / 2] {
-        let state = Load::state(&endpoint, keys, KEY_BYTES, STATE_VALUE_BYTES);
+        let state = Load::state(&endpoint, CLIENTS, keys, STATE_VALUE_BYTES);
         workload::run_within(PATIENCE, &state, &[]).await?;
     }
     calls::compact(&endpoint, 0).await?;
     tokio::time::sleep(SETTLING).await;
-    let usual = Puts::alone(&endpoint, rate, None, USUAL).await?;
+    let usual = Puts::alone(&endpoint, RATE, None, USUAL).await?;
     let disk_before = server.disk_bytes();
     let memory_before = usage::resident_bytes(server.pid()).unwrap_or(0);
     let memory = usage::Watch::start(server.pid());
-    let puts = Puts::start(&endpoint, rate, None).await?;
+    let puts = Puts::start(&endpoint, RATE, None).await?;
     let begun = Instant::now();
     let method = "etcdserverpb.Maintenance/Defragment";
     let _: DefragmentResponse =

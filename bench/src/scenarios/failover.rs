@@ -33,15 +33,16 @@ use crate::servers::cluster::Cluster;
 
 /// Clients that write.
 const WRITERS: usize = 8;
+/// How long a writer waits before it tries another member.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Writes that are acknowledged before a leader is killed: the load is there.
 const WARM_WRITES: u64 = 100;
 /// The kill comes at a random time of this length after that, ten heartbeats.
 const PHASE_MS: u64 = 1_000;
 /// A member that is down refuses at once: writers do not spin.
 const RETRY: Duration = Duration::from_millis(5);
-/// Keys written to; bytes of a key and of a value.
+/// The number of keys that are written, and the size of their values.
 const KEYS: u64 = 1_000;
-const KEY_BYTES: usize = 32;
 const VALUE_BYTES: usize = 64;
 /// How much longer than etcd's kvorum's gaps may be.
 const TOLERANCE: f64 = 1.10;
@@ -57,7 +58,6 @@ const CLUSTERS: [(&str, usize, &[&str]); 3] = [
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
     let kills = args.number("kills", 50)?.max(1);
-    let timeout = Duration::from_millis(args.number("timeout-ms", 200)? as u64);
     let mut random = options::seed(&mut args)?;
     args.finish()?;
     let mut clusters = Vec::new();
@@ -71,7 +71,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
             let index = (kill + turn) % CLUSTERS.len();
             let name = CLUSTERS[index].0;
             let phase = Duration::from_millis(split_mix_64(&mut random) % PHASE_MS);
-            let gap = kill_leader(&mut clusters[index], phase, timeout).await;
+            let gap = kill_leader(&mut clusters[index], phase).await;
             let gap = gap.map_err(|error| format!("{name}: {error}"))?;
             eprintln!("kill {} of {kills}, {name}: {} ms", kill + 1, gap.as_millis());
             gaps[index].push(gap.as_secs_f64() * 1e3);
@@ -82,7 +82,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
          {}; {kills} kills each, {WRITERS} writers with a timeout of {} ms and another member after \
          every failure.\n",
         report::contestants(&options.programs),
-        timeout.as_millis()
+        WRITE_TIMEOUT.as_millis()
     );
     println!("| | median | p90 | max |\n|---|---|---|---|");
     for ((name, ..), gaps) in CLUSTERS.iter().zip(&gaps) {
@@ -114,15 +114,11 @@ fn broken([etcd, kvorum, quick]: &[Vec<f64>; CLUSTERS.len()]) -> Vec<String> {
 }
 
 /// Kills the leader `phase` after the load is there, and starts it again.
-async fn kill_leader(
-    cluster: &mut Cluster,
-    phase: Duration,
-    timeout: Duration,
-) -> Result<Duration, Failure> {
+async fn kill_leader(cluster: &mut Cluster, phase: Duration) -> Result<Duration, Failure> {
     let leader = cluster.settled().await?;
     // What earlier writes left would only make the members larger.
     calls::compact(&cluster.endpoints()[leader], 0).await?;
-    let writers = Writers::start(cluster.endpoints(), timeout);
+    let writers = Writers::start(cluster.endpoints());
     writers.acknowledge_more(cluster, WARM_WRITES).await?;
     tokio::time::sleep(phase).await;
     let leader = cluster.wait("there is a leader", Cluster::leader).await?;
@@ -166,7 +162,6 @@ struct Writers {
 
 struct Shared {
     endpoints: Vec<String>,
-    timeout: Duration,
     put: Template,
     acknowledged: Cell<u64>,
     last_error: RefCell<String>,
@@ -182,11 +177,10 @@ impl std::ops::Deref for Writers {
 }
 
 impl Writers {
-    fn start(endpoints: Vec<String>, timeout: Duration) -> Writers {
+    fn start(endpoints: Vec<String>) -> Writers {
         let shared = Rc::new(Shared {
             endpoints,
-            timeout,
-            put: Template::put(KEY_BYTES, VALUE_BYTES),
+            put: Template::put(VALUE_BYTES),
             acknowledged: Cell::new(0),
             last_error: RefCell::default(),
             gap: Cell::new(None),
@@ -222,7 +216,7 @@ impl Shared {
             let endpoint = &self.endpoints[at % self.endpoints.len()];
             let put = self.put.with(split_mix_64(&mut random) % KEYS);
             let attempt = attempt(&mut connection, endpoint, put);
-            let error = match tokio::time::timeout(self.timeout, attempt).await {
+            let error = match tokio::time::timeout(WRITE_TIMEOUT, attempt).await {
                 Ok(Ok(())) => {
                     self.acknowledged.set(self.acknowledged.get() + 1);
                     self.gap.set(self.gap.get().map(|gap| gap.acknowledged(Instant::now())));

@@ -19,7 +19,7 @@ use crate::args::Args;
 use crate::error::Failure;
 use crate::load::client::{Connection, Stream, frame};
 use crate::load::crowd::{self, Crowd};
-use crate::load::puts::{Latencies, Puts};
+use crate::load::puts::{Latencies, Puts, RATE};
 use crate::load::requests::{PREFIX, PREFIX_END};
 use crate::load::usage;
 use crate::report::numbers::{MIB, number};
@@ -28,6 +28,8 @@ use crate::report::{self, latencies};
 use crate::scenarios::options::Options;
 use crate::servers::server::Server;
 
+const CONNECTIONS: usize = 10_000;
+const WATCHERS: usize = 1_000;
 /// How long puts are measured before.
 const USUAL: Duration = Duration::from_secs(15);
 /// How long a server is left alone after clients came or went.
@@ -38,13 +40,6 @@ const PROMISED_CONNECTION_KIB: f64 = 64.0;
 /// stream, and what is on its way.
 const PROMISED_WATCH_KIB: f64 = 1_024.0;
 const KIB: f64 = 1_024.0;
-
-/// Who is there.
-#[derive(Clone, Copy)]
-struct Clients {
-    connections: usize,
-    watchers: usize,
-}
 
 /// What was measured of one server.
 struct Measured {
@@ -59,26 +54,19 @@ struct Measured {
 /// `kvorum-bench idle`.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
-    let clients = Clients {
-        connections: args.number("connections", 10_000)?,
-        watchers: args.number("watchers", 1_000)?,
-    };
-    let rate = args.number("rate", 500)?.max(1);
     let duration = Duration::from_secs_f64(args.real("seconds", 60.0)?);
     let only = args.text("only", "");
     args.finish()?;
-    usage::allow_connections(clients.connections + clients.watchers)?;
+    usage::allow_connections(CONNECTIONS + WATCHERS)?;
     let mut sides = Vec::new();
     for (name, program) in options.sides(&only) {
-        let measured = measure(program, &options.directory, clients, rate, duration).await;
+        let measured = measure(program, &options.directory, duration).await;
         let measured = measured.map_err(|error| format!("{}: {error}", program.display()))?;
         sides.push((name, measured));
     }
     println!(
-        "{} idle connections and {} watches that nobody reads, {rate} puts per second for \
+        "{CONNECTIONS} idle connections and {WATCHERS} watches that nobody reads, {RATE} puts per second for \
          {duration:?}: {}\n",
-        clients.connections,
-        clients.watchers,
         report::contestants(&options.programs)
     );
     let table = Columns::head(&sides);
@@ -89,31 +77,31 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     table.row("memory with the connections, MiB", |side| number(side.memory_connections_mib));
     table.row("memory with the watches at most, MiB", |side| number(side.memory_most_mib));
     table.row("memory after all have left, MiB", |side| number(side.memory_after_mib));
-    table.row("per connection, KiB", |side| number(side.connection_kib(clients)));
-    table.row("per watch at most, KiB", |side| number(side.watch_kib(clients)));
+    table.row("per connection, KiB", |side| number(side.connection_kib()));
+    table.row("per watch at most, KiB", |side| number(side.watch_kib()));
     let kvorum = table.side("kvorum");
-    report::verdict(options.assert, &kvorum.map_or(Vec::new(), |kvorum| broken(kvorum, clients)))
+    report::verdict(options.assert, &kvorum.map_or(Vec::new(), broken))
 }
 
 impl Measured {
-    fn connection_kib(&self, clients: Clients) -> f64 {
+    fn connection_kib(&self) -> f64 {
         let more = self.memory_connections_mib - self.memory_before_mib;
-        more * KIB / clients.connections.max(1) as f64
+        more * KIB / CONNECTIONS as f64
     }
 
     /// The history of what was put is part of it.
-    fn watch_kib(&self, clients: Clients) -> f64 {
+    fn watch_kib(&self) -> f64 {
         let more = self.memory_most_mib - self.memory_connections_mib;
-        more * KIB / clients.watchers.max(1) as f64
+        more * KIB / WATCHERS as f64
     }
 }
 
 /// What kvorum promised and did not keep.
-fn broken(kvorum: &Measured, clients: Clients) -> Vec<String> {
+fn broken(kvorum: &Measured) -> Vec<String> {
     let mut broken = latencies::broken(&kvorum.usual, &kvorum.meanwhile);
     for (what, kib, promised) in [
-        ("an idle connection", kvorum.connection_kib(clients), PROMISED_CONNECTION_KIB),
-        ("a watch that nobody reads", kvorum.watch_kib(clients), PROMISED_WATCH_KIB),
+        ("an idle connection", kvorum.connection_kib(), PROMISED_CONNECTION_KIB),
+        ("a watch that nobody reads", kvorum.watch_kib(), PROMISED_WATCH_KIB),
     ] {
         if kib > promised {
             broken.push(format!("{what} takes {} KiB, not {promised} at most", number(kib)));
@@ -122,32 +110,26 @@ fn broken(kvorum: &Measured, clients: Clients) -> Vec<String> {
     broken
 }
 
-async fn measure(
-    program: &Path,
-    parent: &Path,
-    clients: Clients,
-    rate: usize,
-    duration: Duration,
-) -> Result<Measured, Failure> {
-    let server = Server::start(program, parent, &[]).await?;
+async fn measure(program: &Path, parent: &Path, duration: Duration) -> Result<Measured, Failure> {
+    let server = Server::start(program, parent).await?;
     let endpoint = server.endpoint().to_owned();
     let memory_mib = || usage::resident_bytes(server.pid()).unwrap_or(0) as f64 / MIB;
-    let usual = Puts::alone(&endpoint, rate, None, USUAL).await?;
+    let usual = Puts::alone(&endpoint, RATE, None, USUAL).await?;
     let memory_before_mib = memory_mib();
 
-    eprintln!("{}: {} connections", program.display(), clients.connections);
+    eprintln!("{}: {CONNECTIONS} connections", program.display());
     let at = endpoint.clone();
-    let connect = async move || crowd::connect(&at, clients.connections).await;
+    let connect = async move || crowd::connect(&at, CONNECTIONS).await;
     let connections = Crowd::gather(connect, async |_| ()).await?;
     tokio::time::sleep(SETTLING).await;
     let memory_connections_mib = memory_mib();
 
-    eprintln!("{}: {} watches", program.display(), clients.watchers);
+    eprintln!("{}: {WATCHERS} watches", program.display());
     let memory = usage::Watch::start(server.pid());
     let at = endpoint.clone();
-    let watch = async move || watch(crowd::connect(&at, clients.watchers).await?).await;
+    let watch = async move || watch(crowd::connect(&at, WATCHERS).await?).await;
     let watches = Crowd::gather(watch, async |_| ()).await?;
-    let meanwhile = Puts::alone(&endpoint, rate, None, duration).await?;
+    let meanwhile = Puts::alone(&endpoint, RATE, None, duration).await?;
     let memory_most_mib = memory.most_bytes() as f64 / MIB;
 
     drop((connections, watches));
@@ -186,7 +168,6 @@ mod tests {
 
     #[test]
     fn memory_beyond_what_is_promised_for_each_client_is_a_broken_promise() {
-        let clients = Clients { connections: 10_000, watchers: 1_000 };
         let mut latencies = Latencies::default();
         latencies.all.record(Duration::from_millis(1));
         let measured = |memory_connections_mib, memory_most_mib| Measured {
@@ -197,8 +178,8 @@ mod tests {
             memory_most_mib,
             memory_after_mib: 20.0,
         };
-        assert_eq!(broken(&measured(620.0, 1_600.0), clients).len(), 0);
-        assert_eq!(broken(&measured(720.0, 1_600.0), clients).len(), 1);
-        assert_eq!(broken(&measured(620.0, 1_700.0), clients).len(), 1);
+        assert_eq!(broken(&measured(620.0, 1_600.0)).len(), 0);
+        assert_eq!(broken(&measured(720.0, 1_600.0)).len(), 1);
+        assert_eq!(broken(&measured(620.0, 1_700.0)).len(), 1);
     }
 }

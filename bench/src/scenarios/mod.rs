@@ -10,6 +10,7 @@ mod options;
 mod plan;
 pub mod plots;
 pub mod rolling;
+pub mod running;
 pub mod snapshot;
 pub mod test_clusters;
 pub mod throughput;

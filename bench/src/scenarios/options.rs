@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use crate::args::Args;
 use crate::error::Failure;
+use crate::report::ETCD;
 
 /// What all measurements of clusters are told.
 pub struct Options {
@@ -27,6 +28,11 @@ impl Options {
         };
         std::fs::create_dir_all(&options.directory)?;
         Ok(options)
+    }
+
+    /// The program with this name in the directory of etcd.
+    pub fn tool(&self, name: &str) -> PathBuf {
+        self.programs[ETCD].with_file_name(name)
     }
 
     /// The programs whose names contain `only`, by name.

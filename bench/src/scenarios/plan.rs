@@ -5,15 +5,13 @@ use std::time::Duration;
 
 use crate::args::Args;
 use crate::error::Failure;
-use crate::load::workload::{self, KEY_BYTES, Kind, Load, VALUE_BYTES};
+use crate::load::workload::{self, Kind, Load};
 use crate::report::figures::Figures;
 use crate::scenarios::options::Options;
 use crate::servers::server::Server;
 
 /// How long a server is left alone before its memory is looked at.
 pub const SETTLING: Duration = Duration::from_secs(1);
-/// The key space of runs that are not about the size of the state.
-pub const USUAL_KEYS: usize = 10_000;
 
 /// The flags that all parts share.
 pub struct Plan {
@@ -54,20 +52,12 @@ impl Plan {
 
     /// Starts an empty server.
     pub async fn server(&self, side: usize) -> Result<Server, Failure> {
-        Server::start(self.program(side), &self.options.directory, &[]).await
+        Server::start(self.program(side), &self.options.directory).await
     }
 
     /// The usual run, with ten clients on each connection.
     pub fn load(&self, endpoint: &str, kind: Kind, clients: usize) -> Load {
-        Load {
-            kind,
-            clients,
-            conns: clients.div_ceil(10),
-            duration: self.duration,
-            limit: 500,
-            watchers: 1_000,
-            ..Load::state(endpoint, USUAL_KEYS, KEY_BYTES, VALUE_BYTES)
-        }
+        Load::new(endpoint, kind, clients, self.duration)
     }
 }
 

@@ -22,6 +22,11 @@ use crate::report::numbers::number;
 use crate::scenarios::options::Options;
 use crate::servers::cluster::{Cluster, MEMBERS, WAIT_TIMEOUT};
 
+/// Goroutines of the client that put and get.
+const GOROUTINES: usize = 20;
+/// Time between the restarts of two members.
+const PAUSE: Duration = Duration::from_secs(2);
+
 /// What the client's requests came to.
 #[derive(Debug, Default, PartialEq)]
 struct Tally {
@@ -40,23 +45,20 @@ impl Tally {
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
     let rounds = args.number("rounds", 3)?.max(1);
-    let clients = args.number("clients", 20)?.max(1);
-    let pause = Duration::from_millis(args.number("pause-ms", 2_000)? as u64);
-    let program = args.text("go-client", "target/judge/client");
     args.finish()?;
     let mut tallies = [const { None }; 2];
     for (tally, server) in tallies.iter_mut().zip(&options.programs) {
         eprintln!("{rounds} rounds of {}", server.display());
         let measured = async {
             let mut cluster = Cluster::start(server, &options.directory, &[]).await?;
-            let client = Client::start(Path::new(&program), &cluster.endpoints(), clients).await?;
+            let client = Client::start(&options.tool("client"), &cluster.endpoints()).await?;
             for round in 0..rounds {
                 for turn in 0..MEMBERS {
                     let member = (round + turn) % MEMBERS;
                     cluster.stop(member).await?;
                     cluster.restart(member)?;
                     cluster.settled().await?;
-                    tokio::time::sleep(pause).await;
+                    tokio::time::sleep(PAUSE).await;
                 }
             }
             client.finish().await
@@ -67,7 +69,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let [Some(etcd), Some(kvorum)] = tallies else { return Err("nothing was measured".into()) };
     println!(
         "Requests of etcd's Go client that failed while three members were restarted in turns, \
-         {rounds} times each: {}; {clients} goroutines.\n",
+         {rounds} times each: {}; {GOROUTINES} goroutines.\n",
         report::contestants(&options.programs)
     );
     println!("| | etcd | kvorum |\n|---|---|---|");
@@ -100,13 +102,9 @@ struct Client {
 
 impl Client {
     /// Starts it and waits until its requests succeed.
-    async fn start(
-        program: &Path,
-        endpoints: &[String],
-        clients: usize,
-    ) -> Result<Client, Failure> {
+    async fn start(program: &Path, endpoints: &[String]) -> Result<Client, Failure> {
         let mut child = Command::new(program)
-            .args(["-endpoints", &endpoints.join(","), "-goroutines", &clients.to_string()])
+            .args(["-endpoints", &endpoints.join(","), "-goroutines", &GOROUTINES.to_string()])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             // The Go client logs every connection that it loses.

@@ -22,6 +22,7 @@ use tokio::process::Command;
 
 use crate::args::Args;
 use crate::error::Failure;
+use crate::load::requests::KEY_BYTES;
 use crate::load::workload::{self, Load};
 use crate::load::{calls, usage};
 use crate::report;
@@ -30,10 +31,9 @@ use crate::report::tables::Columns;
 use crate::scenarios::options::Options;
 use crate::servers::server::{Place, Server};
 
-/// Bytes of a key and of its value: 1 KiB.
-const KEY_BYTES: usize = 32;
+/// The size of a value. With its key, it has 1 KiB.
 const VALUE_BYTES: usize = 992;
-/// Clients that load the state, over a tenth as many connections.
+/// Clients that load the state.
 const CLIENTS: usize = 200;
 /// How long the state may take to load, and a command to end.
 const PATIENCE: Duration = Duration::from_secs(1_800);
@@ -85,8 +85,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         sides.push((name, side.map_err(|error| format!("{}: {error}", program.display()))?));
     }
     tokio::time::sleep(SETTLING).await;
-    let tool = |name| options.programs[0].with_file_name(name);
-    let (etcdctl, etcdutl) = (tool("etcdctl"), tool("etcdutl"));
+    let (etcdctl, etcdutl) = (options.tool("etcdctl"), options.tool("etcdutl"));
     for round in 1..=rounds {
         eprintln!("round {round} of {rounds}");
         for (_, side) in &mut sides {
@@ -164,14 +163,10 @@ fn broken(etcd: Option<&Measured>, kvorum: &Measured) -> Vec<String> {
 impl Side {
     /// A server with its state.
     async fn start(program: &Path, parent: &Path, size: usize) -> Result<Side, Failure> {
-        let server = Server::start(program, parent, &[]).await?;
+        let server = Server::start(program, parent).await?;
         let keys = (size / (KEY_BYTES + VALUE_BYTES)).max(1);
         eprintln!("{}: loading {keys} values of {VALUE_BYTES} bytes", program.display());
-        let state = Load {
-            clients: CLIENTS,
-            conns: CLIENTS.div_ceil(10),
-            ..Load::state(server.endpoint(), keys, KEY_BYTES, VALUE_BYTES)
-        };
+        let state = Load::state(server.endpoint(), CLIENTS, keys, VALUE_BYTES);
         let outcome = workload::run_within(PATIENCE, &state, &[]).await?;
         if let Some(error) = outcome.first_error {
             return Err(format!("{} puts failed, the first: {error}", outcome.errors).into());
@@ -216,7 +211,7 @@ impl Side {
         let arguments = arguments.chain(member.iter().map(OsStr::new));
         rustix::fs::sync();
         let ran = command(restorer, arguments).await?;
-        let server = place.start(&self.program, &[], calls::first_get).await?;
+        let server = place.start(&self.program, calls::first_get).await?;
         self.measured.restore_seconds.push(ran.seconds);
         self.measured.restore_mib.push(ran.most_mib);
         self.measured.served_seconds.push(ran.seconds + server.startup().as_secs_f64());

@@ -10,7 +10,6 @@
 //! writes are synced. A harness that replaces etcd in tests is compared with all ways to start etcd.
 //! The program `kvorum` with its default settings is compared with the program `etcd`.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
@@ -66,10 +65,9 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
     let count = args.number("rounds", 20)?.max(1);
     let only = args.text("only", "");
-    let go_clusters: PathBuf = args.text("go-clusters", "target/judge/clusters").into();
     let mut random = options::seed(&mut args)?;
     args.finish()?;
-    let mut contestants = contestants(&options, &go_clusters)?;
+    let mut contestants = contestants(&options)?;
     contestants.retain(|contestant| contestant.name.contains(&only));
     for round in 0..count {
         for (size, members) in SIZES.into_iter().enumerate() {
@@ -109,14 +107,12 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     report::verdict(options.assert, &broken)
 }
 
-fn contestants(
-    options: &Options,
-    go_clusters: &std::path::Path,
-) -> Result<Vec<Contestant>, Failure> {
+fn contestants(options: &Options) -> Result<Vec<Contestant>, Failure> {
     let [etcd, kvorum] = &options.programs;
     let directory = &options.directory;
     let log = |name: &str| directory.join(format!("{name}-{}.log", std::process::id()));
-    let go = |name: &str| Harness::program(go_clusters, &["-harness", name], log(name));
+    let go =
+        |name: &str| Harness::program(&options.tool("clusters"), &["-harness", name], log(name));
     let this = std::env::current_exe()?;
     let all = [
         ("`kvorum::testing::Cluster`", Side::Kvorum, {

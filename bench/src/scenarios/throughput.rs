@@ -181,21 +181,8 @@ fn load(
     seconds: f64,
 ) -> Load {
     let endpoints = endpoints(cluster.endpoints(), to, leader);
-    Load {
-        kind,
-        clients,
-        conns: clients.div_ceil(10).max(endpoints.len()).min(clients),
-        endpoints,
-        duration: Duration::from_secs_f64(seconds),
-        total: None,
-        first: 0,
-        keys: 10_000,
-        key_size: 32,
-        val_size: 256,
-        limit: 500,
-        serializable: false,
-        watchers: 0,
-    }
+    let usual = Load::new(&endpoints[0], kind, clients, Duration::from_secs_f64(seconds));
+    Load { conns: usual.conns.max(endpoints.len()).min(clients), endpoints, ..usual }
 }
 
 /// The members to connect to, the leader last.

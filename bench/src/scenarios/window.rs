@@ -20,7 +20,8 @@ use tokio::task::JoinSet;
 
 use crate::args::Args;
 use crate::error::Failure;
-use crate::load::workload::{self, Kind, Load};
+use crate::load::requests::KEY_BYTES;
+use crate::load::workload::{self, Kind, Load, VALUE_BYTES};
 use crate::load::{calls, usage};
 use crate::report;
 use crate::report::numbers::{MIB, number};
@@ -28,6 +29,11 @@ use crate::report::tables::Columns;
 use crate::scenarios::options::Options;
 use crate::servers::server::Server;
 
+const KEYS: usize = 100_000;
+const LIVE_BYTES: f64 = (KEYS * (KEY_BYTES + VALUE_BYTES)) as f64;
+const CLIENTS: usize = 100;
+/// Writes between two compactions.
+const COMPACT_EVERY: u64 = 100_000;
 /// How often disk and memory are looked at.
 const SAMPLE: Duration = Duration::from_millis(50);
 /// How long a server may take for what follows its last write: a checkpoint, and one
@@ -37,22 +43,10 @@ const SETTLING: Duration = Duration::from_secs(15);
 const SLICE_PATIENCE: Duration = Duration::from_secs(600);
 /// Parts of the run for which memory is told.
 const QUARTERS: usize = 4;
-/// Bytes of a key.
-const KEY_BYTES: usize = 32;
 /// How often live data kvorum may take on its disk, at any time.
 const PROMISED_TIMES_LIVE: f64 = 4.0;
 /// How much more memory kvorum may take in the last quarter than in the second, at most.
 const PROMISED_GROWTH: f64 = 1.15;
-
-/// What is written.
-struct Window {
-    keys: usize,
-    val_size: usize,
-    writes: u64,
-    compact_every: u64,
-    clients: usize,
-    random: bool,
-}
 
 /// What was seen of a server at one moment.
 #[derive(Clone, Copy)]
@@ -72,56 +66,23 @@ struct Measured {
     memory_mib: [f64; QUARTERS],
 }
 
-impl Window {
-    fn live_bytes(&self) -> f64 {
-        (self.keys * (KEY_BYTES + self.val_size)) as f64
-    }
-
-    fn load(&self, endpoint: &str, kind: Kind, total: Option<u64>, first: u64) -> Load {
-        Load {
-            kind,
-            endpoints: vec![endpoint.to_owned()],
-            clients: self.clients,
-            conns: self.clients.div_ceil(10),
-            duration: Duration::ZERO,
-            total,
-            first,
-            keys: self.keys,
-            key_size: KEY_BYTES,
-            val_size: self.val_size,
-            limit: 0,
-            serializable: false,
-            watchers: 0,
-        }
-    }
-}
-
 /// `kvorum-bench sliding-window`.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
     let only = args.text("only", "");
-    let window = Window {
-        keys: args.number("keys", 100_000)?.max(1),
-        val_size: args.number("val-size", 256)?,
-        writes: args.optional("writes")?.unwrap_or(10_000_000),
-        compact_every: args.optional("compact-every")?.unwrap_or(100_000).max(1),
-        clients: args.number("clients", 100)?.max(1),
-        random: args.flag("random"),
-    };
+    let writes = args.optional("writes")?.unwrap_or(10_000_000);
     args.finish()?;
     let mut sides = Vec::new();
     for (name, program) in options.sides(&only) {
-        let measured = measure(program, &options.directory, &window).await;
+        let measured = measure(program, &options.directory, writes).await;
         let measured = measured.map_err(|error| format!("{}: {error}", program.display()))?;
         sides.push((name, measured));
     }
     println!(
-        "{} writes, {} live keys of {} and values of {} bytes, a compaction every {} writes: {}\n",
-        number(window.writes as f64),
-        number(window.keys as f64),
-        KEY_BYTES,
-        window.val_size,
-        number(window.compact_every as f64),
+        "{} writes, {} live keys of {KEY_BYTES} and values of {VALUE_BYTES} bytes, a compaction every {} writes: {}\n",
+        number(writes as f64),
+        number(KEYS as f64),
+        number(COMPACT_EVERY as f64),
         report::contestants(&options.programs)
     );
     let table = Columns::head(&sides);
@@ -154,20 +115,25 @@ fn broken(kvorum: &Measured) -> Vec<String> {
     broken
 }
 
-async fn measure(program: &Path, parent: &Path, window: &Window) -> Result<Measured, Failure> {
-    let server = Rc::new(Server::start(program, parent, &[]).await?);
+async fn measure(program: &Path, parent: &Path, writes: u64) -> Result<Measured, Failure> {
+    let server = Rc::new(Server::start(program, parent).await?);
     let endpoint = server.endpoint().to_owned();
-    workload::run_within(SLICE_PATIENCE, &window.load(&endpoint, Kind::Load, None, 0), &[]).await?;
+    let state = Load::state(&endpoint, CLIENTS, KEYS, VALUE_BYTES);
+    workload::run_within(SLICE_PATIENCE, &state, &[]).await?;
     let sights = Rc::new(RefCell::new(Vec::new()));
     let mut watching = JoinSet::new();
     watching.spawn_local(watch(Rc::clone(&server), Rc::clone(&sights)));
     let mut compactions: JoinSet<Result<(), String>> = JoinSet::new();
     let begun = Instant::now();
     let mut written = 0;
-    while written < window.writes {
-        let slice = window.compact_every.min(window.writes - written);
-        let kind = if window.random { Kind::Put } else { Kind::Window };
-        let load = window.load(&endpoint, kind, Some(written + slice), written);
+    while written < writes {
+        let slice = COMPACT_EVERY.min(writes - written);
+        let load = Load {
+            kind: Kind::Window,
+            total: Some(written + slice),
+            first: written,
+            ..state.clone()
+        };
         let outcome = workload::run_within(SLICE_PATIENCE, &load, &[]).await?;
         if let Some(error) = outcome.first_error {
             return Err(format!("{} writes failed, the first: {error}", outcome.errors).into());
@@ -187,7 +153,7 @@ async fn measure(program: &Path, parent: &Path, window: &Window) -> Result<Measu
     }
     tokio::time::sleep(SETTLING).await;
     drop(watching);
-    let disk_end = server.disk_bytes() as f64 / window.live_bytes();
+    let disk_end = server.disk_bytes() as f64 / LIVE_BYTES;
     let sights = sights.borrow();
     let disk_most = sights.iter().map(|sight: &Sight| sight.disk_bytes).max().unwrap_or(0);
     let took = ended - begun;
@@ -199,8 +165,8 @@ async fn measure(program: &Path, parent: &Path, window: &Window) -> Result<Measu
         most as f64 / MIB
     });
     Ok(Measured {
-        writes_per_second: window.writes as f64 / took.as_secs_f64(),
-        disk_most: disk_most as f64 / window.live_bytes(),
+        writes_per_second: writes as f64 / took.as_secs_f64(),
+        disk_most: disk_most as f64 / LIVE_BYTES,
         disk_end,
         memory_mib,
     })

@@ -88,13 +88,18 @@ impl Place {
     pub async fn start(
         self,
         program: &Path,
-        flags: &[&str],
         first: impl AsyncFn(&str) -> Result<(), Failure>,
     ) -> Result<Server, Failure> {
         let begun = Instant::now();
-        let child = self.spawn(program, flags)?;
+        let child = self.spawn(program)?;
         let endpoint = self.endpoint();
-        let mut server = Server { child, place: self, endpoint, startup: Duration::ZERO };
+        let mut server = Server {
+            child,
+            program: program.to_owned(),
+            place: self,
+            endpoint,
+            startup: Duration::ZERO,
+        };
         server.wait(begun, first).await?;
         Ok(server)
     }
@@ -103,7 +108,7 @@ impl Place {
         format!("127.0.0.1:{}", self.client)
     }
 
-    fn spawn(&self, program: &Path, flags: &[&str]) -> Result<Child, Failure> {
+    fn spawn(&self, program: &Path) -> Result<Child, Failure> {
         let log = File::create(self.path("log"))?;
         let (peer_url, client_url) = (self.peer_url(), format!("http://{}", self.endpoint()));
         let mut command = Command::new(program);
@@ -119,7 +124,6 @@ impl Place {
             .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
             .args(["--listen-peer-urls", &peer_url])
             .args(["--quota-backend-bytes", QUOTA_BYTES, "--log-level", "error"])
-            .args(flags)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -132,6 +136,7 @@ impl Place {
 /// A server that is killed when it goes out of scope.
 pub struct Server {
     child: Child,
+    program: PathBuf,
     place: Place,
     endpoint: String,
     startup: Duration,
@@ -147,18 +152,13 @@ impl Drop for Server {
 
 impl Server {
     /// Starts `program` in a place of its own below `parent`, and puts its first key.
-    pub async fn start(program: &Path, parent: &Path, flags: &[&str]) -> Result<Server, Failure> {
-        Place::below(parent)?.start(program, flags, calls::first_put).await
+    pub async fn start(program: &Path, parent: &Path) -> Result<Server, Failure> {
+        Place::below(parent)?.start(program, calls::first_put).await
     }
 
-    /// Ends the process with this signal, starts `program` with the same data, and waits until its
+    /// Ends the process with this signal, starts it with the same data, and waits until its
     /// first put succeeds.
-    pub async fn restart(
-        &mut self,
-        program: &Path,
-        flags: &[&str],
-        signal: Signal,
-    ) -> Result<(), Failure> {
+    pub async fn restart(&mut self, signal: Signal) -> Result<(), Failure> {
         kill_process(Pid::from_child(&self.child), signal)?;
         // A server may wait for its clients, whose connections are served by this thread.
         let signalled = Instant::now();
@@ -169,7 +169,7 @@ impl Server {
             tokio::time::sleep(START_POLL).await;
         }
         let begun = Instant::now();
-        self.child = self.place.spawn(program, flags)?;
+        self.child = self.place.spawn(&self.program)?;
         self.wait(begun, calls::first_put).await
     }
 

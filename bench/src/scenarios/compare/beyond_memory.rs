@@ -4,7 +4,6 @@
 //! put and get a few hot keys ─▶ load the rest ─▶ get any keys ─▶ get the hot keys ─▶ put any keys
 //! ```
 
-use crate::args::Args;
 use crate::error::Failure;
 use crate::load::workload::{self, Kind, Load};
 use crate::load::{calls, fill};
@@ -33,25 +32,22 @@ const WARMING_GETS: u64 = 20 * HOT_KEYS as u64;
 pub struct Sizes {
     size_mib: usize,
     limit_mib: usize,
-    value_bytes: usize,
 }
 
 impl Sizes {
-    /// Takes its flags out of `args`.
-    pub fn from(args: &mut Args, plan: &Plan) -> Result<Sizes, String> {
-        Ok(Sizes {
-            size_mib: args.number("size-mib", plan.scaled(SIZE_MIB))?,
-            limit_mib: args
-                .number("limit-mib", plan.scaled(LIMIT_MIB).max(SCALED_LIMIT_MIB_MIN))?,
-            value_bytes: args.number("val-size", VALUE_BYTES)?.max(1),
-        })
+    /// The sizes that `--scale` asks for.
+    pub fn of(plan: &Plan) -> Sizes {
+        Sizes {
+            size_mib: plan.scaled(SIZE_MIB),
+            limit_mib: plan.scaled(LIMIT_MIB).max(SCALED_LIMIT_MIB_MIN),
+        }
     }
 
     /// For the head of a table.
     pub fn told(&self) -> String {
-        let Sizes { size_mib, limit_mib, value_bytes } = self;
+        let Sizes { size_mib, limit_mib } = self;
         format!(
-            "{size_mib} MiB in values of {value_bytes} bytes, with a memory limit of {limit_mib} MiB."
+            "{size_mib} MiB in values of {VALUE_BYTES} bytes, with a memory limit of {limit_mib} MiB."
         )
     }
 
@@ -76,7 +72,7 @@ pub async fn measure(
     let cgroup = sizes.cgroup()?;
     let place = Place::below(&plan.options.directory)?.within(&cgroup);
     let result = async {
-        let server = place.start(plan.program(side), &[], calls::first_put).await?;
+        let server = place.start(plan.program(side), calls::first_put).await?;
         load_and_run(plan, sizes, &server, figures).await
     };
     result.await.map_err(|error| match cgroup.has_killed() {
@@ -91,7 +87,7 @@ async fn load_and_run(
     server: &Server,
     figures: &mut Figures,
 ) -> Result<(), Failure> {
-    let (endpoint, val_size) = (server.endpoint(), sizes.value_bytes);
+    let (endpoint, val_size) = (server.endpoint(), VALUE_BYTES);
     let keys = ((sizes.size_mib << 20) / val_size).max(HOT_KEYS + 1);
     let any = |kind| Load { keys, val_size, ..plan.load(endpoint, kind, 100) };
     let get_hot = async |name, figures: &mut Figures| {

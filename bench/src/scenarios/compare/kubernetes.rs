@@ -54,7 +54,7 @@ pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<
     let counts = COUNTS.map(|count| plan.scaled(count).max(CLIENTS));
     let state = State::load(server.endpoint(), counts, operations * CLIENTS).await?;
     // An API server sends no large transactions, so the memory that they took must not count.
-    server.restart(plan.program(side), &[], Signal::TERM).await?;
+    server.restart(Signal::TERM).await?;
     let replay = Rc::new(Replay::connect(server.endpoint(), state).await?);
     let (begun, mut watchers) = (Instant::now(), JoinSet::new());
     for resource in Resource::ALL {
@@ -78,7 +78,7 @@ pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<
     watchers.shutdown().await;
     drop(replay);
     // After an orderly end, nothing is only in the log.
-    server.restart(plan.program(side), &[], Signal::TERM).await?;
+    server.restart(Signal::TERM).await?;
     let disk_bytes = server.disk_bytes();
     figures.size("logical size: keys and values of all versions", logical_bytes);
     figures.size("disk, without the log", disk_bytes);
@@ -280,7 +280,7 @@ impl Replay {
 
     async fn read(&self, resource: Resource, range: &RangeRequest) -> Result<(), Failure> {
         let mut connection = self.connections[resource as usize].clone();
-        self.timed(connection.count(&self.range, frame(range))).await.map(drop)
+        self.timed(connection.discard(&self.range, frame(range))).await
     }
 
     async fn timed<T>(&self, call: impl Future<Output = T>) -> T {

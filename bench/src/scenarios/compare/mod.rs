@@ -8,7 +8,7 @@
 
 mod beyond_memory;
 mod kubernetes;
-pub mod million;
+mod million;
 mod physical;
 mod single;
 mod slow_disk;
@@ -35,7 +35,7 @@ const RUNS_MAX: u32 = 24;
 /// `kvorum-bench compare`.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let plan = Plan::from(&mut args, 5.0)?;
-    let sizes = Sizes::from(&mut args, &plan)?;
+    let sizes = Sizes::of(&plan);
     let rounds = args.number("rounds", 3)?.max(1);
     let mut groups = plan::select(&mut args, &Group::ALL, Group::name)?;
     args.finish()?;
@@ -134,7 +134,7 @@ async fn measure(
         Group::Watch => single::watch(plan, side, figures).await,
         Group::Cluster => throughput::with_fixed_puts(plan, side, figures).await,
         // etcd's compaction takes long, and no target depends on it.
-        Group::Million => million::million(plan, side, side == KVORUM || round == 0, figures).await,
+        Group::Million => million::measure(plan, side, side == KVORUM || round == 0, figures).await,
         Group::Kubernetes => kubernetes::measure(plan, side, figures).await,
         Group::SlowDisk => slow_disk::measure(plan, figures).await,
         Group::BeyondMemory => beyond_memory::measure(plan, sizes, side, figures).await,

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use crate::error::Failure;
 use crate::load::histogram::Histogram;
+use crate::load::requests::KEY_BYTES;
 use crate::load::values;
-use crate::load::workload::{self, KEY_BYTES, Kind, Meter, Outcome, VALUE_BYTES};
+use crate::load::workload::{self, Kind, Meter, Outcome, VALUE_BYTES};
 use crate::report::figures::{Aspect, Figures};
 use crate::scenarios::plan::Plan;
 use crate::servers::harness::Lines;

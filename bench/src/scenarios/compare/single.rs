@@ -5,9 +5,9 @@ use std::time::Duration;
 use crate::error::Failure;
 use crate::load::fill;
 use crate::load::watchers::Watchers;
-use crate::load::workload::{Kind, Load, VALUE_BYTES};
+use crate::load::workload::{Kind, Load, USUAL_KEYS, VALUE_BYTES};
 use crate::report::figures::Figures;
-use crate::scenarios::plan::{Plan, SETTLING, USUAL_KEYS, run_all};
+use crate::scenarios::plan::{Plan, SETTLING, run_all};
 
 pub const PUT_1: &str = "put, 1 client";
 pub const PUT_10: &str = "put, 10 clients";

@@ -6,6 +6,11 @@ use crate::scenarios::throughput;
 
 /// How many times its normal value a p99 may be and count as unchanged. That of equal runs differs too.
 const UNCHANGED_TIMES: f64 = 1.25;
+/// The largest ratios of kvorum's memory and start time to etcd's.
+const MEMORY_PART: f64 = 0.5;
+const START_PART: f64 = 0.3;
+/// How many times its normal value the p99 of puts may be during a compaction.
+const COMPACTION_TIMES: f64 = 1.5;
 
 /// Measurements that share a server.
 #[derive(Clone, Copy, PartialEq)]
@@ -91,25 +96,27 @@ impl Group {
                 (single::GET_1000, Rate, AtLeast(3.0)),
                 (single::GET_1000, Cpu, AtMost(0.3)),
             ],
-            Group::Large => vec![(single::MEMORY, Amount, AtMost(million::MEMORY_PART))],
+            Group::Large => vec![(single::MEMORY, Amount, AtMost(MEMORY_PART))],
             Group::Watch => vec![(single::EVENTS, P99, AtMost(0.7))],
             Group::Cluster => vec![
                 (throughput::PUT_1, Rate, AtLeast(1.5)),
                 (throughput::PUT_100, Rate, AtLeast(3.0)),
-                (throughput::MEMORY, Amount, AtMost(million::MEMORY_PART)),
-                (throughput::MEMORY_FIXED, Amount, AtMost(million::MEMORY_PART)),
+                (throughput::MEMORY, Amount, AtMost(MEMORY_PART)),
+                (throughput::MEMORY_FIXED, Amount, AtMost(MEMORY_PART)),
             ],
             Group::Million => vec![
-                (million::MEMORY_LOADED, Amount, AtMost(million::MEMORY_PART)),
-                (million::MEMORY_STARTED, Amount, AtMost(million::MEMORY_PART)),
-                (million::START, Amount, AtMost(million::START_PART)),
-                (million::START_AFTER_KILL, Amount, AtMost(million::START_PART)),
-                (million::MEANWHILE, P99, Within(million::COMPACTION_TIMES, self, million::USUAL)),
+                (million::LOADING, Amount, AtLeast(1.0)),
+                (million::GETS, Rate, AtLeast(1.0)),
+                (million::MEMORY_LOADED, Amount, AtMost(MEMORY_PART)),
+                (million::MEMORY_STARTED, Amount, AtMost(MEMORY_PART)),
+                (million::START, Amount, AtMost(START_PART)),
+                (million::START_AFTER_KILL, Amount, AtMost(START_PART)),
+                (million::MEANWHILE, P99, Within(COMPACTION_TIMES, self, million::USUAL)),
             ],
             Group::Kubernetes => vec![
                 (kubernetes::REQUESTS, Rate, AtLeast(3.0)),
                 (kubernetes::REQUESTS, P99, AtMost(0.3)),
-                (kubernetes::MEMORY, Amount, AtMost(million::MEMORY_PART)),
+                (kubernetes::MEMORY, Amount, AtMost(MEMORY_PART)),
             ],
             Group::SlowDisk => vec![
                 (slow_disk::DELAYED[0], P99, unchanged(slow_disk::USUAL[0])),

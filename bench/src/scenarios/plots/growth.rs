@@ -8,10 +8,10 @@ use rustix::process::Signal;
 
 use crate::error::Failure;
 use crate::load::watchers::Watchers;
-use crate::load::workload::{Kind, Load, VALUE_BYTES};
+use crate::load::workload::{Kind, Load, USUAL_KEYS, VALUE_BYTES};
 use crate::load::{fill, usage};
 use crate::report::figures::{Aspect, Figures};
-use crate::scenarios::plan::{Plan, SETTLING, USUAL_KEYS, run_all};
+use crate::scenarios::plan::{Plan, SETTLING, run_all};
 
 const MEMORY: &str = "memory";
 const MEMORY_LOADED: &str = "memory after loading";
@@ -139,7 +139,7 @@ impl Sweep {
                     loaded = keys;
                     tokio::time::sleep(SETTLING).await;
                     figures.memory(MEMORY_LOADED, &[server.pid()])?;
-                    server.restart(plan.program(side), &[], Signal::TERM).await?;
+                    server.restart(Signal::TERM).await?;
                     figures.time(START, server.startup());
                     run_all(&server, &[(GET, Load { keys, ..gets(100) })], figures).await?;
                     figures.memory(MEMORY, &[server.pid()])?;
