@@ -81,11 +81,7 @@ impl Connection {
     /// Calls `path` with one framed message; the answer is one message, without
     /// its frame.
     pub async fn unary(&mut self, path: &Path, message: Bytes) -> Result<Bytes, Failure> {
-        let (mut stream, answer) = self.start(path).await?;
-        stream.send_data(message, true)?;
-        let answer = answer.await?;
-        check_status(answer.headers())?;
-        let mut body = answer.into_body();
+        let (_requests, mut body) = self.start(path, message, true).await?;
         let mut data = match body.data().await {
             Some(data) => data?,
             None => Bytes::new(),
@@ -110,11 +106,7 @@ impl Connection {
 
     /// Calls `path` with one framed message and discards the response.
     pub async fn discard(&mut self, path: &Path, message: Bytes) -> Result<(), Failure> {
-        let (mut stream, answer) = self.start(path).await?;
-        stream.send_data(message, true)?;
-        let answer = answer.await?;
-        check_status(answer.headers())?;
-        let mut body = answer.into_body();
+        let (_requests, mut body) = self.start(path, message, true).await?;
         while let Some(data) = body.data().await {
             let data = data?;
             body.flow_control().release_capacity(data.len())?;
@@ -124,17 +116,17 @@ impl Connection {
 
     /// Opens a stream in both directions and sends its first message.
     pub async fn open_stream(&mut self, path: &Path, first: Bytes) -> Result<Stream, Failure> {
-        let (mut requests, answer) = self.start(path).await?;
-        requests.send_data(first, false)?;
-        let answer = answer.await?;
-        check_status(answer.headers())?;
-        Ok(Stream { requests, responses: answer.into_body(), buffer: BytesMut::new() })
+        let (requests, responses) = self.start(path, first, false).await?;
+        Ok(Stream { requests, responses, buffer: BytesMut::new() })
     }
 
+    /// Sends the first message of a call, and waits for the headers of the response.
     async fn start(
         &mut self,
         path: &Path,
-    ) -> Result<(SendStream<Bytes>, h2::client::ResponseFuture), Failure> {
+        message: Bytes,
+        is_last: bool,
+    ) -> Result<(SendStream<Bytes>, RecvStream), Failure> {
         poll_fn(|context| self.requests.poll_ready(context)).await?;
         let mut request = Request::new(());
         *request.method_mut() = Method::POST;
@@ -147,8 +139,11 @@ impl Connection {
         if let Some(token) = &self.token {
             headers.insert("token", token.clone());
         }
-        let (answer, stream) = self.requests.send_request(request, false)?;
-        Ok((stream, answer))
+        let (response, mut requests) = self.requests.send_request(request, false)?;
+        requests.send_data(message, is_last)?;
+        let response = response.await?;
+        check_status(response.headers())?;
+        Ok((requests, response.into_body()))
     }
 }
 

@@ -19,16 +19,11 @@ pub struct Histogram {
 
 impl Default for Histogram {
     fn default() -> Self {
-        Histogram::new()
+        Histogram { counts: vec![0; BUCKETS], count: 0, max: 0 }
     }
 }
 
 impl Histogram {
-    /// No latencies.
-    pub fn new() -> Histogram {
-        Histogram { counts: vec![0; BUCKETS], count: 0, max: 0 }
-    }
-
     /// Counts one.
     pub fn record(&mut self, latency: Duration) {
         let nanoseconds = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
@@ -94,7 +89,7 @@ mod tests {
 
     #[test]
     fn percentiles_are_of_what_was_recorded() {
-        let mut histogram = Histogram::new();
+        let mut histogram = Histogram::default();
         for microseconds in 1..=1_000 {
             histogram.record(Duration::from_micros(microseconds));
         }

@@ -9,6 +9,7 @@ pub mod client;
 pub mod crowd;
 pub mod fill;
 pub mod histogram;
+pub mod meter;
 pub mod objects;
 pub mod probe;
 pub mod puts;

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use kvorum::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
 use tokio::task::JoinSet;
 
@@ -9,6 +10,7 @@ use crate::error::Failure;
 use crate::load::client::{Connection, Stream, frame};
 use crate::load::requests::scan_watch;
 
+pub const METHOD: &str = "etcdserverpb.Watch/Watch";
 /// Watchers that share a stream, as the watches of one client do.
 pub const WATCHERS_PER_STREAM: usize = 10;
 /// How long an event may take to reach a watcher before the run gives up.
@@ -16,15 +18,19 @@ pub const EVENT_PATIENCE: Duration = Duration::from_secs(30);
 /// How often the events are counted while some are missing.
 const POLL: Duration = Duration::from_millis(1);
 
+/// The framed request that creates a watcher.
+pub fn request(create: &WatchCreateRequest) -> Bytes {
+    frame(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create.clone())) })
+}
+
 /// A stream with `count` equal watchers, all of which the server has created.
 pub async fn open(
     connection: &Connection,
     create: &WatchCreateRequest,
     count: usize,
 ) -> Result<Stream, Failure> {
-    let create = RequestUnion::CreateRequest(create.clone());
-    let create = frame(&WatchRequest { request_union: Some(create) });
-    let path = connection.path("etcdserverpb.Watch/Watch")?;
+    let create = request(create);
+    let path = connection.path(METHOD)?;
     let mut stream = connection.clone().open_stream(&path, create.clone()).await?;
     for _ in 1..count {
         stream.send(create.clone())?;

@@ -22,10 +22,11 @@ use tokio::task::JoinSet;
 use crate::error::Failure;
 use crate::load::client::{Connection, Path, Stream, frame};
 use crate::load::histogram::Histogram;
+use crate::load::meter::{Meter, Outcome};
 use crate::load::random::split_mix_64;
 use crate::load::requests::{self, Template, scan_watch};
+use crate::load::values;
 use crate::load::watch_stream::{self, EVENT_PATIENCE, WATCHERS_PER_STREAM};
-use crate::load::{usage, values};
 
 /// The usual size of a value.
 pub const VALUE_BYTES: usize = 256;
@@ -99,59 +100,6 @@ impl Load {
     }
 }
 
-/// What a run did.
-#[derive(Clone)]
-pub struct Outcome {
-    pub latencies: Histogram,
-    pub elapsed: Duration,
-    pub errors: u64,
-    pub first_error: Option<String>,
-    /// Processor time of the servers, if it is known.
-    pub server_cpu: Option<Duration>,
-    /// Processor time of this generator.
-    pub own_cpu: Duration,
-    /// Memory of the servers at the end.
-    pub server_resident_bytes: Option<u64>,
-}
-
-impl Outcome {
-    /// Operations per second.
-    pub fn rate(&self) -> f64 {
-        self.latencies.count() as f64 / self.elapsed.as_secs_f64()
-    }
-}
-
-/// Measures the time of a run, and what it costs the servers and the generator.
-pub struct Meter {
-    pids: Vec<u32>,
-    cpu: Option<Duration>,
-    own_cpu: Duration,
-    start: Instant,
-}
-
-impl Meter {
-    /// Begins now; `pids` are the servers.
-    pub fn start(pids: &[u32]) -> Meter {
-        let own_cpu = usage::cpu(std::process::id()).unwrap_or_default();
-        Meter { pids: pids.to_vec(), cpu: usage::cpu_of_all(pids), own_cpu, start: Instant::now() }
-    }
-
-    /// Ends a run whose operations took `latencies`.
-    pub fn finish(self, latencies: Histogram) -> Outcome {
-        let elapsed = self.start.elapsed();
-        let cpu = self.cpu.zip(usage::cpu_of_all(&self.pids));
-        Outcome {
-            latencies,
-            elapsed,
-            errors: 0,
-            first_error: None,
-            server_cpu: cpu.map(|(before, after)| after - before),
-            own_cpu: usage::cpu(std::process::id()).unwrap_or_default() - self.own_cpu,
-            server_resident_bytes: usage::resident_bytes_of_all(&self.pids),
-        }
-    }
-}
-
 /// What the clients share.
 struct Shared {
     load: Load,
@@ -196,7 +144,7 @@ pub async fn run(load: &Load, pids: &[u32]) -> Result<Outcome, Failure> {
     let (clients, first) = (load.clients, load.first);
     let shared = Rc::new(Shared {
         load,
-        latencies: RefCell::new(Histogram::new()),
+        latencies: RefCell::default(),
         errors: Cell::new(0),
         first_error: RefCell::new(None),
         begun: Cell::new(first),
@@ -320,10 +268,7 @@ impl Client {
 
     async fn operation(&mut self, number: u64) -> Result<(), Failure> {
         match self.shared.load.kind {
-            Kind::Put => {
-                let key = self.any_key();
-                self.put(key).await
-            }
+            Kind::Put => self.put_any().await,
             Kind::Load => self.put(number).await,
             Kind::Window => {
                 // Turn by turn a key comes and the oldest goes.
@@ -331,8 +276,7 @@ impl Client {
                 if number.is_multiple_of(2) {
                     return self.put(oldest + self.shared.load.keys as u64).await;
                 }
-                let request = self.delete.with(oldest);
-                self.connection.unary(&self.paths.delete, request).await.map(drop)
+                self.delete(oldest).await
             }
             Kind::Empty => {
                 let request = frame(&HealthCheckRequest::default());
@@ -352,14 +296,10 @@ impl Client {
                 0..55 => self.update().await,
                 55..90 => self.get().await,
                 90..95 => self.list().await,
-                95..98 => {
-                    let key = self.any_key();
-                    self.put(key).await
-                }
+                95..98 => self.put_any().await,
                 _ => {
                     let key = self.any_key();
-                    let request = self.delete.with(key);
-                    self.connection.unary(&self.paths.delete, request).await.map(drop)
+                    self.delete(key).await
                 }
             },
         }
@@ -372,6 +312,16 @@ impl Client {
     async fn put(&mut self, key: u64) -> Result<(), Failure> {
         let request = self.put.with(key);
         self.connection.unary(&self.paths.put, request).await.map(drop)
+    }
+
+    async fn put_any(&mut self) -> Result<(), Failure> {
+        let key = self.any_key();
+        self.put(key).await
+    }
+
+    async fn delete(&mut self, key: u64) -> Result<(), Failure> {
+        let request = self.delete.with(key);
+        self.connection.unary(&self.paths.delete, request).await.map(drop)
     }
 
     async fn get(&mut self) -> Result<(), Failure> {

@@ -6,9 +6,9 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::error::Failure;
+use crate::load::meter::Outcome;
 use crate::load::puts::Latencies;
 use crate::load::usage;
-use crate::load::workload::Outcome;
 use crate::report::numbers::{MIB, median, micros, precise};
 
 /// Characters of an error that a table quotes.
@@ -81,9 +81,7 @@ pub struct Figures {
 impl Figures {
     /// Records a run. One with failed requests is an error.
     pub fn run(&mut self, name: &'static str, outcome: Outcome) -> Result<(), Failure> {
-        if let Some(first) = &outcome.first_error {
-            return Err(format!("{name}: {} errors, the first: {first}", outcome.errors).into());
-        }
+        let outcome = outcome.without_errors().map_err(|error| format!("{name}: {error}"))?;
         self.samples.push((name, Sample::Run(Box::new(outcome))));
         Ok(())
     }

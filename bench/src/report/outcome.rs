@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use crate::load::workload::{Load, Outcome};
+use crate::load::meter::Outcome;
+use crate::load::workload::Load;
 use crate::report::numbers::{micros, milliseconds};
 
 /// The share of one processor at which the generator is the limit.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::load::workload::Outcome;
+use crate::load::meter::Outcome;
 use crate::report::SIDES;
 use crate::report::figures::{self, Aspect, Figures, Sample, cell, middle};
 use crate::report::numbers::{median, micros, milliseconds, number};

@@ -86,12 +86,9 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let only = args.text("only", "");
     args.finish()?;
     usage::allow_connections(CLIENTS)?;
-    let mut sides = Vec::new();
-    for (name, program) in options.sides(&only) {
-        let measured = measure(program, &options.directory, &clients).await;
-        let measured = measured.map_err(|error| format!("{}: {error}", program.display()))?;
-        sides.push((name, measured));
-    }
+    let sides = options
+        .each(&only, async |program| measure(program, &options.directory, &clients).await)
+        .await?;
     println!(
         "{CLIENTS} clients authenticate at once as {} users, and again after {PAUSE:?} until {:?} are over, \
          with {RATE} puts per second of others: {}\n",

@@ -29,7 +29,8 @@ use crate::load::requests::Template;
 use crate::load::workload::{self, Load};
 use crate::load::{calls, usage};
 use crate::report;
-use crate::report::numbers::number;
+use crate::report::numbers::{MIB, number};
+use crate::report::tables::Columns;
 use crate::scenarios::options::Options;
 use crate::servers::cluster::{Cluster, MEMBERS};
 
@@ -60,8 +61,6 @@ const COMPACTION: Duration = Duration::from_secs(1);
 const KEPT_REVISIONS: i64 = 1_000;
 /// What kvorum is told how fast it may send; etcd does not know it.
 const SEND_LIMIT: &str = "KVORUM_SNAPSHOT_SEND_BYTES_PER_SEC";
-/// How often the leader's memory is looked at.
-const SAMPLE: Duration = Duration::from_millis(20);
 /// How long to wait for a member's answer before its files are looked at again: a member
 /// that receives may listen and not answer.
 const GLANCE: Duration = Duration::from_millis(50);
@@ -69,7 +68,6 @@ const GLANCE: Duration = Duration::from_millis(50);
 const LAG_ENTRIES: u64 = 100;
 /// How much more memory kvorum's leader may hold.
 const PROMISED_MIB: f64 = 64.0;
-const MIB: usize = 1 << 20;
 
 /// What was measured of one cluster.
 struct Measured {
@@ -89,12 +87,11 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     args.finish()?;
     let environment: Vec<_> =
         limit.map(|bytes| (SEND_LIMIT, bytes.to_string())).into_iter().collect();
-    let mut sides = Vec::new();
-    for program in &options.programs {
-        let measured = measure(program, &environment, &options.directory, size_mib * MIB).await;
-        sides.push(measured.map_err(|error| format!("{}: {error}", program.display()))?);
-    }
-    let [etcd, kvorum] = &sides[..] else { return Err("nothing was measured".into()) };
+    let sides = options
+        .each("", async |program| {
+            measure(program, &environment, &options.directory, size_mib << 20).await
+        })
+        .await?;
     println!(
         "A member that is {size_mib} MiB behind catches up: {}; {WRITE_RATE} writes per second meanwhile{}.\n",
         report::contestants(&options.programs),
@@ -102,17 +99,14 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
             .map(|bytes| format!("; kvorum sends at most {bytes} bytes per second"))
             .unwrap_or_default(),
     );
-    println!("| | etcd | kvorum |\n|---|---|---|");
-    let row = |name: &str, value: fn(&Measured) -> String| {
-        println!("| {name} | {} | {} |", value(etcd), value(kvorum));
-    };
-    row("killed while receiving, times", |side| side.kills.to_string());
-    row("caught up after the last start, s", |side| number(side.seconds));
-    row("writes meanwhile", |side| side.writes.to_string());
-    row("compactions meanwhile", |side| side.compactions.to_string());
-    row("memory of the leader before, MiB", |side| number(side.usual_mib));
-    row("at most more since, MiB", |side| number(side.extra_mib));
-    report::verdict(options.assert, &broken(kvorum))
+    let table = Columns::head(&sides);
+    table.row("killed while receiving, times", |side| side.kills.to_string());
+    table.row("caught up after the last start, s", |side| number(side.seconds));
+    table.row("writes meanwhile", |side| side.writes.to_string());
+    table.row("compactions meanwhile", |side| side.compactions.to_string());
+    table.row("memory of the leader before, MiB", |side| number(side.usual_mib));
+    table.row("at most more since, MiB", |side| number(side.extra_mib));
+    report::verdict(options.assert, &table.side("kvorum").map_or(Vec::new(), broken))
 }
 
 /// What kvorum promised and did not keep.
@@ -147,29 +141,28 @@ async fn measure(
     let receiver = (leader + 1) % MEMBERS;
     cluster.stop(receiver).await?;
     let endpoint = cluster.endpoints()[leader].clone();
-    eprintln!("{}: loading {} MiB", program.display(), size / MIB);
+    eprintln!("{}: loading {} MiB", program.display(), size >> 20);
     workload::run_within(LOAD_PATIENCE, &state(&endpoint, size), &[]).await?;
     cluster.settled().await?;
 
     let pid = cluster.pid(leader).ok_or("the leader does not run")?;
-    let background = Background::start(&endpoint, pid);
+    let background = Background::start(&endpoint);
     // What loading took goes back first.
     cluster.wait("memory is given back", async |_| background.compacted(SETTLING)).await?;
-    background.most_bytes.set(0);
+    let memory = usage::Watch::start(pid);
     let usual = SETTLING + USUAL;
     cluster.wait("writes and compactions go on", async |_| background.compacted(usual)).await?;
-    let usual = background.most_bytes.get();
+    let usual = memory.most_bytes();
     let (mut kills, mut begun) = (0, Instant::now());
     let mut before = (0, 0);
     for kill in KILLS.map(Some).into_iter().chain([None]) {
         cluster.restart(receiver)?;
         (begun, before) = (Instant::now(), background.done());
-        let data = cluster.data(receiver);
         let mut least = u64::MAX;
         let caught_up = cluster
             .wait("the member catches up", async |cluster| {
                 // What an earlier attempt left goes away at the start.
-                let bytes = bytes_below(&data);
+                let bytes = cluster.place(receiver).file_bytes();
                 least = least.min(bytes);
                 if kill.is_some_and(|part| (bytes - least) as f64 >= part * size as f64) {
                     return Ok(false);
@@ -197,8 +190,8 @@ async fn measure(
     }
     let seconds = begun.elapsed().as_secs_f64();
     let after = background.done();
-    let most = background.most_bytes.get();
-    drop(background);
+    let most = memory.most_bytes();
+    drop((background, memory));
     if cluster.settled().await? != leader {
         return Err("leadership moved: the memory is of a follower".into());
     }
@@ -206,8 +199,8 @@ async fn measure(
     Ok(Measured {
         seconds,
         kills,
-        usual_mib: usual as f64 / MIB as f64,
-        extra_mib: most.saturating_sub(usual) as f64 / MIB as f64,
+        usual_mib: usual as f64 / MIB,
+        extra_mib: most.saturating_sub(usual) as f64 / MIB,
         writes: after.0 - before.0,
         compactions: after.1 - before.1,
     })
@@ -217,19 +210,6 @@ async fn measure(
 fn state(endpoint: &str, size: usize) -> Load {
     let val_size = (size / MIN_VALUES).clamp(1, MAX_VALUE_BYTES);
     Load::state(endpoint, CLIENTS, size / val_size, val_size)
-}
-
-/// Bytes of all files below `directory`; what vanishes meanwhile is not counted.
-fn bytes_below(directory: &Path) -> u64 {
-    let Ok(entries) = std::fs::read_dir(directory) else { return 0 };
-    entries
-        .flatten()
-        .map(|entry| match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => bytes_below(&entry.path()),
-            Ok(metadata) => metadata.len(),
-            Err(_) => 0,
-        })
-        .sum()
 }
 
 async fn same_hash(cluster: &Cluster, a: usize, b: usize) -> Result<(), Failure> {
@@ -246,7 +226,7 @@ async fn same_hash(cluster: &Cluster, a: usize, b: usize) -> Result<(), Failure>
     Ok(())
 }
 
-/// Writes, compactions, and looks at the leader's memory, until this goes out of scope.
+/// Writes and compactions, until this is dropped.
 struct Background {
     shared: Rc<Shared>,
     _tasks: JoinSet<()>,
@@ -256,7 +236,6 @@ struct Background {
 struct Shared {
     writes: Cell<u64>,
     compactions: Cell<u64>,
-    most_bytes: Cell<u64>,
     last_error: RefCell<String>,
 }
 
@@ -269,12 +248,11 @@ impl std::ops::Deref for Background {
 }
 
 impl Background {
-    fn start(endpoint: &str, pid: u32) -> Background {
+    fn start(endpoint: &str) -> Background {
         let shared = Rc::new(Shared::default());
         let mut tasks = JoinSet::new();
         tasks.spawn_local(Rc::clone(&shared).write(endpoint.to_owned()));
         tasks.spawn_local(Rc::clone(&shared).compact(endpoint.to_owned()));
-        tasks.spawn_local(Rc::clone(&shared).sample(pid));
         Background { shared, _tasks: tasks }
     }
 }
@@ -326,14 +304,6 @@ impl Shared {
             }
         }
     }
-
-    async fn sample(self: Rc<Self>, pid: u32) {
-        loop {
-            let bytes = usage::resident_bytes(pid).unwrap_or(0);
-            self.most_bytes.set(self.most_bytes.get().max(bytes));
-            tokio::time::sleep(SAMPLE).await;
-        }
-    }
 }
 
 #[cfg(test)]
@@ -353,7 +323,7 @@ mod tests {
 
     #[test]
     fn the_state_has_its_size_and_more_values_than_the_log_keeps() {
-        for size in [MIB, 100 * MIB, 1_024 * MIB] {
+        for size in [1 << 20, 100 << 20, 1 << 30] {
             let load = state("", size);
             assert!(load.keys >= MIN_VALUES && load.val_size <= MAX_VALUE_BYTES);
             assert!(load.keys * load.val_size <= size);

@@ -53,12 +53,9 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let size_mib = args.number("size-mib", 1_024)?.max(1);
     let only = args.text("only", "");
     args.finish()?;
-    let mut sides = Vec::new();
-    for (name, program) in options.sides(&only) {
-        let measured = measure(program, &options.directory, size_mib << 20).await;
-        let measured = measured.map_err(|error| format!("{}: {error}", program.display()))?;
-        sides.push((name, measured));
-    }
+    let sides = options
+        .each(&only, async |program| measure(program, &options.directory, size_mib << 20).await)
+        .await?;
     println!(
         "Defragment with {size_mib} MiB of data and half as much garbage, {RATE} puts per second \
          meanwhile: {}\n",
@@ -106,7 +103,7 @@ async fn measure(program: &Path, parent: &Path, size: usize) -> Result<Measured,
     calls::compact(&endpoint, 0).await?;
     tokio::time::sleep(SETTLING).await;
     let usual = Puts::alone(&endpoint, RATE, None, USUAL).await?;
-    let disk_before = server.disk_bytes();
+    let disk_before = server.place().disk_bytes();
     let memory_before = usage::resident_bytes(server.pid()).unwrap_or(0);
     let memory = usage::Watch::start(server.pid());
     let puts = Puts::start(&endpoint, RATE, None).await?;
@@ -119,7 +116,7 @@ async fn measure(program: &Path, parent: &Path, size: usize) -> Result<Measured,
     Ok(Measured {
         seconds,
         disk_before_mib: disk_before as f64 / MIB,
-        disk_after_mib: server.disk_bytes() as f64 / MIB,
+        disk_after_mib: server.place().disk_bytes() as f64 / MIB,
         memory_before_mib: memory_before as f64 / MIB,
         memory_most_mib: memory.most_bytes() as f64 / MIB,
         usual,

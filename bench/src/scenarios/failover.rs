@@ -26,8 +26,8 @@ use crate::load::calls;
 use crate::load::client::{Connection, Path};
 use crate::load::random::split_mix_64;
 use crate::load::requests::Template;
-use crate::report;
 use crate::report::numbers::{median, number, percentile};
+use crate::report::{self, ETCD, KVORUM};
 use crate::scenarios::options::{self, Options};
 use crate::servers::cluster::Cluster;
 
@@ -49,9 +49,9 @@ const TOLERANCE: f64 = 1.10;
 
 /// The clusters: a name, which of the programs, its flags.
 const CLUSTERS: [(&str, usize, &[&str]); 3] = [
-    ("etcd", 0, &[]),
-    ("kvorum", 1, &[]),
-    ("kvorum, `--election-timeout 500`", 1, &["--election-timeout", "500"]),
+    ("etcd", ETCD, &[]),
+    ("kvorum", KVORUM, &[]),
+    ("kvorum, `--election-timeout 500`", KVORUM, &["--election-timeout", "500"]),
 ];
 
 /// `kvorum-bench failover`.

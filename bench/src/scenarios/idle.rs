@@ -13,15 +13,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use kvorum::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
+use kvorum::pb::etcdserverpb::WatchCreateRequest;
 
 use crate::args::Args;
 use crate::error::Failure;
-use crate::load::client::{Connection, Stream, frame};
+use crate::load::client::{Connection, Stream};
 use crate::load::crowd::{self, Crowd};
 use crate::load::puts::{Latencies, Puts, RATE};
 use crate::load::requests::{PREFIX, PREFIX_END};
-use crate::load::usage;
+use crate::load::{usage, watch_stream};
 use crate::report::numbers::{MIB, number};
 use crate::report::tables::Columns;
 use crate::report::{self, latencies};
@@ -58,12 +58,9 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let only = args.text("only", "");
     args.finish()?;
     usage::allow_connections(CONNECTIONS + WATCHERS)?;
-    let mut sides = Vec::new();
-    for (name, program) in options.sides(&only) {
-        let measured = measure(program, &options.directory, duration).await;
-        let measured = measured.map_err(|error| format!("{}: {error}", program.display()))?;
-        sides.push((name, measured));
-    }
+    let sides = options
+        .each(&only, async |program| measure(program, &options.directory, duration).await)
+        .await?;
     println!(
         "{CONNECTIONS} idle connections and {WATCHERS} watches that nobody reads, {RATE} puts per second for \
          {duration:?}: {}\n",
@@ -151,11 +148,10 @@ async fn watch(connections: Vec<Connection>) -> Result<Vec<(Connection, Stream)>
         range_end: PREFIX_END.into(),
         ..Default::default()
     };
-    let create = RequestUnion::CreateRequest(create);
-    let create = frame(&WatchRequest { request_union: Some(create) });
+    let create = watch_stream::request(&create);
     let mut watches = Vec::with_capacity(connections.len());
     for mut connection in connections {
-        let path = connection.path("etcdserverpb.Watch/Watch")?;
+        let path = connection.path(watch_stream::METHOD)?;
         let stream = connection.open_stream(&path, create.clone()).await?;
         watches.push((connection, stream));
     }

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use crate::args::Args;
 use crate::error::Failure;
-use crate::report::ETCD;
+use crate::report::{ETCD, SIDES};
 
 /// What all measurements of clusters are told.
 pub struct Options {
@@ -35,10 +35,21 @@ impl Options {
         self.programs[ETCD].with_file_name(name)
     }
 
-    /// The programs whose names contain `only`, by name.
-    pub fn sides(&self, only: &str) -> impl Iterator<Item = (&'static str, &Path)> {
-        let programs = self.programs.iter().map(PathBuf::as_path);
-        ["etcd", "kvorum"].into_iter().zip(programs).filter(move |(name, _)| name.contains(only))
+    /// Runs `measure` with each program whose name contains `only`, one after the other.
+    pub async fn each<T>(
+        &self,
+        only: &str,
+        measure: impl AsyncFn(&Path) -> Result<T, Failure>,
+    ) -> Result<Vec<(&'static str, T)>, Failure> {
+        let mut sides = Vec::new();
+        for (name, program) in
+            SIDES.into_iter().zip(&self.programs).filter(|(name, _)| name.contains(only))
+        {
+            let measured = measure(program).await;
+            sides
+                .push((name, measured.map_err(|error| format!("{}: {error}", program.display()))?));
+        }
+        Ok(sides)
     }
 }
 

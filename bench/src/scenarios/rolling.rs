@@ -7,7 +7,7 @@
 //! only after a second, so without the pause the member that restarts fastest would
 //! leave its clients with one connection, or none. The member the round begins with changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -19,6 +19,7 @@ use crate::args::Args;
 use crate::error::Failure;
 use crate::report;
 use crate::report::numbers::number;
+use crate::report::tables::Columns;
 use crate::scenarios::options::Options;
 use crate::servers::cluster::{Cluster, MEMBERS, WAIT_TIMEOUT};
 
@@ -46,52 +47,41 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
     let rounds = args.number("rounds", 3)?.max(1);
     args.finish()?;
-    let mut tallies = [const { None }; 2];
-    for (tally, server) in tallies.iter_mut().zip(&options.programs) {
-        eprintln!("{rounds} rounds of {}", server.display());
-        let measured = async {
-            let mut cluster = Cluster::start(server, &options.directory, &[]).await?;
-            let client = Client::start(&options.tool("client"), &cluster.endpoints()).await?;
-            for round in 0..rounds {
-                for turn in 0..MEMBERS {
-                    let member = (round + turn) % MEMBERS;
-                    cluster.stop(member).await?;
-                    cluster.restart(member)?;
-                    cluster.settled().await?;
-                    tokio::time::sleep(PAUSE).await;
-                }
-            }
-            client.finish().await
-        };
-        let measured: Result<Tally, Failure> = measured.await;
-        *tally = Some(measured.map_err(|error| format!("{}: {error}", server.display()))?);
-    }
-    let [Some(etcd), Some(kvorum)] = tallies else { return Err("nothing was measured".into()) };
+    let sides = options.each("", async |program| measure(program, &options, rounds).await).await?;
+    let [(_, etcd), (_, kvorum)] = &sides[..] else { return Err("nothing was measured".into()) };
     println!(
         "Requests of etcd's Go client that failed while three members were restarted in turns, \
          {rounds} times each: {}; {GOROUTINES} goroutines.\n",
         report::contestants(&options.programs)
     );
-    println!("| | etcd | kvorum |\n|---|---|---|");
-    println!(
-        "| requests | {} | {} |",
-        number(etcd.requests as f64),
-        number(kvorum.requests as f64)
-    );
-    println!("| failed | {} | {} |", etcd.failures(), kvorum.failures());
-    let mut kinds: Vec<&String> = etcd.failed.keys().chain(kvorum.failed.keys()).collect();
-    kinds.sort();
-    kinds.dedup();
-    for kind in kinds {
-        let [etcd, kvorum] =
-            [&etcd, &kvorum].map(|tally| tally.failed.get(kind).copied().unwrap_or(0));
-        println!("| {} | {etcd} | {kvorum} |", kind.replace('|', "\\|"));
+    let table = Columns::head(&sides);
+    table.row("requests", |side| number(side.requests as f64));
+    table.row("failed", |side| side.failures().to_string());
+    for kind in etcd.failed.keys().chain(kvorum.failed.keys()).collect::<BTreeSet<_>>() {
+        table
+            .row(&kind.replace('|', "\\|"), |side| side.failed.get(kind).unwrap_or(&0).to_string());
     }
     let mut broken = Vec::new();
     if kvorum.failures() > etcd.failures() {
         broken.push(format!("{} failures, etcd {}", kvorum.failures(), etcd.failures()));
     }
     report::verdict(options.assert, &broken)
+}
+
+async fn measure(program: &Path, options: &Options, rounds: usize) -> Result<Tally, Failure> {
+    eprintln!("{rounds} rounds of {}", program.display());
+    let mut cluster = Cluster::start(program, &options.directory, &[]).await?;
+    let client = Client::start(&options.tool("client"), &cluster.endpoints()).await?;
+    for round in 0..rounds {
+        for turn in 0..MEMBERS {
+            let member = (round + turn) % MEMBERS;
+            cluster.stop(member).await?;
+            cluster.restart(member)?;
+            cluster.settled().await?;
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+    client.finish().await
 }
 
 /// The Go program, which works until its standard input ends.

@@ -29,7 +29,8 @@ use crate::report;
 use crate::report::numbers::{MIB, median, number};
 use crate::report::tables::Columns;
 use crate::scenarios::options::Options;
-use crate::servers::server::{Place, Server};
+use crate::servers::place::Place;
+use crate::servers::server::Server;
 
 /// The size of a value. With its key, it has 1 KiB.
 const VALUE_BYTES: usize = 992;
@@ -79,11 +80,9 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let rounds = args.number("rounds", 3)?.max(1);
     let only = args.text("only", "");
     args.finish()?;
-    let mut sides = Vec::new();
-    for (name, program) in options.sides(&only) {
-        let side = Side::start(program, &options.directory, size_mib << 20).await;
-        sides.push((name, side.map_err(|error| format!("{}: {error}", program.display()))?));
-    }
+    let start =
+        async |program: &Path| Side::start(program, &options.directory, size_mib << 20).await;
+    let mut sides = options.each(&only, start).await?;
     tokio::time::sleep(SETTLING).await;
     let (etcdctl, etcdutl) = (options.tool("etcdctl"), options.tool("etcdutl"));
     for round in 1..=rounds {
@@ -167,10 +166,7 @@ impl Side {
         let keys = (size / (KEY_BYTES + VALUE_BYTES)).max(1);
         eprintln!("{}: loading {keys} values of {VALUE_BYTES} bytes", program.display());
         let state = Load::state(server.endpoint(), CLIENTS, keys, VALUE_BYTES);
-        let outcome = workload::run_within(PATIENCE, &state, &[]).await?;
-        if let Some(error) = outcome.first_error {
-            return Err(format!("{} puts failed, the first: {error}", outcome.errors).into());
-        }
+        workload::run_within(PATIENCE, &state, &[]).await?.without_errors()?;
         Ok(Side { program: program.to_owned(), server, measured: Measured::default() })
     }
 
@@ -205,13 +201,13 @@ impl Side {
         parent: &Path,
     ) -> Result<(), Failure> {
         let place = Place::below(parent)?;
-        let (data, member) = (place.data(), place.member());
+        let (data, member) = (place.data(), place.identity(&place.initial_cluster_entry()));
         let arguments = ["snapshot", "restore", "--data-dir"].map(OsStr::new).into_iter();
         let arguments = arguments.chain([data.as_os_str(), file.as_os_str()]);
         let arguments = arguments.chain(member.iter().map(OsStr::new));
         rustix::fs::sync();
         let ran = command(restorer, arguments).await?;
-        let server = place.start(&self.program, calls::first_get).await?;
+        let server = Server::start_at(place, &self.program, calls::first_get).await?;
         self.measured.restore_seconds.push(ran.seconds);
         self.measured.restore_mib.push(ran.most_mib);
         self.measured.served_seconds.push(ran.seconds + server.startup().as_secs_f64());

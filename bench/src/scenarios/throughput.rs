@@ -15,11 +15,12 @@ use std::time::Duration;
 
 use crate::args::Args;
 use crate::error::Failure;
-use crate::load::workload::{self, Kind, Load, Outcome};
-use crate::report;
+use crate::load::meter::Outcome;
+use crate::load::workload::{self, Kind, Load};
 use crate::report::figures::{self, Figures};
 use crate::report::numbers::number;
 use crate::report::tables::{self, Summary};
+use crate::report::{self, ETCD, KVORUM, SIDES};
 use crate::scenarios::options::Options;
 use crate::scenarios::plan::Plan;
 use crate::servers::cluster::{Cluster, WAIT_TIMEOUT};
@@ -61,10 +62,10 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     args.finish()?;
     let mut sides = [Vec::new(), Vec::new()];
     for round in 0..rounds {
-        let order = if round.is_multiple_of(2) { [0, 1] } else { [1, 0] };
+        let order = if round.is_multiple_of(2) { [ETCD, KVORUM] } else { [KVORUM, ETCD] };
         for side in order {
             let program = &options.programs[side];
-            eprintln!("round {} of {rounds}, {}", round + 1, ["etcd", "kvorum"][side]);
+            eprintln!("round {} of {rounds}, {}", round + 1, SIDES[side]);
             let mut figures = Figures::default();
             let measured = measure(program, &options.directory, seconds, &mut figures).await;
             measured.map_err(|error| format!("{}: {error}", program.display()))?;
@@ -155,13 +156,7 @@ async fn settled_run(
         let after = cluster.settled().await?;
         let term_after = cluster.status(after).await?.raft_term;
         if (leader, term) == (after, term_after) {
-            return match outcome.errors {
-                0 => Ok(outcome),
-                errors => {
-                    let first = outcome.first_error.unwrap_or_default();
-                    Err(format!("{errors} errors, the first: {first}").into())
-                }
-            };
+            return Ok(outcome);
         }
         why = format!(
             "leadership moved from member {leader} in term {term} to {after} in {term_after}; {} errors",

@@ -72,12 +72,9 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let only = args.text("only", "");
     let writes = args.optional("writes")?.unwrap_or(10_000_000);
     args.finish()?;
-    let mut sides = Vec::new();
-    for (name, program) in options.sides(&only) {
-        let measured = measure(program, &options.directory, writes).await;
-        let measured = measured.map_err(|error| format!("{}: {error}", program.display()))?;
-        sides.push((name, measured));
-    }
+    let sides = options
+        .each(&only, async |program| measure(program, &options.directory, writes).await)
+        .await?;
     println!(
         "{} writes, {} live keys of {KEY_BYTES} and values of {VALUE_BYTES} bytes, a compaction every {} writes: {}\n",
         number(writes as f64),
@@ -134,10 +131,7 @@ async fn measure(program: &Path, parent: &Path, writes: u64) -> Result<Measured,
             first: written,
             ..state.clone()
         };
-        let outcome = workload::run_within(SLICE_PATIENCE, &load, &[]).await?;
-        if let Some(error) = outcome.first_error {
-            return Err(format!("{} writes failed, the first: {error}", outcome.errors).into());
-        }
+        workload::run_within(SLICE_PATIENCE, &load, &[]).await?.without_errors()?;
         written += slice;
         let endpoint = endpoint.clone();
         compactions.spawn_local(async move {
@@ -153,7 +147,7 @@ async fn measure(program: &Path, parent: &Path, writes: u64) -> Result<Measured,
     }
     tokio::time::sleep(SETTLING).await;
     drop(watching);
-    let disk_end = server.disk_bytes() as f64 / LIVE_BYTES;
+    let disk_end = server.place().disk_bytes() as f64 / LIVE_BYTES;
     let sights = sights.borrow();
     let disk_most = sights.iter().map(|sight: &Sight| sight.disk_bytes).max().unwrap_or(0);
     let took = ended - begun;
@@ -174,7 +168,7 @@ async fn measure(program: &Path, parent: &Path, writes: u64) -> Result<Measured,
 
 async fn watch(server: Rc<Server>, sights: Rc<RefCell<Vec<Sight>>>) {
     loop {
-        let disk_bytes = server.disk_bytes();
+        let disk_bytes = server.place().disk_bytes();
         let memory_bytes = usage::resident_bytes(server.pid()).unwrap_or(0);
         sights.borrow_mut().push(Sight { at: Instant::now(), disk_bytes, memory_bytes });
         tokio::time::sleep(SAMPLE).await;

@@ -8,21 +8,16 @@
 //! command `kvorum test-cluster`. The third is a program that starts clusters in its own process, and is
 //! told to by lines on its standard input ([`in_process`](crate::servers::in_process) lists them).
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use crate::error::Failure;
 use crate::load::usage;
-use crate::servers::cluster::{Cluster, WAIT_TIMEOUT};
-
-/// Bytes of the log that an error quotes.
-const LOG_TAIL_BYTES: usize = 2_048;
+use crate::servers::cluster::Cluster;
+use crate::servers::lines::Lines;
 
 /// Something that starts clusters, one after another.
 pub enum Harness {
@@ -31,7 +26,7 @@ pub enum Harness {
     /// `kvorum test-cluster`.
     Command { program: PathBuf, log: PathBuf, cluster: Option<CommandCluster> },
     /// A program that starts clusters in its process.
-    Program(Program),
+    Program(Lines),
 }
 
 /// What `kvorum test-cluster` started.
@@ -41,19 +36,6 @@ pub struct CommandCluster {
     control: String,
     /// The connection of a request whose answer nobody has waited for.
     asked: Option<TcpStream>,
-}
-
-/// See [`Harness::Program`].
-pub struct Program {
-    process: Lines,
-}
-
-/// A process that prints lines.
-pub struct Lines {
-    child: Child,
-    input: Option<ChildStdin>,
-    output: BufReader<ChildStdout>,
-    log: PathBuf,
 }
 
 impl Harness {
@@ -73,7 +55,7 @@ impl Harness {
 
     /// Starts clusters in a process of `program`, which starts now.
     pub fn program(program: &Path, arguments: &[&str], log: PathBuf) -> Result<Harness, Failure> {
-        Ok(Harness::Program(Program { process: Lines::start(program, arguments, log)? }))
+        Ok(Harness::Program(Lines::start(program, arguments, log)?))
     }
 
     /// Starts a cluster with so many members, and waits as long as the harness itself does. Returns
@@ -94,9 +76,8 @@ impl Harness {
                 Ok(endpoints)
             }
             Harness::Program(program) => {
-                program.process.write(&format!("start {members}")).await?;
-                let line = program.process.expect("ready").await?;
-                Ok(line.split_whitespace().skip(1).map(str::to_owned).collect())
+                let urls = program.ask(&format!("start {members}"), "ready").await?;
+                Ok(urls.split_whitespace().map(str::to_owned).collect())
             }
         }
     }
@@ -126,7 +107,7 @@ impl Harness {
             }
             Harness::Program(program) => {
                 let began = Instant::now();
-                program.process.write("kill-leader").await?;
+                program.write("kill-leader").await?;
                 Ok(began)
             }
         }
@@ -145,7 +126,7 @@ impl Harness {
                     false => Err(format!("kill-leader: {answer}").into()),
                 }
             }
-            Harness::Program(program) => program.process.expect("killed").await.map(drop),
+            Harness::Program(program) => program.expect("killed").await.map(drop),
         }
     }
 
@@ -155,15 +136,9 @@ impl Harness {
             Harness::Script { cluster, .. } => drop(cluster.take()),
             Harness::Command { cluster, .. } => {
                 let mut cluster = cluster.take().ok_or("there is no cluster")?;
-                let pid = cluster.process.pid().and_then(|pid| i32::try_from(pid).ok());
-                let pid = pid.and_then(rustix::process::Pid::from_raw).ok_or("it has ended")?;
-                rustix::process::kill_process(pid, rustix::process::Signal::TERM)?;
-                tokio::time::timeout(WAIT_TIMEOUT, cluster.process.child.wait()).await??;
+                cluster.process.stop().await?;
             }
-            Harness::Program(program) => {
-                program.process.write("end").await?;
-                program.process.expect("ended").await?;
-            }
+            Harness::Program(program) => drop(program.ask("end", "ended").await?),
         }
         Ok(())
     }
@@ -175,7 +150,7 @@ impl Harness {
             Harness::Command { cluster, .. } => {
                 cluster.iter().filter_map(|cluster| cluster.process.pid()).collect()
             }
-            Harness::Program(program) => program.process.pid().into_iter().collect(),
+            Harness::Program(program) => program.pid().into_iter().collect(),
         }
     }
 
@@ -187,73 +162,6 @@ impl Harness {
     /// The memory of these processes, in bytes.
     pub fn resident_bytes(&self) -> u64 {
         usage::resident_bytes_of_all(&self.pids()).unwrap_or_default()
-    }
-}
-
-impl Lines {
-    /// Starts `program`, with its standard error in `log`.
-    pub fn start(program: &Path, arguments: &[&str], log: PathBuf) -> Result<Lines, Failure> {
-        let mut child = Command::new(program)
-            .args(arguments)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(File::create(&log)?)
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(|error| format!("{} does not start: {error}", program.display()))?;
-        let input = child.stdin.take();
-        let output = child.stdout.take().ok_or("the process has no output")?;
-        Ok(Lines { child, input, output: BufReader::new(output), log })
-    }
-
-    /// The process, while it runs.
-    pub fn pid(&self) -> Option<u32> {
-        self.child.id()
-    }
-
-    async fn write(&mut self, line: &str) -> Result<(), Failure> {
-        let input = self.input.as_mut().ok_or("the process has no input")?;
-        Ok(input.write_all(format!("{line}\n").as_bytes()).await?)
-    }
-
-    /// The next line.
-    async fn read(&mut self) -> Result<String, Failure> {
-        let mut line = String::new();
-        let read = tokio::time::timeout(WAIT_TIMEOUT, self.output.read_line(&mut line)).await;
-        match read {
-            Ok(Ok(1..)) => Ok(line),
-            Ok(Err(error)) => Err(error.into()),
-            Ok(Ok(0)) => Err(format!("it has ended:\n{}", self.log()).into()),
-            Err(_) => Err(format!("no answer in {WAIT_TIMEOUT:?}:\n{}", self.log()).into()),
-        }
-    }
-
-    /// The next line, which must begin with `word`.
-    pub async fn expect(&mut self, word: &str) -> Result<String, Failure> {
-        let line = self.read().await?;
-        match line.split_whitespace().next() == Some(word) {
-            true => Ok(line),
-            false => Err(format!("{:?} instead of {word:?}:\n{}", line.trim(), self.log()).into()),
-        }
-    }
-
-    /// Writes a line, and returns what follows `word` in the answer.
-    pub async fn ask(&mut self, line: &str, word: &str) -> Result<String, Failure> {
-        self.write(line).await?;
-        Ok(self.expect(word).await?.trim_start_matches(word).trim().to_owned())
-    }
-
-    /// The end of its log.
-    fn log(&self) -> String {
-        let log = std::fs::read(&self.log).unwrap_or_default();
-        let tail = &log[log.len().saturating_sub(LOG_TAIL_BYTES)..];
-        String::from_utf8_lossy(tail).into_owned()
-    }
-}
-
-impl Drop for Lines {
-    fn drop(&mut self) {
-        let _removed = std::fs::remove_file(&self.log);
     }
 }
 

@@ -8,4 +8,7 @@ pub mod cluster;
 pub mod empty;
 pub mod harness;
 pub mod in_process;
+pub mod lines;
+pub mod place;
+mod process;
 pub mod server;

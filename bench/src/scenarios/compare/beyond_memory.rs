@@ -10,7 +10,8 @@ use crate::load::{calls, fill};
 use crate::report::figures::Figures;
 use crate::scenarios::plan::{Plan, SETTLING, run_all};
 use crate::servers::cgroup::Cgroup;
-use crate::servers::server::{Place, Server};
+use crate::servers::place::Place;
+use crate::servers::server::Server;
 
 pub const HOT_BEFORE: &str = "get hot keys before loading, 10 clients";
 pub const HOT_AFTER: &str = "get hot keys after loading, 10 clients";
@@ -72,7 +73,7 @@ pub async fn measure(
     let cgroup = sizes.cgroup()?;
     let place = Place::below(&plan.options.directory)?.within(&cgroup);
     let result = async {
-        let server = place.start(plan.program(side), calls::first_put).await?;
+        let server = Server::start_at(place, plan.program(side), calls::first_put).await?;
         load_and_run(plan, sizes, &server, figures).await
     };
     result.await.map_err(|error| match cgroup.has_killed() {
@@ -99,7 +100,7 @@ async fn load_and_run(
     get_hot(HOT_BEFORE, figures).await?;
     figures.amount(LOADING, fill::keys(endpoint, HOT_KEYS..keys, val_size).await?, "/s");
     tokio::time::sleep(SETTLING).await;
-    figures.size("disk after loading, without the log", server.disk_bytes());
+    figures.size("disk after loading, without the log", server.place().disk_bytes());
     run_all(server, &[(GET, any(Kind::Range))], figures).await?;
     get_hot(HOT_AFTER, figures).await?;
     run_all(server, &[(PUT, any(Kind::Put))], figures).await?;

@@ -121,7 +121,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn a_rewrite_lasts_until_the_old_checkpoint_is_closed() {
-        let place = crate::servers::server::Place::below(&std::env::temp_dir()).unwrap();
+        let place = crate::servers::place::Place::below(&std::env::temp_dir()).unwrap();
         let checkpoint = |number: u32| place.data().join(format!("member/ckpt-{number}"));
         let is_replacing = || is_replacing_files(&place.data(), std::process::id()).unwrap();
         fs::create_dir_all(checkpoint(1)).unwrap();

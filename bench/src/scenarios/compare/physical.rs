@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 
 use crate::error::Failure;
 use crate::load::histogram::Histogram;
+use crate::load::meter::{Meter, Outcome};
 use crate::load::requests::KEY_BYTES;
 use crate::load::values;
-use crate::load::workload::{self, Kind, Meter, Outcome, VALUE_BYTES};
+use crate::load::workload::{self, Kind, VALUE_BYTES};
 use crate::report::figures::{Aspect, Figures};
 use crate::scenarios::plan::Plan;
-use crate::servers::harness::Lines;
-use crate::servers::server::Place;
+use crate::servers::lines::Lines;
+use crate::servers::place::Place;
 
 pub const FLOOR: &str = "p50 of fdatasync plus p50 of an empty call";
 const SYNC: &str = "write and fdatasync into a zero-filled file";
@@ -28,11 +29,10 @@ const RECORD_BYTES: usize = KEY_BYTES + VALUE_BYTES;
 pub async fn measure(plan: &Plan, figures: &mut Figures) -> Result<(), Failure> {
     let place = Place::below(&plan.options.directory)?;
     figures.run(SYNC, syncs(&place.path("zeros"), plan.duration)?)?;
-    let mut server = Lines::start(&std::env::current_exe()?, &["empty-server"], place.path("log"))?;
-    let ready = server.expect("ready").await?;
-    let endpoint = ready.trim_start_matches("ready").trim();
+    let mut server = Lines::start(&std::env::current_exe()?, &["empty-server"], place.log())?;
+    let endpoint = server.expect("ready").await?;
     for (name, clients) in [(EMPTY_1, 1), (EMPTY_100, 100)] {
-        let load = plan.load(endpoint, Kind::Empty, clients);
+        let load = plan.load(&endpoint, Kind::Empty, clients);
         figures.run(name, workload::run(&load, server.pid().as_slice()).await?)?;
     }
     let floor = figures.value(SYNC, Aspect::P50)?.0 + figures.value(EMPTY_1, Aspect::P50)?.0;
@@ -49,7 +49,7 @@ fn syncs(path: &Path, duration: Duration) -> Result<Outcome, Failure> {
     }
     file.sync_all()?;
     let record = values::next(RECORD_BYTES);
-    let mut latencies = Histogram::new();
+    let mut latencies = Histogram::default();
     let (meter, end) = (Meter::start(&[std::process::id()]), Instant::now() + duration);
     let offsets = (0..FILE_BYTES - RECORD_BYTES).step_by(RECORD_BYTES).cycle();
     for offset in offsets.take_while(|_| Instant::now() < end) {

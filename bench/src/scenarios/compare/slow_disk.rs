@@ -9,8 +9,8 @@ use crate::error::Failure;
 use crate::load::puts::Puts;
 use crate::report::figures::Figures;
 use crate::scenarios::plan::Plan;
-use crate::servers::harness::Lines;
-use crate::servers::server::Place;
+use crate::servers::lines::Lines;
+use crate::servers::place::Place;
 
 /// Of a client of the first leader, and of a client of another member.
 pub const USUAL: [&str; 2] = ["puts to the leader normally", "puts to a follower normally"];
@@ -30,7 +30,7 @@ const POLL: Duration = Duration::from_millis(20);
 /// The delayed puts count from the begin of the delay until the time of one run after the move.
 pub async fn measure(plan: &Plan, figures: &mut Figures) -> Result<(), Failure> {
     let place = Place::below(&plan.options.directory)?;
-    let mut cluster = Lines::start(&std::env::current_exe()?, &["in-process"], place.path("log"))?;
+    let mut cluster = Lines::start(&std::env::current_exe()?, &["in-process"], place.log())?;
     let ready = cluster.ask(&format!("start-in {}", place.data().display()), "ready").await?;
     let endpoints: Vec<&str> =
         ready.split(' ').map(|url| url.trim_start_matches("http://")).collect();
