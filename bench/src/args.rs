@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// What was on the command line and has not been asked for yet.
+/// The arguments that have not been read yet.
 pub struct Args {
     words: Vec<String>,
     flags: BTreeMap<String, String>,
@@ -66,10 +66,10 @@ impl Args {
         text.parse().map_err(|_| format!("--{name} is {text:?}, not a number"))
     }
 
-    /// Refuses what nobody asked for.
+    /// Returns an error if an argument was not read.
     pub fn finish(self) -> Result<(), String> {
         match (self.words.first(), self.flags.keys().next()) {
-            (Some(word), _) => Err(format!("what is {word:?}?")),
+            (Some(word), _) => Err(format!("unexpected argument {word:?}")),
             (None, Some(flag)) => Err(format!("there is no flag --{flag} here")),
             (None, None) => Ok(()),
         }

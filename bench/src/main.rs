@@ -99,7 +99,7 @@ fn main() -> ExitCode {
     let result = runtime.map_err(Into::into).and_then(|runtime| {
         let tasks = tokio::task::LocalSet::new();
         tasks.block_on(&runtime, async {
-            // Servers that were started are killed by their owners' drop: so `run` is dropped.
+            // After a signal, `run` is dropped, which kills the servers that it has started.
             tokio::select! {
                 result = run() => result,
                 signal = interrupted() => Err(signal),
@@ -115,7 +115,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Why to stop, when somebody asks for it.
+/// Waits for SIGINT or SIGTERM.
 async fn interrupted() -> Failure {
     let signals = [SignalKind::interrupt(), SignalKind::terminate()].map(signal);
     match signals {

@@ -12,24 +12,24 @@ use prost::Message;
 use crate::error::Failure;
 use crate::load::client::{Connection, frame};
 
-/// How long a member may take to say how it is.
-pub const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
-/// How long a member may take for work on all it has.
-pub const WORK_PATIENCE: Duration = Duration::from_secs(300);
+/// Time limit for a status or a short read.
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time limit for a call that processes all data.
+pub const WORK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The status of the member at `endpoint`.
 pub async fn status(endpoint: &str) -> Result<StatusResponse, Failure> {
-    call(endpoint, "etcdserverpb.Maintenance/Status", &StatusRequest {}, ANSWER_PATIENCE).await
+    call(endpoint, "etcdserverpb.Maintenance/Status", &StatusRequest {}, RESPONSE_TIMEOUT).await
 }
 
-/// Forgets history older than what is `behind` revisions back on the member at `endpoint`.
+/// Compacts to `behind` revisions before the current one, and waits for the end.
 pub async fn compact(endpoint: &str, behind: i64) -> Result<(), Failure> {
     let revision =
         status(endpoint).await?.header.ok_or("a status without a header")?.revision - behind;
     if revision > 0 {
         let compact = CompactionRequest { revision, physical: true };
         let method = "etcdserverpb.KV/Compact";
-        let _: CompactionResponse = call(endpoint, method, &compact, WORK_PATIENCE).await?;
+        let _: CompactionResponse = call(endpoint, method, &compact, WORK_TIMEOUT).await?;
     }
     Ok(())
 }
@@ -39,21 +39,21 @@ pub async fn call<T: Message + Default>(
     endpoint: &str,
     method: &str,
     request: &impl Message,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<T, Failure> {
-    let answer = tokio::time::timeout(patience, async {
+    let answer = tokio::time::timeout(timeout, async {
         let mut connection = Connection::open(endpoint).await?;
         let path = connection.path(method)?;
         connection.unary(&path, frame(request)).await
     });
     let answer =
-        answer.await.map_err(|_| format!("{method} of {endpoint}: no answer in {patience:?}"))?;
+        answer.await.map_err(|_| format!("{method} of {endpoint}: no answer in {timeout:?}"))?;
     Ok(T::decode(answer.map_err(|error| format!("{method} of {endpoint}: {error}"))?)?)
 }
 
 const FIRST_KEY: &[u8] = b"first";
 
-/// Puts the first key, as soon as the server lets it.
+/// Puts the first key.
 pub async fn first_put(endpoint: &str) -> Result<(), Failure> {
     let mut connection = Connection::open(endpoint).await?;
     let path = connection.path("etcdserverpb.KV/Put")?;

@@ -1,5 +1,5 @@
-//! gRPC over HTTP/2, no more than load needs: requests come encoded and framed,
-//! answers are handed out as they are.
+//! A minimal gRPC client. It takes requests that are already encoded, and does not decode
+//! responses.
 
 use std::future::poll_fn;
 
@@ -10,10 +10,9 @@ use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version};
 
 use crate::error::Failure;
 
-/// What the server may send before it must wait: more than the largest answer
-/// of a run, so that its speed is measured and not the window.
+/// The flow control window. It is larger than any response, so that it does not limit the server.
 const WINDOW_BYTES: u32 = 256 << 20;
-/// What it may send to a client that does not say.
+/// HTTP/2's default window.
 const USUAL_WINDOW_BYTES: u32 = (64 << 10) - 1;
 /// The header gRPC puts before a message: not compressed, and its length.
 pub const FRAME_HEADER_BYTES: usize = 5;
@@ -26,7 +25,7 @@ pub struct Connection {
     token: Option<HeaderValue>,
 }
 
-/// Where a method is.
+/// The URL of a method.
 #[derive(Clone)]
 pub struct Path(Uri);
 
@@ -36,7 +35,7 @@ pub fn frame(message: &impl prost::Message) -> Bytes {
     let mut frame = BytesMut::with_capacity(FRAME_HEADER_BYTES + length);
     frame.put_u8(0);
     frame.put_u32(length as u32);
-    // A BytesMut grows as it must.
+    // A BytesMut grows as needed.
     let _never_full = message.encode(&mut frame);
     frame.freeze()
 }
@@ -47,7 +46,8 @@ impl Connection {
         Connection::open_with(endpoint, WINDOW_BYTES).await
     }
 
-    /// The same, with the windows of a usual client: it stops the server soon if it does not read.
+    /// Connects with HTTP/2's default windows. The server soon has to wait if the client does not
+    /// read.
     pub async fn open_usual(endpoint: &str) -> Result<Connection, Failure> {
         Connection::open_with(endpoint, USUAL_WINDOW_BYTES).await
     }
@@ -62,7 +62,7 @@ impl Connection {
             .handshake::<_, Bytes>(stream)
             .await?;
         tokio::task::spawn_local(async move {
-            // The calls in flight learn of it, each for itself.
+            // Each call in flight gets its own error.
             let _closed = connection.await;
         });
         Ok(Connection { requests, authority: endpoint.to_owned(), token: None })
@@ -73,7 +73,7 @@ impl Connection {
         Ok(Connection { token: Some(token.parse()?), ..self })
     }
 
-    /// Where `method` (`etcdserverpb.KV/Put`) is on this server.
+    /// The URL of `method`, such as `etcdserverpb.KV/Put`, on this server.
     pub fn path(&self, method: &str) -> Result<Path, Failure> {
         Ok(Path(format!("http://{}/{method}", self.authority).parse()?))
     }

@@ -26,7 +26,7 @@ const SINGLE_PUTS: usize = 20_000;
 /// Transactions in flight.
 const IN_FLIGHT: usize = 100;
 /// How long a transaction may take.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Puts the [keys](requests::key) with these numbers. Returns the puts per second.
 pub async fn keys(
@@ -44,7 +44,8 @@ pub async fn keys(
     Ok(count as f64 / begun.elapsed().as_secs_f64())
 }
 
-/// Sends `put` of each number, and tells `written` the numbers and the revision of each transaction.
+/// Sends `put` of each number, and calls `written` with the numbers and the revision of each
+/// transaction.
 pub async fn with(
     endpoint: &str,
     numbers: Range<usize>,
@@ -66,13 +67,13 @@ pub async fn with(
             let txn = frame(&TxnRequest { success, ..Default::default() });
             let (mut connection, path) = (connection.clone(), path.clone());
             in_flight.spawn_local(async move {
-                (batch, tokio::time::timeout(PATIENCE, connection.unary(&path, txn)).await)
+                (batch, tokio::time::timeout(TIMEOUT, connection.unary(&path, txn)).await)
             });
         }
         let Some(ended) = in_flight.join_next().await else { return Ok(()) };
         let (batch, answer) = ended?;
         let answer = answer
-            .unwrap_or_else(|_| Err(format!("no answer in {PATIENCE:?}").into()))
+            .unwrap_or_else(|_| Err(format!("no answer in {TIMEOUT:?}").into()))
             .map_err(|error| format!("at key {} of {}: {error}", batch.start, left.end))?;
         let header = TxnResponse::decode(answer)?.header.ok_or("an answer without a header")?;
         written(batch, header.revision);

@@ -24,7 +24,7 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts one.
+    /// Records one latency.
     pub fn record(&mut self, latency: Duration) {
         let nanoseconds = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
         self.counts[bucket(nanoseconds)] += 1;
@@ -32,7 +32,7 @@ impl Histogram {
         self.max = self.max.max(nanoseconds);
     }
 
-    /// The latency that `percent` of all did not exceed, to a percent.
+    /// The latency that `percent` of all did not exceed, with an error of up to 1 %.
     pub fn percentile(&self, percent: f64) -> Duration {
         let rank =
             ((percent / 100.0 * self.count as f64).ceil() as u64).clamp(1, self.count.max(1));
@@ -51,7 +51,7 @@ impl Histogram {
         Duration::from_nanos(self.max)
     }
 
-    /// How many.
+    /// The number of latencies.
     pub fn count(&self) -> u64 {
         self.count
     }

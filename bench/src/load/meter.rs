@@ -6,7 +6,7 @@ use crate::error::Failure;
 use crate::load::histogram::Histogram;
 use crate::load::usage;
 
-/// What a run did.
+/// The result of a run.
 #[derive(Clone)]
 pub struct Outcome {
     pub latencies: Histogram,

@@ -6,7 +6,7 @@
 
 pub mod calls;
 pub mod client;
-pub mod crowd;
+pub mod client_thread;
 pub mod fill;
 pub mod histogram;
 pub mod meter;

@@ -1,7 +1,7 @@
-//! Puts to one member until one is acknowledged: is the cluster there, and since when?
+//! Puts to one member until a put is acknowledged, to find the time at which the cluster serves.
 //!
-//! A put may be lost without an answer, as when the leader dies that it was forwarded to. So the next
-//! one does not wait for it: there is one every [`INTERVAL`], and the first success counts.
+//! A put can be lost without a response, for example if it was forwarded to a leader that is then
+//! killed. So a new put is sent every [`INTERVAL`], and the first success counts.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::error::Failure;
 use crate::load::client::{Connection, frame};
 
-/// Time between two puts, and so the precision.
+/// Time between two puts. It is the precision of the measurement.
 const INTERVAL: Duration = Duration::from_millis(5);
-/// Time between two attempts to connect. A port that nobody listens on refuses at once.
+/// Time between two attempts to connect. A closed port refuses at once.
 const CONNECT_PAUSE: Duration = Duration::from_millis(1);
 /// How long a put may take. It limits the number of puts that wait.
-const PUT_PATIENCE: Duration = Duration::from_secs(1);
+const PUT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEY: &[u8] = b"probe";
 
 /// A client of one member.
@@ -35,7 +35,8 @@ impl Probe {
         Probe { endpoint, connection: None }
     }
 
-    /// Puts until a put succeeds in a later term than `term`. Returns that term. It never gives up.
+    /// Puts until a put succeeds in a later term than `term`, and returns that term. The caller
+    /// sets the time limit.
     pub async fn acknowledged_after(&mut self, term: u64) -> u64 {
         let mut puts = JoinSet::new();
         loop {
@@ -49,7 +50,7 @@ impl Probe {
                     }
                 },
             };
-            puts.spawn_local(timeout(PUT_PATIENCE, put(connection)));
+            puts.spawn_local(timeout(PUT_TIMEOUT, put(connection)));
             let next = Instant::now() + INTERVAL;
             loop {
                 let answer = tokio::select! {
@@ -58,7 +59,7 @@ impl Probe {
                 };
                 match answer {
                     Ok(Ok(Ok(now))) if now > term => return now,
-                    // An answer of the leader that is gone.
+                    // A response of the previous leader.
                     Ok(Ok(Ok(_))) => {}
                     // The connection may be broken.
                     _ => self.connection = None,

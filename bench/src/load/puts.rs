@@ -1,8 +1,7 @@
-//! Puts at a steady rate, and what they notice of what else a server does.
+//! Puts at a steady rate, whose latency shows the effect of other work of the server.
 //!
-//! Every server has the same to do, however slow it is. A put counts from when it was due: what
-//! waits for a server that stops is what its clients would wait for. Those that fail count as
-//! well, as a slow server makes etcd's: they are "timed out" after 7 s of standing still.
+//! Every server gets the same load, however slow it is. Latency counts from the time at which a put
+//! was due. Failed puts count too: etcd fails a put after 7 s without progress.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -23,7 +22,7 @@ const FIRST_KEY: u64 = 1_000_000_000;
 const CHANGING_KEYS: u64 = 1_000;
 /// Connections that share the puts.
 const CONNECTIONS: usize = 4;
-/// How late the timers of this process may be, by their own precision. That is not the server's.
+/// The precision of the timers of this process. This delay does not count as latency.
 pub const TIMER: Duration = Duration::from_millis(1);
 
 /// How long calls took, and how many of them failed.
@@ -43,7 +42,7 @@ impl Latencies {
         self.all.record(since.elapsed());
     }
 
-    /// What there is to say of `calls` that failed.
+    /// Describes the failures, if there were any. `calls` is the name of the calls.
     pub fn failures(&self, calls: &str) -> Option<String> {
         let error = self.first_error.as_ref()?;
         Some(format!("{} {calls} failed, the first: {error}", self.failed))
@@ -55,14 +54,14 @@ impl Latencies {
     }
 }
 
-/// Puts, until this goes out of scope.
+/// Puts, until this is dropped.
 pub struct Puts {
-    shared: Rc<Told>,
+    shared: Rc<Shared>,
     tasks: JoinSet<()>,
 }
 
 #[derive(Default)]
-struct Told {
+struct Shared {
     stop: Cell<bool>,
     latencies: RefCell<Latencies>,
 }
@@ -70,7 +69,7 @@ struct Told {
 impl Puts {
     /// Begins with `rate` puts per second, of the user that `token` is for.
     pub async fn start(endpoint: &str, rate: usize, token: Option<&str>) -> Result<Puts, Failure> {
-        let shared = Rc::new(Told::default());
+        let shared = Rc::new(Shared::default());
         let mut connections = Vec::new();
         for _ in 0..CONNECTIONS {
             let connection = Connection::open(endpoint).await?;
@@ -80,16 +79,16 @@ impl Puts {
             });
         }
         let mut tasks = JoinSet::new();
-        let told = Rc::clone(&shared);
+        let task = Rc::clone(&shared);
         tasks.spawn_local(async move {
-            if let Err(error) = told.put_all(&connections, rate).await {
-                told.latencies.borrow_mut().fail(&error);
+            if let Err(error) = task.put_all(&connections, rate).await {
+                task.latencies.borrow_mut().fail(&error);
             }
         });
         Ok(Puts { shared, tasks })
     }
 
-    /// Puts for so long, and nothing else.
+    /// Puts for `duration`.
     pub async fn alone(
         endpoint: &str,
         rate: usize,
@@ -101,7 +100,7 @@ impl Puts {
         Ok(puts.done().await)
     }
 
-    /// What there is to tell, of puts under way too.
+    /// Stops, waits for the puts in flight, and returns all latencies.
     pub async fn done(mut self) -> Latencies {
         self.shared.stop.set(true);
         while self.tasks.join_next().await.is_some() {}
@@ -109,7 +108,7 @@ impl Puts {
     }
 }
 
-impl Told {
+impl Shared {
     async fn put_all(
         self: &Rc<Self>,
         connections: &[Connection],
@@ -125,12 +124,12 @@ impl Told {
                 break;
             }
             let since = Instant::now().min(due + TIMER);
-            let (told, mut connection) = (Rc::clone(self), connection.clone());
+            let (shared, mut connection) = (Rc::clone(self), connection.clone());
             let path = connection.path("etcdserverpb.KV/Put")?;
             let request = put.with(FIRST_KEY + number % CHANGING_KEYS);
             under_way.spawn_local(async move {
                 let result = connection.unary(&path, request).await.map(drop);
-                told.latencies.borrow_mut().count(since, result);
+                shared.latencies.borrow_mut().count(since, result);
             });
             while under_way.try_join_next().is_some() {}
             due += every;

@@ -1,7 +1,7 @@
-//! Requests, encoded and framed before the clock runs.
+//! Requests that are encoded and framed before the measurement.
 //!
-//! A key is `/bench/` and a number filled up with zeros to the key size, so a
-//! request for another key differs in ten bytes: a [`Template`] is copied and patched.
+//! A key is `/bench/` and a number with leading zeros. Requests for different keys differ in ten
+//! bytes, so a [`Template`] is copied and patched.
 
 use bytes::Bytes;
 use kvorum::pb::etcdserverpb::{

@@ -1,4 +1,4 @@
-//! What a process costs, from `/proc`.
+//! The processor time and memory of processes, from `/proc`, and their limit on open files.
 
 use std::cell::Cell;
 use std::fs;
@@ -10,15 +10,16 @@ use tokio::task::JoinSet;
 
 use crate::error::Failure;
 
-/// The kernel reports processor time in hundredths of a second to every program.
+/// The unit of processor time in `/proc`.
 const TICKS_PER_SECOND: u64 = 100;
-/// How often the memory of a process that is [watched](Watch) is looked at.
+/// Time between two samples of [`PeakMemory`].
 const SAMPLE: Duration = Duration::from_millis(20);
 
 /// Files that a server opens besides its connections, at most. etcd and kvorum keep 150 for that.
 const OTHER_FILES: u64 = 300;
 
-/// Lets this process, and the servers that it starts, have so many connections.
+/// Raises the limit on open files, so that this process and its children can have `count`
+/// connections.
 pub fn allow_connections(count: usize) -> Result<(), Failure> {
     let needed = count as u64 + OTHER_FILES;
     let mut limit = getrlimit(Resource::Nofile);
@@ -63,15 +64,15 @@ fn status_bytes(pid: u32, name: &str) -> Option<u64> {
     Some(kibibytes * 1_024)
 }
 
-/// The most memory that a process holds from here on, until this goes out of scope.
-pub struct Watch {
+/// The highest resident memory of a process, sampled until this is dropped.
+pub struct PeakMemory {
     most: Rc<Cell<u64>>,
     _task: JoinSet<()>,
 }
 
-impl Watch {
-    /// Looks at the memory of `pid`, again and again.
-    pub fn start(pid: u32) -> Watch {
+impl PeakMemory {
+    /// Starts to sample the memory of `pid`.
+    pub fn start(pid: u32) -> PeakMemory {
         let most = Rc::new(Cell::new(resident_bytes(pid).unwrap_or(0)));
         let mut task = JoinSet::new();
         task.spawn_local({
@@ -83,10 +84,10 @@ impl Watch {
                 }
             }
         });
-        Watch { most, _task: task }
+        PeakMemory { most, _task: task }
     }
 
-    /// The most until now, in bytes.
+    /// The highest sample until now, in bytes.
     pub fn most_bytes(&self) -> u64 {
         self.most.get()
     }

@@ -13,8 +13,8 @@ use crate::load::requests::scan_watch;
 pub const METHOD: &str = "etcdserverpb.Watch/Watch";
 /// Watchers that share a stream, as the watches of one client do.
 pub const WATCHERS_PER_STREAM: usize = 10;
-/// How long an event may take to reach a watcher before the run gives up.
-pub const EVENT_PATIENCE: Duration = Duration::from_secs(30);
+/// Time limit for an event to reach a watcher.
+pub const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the events are counted while some are missing.
 const POLL: Duration = Duration::from_millis(1);
 
@@ -57,7 +57,7 @@ pub async fn wait(
         while let Some(ended) = tasks.try_join_next() {
             ended??;
         }
-        if begun.elapsed() > EVENT_PATIENCE {
+        if begun.elapsed() > EVENT_TIMEOUT {
             return Err(format!("only {} of {expected} events arrived", arrived()).into());
         }
         tokio::time::sleep(POLL).await;

@@ -1,4 +1,4 @@
-//! Watchers of one key that get events at a steady rate: how long from a put to each event?
+//! Measures the time from a put to its events, for watchers of one key at a steady rate of events.
 //!
 //! A value begins with the time at which its put was due. Puts do not wait for events or for each
 //! other, so a slow server gets the same load as a fast one.
@@ -27,7 +27,7 @@ const CONNECTIONS: usize = 10;
 const PUTS_MIN: u32 = 2;
 const PUTS_PER_SECOND_MAX: f64 = 500.0;
 
-/// Watchers, until this goes out of scope.
+/// Watchers, until this is dropped.
 pub struct Watchers {
     endpoint: String,
     pid: u32,
@@ -57,7 +57,7 @@ impl Watchers {
         })
     }
 
-    /// Adds watchers until there are so many.
+    /// Adds watchers until there are `count`.
     pub async fn grow_to(&mut self, count: usize) -> Result<(), Failure> {
         let create = WatchCreateRequest { key: requests::key(0), ..Default::default() };
         while self.count < count {
@@ -70,7 +70,7 @@ impl Watchers {
         Ok(())
     }
 
-    /// Puts for so long, and waits for all events. Each event is an operation of the outcome.
+    /// Puts for `duration`, and waits for all events. Each event is an operation of the outcome.
     pub async fn run(&mut self, duration: Duration) -> Result<Outcome, Failure> {
         let rate = (EVENTS_PER_SECOND / self.count as f64).min(PUTS_PER_SECOND_MAX);
         let puts = ((rate * duration.as_secs_f64()) as u32).max(PUTS_MIN);

@@ -1,8 +1,7 @@
-//! What the clients do.
+//! Clients that repeat one operation, each with one request in flight.
 //!
-//! Everything runs on one thread: clients are local tasks that share their counts
-//! without locks. Every client does its operation once before the clock starts, so
-//! connections, keys and caches are there.
+//! The clients are tasks on one thread, and share their counters without locks. Each does its
+//! operation once before the measurement, which prepares connections, keys and caches.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -26,7 +25,7 @@ use crate::load::meter::{Meter, Outcome};
 use crate::load::random::split_mix_64;
 use crate::load::requests::{self, Template, scan_watch};
 use crate::load::values;
-use crate::load::watch_stream::{self, EVENT_PATIENCE, WATCHERS_PER_STREAM};
+use crate::load::watch_stream::{self, EVENT_TIMEOUT, WATCHERS_PER_STREAM};
 
 /// The usual size of a value.
 pub const VALUE_BYTES: usize = 256;
@@ -36,10 +35,10 @@ pub const USUAL_KEYS: usize = 10_000;
 const PAGE_KEYS: usize = 500;
 /// Watchers of [`Kind::Watch`].
 const WATCHERS: usize = 1_000;
-/// Longer than any run: leases are to live.
+/// Longer than any run, so that no lease expires.
 const LEASE_TTL_SECONDS: i64 = 3_600;
 
-/// What is done.
+/// The operation that the clients repeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Put,
@@ -57,7 +56,7 @@ pub enum Kind {
     Empty,
 }
 
-/// A run.
+/// The parameters of a run.
 #[derive(Debug, Clone)]
 pub struct Load {
     pub kind: Kind,
@@ -113,7 +112,7 @@ struct Shared {
 }
 
 impl Shared {
-    /// The number of the next operation, or `None` when there shall be no more.
+    /// The number of the next operation, or `None` at the end of the run.
     fn next(&self) -> Option<u64> {
         let number = self.begun.get();
         match (self.load.total, self.start.get()) {
@@ -131,7 +130,7 @@ impl Shared {
     }
 }
 
-/// Carries out `load`; `pids` are the servers that are here.
+/// Runs `load`. `pids` are the server processes whose processor time and memory are measured.
 pub async fn run(load: &Load, pids: &[u32]) -> Result<Outcome, Failure> {
     let mut load = load.clone();
     if load.kind == Kind::Load {
@@ -156,7 +155,7 @@ pub async fn run(load: &Load, pids: &[u32]) -> Result<Outcome, Failure> {
     } else {
         None
     };
-    // The clients end with a run that is given up.
+    // The clients end if this future is dropped.
     let mut tasks = JoinSet::new();
     for index in 0..clients {
         let connection = connections[index % connections.len()].clone();
@@ -164,7 +163,7 @@ pub async fn run(load: &Load, pids: &[u32]) -> Result<Outcome, Failure> {
         client.watchers = watchers.clone();
         tasks.spawn_local(client.run());
     }
-    // Everyone has done it once; now it counts.
+    // The measurement starts when each client has done one operation.
     shared.ready.wait().await;
     let meter = Meter::start(pids);
     shared.start.set(Some(meter.start));
@@ -180,14 +179,14 @@ pub async fn run(load: &Load, pids: &[u32]) -> Result<Outcome, Failure> {
     Ok(Outcome { errors: shared.errors.get(), first_error, ..outcome })
 }
 
-/// As [`run`], for servers that might not answer any more.
-pub async fn run_within(patience: Duration, load: &Load, pids: &[u32]) -> Result<Outcome, Failure> {
-    tokio::time::timeout(patience, run(load, pids))
+/// As [`run`], with a time limit.
+pub async fn run_within(timeout: Duration, load: &Load, pids: &[u32]) -> Result<Outcome, Failure> {
+    tokio::time::timeout(timeout, run(load, pids))
         .await
-        .map_err(|_| format!("{:?} has not ended after {patience:?}", load.kind))?
+        .map_err(|_| format!("{:?} has not ended after {timeout:?}", load.kind))?
 }
 
-/// One request at a time.
+/// A client with one request in flight.
 struct Client {
     index: usize,
     connection: Connection,
@@ -259,7 +258,7 @@ impl Client {
                 Ok(()) => shared.latencies.borrow_mut().record(begun.elapsed()),
                 Err(error) => {
                     shared.fail(&error);
-                    // A server that is gone answers at once: do not spin.
+                    // Calls to a stopped server fail at once. The pause avoids a busy loop.
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             }
@@ -271,7 +270,7 @@ impl Client {
             Kind::Put => self.put_any().await,
             Kind::Load => self.put(number).await,
             Kind::Window => {
-                // Turn by turn a key comes and the oldest goes.
+                // Operations alternate: put a new key, delete the oldest.
                 let oldest = number / 2;
                 if number.is_multiple_of(2) {
                     return self.put(oldest + self.shared.load.keys as u64).await;
@@ -292,7 +291,7 @@ impl Client {
             Kind::KeepAlive => self.keep_alive().await,
             Kind::Watch => self.put_and_wait().await,
             Kind::Kubernetes => match split_mix_64(&mut self.random) % 100 {
-                // Status updates and renewals of leases are most of it.
+                // Most requests are status updates and renewals of leases.
                 0..55 => self.update().await,
                 55..90 => self.get().await,
                 90..95 => self.list().await,
@@ -345,7 +344,7 @@ impl Client {
         let slot = (split_mix_64(&mut self.random) % self.own.len() as u64) as usize;
         let number = (slot * load.clients + self.index) as u64;
         let key = requests::key(number);
-        // Not known, or changed by another workload's write: the answer tells.
+        // If the revision is unknown or outdated, the response has the current one.
         loop {
             let request = requests::update(&key, &values::next(load.val_size), self.own[slot]);
             let answer = self.connection.unary(&self.paths.txn, request).await?;
@@ -388,7 +387,7 @@ impl Client {
         let watchers = self.watchers.clone().ok_or("no watchers were started")?;
         watchers.expect();
         self.put(0).await?;
-        tokio::time::timeout(EVENT_PATIENCE, watchers.delivered())
+        tokio::time::timeout(EVENT_TIMEOUT, watchers.delivered())
             .await
             .map_err(|_| "an event did not reach all watchers".into())
     }

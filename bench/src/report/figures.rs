@@ -125,13 +125,13 @@ impl Figures {
 
     /// A number, or why there is none.
     pub fn value(&self, name: &str, aspect: Aspect) -> Result<Value, String> {
-        middle(std::slice::from_ref(self), name, aspect)
+        median_of(std::slice::from_ref(self), name, aspect)
     }
 }
 
 /// The median of a figure. If a round failed before it had the figure, the result is that failure: a
 /// median of the other rounds would hide it.
-pub fn middle(rounds: &[Figures], name: &str, aspect: Aspect) -> Result<Value, String> {
+pub fn median_of(rounds: &[Figures], name: &str, aspect: Aspect) -> Result<Value, String> {
     let mut values = Vec::new();
     for round in rounds {
         match (round.sample(name), &round.failure) {

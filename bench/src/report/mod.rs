@@ -1,4 +1,5 @@
-//! Results for people.
+//! Collects results, and prints them as tables and plots. This file has the text before and after
+//! the tables.
 
 pub mod figures;
 pub mod latencies;
@@ -17,17 +18,17 @@ pub const SIDES: [&str; 2] = ["etcd", "kvorum"];
 pub const ETCD: usize = 0;
 pub const KVORUM: usize = 1;
 
-/// What every table begins with: the programs, the machine, how it was measured.
+/// The text before the tables: the programs, the machine and the rounds.
 pub fn header(programs: &[PathBuf; 2], (rounds, seconds): (usize, f64)) -> String {
     format!(
         "{}; the generator shares the machine. Medians of {rounds} rounds of {seconds} s; in \
          parentheses the lowest and the highest.\n",
-        contestants(programs)
+        programs_and_machine(programs)
     )
 }
 
 /// The programs and the machine.
-pub fn contestants(programs: &[PathBuf; 2]) -> String {
+pub fn programs_and_machine(programs: &[PathBuf; 2]) -> String {
     let processor = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = processor.lines().find_map(|line| line.strip_prefix("model name"));
     let model =
@@ -52,13 +53,13 @@ fn product(text: &str) -> Option<String> {
     Some(format!("etcd {}", text.lines().next()?.strip_prefix("etcd Version: ")?))
 }
 
-/// Says which promises were not kept, and with `assert` ends with an error if one was not.
-pub fn verdict(assert: bool, broken: &[String]) -> Result<(), Failure> {
-    for promise in broken {
-        println!("not kept: {promise}");
+/// Prints the missed targets. With `assert`, a missed target is an error.
+pub fn verdict(assert: bool, missed: &[String]) -> Result<(), Failure> {
+    for target in missed {
+        println!("missed: {target}");
     }
-    if assert && !broken.is_empty() {
-        return Err(format!("{} of the promises were not kept", broken.len()).into());
+    if assert && !missed.is_empty() {
+        return Err(format!("{} of the targets were missed", missed.len()).into());
     }
     Ok(())
 }
@@ -76,10 +77,10 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_promise_is_an_error_only_if_asked_for() {
-        let broken = ["slower".to_owned()];
-        assert!(verdict(true, &broken).is_err());
-        assert!(verdict(false, &broken).is_ok());
+    fn a_missed_target_is_an_error_only_if_asked_for() {
+        let missed = ["slower".to_owned()];
+        assert!(verdict(true, &missed).is_err());
+        assert!(verdict(false, &missed).is_ok());
         assert!(verdict(true, &[]).is_ok());
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 pub const MIB: f64 = (1 << 20) as f64;
 
-/// The middle of `values`, NaN if there are none.
+/// The median of `values`, NaN if there are none.
 pub fn median(values: &[f64]) -> f64 {
     let mut values = values.to_vec();
     values.sort_by(f64::total_cmp);
@@ -24,7 +24,7 @@ pub fn percentile(values: &[f64], percent: f64) -> f64 {
     values.get(rank.max(1) - 1).copied().unwrap_or(f64::NAN)
 }
 
-/// With thousands separated, and a digit after the point when there is room.
+/// With thousands separators, and with one decimal below 100.
 pub fn number(value: f64) -> String {
     if !value.is_finite() {
         return "?".to_owned();
@@ -60,7 +60,7 @@ pub fn micros(cpu: Duration, count: u64) -> f64 {
     cpu.as_secs_f64() * 1e6 / count.max(1) as f64
 }
 
-/// In milliseconds, with three significant digits or so.
+/// In milliseconds, with about three significant digits.
 pub fn milliseconds(latency: Duration) -> String {
     let milliseconds = latency.as_secs_f64() * 1e3;
     match milliseconds {
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_for_people() {
+    fn numbers_are_rounded_and_have_separators() {
         assert_eq!(number(1_234_567.4), "1,234,567");
         assert_eq!(number(123.4), "123");
         assert_eq!(number(-123.4), "-123");

@@ -6,7 +6,7 @@ use crate::load::meter::Outcome;
 use crate::load::workload::Load;
 use crate::report::numbers::{micros, milliseconds};
 
-/// The share of one processor at which the generator is the limit.
+/// Above this share of one processor, the generator limits the rate.
 const SATURATED: f64 = 0.9;
 
 /// One run.
@@ -47,7 +47,7 @@ pub fn render(load: &Load, outcome: &Outcome) -> String {
     text
 }
 
-/// Whether the generator had no time left.
+/// Whether the generator limited the rate.
 pub fn saturated(outcome: &Outcome) -> bool {
     outcome.own_cpu.as_secs_f64() > SATURATED * outcome.elapsed.as_secs_f64()
 }

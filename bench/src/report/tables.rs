@@ -1,10 +1,10 @@
-//! All figures of a group, as tables in Markdown.
+//! Tables in Markdown, with columns for etcd and kvorum.
 
 use std::time::Duration;
 
 use crate::load::meter::Outcome;
 use crate::report::SIDES;
-use crate::report::figures::{self, Aspect, Figures, Sample, cell, middle};
+use crate::report::figures::{self, Aspect, Figures, Sample, cell, median_of};
 use crate::report::numbers::{median, micros, milliseconds, number};
 use crate::report::outcome::saturated;
 
@@ -19,7 +19,7 @@ pub fn render(sides: &[Vec<Figures>; 2]) -> String {
     let both = sides.iter().all(|rounds| !rounds.is_empty());
     let (mut runs, mut amounts) = (String::new(), String::new());
     for (name, sample) in rows {
-        let complete = || sides.iter().all(|rounds| middle(rounds, name, Aspect::Rate).is_ok());
+        let complete = || sides.iter().all(|rounds| median_of(rounds, name, Aspect::Rate).is_ok());
         let (legend, aspects): (_, &[Aspect]) = match sample {
             Sample::Run(_) if complete() => {
                 let [etcd, kvorum] =
@@ -36,12 +36,12 @@ pub fn render(sides: &[Vec<Figures>; 2]) -> String {
         amounts += &format!("| {name}{legend} |");
         for rounds in sides.iter().filter(|rounds| !rounds.is_empty()) {
             let values: Vec<_> =
-                aspects.iter().map(|aspect| middle(rounds, name, *aspect)).collect();
+                aspects.iter().map(|aspect| median_of(rounds, name, *aspect)).collect();
             let shown = if values[0].is_ok() { values.len() } else { 1 };
             amounts +=
                 &format!(" {} |", values[..shown].iter().map(cell).collect::<Vec<_>>().join(", "));
         }
-        match sides.each_ref().map(|rounds| middle(rounds, name, Aspect::Amount)) {
+        match sides.each_ref().map(|rounds| median_of(rounds, name, Aspect::Amount)) {
             [Ok(etcd), Ok(kvorum)] => amounts += &format!(" {:.2} |\n", kvorum.0 / etcd.0),
             _ => amounts += if both { " |\n" } else { "\n" },
         }

@@ -1,14 +1,14 @@
-//! Clients that authenticate all at once, and what others notice of it.
+//! Many clients authenticate at once, while another client measures the latency of its puts.
 //!
 //! ```text
 //! add --users ─▶ AuthEnable ─▶ put for a while: the normal p99
-//!             ─▶ --clients authenticate, while puts go on ─▶ p99 meanwhile, processor, memory
+//!             ─▶ all clients authenticate, while puts go on ─▶ p99 meanwhile, processor, memory
 //! ```
 //!
-//! That is what follows when a network was down, or tokens were lost with a restart. A password
-//! costs 50 ms of a processor at the default `--bcrypt-cost`, and whoever puts has a token. Each
-//! client has a connection, and authenticates again after `--pause-ms`, more or less, until
-//! `--seconds` are over, and once at least.
+//! This happens after a network failure, or when a restart has invalidated all tokens. A password
+//! costs 50 ms of a processor at the default `--bcrypt-cost`. The client that puts already has a
+//! token. Each other client has its own connection, and authenticates at least once. It repeats
+//! that after a random pause until `--seconds` are over.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use crate::args::Args;
 use crate::error::Failure;
 use crate::load::client::{Connection, frame};
-use crate::load::crowd::{self, Crowd};
+use crate::load::client_thread::{self, ClientThread};
 use crate::load::puts::{Latencies, Puts, RATE};
 use crate::load::random::split_mix_64;
 use crate::load::requests::{PREFIX, PREFIX_END};
@@ -45,17 +45,17 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// How long puts are measured before.
 const USUAL: Duration = Duration::from_secs(15);
 /// How long a call may take that adds a user or a role.
-const SETUP_PATIENCE: Duration = Duration::from_secs(60);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Users that are added at a time.
 const ADDED_AT_ONCE: usize = 8;
 /// How long all clients may take.
-const PATIENCE: Duration = Duration::from_secs(1_800);
+const TIMEOUT: Duration = Duration::from_secs(1_800);
 const AUTHENTICATE: &str = "etcdserverpb.Auth/Authenticate";
 const ROOT: &str = "root";
-/// Who puts, and the role that lets it.
+/// The name of the user that puts, and of its role.
 const WRITER: &str = "writer";
 
-/// Who authenticates, and how often.
+/// The number of users, and how long the clients authenticate.
 #[derive(Clone)]
 struct Clients {
     users: usize,
@@ -90,11 +90,11 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         .each(&only, async |program| measure(program, &options.directory, &clients).await)
         .await?;
     println!(
-        "{CLIENTS} clients authenticate at once as {} users, and again after {PAUSE:?} until {:?} are over, \
-         with {RATE} puts per second of others: {}\n",
+        "{CLIENTS} clients authenticate at once as {} users, and again after {PAUSE:?} until \
+         {:?} are over, with {RATE} puts per second of others: {}\n",
         clients.users,
         clients.duration,
-        report::contestants(&options.programs)
+        report::programs_and_machine(&options.programs)
     );
     let table = Columns::head(&sides);
     table.row("all clients authenticated after, s", |side| number(side.all_once.as_secs_f64()));
@@ -107,14 +107,14 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     table.row("CPU meanwhile, % of one processor", |side| number(side.meanwhile_cpu_percent));
     table.row("memory before, MiB", |side| number(side.memory_before_mib));
     table.row("memory at most meanwhile, MiB", |side| number(side.memory_most_mib));
-    report::verdict(options.assert, &table.side("kvorum").map_or(Vec::new(), broken))
+    report::verdict(options.assert, &table.side("kvorum").map_or(Vec::new(), missed))
 }
 
-/// What kvorum promised and did not keep.
-fn broken(kvorum: &Measured) -> Vec<String> {
-    let mut broken = latencies::broken(&kvorum.usual, &kvorum.meanwhile);
-    broken.extend(kvorum.authentications.failures("authentications"));
-    broken
+/// The targets that kvorum missed.
+fn missed(kvorum: &Measured) -> Vec<String> {
+    let mut missed = latencies::missed(&kvorum.usual, &kvorum.meanwhile);
+    missed.extend(kvorum.authentications.failures("authentications"));
+    missed
 }
 
 async fn measure(program: &Path, parent: &Path, clients: &Clients) -> Result<Measured, Failure> {
@@ -130,19 +130,21 @@ async fn measure(program: &Path, parent: &Path, clients: &Clients) -> Result<Mea
     let usual = Puts::alone(&endpoint, RATE, token, USUAL).await?;
     let usual_cpu_percent = usual_cpu.percent();
 
-    let crowd = {
+    let thread = {
         let (endpoint, clients) = (endpoint.clone(), clients.clone());
-        let connect = async move || crowd::connect(&endpoint, CLIENTS).await;
-        Crowd::gather(connect, async move |connections| clients.authenticate(connections).await)
+        let connect = async move || client_thread::connect(&endpoint, CLIENTS).await;
+        ClientThread::start(connect, async move |connections| {
+            clients.authenticate(connections).await
+        })
     };
-    let crowd = crowd.await?;
+    let thread = thread.await?;
     let memory_before = usage::resident_bytes(server.pid()).unwrap_or(0);
-    let memory = usage::Watch::start(server.pid());
+    let memory = usage::PeakMemory::start(server.pid());
     let puts = Puts::start(&endpoint, RATE, token).await?;
     let meanwhile_cpu = Cpu::of(&server);
-    let (all_once, authentications) = tokio::time::timeout(PATIENCE, crowd.go())
+    let (all_once, authentications) = tokio::time::timeout(TIMEOUT, thread.go())
         .await
-        .map_err(|_| format!("clients still authenticate after {PATIENCE:?}"))??;
+        .map_err(|_| format!("clients still authenticate after {TIMEOUT:?}"))??;
     let meanwhile_cpu_percent = meanwhile_cpu.percent();
     Ok(Measured {
         all_once,
@@ -156,7 +158,7 @@ async fn measure(program: &Path, parent: &Path, clients: &Clients) -> Result<Mea
     })
 }
 
-/// The processor time of a server, from here on.
+/// The processor time of a server since a point in time.
 struct Cpu {
     pid: u32,
     used: Duration,
@@ -176,7 +178,7 @@ impl Cpu {
 }
 
 impl Clients {
-    /// Until each has authenticated once, and how long all took.
+    /// Returns the time until each client has authenticated once, and all latencies.
     async fn authenticate(self, connections: Vec<Connection>) -> (Duration, Latencies) {
         let latencies = Rc::new(RefCell::new(Latencies::default()));
         let begun = Instant::now();
@@ -192,7 +194,7 @@ impl Clients {
         (first.into_iter().max().unwrap_or_default(), latencies)
     }
 
-    /// When the client had authenticated once.
+    /// Returns the time of the client's first result.
     async fn authenticate_one(
         &self,
         number: usize,
@@ -212,7 +214,7 @@ impl Clients {
             };
             latencies.borrow_mut().count(since, result);
             let first = *first.get_or_insert_with(|| begun.elapsed());
-            // Between none and two pauses, so that clients do not stay in step.
+            // A random time of up to two pauses, so that clients are not synchronized.
             let per_mille = split_mix_64(&mut random) % 2_000;
             tokio::time::sleep(PAUSE * per_mille as u32 / 1_000).await;
             if begun.elapsed() >= self.duration {
@@ -230,7 +232,7 @@ fn password(user: &str) -> String {
     format!("password of {user}")
 }
 
-/// Adds the users, and lets nobody in without a password from here on.
+/// Adds the users, and enables authentication.
 async fn enable(endpoint: &str, users: usize) -> Result<(), Failure> {
     for name in [ROOT, WRITER] {
         let role = AuthRoleAddRequest { name: name.to_owned() };
@@ -281,5 +283,5 @@ async fn call<T: Message + Default>(
     method: &str,
     request: &impl Message,
 ) -> Result<T, Failure> {
-    calls::call(endpoint, method, request, SETUP_PATIENCE).await
+    calls::call(endpoint, method, request, SETUP_TIMEOUT).await
 }

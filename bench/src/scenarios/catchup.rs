@@ -1,17 +1,18 @@
-//! A member that was left behind by a whole state catches up.
+//! A member that lacks the whole state catches up.
 //!
 //! ```text
-//! stop one ─▶ load --size MiB ─▶ start it ─▶ kill it at a quarter ─▶ start it
+//! stop one ─▶ load --size-mib ─▶ start it ─▶ kill it at a quarter ─▶ start it
 //!          ─▶ kill it at a half ─▶ start it ─▶ it has caught up
 //! ```
 //!
-//! The log keeps so little (`--snapshot-count`, `--snapshot-catchup-entries`) that only a
-//! snapshot helps. Meanwhile there are writes to the leader, `--write-rate` per second, and
-//! a compaction every second. With `--send-bytes-per-sec` kvorum's leader sends no faster than
-//! that; etcd's cannot be told to. What is measured is the time from the last start until the
-//! member is as far as the leader, and how much more memory the leader held at any
-//! time since the first start than it did under the same load before. At the end the
-//! member must have the leader's hash.
+//! The log is so short (`--snapshot-count`, `--snapshot-catchup-entries`) that the member needs a
+//! snapshot. Meanwhile the leader gets [`WRITE_RATE`] writes per second, and a compaction every
+//! second. `--send-bytes-per-sec` limits the rate at which kvorum's leader sends; etcd has no such
+//! setting.
+//!
+//! The results are the time from the last start until the member has caught up, and the largest
+//! growth of the leader's memory since the first start, compared with the same load before. At the
+//! end, the member must have the leader's hash.
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -41,33 +42,34 @@ const CLIENTS: usize = 50;
 /// Writes per second meanwhile, and the size of their values.
 const WRITE_RATE: u32 = 200;
 const VALUE_BYTES: usize = 64;
-/// The keys that are written meanwhile: how many, and the first, which is not of the state.
+/// The number of keys that are written meanwhile, and the first of them. They are outside the
+/// loaded state.
 const CHANGING_KEYS: u64 = 100;
 const FIRST_CHANGING_KEY: u64 = 1_000_000_000;
-/// Fewer values than this would all be in the log still.
+/// With fewer values, the log would still have all of them.
 const MIN_VALUES: usize = 10_000;
 /// The largest value, in bytes.
 const MAX_VALUE_BYTES: usize = 16 << 10;
 /// How long the state may take to load.
-const LOAD_PATIENCE: Duration = Duration::from_secs(1_800);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// Parts of the state that the member has received when it is killed.
 const KILLS: [f64; 2] = [0.25, 0.5];
-/// Compactions after loading, and then those during which the leader's memory is what it
-/// usually is: with the default rate of writes, there are checkpoints among them.
+/// The number of compactions to wait for after loading, and the number during which the leader's
+/// normal memory is measured. The second period includes checkpoints.
 const SETTLING: u64 = 5;
 const USUAL: u64 = 10;
 /// Time between two compactions, and revisions they keep.
 const COMPACTION: Duration = Duration::from_secs(1);
 const KEPT_REVISIONS: i64 = 1_000;
-/// What kvorum is told how fast it may send; etcd does not know it.
+/// The variable that limits the rate at which kvorum sends snapshots. etcd ignores it.
 const SEND_LIMIT: &str = "KVORUM_SNAPSHOT_SEND_BYTES_PER_SEC";
-/// How long to wait for a member's answer before its files are looked at again: a member
-/// that receives may listen and not answer.
-const GLANCE: Duration = Duration::from_millis(50);
-/// Entries that a member that has caught up may be behind: they come all the time.
+/// Time limit for a status. A member that receives a snapshot may accept connections and not
+/// respond.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(50);
+/// A member has caught up if it lacks at most this number of entries. Writes continue meanwhile.
 const LAG_ENTRIES: u64 = 100;
 /// How much more memory kvorum's leader may hold.
-const PROMISED_MIB: f64 = 64.0;
+const TARGET_MIB: f64 = 64.0;
 
 /// What was measured of one cluster.
 struct Measured {
@@ -93,8 +95,9 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         })
         .await?;
     println!(
-        "A member that is {size_mib} MiB behind catches up: {}; {WRITE_RATE} writes per second meanwhile{}.\n",
-        report::contestants(&options.programs),
+        "A member that is {size_mib} MiB behind catches up: {}; {WRITE_RATE} writes per \
+         second meanwhile{}.\n",
+        report::programs_and_machine(&options.programs),
         limit
             .map(|bytes| format!("; kvorum sends at most {bytes} bytes per second"))
             .unwrap_or_default(),
@@ -106,23 +109,24 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     table.row("compactions meanwhile", |side| side.compactions.to_string());
     table.row("memory of the leader before, MiB", |side| number(side.usual_mib));
     table.row("at most more since, MiB", |side| number(side.extra_mib));
-    report::verdict(options.assert, &table.side("kvorum").map_or(Vec::new(), broken))
+    report::verdict(options.assert, &table.side("kvorum").map_or(Vec::new(), missed))
 }
 
-/// What kvorum promised and did not keep.
-fn broken(kvorum: &Measured) -> Vec<String> {
-    let mut broken = Vec::new();
+/// The targets that kvorum missed.
+fn missed(kvorum: &Measured) -> Vec<String> {
+    let mut missed = Vec::new();
     if kvorum.kills < KILLS.len() {
-        broken
-            .push("the member had caught up before it could be killed: a larger --size-mib".into());
+        missed.push(
+            "the member had caught up before it could be killed: use a larger --size-mib".into(),
+        );
     }
-    // Written so that what is not a number is a broken promise too.
-    let bounded = kvorum.extra_mib < PROMISED_MIB;
+    // NaN also misses the target.
+    let bounded = kvorum.extra_mib < TARGET_MIB;
     if !bounded {
         let extra = number(kvorum.extra_mib);
-        broken.push(format!("the leader held {extra} MiB more, not less than {PROMISED_MIB}"));
+        missed.push(format!("the leader held {extra} MiB more, not less than {TARGET_MIB}"));
     }
-    broken
+    missed
 }
 
 async fn measure(
@@ -142,14 +146,14 @@ async fn measure(
     cluster.stop(receiver).await?;
     let endpoint = cluster.endpoints()[leader].clone();
     eprintln!("{}: loading {} MiB", program.display(), size >> 20);
-    workload::run_within(LOAD_PATIENCE, &state(&endpoint, size), &[]).await?;
+    workload::run_within(LOAD_TIMEOUT, &state(&endpoint, size), &[]).await?;
     cluster.settled().await?;
 
     let pid = cluster.pid(leader).ok_or("the leader does not run")?;
     let background = Background::start(&endpoint);
-    // What loading took goes back first.
-    cluster.wait("memory is given back", async |_| background.compacted(SETTLING)).await?;
-    let memory = usage::Watch::start(pid);
+    // The leader first releases the memory that loading needed.
+    cluster.wait("memory is released", async |_| background.compacted(SETTLING)).await?;
+    let memory = usage::PeakMemory::start(pid);
     let usual = SETTLING + USUAL;
     cluster.wait("writes and compactions go on", async |_| background.compacted(usual)).await?;
     let usual = memory.most_bytes();
@@ -161,7 +165,7 @@ async fn measure(
         let mut least = u64::MAX;
         let caught_up = cluster
             .wait("the member catches up", async |cluster| {
-                // What an earlier attempt left goes away at the start.
+                // The member removes the files of an earlier attempt when it starts.
                 let bytes = cluster.place(receiver).file_bytes();
                 least = least.min(bytes);
                 if kill.is_some_and(|part| (bytes - least) as f64 >= part * size as f64) {
@@ -172,7 +176,7 @@ async fn measure(
                     let receiver = cluster.status(receiver).await?.raft_applied_index;
                     Ok::<_, Failure>((leader, receiver))
                 };
-                let (goal, applied) = tokio::time::timeout(GLANCE, applied)
+                let (goal, applied) = tokio::time::timeout(STATUS_TIMEOUT, applied)
                     .await
                     .map_err(|_| "it does not answer yet")??;
                 if applied + LAG_ENTRIES < goal {
@@ -315,10 +319,10 @@ mod tests {
     }
 
     #[test]
-    fn much_memory_or_no_kill_is_a_broken_promise() {
-        assert_eq!(broken(&measured(2, 63.9)).len(), 0);
-        assert_eq!(broken(&measured(1, 64.0)).len(), 2);
-        assert_eq!(broken(&measured(2, f64::NAN)).len(), 1);
+    fn much_memory_or_no_kill_misses_a_target() {
+        assert_eq!(missed(&measured(2, 63.9)).len(), 0);
+        assert_eq!(missed(&measured(1, 64.0)).len(), 2);
+        assert_eq!(missed(&measured(2, f64::NAN)).len(), 1);
     }
 
     #[test]

@@ -1,13 +1,12 @@
-//! Defragmentation beside etcd's, and what clients notice of it.
+//! The time and memory of a defragmentation, and the latency of puts during it.
 //!
 //! ```text
 //! load --size-mib ─▶ put every second key again ─▶ compact ─▶ put for a while: the normal p99
 //!                 ─▶ Defragment, while puts go on ─▶ p99 meanwhile, time, most memory
 //! ```
 //!
-//! Half of what is on the disk is then not needed. kvorum gives that back by itself, and
-//! may have done so before it is asked to. Puts come at a steady rate ([`puts`]), `--rate` a
-//! second.
+//! After the compaction, the old versions of half of the keys are garbage. kvorum frees that space
+//! by itself, and may have done so before the call. Puts come at a steady [`RATE`].
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -30,8 +29,8 @@ const CLIENTS: usize = 50;
 /// Bytes of a value of the state.
 const STATE_VALUE_BYTES: usize = 4 << 10;
 /// How long the state may take to load, and a defragmentation.
-const PATIENCE: Duration = Duration::from_secs(1_800);
-/// How long a server is left alone after the state was loaded: checkpoints, and rewrites.
+const TIMEOUT: Duration = Duration::from_secs(1_800);
+/// Idle time after loading, for checkpoints and rewrites.
 const SETTLING: Duration = Duration::from_secs(15);
 /// How long puts are measured before.
 const USUAL: Duration = Duration::from_secs(15);
@@ -59,7 +58,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     println!(
         "Defragment with {size_mib} MiB of data and half as much garbage, {RATE} puts per second \
          meanwhile: {}\n",
-        report::contestants(&options.programs)
+        report::programs_and_machine(&options.programs)
     );
     let table = Columns::head(&sides);
     table.row("Defragment, s", |side| number(side.seconds));
@@ -70,25 +69,26 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     table.row("puts normally: p50, p99, max, ms", |side| latencies::render(&side.usual));
     table.row("puts meanwhile: p50, p99, max, ms", |side| latencies::render(&side.meanwhile));
     table.row("of them failed", |side| (side.usual.failed + side.meanwhile.failed).to_string());
-    let kept = table.side("kvorum").map_or(Vec::new(), |kvorum| broken(table.side("etcd"), kvorum));
-    report::verdict(options.assert, &kept)
+    let missed =
+        table.side("kvorum").map_or(Vec::new(), |kvorum| missed(table.side("etcd"), kvorum));
+    report::verdict(options.assert, &missed)
 }
 
-/// What kvorum promised and did not keep.
-fn broken(etcd: Option<&Measured>, kvorum: &Measured) -> Vec<String> {
-    let mut broken = Vec::new();
+/// The targets that kvorum missed.
+fn missed(etcd: Option<&Measured>, kvorum: &Measured) -> Vec<String> {
+    let mut missed = Vec::new();
     if let Some(etcd) = etcd {
         if kvorum.seconds > etcd.seconds {
             let [ours, theirs] = [kvorum.seconds, etcd.seconds].map(number);
-            broken.push(format!("Defragment took {ours} s, etcd's {theirs} s"));
+            missed.push(format!("Defragment took {ours} s, etcd's {theirs} s"));
         }
         if kvorum.memory_most_mib > etcd.memory_most_mib {
             let [ours, theirs] = [kvorum.memory_most_mib, etcd.memory_most_mib].map(number);
-            broken.push(format!("{ours} MiB of memory, etcd {theirs} MiB"));
+            missed.push(format!("{ours} MiB of memory, etcd {theirs} MiB"));
         }
     }
-    broken.extend(latencies::broken(&kvorum.usual, &kvorum.meanwhile));
-    broken
+    missed.extend(latencies::missed(&kvorum.usual, &kvorum.meanwhile));
+    missed
 }
 
 async fn measure(program: &Path, parent: &Path, size: usize) -> Result<Measured, Failure> {
@@ -98,19 +98,19 @@ async fn measure(program: &Path, parent: &Path, size: usize) -> Result<Measured,
     eprintln!("{}: loading {keys} values of {STATE_VALUE_BYTES} bytes", program.display());
     for keys in [keys, keys / 2] {
         let state = Load::state(&endpoint, CLIENTS, keys, STATE_VALUE_BYTES);
-        workload::run_within(PATIENCE, &state, &[]).await?;
+        workload::run_within(TIMEOUT, &state, &[]).await?;
     }
     calls::compact(&endpoint, 0).await?;
     tokio::time::sleep(SETTLING).await;
     let usual = Puts::alone(&endpoint, RATE, None, USUAL).await?;
     let disk_before = server.place().disk_bytes();
     let memory_before = usage::resident_bytes(server.pid()).unwrap_or(0);
-    let memory = usage::Watch::start(server.pid());
+    let memory = usage::PeakMemory::start(server.pid());
     let puts = Puts::start(&endpoint, RATE, None).await?;
     let begun = Instant::now();
     let method = "etcdserverpb.Maintenance/Defragment";
     let _: DefragmentResponse =
-        calls::call(&endpoint, method, &DefragmentRequest {}, PATIENCE).await?;
+        calls::call(&endpoint, method, &DefragmentRequest {}, TIMEOUT).await?;
     let seconds = begun.elapsed().as_secs_f64();
     let meanwhile = puts.done().await;
     Ok(Measured {
@@ -146,15 +146,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_slower_or_larger_is_a_broken_promise() {
+    fn what_is_slower_or_larger_misses_a_target() {
         let etcd = measured(5.0, 100.0, 5_000);
-        assert_eq!(broken(Some(&etcd), &measured(5.0, 100.0, 19)).len(), 0);
-        assert_eq!(broken(Some(&etcd), &measured(5.1, 101.0, 21)).len(), 3);
-        assert_eq!(broken(None, &measured(5.1, 101.0, 21)).len(), 1);
+        assert_eq!(missed(Some(&etcd), &measured(5.0, 100.0, 19)).len(), 0);
+        assert_eq!(missed(Some(&etcd), &measured(5.1, 101.0, 21)).len(), 3);
+        assert_eq!(missed(None, &measured(5.1, 101.0, 21)).len(), 1);
         let [calm, mut failing] = [19, 19].map(|p99_ms| measured(5.0, 100.0, p99_ms));
         failing.meanwhile.failed = 1;
         failing.meanwhile.first_error = Some("timed out".to_owned());
-        assert_eq!(broken(Some(&failing), &calm).len(), 0, "etcd's may fail");
-        assert_eq!(broken(Some(&calm), &failing).len(), 1);
+        assert_eq!(missed(Some(&failing), &calm).len(), 0, "etcd's may fail");
+        assert_eq!(missed(Some(&calm), &failing).len(), 1);
     }
 }

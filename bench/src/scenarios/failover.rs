@@ -1,17 +1,18 @@
-//! How long nothing can be written when the leader is killed.
+//! The time without acknowledged writes after the leader is killed.
 //!
 //! ```text
 //! write … write … kill -9 leader ······ gap ······ write … start it again … all serve
-//!                 |<------------- looked at until all serve ---------------------->|
+//!                 |<------------- measured until all serve ----------------------->|
 //! ```
 //!
-//! The gap is the longest time without an acknowledged write, from the kill until all
-//! three members serve again: so what the return of the killed member disturbs counts
-//! too. Writers are what a careful client is: [`WRITERS`] of them, spread over the members,
-//! each with one request at a time, a short timeout (`--timeout-ms`), and another member
-//! after every failure. Timings are the programs' defaults; a third cluster, kvorum with
-//! `--election-timeout 500`, shows what a shorter one brings. The three clusters are killed
-//! in turns, each at a random time under load that only it has; the other two idle.
+//! The gap is the longest time without an acknowledged write, from the kill until all three members
+//! serve again. So it includes any effect of the killed member's return. [`WRITERS`] clients are
+//! spread over the members. Each has one request in flight, a short timeout, and changes to another
+//! member after every failure.
+//!
+//! The programs have their default timeouts. A third cluster, kvorum with `--election-timeout 500`,
+//! shows the effect of a shorter one. The leaders of the three clusters are killed in turns, each
+//! at a random time. Only that cluster has load meanwhile.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -35,11 +36,11 @@ use crate::servers::cluster::Cluster;
 const WRITERS: usize = 8;
 /// How long a writer waits before it tries another member.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
-/// Writes that are acknowledged before a leader is killed: the load is there.
+/// Writes that must be acknowledged before a leader is killed.
 const WARM_WRITES: u64 = 100;
 /// The kill comes at a random time of this length after that, ten heartbeats.
 const PHASE_MS: u64 = 1_000;
-/// A member that is down refuses at once: writers do not spin.
+/// Pause after a failed write. A stopped member refuses connections at once.
 const RETRY: Duration = Duration::from_millis(5);
 /// The number of keys that are written, and the size of their values.
 const KEYS: u64 = 1_000;
@@ -47,7 +48,7 @@ const VALUE_BYTES: usize = 64;
 /// How much longer than etcd's kvorum's gaps may be.
 const TOLERANCE: f64 = 1.10;
 
-/// The clusters: a name, which of the programs, its flags.
+/// The name, the program and the flags of each cluster.
 const CLUSTERS: [(&str, usize, &[&str]); 3] = [
     ("etcd", ETCD, &[]),
     ("kvorum", KVORUM, &[]),
@@ -81,7 +82,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         "Longest time without an acknowledged write after the leader of three is killed, in ms: \
          {}; {kills} kills each, {WRITERS} writers with a timeout of {} ms and another member after \
          every failure.\n",
-        report::contestants(&options.programs),
+        report::programs_and_machine(&options.programs),
         WRITE_TIMEOUT.as_millis()
     );
     println!("| | median | p90 | max |\n|---|---|---|---|");
@@ -89,34 +90,34 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         let [p90, max] = [90.0, 100.0].map(|percent| number(percentile(gaps, percent)));
         println!("| {name} | {} | {p90} | {max} |", number(median(gaps)));
     }
-    report::verdict(options.assert, &broken(&gaps))
+    report::verdict(options.assert, &missed(&gaps))
 }
 
-/// What kvorum promised and did not keep.
-fn broken([etcd, kvorum, quick]: &[Vec<f64>; CLUSTERS.len()]) -> Vec<String> {
+/// The targets that kvorum missed.
+fn missed([etcd, kvorum, quick]: &[Vec<f64>; CLUSTERS.len()]) -> Vec<String> {
     let p90 = |gaps: &[f64]| percentile(gaps, 90.0);
-    let mut broken = Vec::new();
+    let mut missed = Vec::new();
     for (what, etcd, kvorum) in
         [("median", median(etcd), median(kvorum)), ("p90", p90(etcd), p90(kvorum))]
     {
-        // Written so that what is not a number is a broken promise too.
+        // NaN also misses the target.
         let as_short = kvorum <= TOLERANCE * etcd;
         if !as_short {
             let ratio = kvorum / etcd;
-            broken.push(format!("{what}: {ratio:.2} of etcd's, not {TOLERANCE:.2} or less"));
+            missed.push(format!("{what}: {ratio:.2} of etcd's, not {TOLERANCE:.2} or less"));
         }
     }
     let shorter = median(quick) < median(kvorum);
     if !shorter {
-        broken.push("half the election timeout does not make the median shorter".to_owned());
+        missed.push("half the election timeout does not make the median shorter".to_owned());
     }
-    broken
+    missed
 }
 
-/// Kills the leader `phase` after the load is there, and starts it again.
+/// Kills the leader `phase` after the first writes, and starts it again. Returns the gap.
 async fn kill_leader(cluster: &mut Cluster, phase: Duration) -> Result<Duration, Failure> {
     let leader = cluster.settled().await?;
-    // What earlier writes left would only make the members larger.
+    // The history of earlier rounds would only make the members larger.
     calls::compact(&cluster.endpoints()[leader], 0).await?;
     let writers = Writers::start(cluster.endpoints());
     writers.acknowledge_more(cluster, WARM_WRITES).await?;
@@ -125,11 +126,11 @@ async fn kill_leader(cluster: &mut Cluster, phase: Duration) -> Result<Duration,
     writers.gap.set(Some(Gap::since(Instant::now())));
     cluster.kill(leader)?;
     cluster.wait("the others have a leader", Cluster::leader).await?;
-    // From here on: the writes before may have been the old leader's.
+    // Earlier writes may have been acknowledged by the old leader.
     writers.acknowledge_more(cluster, 1).await?;
     cluster.restart(leader)?;
     cluster.settled().await?;
-    let gap = writers.gap.get().ok_or("nobody looked for the gap")?;
+    let gap = writers.gap.get().ok_or("the gap was not measured")?;
     Ok(gap.until(Instant::now()))
 }
 
@@ -154,7 +155,7 @@ impl Gap {
     }
 }
 
-/// Clients that write until this goes out of scope.
+/// Clients that write until this is dropped.
 struct Writers {
     shared: Rc<Shared>,
     _tasks: JoinSet<()>,
@@ -192,7 +193,7 @@ impl Writers {
         Writers { shared, _tasks: tasks }
     }
 
-    /// Waits until so many more writes are acknowledged.
+    /// Waits until `more` further writes are acknowledged.
     async fn acknowledge_more(&self, cluster: &mut Cluster, more: u64) -> Result<(), Failure> {
         let goal = self.acknowledged.get() + more;
         cluster
@@ -254,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_gap_is_the_longest_silence_between_kill_and_end() {
+    fn the_gap_is_the_longest_time_without_writes_between_kill_and_end() {
         let at = |ms| Duration::from_millis(ms);
         let kill = Instant::now();
         let gap = Gap::since(kill);
@@ -267,14 +268,14 @@ mod tests {
     }
 
     #[test]
-    fn longer_gaps_than_etcds_are_broken_promises() {
+    fn a_longer_gap_than_etcds_misses_a_target() {
         let etcd = vec![1_000.0; 10];
         let count = |kvorum: f64, quick: f64| {
-            broken(&[etcd.clone(), vec![kvorum; 10], vec![quick; 10]]).len()
+            missed(&[etcd.clone(), vec![kvorum; 10], vec![quick; 10]]).len()
         };
         assert_eq!(count(1_099.0, 600.0), 0);
         assert_eq!(count(1_101.0, 600.0), 2);
         assert_eq!(count(1_000.0, 1_000.0), 1);
-        assert_eq!(broken(&[Vec::new(), Vec::new(), Vec::new()]).len(), 3);
+        assert_eq!(missed(&[Vec::new(), Vec::new(), Vec::new()]).len(), 3);
     }
 }

@@ -1,14 +1,13 @@
-//! Clients that only hold a connection, or open a watch and never read it: what they cost, and
-//! what others notice of them.
+//! The memory for idle connections and unread watches, and their effect on the latency of puts.
 //!
 //! ```text
-//! put for a while: the normal p99 ─▶ --connections that do nothing ─▶ --watchers that do not read
-//!   ─▶ put for --seconds: events pile up ─▶ p99 meanwhile, most memory ─▶ all leave
+//! put for a while: the normal p99 ─▶ idle connections ─▶ unread watches
+//!   ─▶ put for --seconds: p99, peak memory ─▶ all disconnect
 //! ```
 //!
-//! Every watch is of all keys that are put, so each put is an event for each of them. A client
-//! that does not read stops the server by HTTP/2's flow control, with 64 KiB on their way. What
-//! comes after that, the server keeps for it or reads again from the history.
+//! Every watch covers all keys that are put. HTTP/2's flow control stops the server after 64 KiB
+//! for a client that does not read. The server keeps later events for it, or reads them from the
+//! history again.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use kvorum::pb::etcdserverpb::WatchCreateRequest;
 use crate::args::Args;
 use crate::error::Failure;
 use crate::load::client::{Connection, Stream};
-use crate::load::crowd::{self, Crowd};
+use crate::load::client_thread::{self, ClientThread};
 use crate::load::puts::{Latencies, Puts, RATE};
 use crate::load::requests::{PREFIX, PREFIX_END};
 use crate::load::{usage, watch_stream};
@@ -32,13 +31,13 @@ const CONNECTIONS: usize = 10_000;
 const WATCHERS: usize = 1_000;
 /// How long puts are measured before.
 const USUAL: Duration = Duration::from_secs(15);
-/// How long a server is left alone after clients came or went.
+/// Idle time after clients have connected or disconnected.
 const SETTLING: Duration = Duration::from_secs(5);
 /// How much memory kvorum may take for a connection that does nothing.
-const PROMISED_CONNECTION_KIB: f64 = 64.0;
-/// How much it may take for a watch that nobody reads, with its connection: the queue of its
-/// stream, and what is on its way.
-const PROMISED_WATCH_KIB: f64 = 1_024.0;
+const TARGET_CONNECTION_KIB: f64 = 64.0;
+/// How much it may take for an unread watch: its connection, the queue of its stream, and the data
+/// in transit.
+const TARGET_WATCH_KIB: f64 = 1_024.0;
 const KIB: f64 = 1_024.0;
 
 /// What was measured of one server.
@@ -62,9 +61,9 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         .each(&only, async |program| measure(program, &options.directory, duration).await)
         .await?;
     println!(
-        "{CONNECTIONS} idle connections and {WATCHERS} watches that nobody reads, {RATE} puts per second for \
-         {duration:?}: {}\n",
-        report::contestants(&options.programs)
+        "{CONNECTIONS} idle connections and {WATCHERS} watches that nobody reads, {RATE} puts \
+         per second for {duration:?}: {}\n",
+        report::programs_and_machine(&options.programs)
     );
     let table = Columns::head(&sides);
     table.row("puts before: p50, p99, max, ms", |side| latencies::render(&side.usual));
@@ -77,7 +76,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     table.row("per connection, KiB", |side| number(side.connection_kib()));
     table.row("per watch at most, KiB", |side| number(side.watch_kib()));
     let kvorum = table.side("kvorum");
-    report::verdict(options.assert, &kvorum.map_or(Vec::new(), broken))
+    report::verdict(options.assert, &kvorum.map_or(Vec::new(), missed))
 }
 
 impl Measured {
@@ -86,25 +85,25 @@ impl Measured {
         more * KIB / CONNECTIONS as f64
     }
 
-    /// The history of what was put is part of it.
+    /// This includes the history of the puts.
     fn watch_kib(&self) -> f64 {
         let more = self.memory_most_mib - self.memory_connections_mib;
         more * KIB / WATCHERS as f64
     }
 }
 
-/// What kvorum promised and did not keep.
-fn broken(kvorum: &Measured) -> Vec<String> {
-    let mut broken = latencies::broken(&kvorum.usual, &kvorum.meanwhile);
-    for (what, kib, promised) in [
-        ("an idle connection", kvorum.connection_kib(), PROMISED_CONNECTION_KIB),
-        ("a watch that nobody reads", kvorum.watch_kib(), PROMISED_WATCH_KIB),
+/// The targets that kvorum missed.
+fn missed(kvorum: &Measured) -> Vec<String> {
+    let mut missed = latencies::missed(&kvorum.usual, &kvorum.meanwhile);
+    for (what, kib, target) in [
+        ("an idle connection", kvorum.connection_kib(), TARGET_CONNECTION_KIB),
+        ("a watch that nobody reads", kvorum.watch_kib(), TARGET_WATCH_KIB),
     ] {
-        if kib > promised {
-            broken.push(format!("{what} takes {} KiB, not {promised} at most", number(kib)));
+        if kib > target {
+            missed.push(format!("{what} takes {} KiB, not {target} at most", number(kib)));
         }
     }
-    broken
+    missed
 }
 
 async fn measure(program: &Path, parent: &Path, duration: Duration) -> Result<Measured, Failure> {
@@ -116,16 +115,16 @@ async fn measure(program: &Path, parent: &Path, duration: Duration) -> Result<Me
 
     eprintln!("{}: {CONNECTIONS} connections", program.display());
     let at = endpoint.clone();
-    let connect = async move || crowd::connect(&at, CONNECTIONS).await;
-    let connections = Crowd::gather(connect, async |_| ()).await?;
+    let connect = async move || client_thread::connect(&at, CONNECTIONS).await;
+    let connections = ClientThread::start(connect, async |_| ()).await?;
     tokio::time::sleep(SETTLING).await;
     let memory_connections_mib = memory_mib();
 
     eprintln!("{}: {WATCHERS} watches", program.display());
-    let memory = usage::Watch::start(server.pid());
+    let memory = usage::PeakMemory::start(server.pid());
     let at = endpoint.clone();
-    let watch = async move || watch(crowd::connect(&at, WATCHERS).await?).await;
-    let watches = Crowd::gather(watch, async |_| ()).await?;
+    let watch = async move || watch(client_thread::connect(&at, WATCHERS).await?).await;
+    let watches = ClientThread::start(watch, async |_| ()).await?;
     let meanwhile = Puts::alone(&endpoint, RATE, None, duration).await?;
     let memory_most_mib = memory.most_bytes() as f64 / MIB;
 
@@ -163,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_beyond_what_is_promised_for_each_client_is_a_broken_promise() {
+    fn too_much_memory_for_each_client_misses_a_target() {
         let mut latencies = Latencies::default();
         latencies.all.record(Duration::from_millis(1));
         let measured = |memory_connections_mib, memory_most_mib| Measured {
@@ -174,8 +173,8 @@ mod tests {
             memory_most_mib,
             memory_after_mib: 20.0,
         };
-        assert_eq!(broken(&measured(620.0, 1_600.0)).len(), 0);
-        assert_eq!(broken(&measured(720.0, 1_600.0)).len(), 1);
-        assert_eq!(broken(&measured(620.0, 1_700.0)).len(), 1);
+        assert_eq!(missed(&measured(620.0, 1_600.0)).len(), 0);
+        assert_eq!(missed(&measured(720.0, 1_600.0)).len(), 1);
+        assert_eq!(missed(&measured(620.0, 1_700.0)).len(), 1);
     }
 }

@@ -7,7 +7,7 @@ use crate::args::Args;
 use crate::error::Failure;
 use crate::report::{ETCD, SIDES};
 
-/// What all measurements of clusters are told.
+/// The programs, the directory for their data, and `--assert`.
 pub struct Options {
     /// etcd and kvorum.
     pub programs: [PathBuf; 2],
@@ -16,7 +16,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Takes its flags out of `args`.
+    /// Reads its flags from `args`.
     pub fn from(args: &mut Args) -> Result<Options, Failure> {
         let options = Options {
             programs: [
@@ -53,7 +53,7 @@ impl Options {
     }
 }
 
-/// `--seed`, or one that nobody chose; says which.
+/// Returns `--seed`, or a seed from the clock, and prints it.
 pub fn seed(args: &mut Args) -> Result<u64, Failure> {
     let seed = match args.optional("seed")? {
         Some(seed) => seed,

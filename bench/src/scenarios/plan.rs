@@ -1,4 +1,5 @@
-//! What `compare` and `plots` are told: the programs, the time of a run, the sizes, and which parts to run.
+//! The flags of `compare` and `plots`: the programs, the time of a run, the sizes, and the parts to
+//! run.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use crate::report::figures::Figures;
 use crate::scenarios::options::Options;
 use crate::servers::server::Server;
 
-/// How long a server is left alone before its memory is looked at.
+/// Idle time before the memory of a server is measured.
 pub const SETTLING: Duration = Duration::from_secs(1);
 
 /// The flags that all parts share.
@@ -23,7 +24,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Takes its flags out of `args`.
+    /// Reads its flags from `args`.
     pub fn from(args: &mut Args, default_seconds: f64) -> Result<Plan, Failure> {
         let duration = Duration::try_from_secs_f64(args.real("seconds", default_seconds)?).ok();
         let duration =
@@ -35,7 +36,7 @@ impl Plan {
         Ok(Plan { options: Options::from(args)?, duration, scale })
     }
 
-    /// What to use in the place of a full size.
+    /// A full size, reduced by `--scale`.
     pub fn scaled(&self, size: usize) -> usize {
         ((size as f64 * self.scale).round() as usize).max(1)
     }
@@ -87,7 +88,7 @@ pub fn select<T: Copy>(
     Ok(selected)
 }
 
-/// Carries out and records one run after another.
+/// Runs each load, and records its result.
 pub async fn run_all(
     server: &Server,
     runs: &[(&'static str, Load)],

@@ -1,11 +1,12 @@
-//! Which requests fail while the members of a cluster are restarted in turns.
+//! Counts the requests that fail while the members of a cluster are restarted in turns.
 //!
-//! The load is etcd's official Go client with its defaults and all three endpoints, and a
-//! timeout of five seconds for every request (`tests/judge/client`). Every member
-//! gets SIGTERM, is started again when it has ended, and the next one's turn comes when all
-//! three serve and `--pause-ms` later: a gRPC client comes back to a member that was down
-//! only after a second, so without the pause the member that restarts fastest would
-//! leave its clients with one connection, or none. The member the round begins with changes.
+//! The load is etcd's official Go client with its defaults, all three endpoints, and a timeout of
+//! five seconds for every request (`tests/judge/client`). Each member gets SIGTERM, and is started
+//! again when it has ended. Each round begins with another member.
+//!
+//! The next restart begins [`PAUSE`] after all three members serve. A gRPC client needs a second to
+//! reconnect. Without the pause, clients of the program that restarts fastest would have one
+//! connection or none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -28,7 +29,7 @@ const GOROUTINES: usize = 20;
 /// Time between the restarts of two members.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// What the client's requests came to.
+/// The number of the client's requests, and of those that failed.
 #[derive(Debug, Default, PartialEq)]
 struct Tally {
     requests: u64,
@@ -52,7 +53,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     println!(
         "Requests of etcd's Go client that failed while three members were restarted in turns, \
          {rounds} times each: {}; {GOROUTINES} goroutines.\n",
-        report::contestants(&options.programs)
+        report::programs_and_machine(&options.programs)
     );
     let table = Columns::head(&sides);
     table.row("requests", |side| number(side.requests as f64));
@@ -61,11 +62,11 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         table
             .row(&kind.replace('|', "\\|"), |side| side.failed.get(kind).unwrap_or(&0).to_string());
     }
-    let mut broken = Vec::new();
+    let mut missed = Vec::new();
     if kvorum.failures() > etcd.failures() {
-        broken.push(format!("{} failures, etcd {}", kvorum.failures(), etcd.failures()));
+        missed.push(format!("{} failures, etcd {}", kvorum.failures(), etcd.failures()));
     }
-    report::verdict(options.assert, &broken)
+    report::verdict(options.assert, &missed)
 }
 
 async fn measure(program: &Path, options: &Options, rounds: usize) -> Result<Tally, Failure> {
@@ -109,14 +110,14 @@ impl Client {
         let mut line = String::new();
         tokio::time::timeout(WAIT_TIMEOUT, client.output.read_line(&mut line))
             .await
-            .map_err(|_| "the Go client has no success")??;
+            .map_err(|_| "the Go client has no successful request")??;
         if line != "ready\n" {
-            return Err(format!("the Go client says {line:?}").into());
+            return Err(format!("the Go client printed {line:?}").into());
         }
         Ok(client)
     }
 
-    /// Lets it end and say what it did.
+    /// Ends it, and reads its report.
     async fn finish(mut self) -> Result<Tally, Failure> {
         drop(self.child.stdin.take());
         let mut text = String::new();
@@ -127,7 +128,7 @@ impl Client {
     }
 }
 
-/// What the Go client prints at its end.
+/// Parses the report that the Go client prints at its end.
 fn parse(text: &str) -> Result<Tally, Failure> {
     let mut tally = Tally::default();
     for line in text.lines() {
@@ -136,7 +137,7 @@ fn parse(text: &str) -> Result<Tally, Failure> {
             ["failed", count, kind] => {
                 tally.failed.insert(kind.to_owned(), count.parse()?);
             }
-            _ => return Err(format!("the Go client says {line:?}").into()),
+            _ => return Err(format!("the Go client printed {line:?}").into()),
         }
     }
     if tally.requests == 0 { Err("the Go client did nothing".into()) } else { Ok(tally) }
@@ -147,11 +148,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_go_clients_words_are_understood() {
+    fn the_report_of_the_go_client_is_parsed() {
         let tally = parse("requests 90\nfailed 2 put: a b\nfailed 1 get: c\n").expect("a tally");
         assert_eq!((tally.requests, tally.failures()), (90, 3));
         assert_eq!(tally.failed["put: a b"], 2);
-        assert!(parse("").is_err(), "it did not live to tell");
+        assert!(parse("").is_err(), "it ended before its report");
         assert!(parse("panic: x").is_err());
     }
 }

@@ -1,17 +1,17 @@
-//! Saving and restoring a snapshot, beside etcd.
+//! The time and memory for saving and restoring a snapshot.
 //!
 //! ```text
 //! start etcd and kvorum ─▶ load --size-mib into each ─▶ for --rounds times, by each in turn:
 //!     etcdctl snapshot save ─▶ etcdutl, kvorum snapshot restore ─▶ start there, first read
 //! ```
 //!
-//! The same `etcdctl` saves from both servers, and both restore the same file: the one that
-//! was saved from etcd, or from kvorum with `--only kvorum`. Who is first changes with each round,
-//! and before each command what was written earlier goes to the disk, so that nobody waits for
-//! the other's bytes. Files are read from the kernel's cache, as they were just written.
+//! The same `etcdctl` saves from both servers, and both restore the same file: the one from etcd,
+//! or from kvorum with `--only kvorum`. The order changes with each round. All earlier writes are
+//! synced before each command, so that it does not wait for them. The files are new, so they are
+//! read from the page cache.
 //!
-//! Memory is what the kernel counts as resident. With etcd and etcdutl that includes pages of
-//! the database, which they map.
+//! Memory is the resident size. For etcd and etcdutl, that includes the mapped pages of the
+//! database.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -37,13 +37,13 @@ const VALUE_BYTES: usize = 992;
 /// Clients that load the state.
 const CLIENTS: usize = 200;
 /// How long the state may take to load, and a command to end.
-const PATIENCE: Duration = Duration::from_secs(1_800);
-/// How long servers are left alone after the state was loaded: checkpoints, and rewrites.
+const TIMEOUT: Duration = Duration::from_secs(1_800);
+/// Idle time after loading, for checkpoints and rewrites.
 const SETTLING: Duration = Duration::from_secs(15);
-/// How often it is looked whether a command has ended, and at its memory.
+/// Time between two samples of a command's memory.
 const SAMPLE: Duration = Duration::from_millis(5);
 /// How much more memory kvorum may hold while it is saved.
-const PROMISED_MIB: f64 = 64.0;
+const TARGET_MIB: f64 = 64.0;
 
 /// A server, and what was measured of it in each round.
 struct Side {
@@ -63,7 +63,7 @@ struct Measured {
     file_mib: Vec<f64>,
     restore_seconds: Vec<f64>,
     restore_mib: Vec<f64>,
-    /// From the begin of a restore until the first read of what was restored was answered.
+    /// From the start of a restore until the first read of the restored data.
     served_seconds: Vec<f64>,
 }
 
@@ -108,7 +108,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         "Snapshots of {size_mib} MiB of keys with values, {} bytes each: {}. Medians of {rounds} \
          rounds; in parentheses the lowest and the highest.\n",
         KEY_BYTES + VALUE_BYTES,
-        report::contestants(&options.programs)
+        report::programs_and_machine(&options.programs)
     );
     let table = Columns::head(&sides);
     table.row("etcdctl snapshot save, s", |side| seconds(&side.save_seconds));
@@ -120,8 +120,8 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     table.row("memory of restore at most, MiB", |side| number(most(&side.restore_mib)));
     table.row("restore, start and first read, s", |side| seconds(&side.served_seconds));
     let kvorum = table.side("kvorum");
-    let broken = kvorum.map_or(Vec::new(), |kvorum| broken(table.side("etcd"), kvorum));
-    report::verdict(options.assert, &broken)
+    let missed = kvorum.map_or(Vec::new(), |kvorum| missed(table.side("etcd"), kvorum));
+    report::verdict(options.assert, &missed)
 }
 
 /// The median, with the lowest and the highest.
@@ -134,10 +134,9 @@ fn most(rounds: &[f64]) -> f64 {
     rounds.iter().copied().fold(f64::NAN, f64::max)
 }
 
-/// What kvorum promised and did not keep. Written so that what is not a number is a broken
-/// promise too.
-fn broken(etcd: Option<&Measured>, kvorum: &Measured) -> Vec<String> {
-    let mut broken = Vec::new();
+/// The targets that kvorum missed. NaN misses a target.
+fn missed(etcd: Option<&Measured>, kvorum: &Measured) -> Vec<String> {
+    let mut missed = Vec::new();
     if let Some(etcd) = etcd {
         for (what, ours, theirs) in [
             ("save", &kvorum.save_seconds, &etcd.save_seconds),
@@ -146,17 +145,17 @@ fn broken(etcd: Option<&Measured>, kvorum: &Measured) -> Vec<String> {
             let (ours, theirs) = (median(ours), median(theirs));
             let no_slower = ours <= theirs;
             if !no_slower {
-                broken.push(format!("snapshot {what} took {ours:.2} s, etcd's {theirs:.2} s"));
+                missed.push(format!("snapshot {what} took {ours:.2} s, etcd's {theirs:.2} s"));
             }
         }
     }
     let extra = most(&kvorum.server_extra_mib);
-    let bounded = extra < PROMISED_MIB;
+    let bounded = extra < TARGET_MIB;
     if !bounded {
         let extra = number(extra);
-        broken.push(format!("saving took {extra} MiB, not less than {PROMISED_MIB}"));
+        missed.push(format!("saving took {extra} MiB, not less than {TARGET_MIB}"));
     }
-    broken
+    missed
 }
 
 impl Side {
@@ -166,7 +165,7 @@ impl Side {
         let keys = (size / (KEY_BYTES + VALUE_BYTES)).max(1);
         eprintln!("{}: loading {keys} values of {VALUE_BYTES} bytes", program.display());
         let state = Load::state(server.endpoint(), CLIENTS, keys, VALUE_BYTES);
-        workload::run_within(PATIENCE, &state, &[]).await?.without_errors()?;
+        workload::run_within(TIMEOUT, &state, &[]).await?.without_errors()?;
         Ok(Side { program: program.to_owned(), server, measured: Measured::default() })
     }
 
@@ -181,8 +180,8 @@ impl Side {
         let arguments = arguments.map(OsStr::new).into_iter().chain([file.as_os_str()]);
         rustix::fs::sync();
         let pid = self.server.pid();
-        let before = usage::resident_bytes(pid).ok_or("the server is gone")? as f64 / MIB;
-        let memory = usage::Watch::start(pid);
+        let before = usage::resident_bytes(pid).ok_or("the server has ended")? as f64 / MIB;
+        let memory = usage::PeakMemory::start(pid);
         let ran = command(etcdctl, arguments).await?;
         let most = memory.most_bytes() as f64 / MIB;
         let measured = &mut self.measured;
@@ -215,7 +214,7 @@ impl Side {
     }
 }
 
-/// Runs a command to its end, which must be a good one.
+/// Runs a command, which must succeed.
 async fn command<'a>(
     program: &Path,
     arguments: impl Iterator<Item = &'a OsStr>,
@@ -229,9 +228,9 @@ async fn command<'a>(
         .kill_on_drop(true)
         .spawn()
         .map_err(|error| format!("{} does not start: {error}", program.display()))?;
-    let pid = child.id().ok_or("a command that has ended before it began")?;
+    let pid = child.id().ok_or("the command has no process ID")?;
     let mut most = 0;
-    let ended = tokio::time::timeout(PATIENCE, child.wait_with_output());
+    let ended = tokio::time::timeout(TIMEOUT, child.wait_with_output());
     tokio::pin!(ended);
     let output = loop {
         tokio::select! {
@@ -243,7 +242,7 @@ async fn command<'a>(
     };
     let seconds = begun.elapsed().as_secs_f64();
     let program = program.display();
-    let output = output.map_err(|_| format!("{program} has not ended after {PATIENCE:?}"))??;
+    let output = output.map_err(|_| format!("{program} has not ended after {TIMEOUT:?}"))??;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
         return Err(format!("{program} ended with {}:\n{said}", output.status).into());
@@ -265,11 +264,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_slower_or_takes_memory_is_a_broken_promise() {
+    fn what_is_slower_or_takes_memory_misses_a_target() {
         let etcd = measured(2.0, 3.0, [500.0, 500.0]);
-        assert_eq!(broken(Some(&etcd), &measured(2.0, 3.0, [63.9, 1.0])).len(), 0);
-        assert_eq!(broken(Some(&etcd), &measured(2.1, 3.1, [1.0, 64.0])).len(), 3);
-        assert_eq!(broken(None, &measured(2.1, 3.1, [1.0, 63.9])).len(), 0);
-        assert_eq!(broken(Some(&etcd), &Measured::default()).len(), 3);
+        assert_eq!(missed(Some(&etcd), &measured(2.0, 3.0, [63.9, 1.0])).len(), 0);
+        assert_eq!(missed(Some(&etcd), &measured(2.1, 3.1, [1.0, 64.0])).len(), 3);
+        assert_eq!(missed(None, &measured(2.1, 3.1, [1.0, 63.9])).len(), 0);
+        assert_eq!(missed(Some(&etcd), &Measured::default()).len(), 3);
     }
 }

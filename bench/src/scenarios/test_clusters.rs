@@ -1,14 +1,14 @@
-//! How long tests wait for their clusters, by what they start them with.
+//! The time that tests wait for a cluster, for each way to start one.
 //!
 //! ```text
 //! start … a put succeeds through every member | kill the leader … a put succeeds in a new term
 //! |<---------------- ready ----------------->| |<------------- new leader ------------------>|
 //! ```
 //!
-//! All harnesses start a cluster in turns, so that a busy moment of the machine is not that of one of
-//! them. Each uses its own defaults: this includes the election timeout, where the data is, and whether
-//! writes are synced. A harness that replaces etcd in tests is compared with all ways to start etcd.
-//! The program `kvorum` with its default settings is compared with the program `etcd`.
+//! The harnesses start their clusters in turns, so that other load on the machine affects all of
+//! them. Each uses its own defaults: this includes the election timeout, where the data is, and
+//! whether writes are synced. A harness that replaces etcd in tests is compared with all ways to
+//! start etcd. The program `kvorum` with its default settings is compared with the program `etcd`.
 
 use std::time::{Duration, Instant};
 
@@ -30,7 +30,7 @@ const SIZES: [usize; 2] = [3, 1];
 /// The leader is killed at a random time of this length after the start, two heartbeats of etcd.
 const PHASE_MS: u64 = 200;
 
-/// What a harness is compared with.
+/// The kind of a harness, which decides what it is compared with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Side {
     /// etcd, and its program with default settings.
@@ -41,8 +41,8 @@ enum Side {
     KvorumProgram,
 }
 
-/// The harnesses with the names in the table, and what each measured.
-struct Contestant {
+/// A harness, its name in the table, and its results.
+struct Candidate {
     name: &'static str,
     side: Side,
     harness: Harness,
@@ -56,7 +56,7 @@ struct Round {
     ready: Duration,
     cpu: Duration,
     resident_bytes: u64,
-    /// A single member has no other that could lead.
+    /// `None` for a single member.
     new_leader: Option<Duration>,
 }
 
@@ -67,13 +67,13 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let only = args.text("only", "");
     let mut random = options::seed(&mut args)?;
     args.finish()?;
-    let mut contestants = contestants(&options)?;
-    contestants.retain(|contestant| contestant.name.contains(&only));
+    let mut candidates = candidates(&options)?;
+    candidates.retain(|candidate| candidate.name.contains(&only));
     for round in 0..count {
         for (size, members) in SIZES.into_iter().enumerate() {
-            for turn in 0..contestants.len() {
-                let index = (round + turn) % contestants.len();
-                let Contestant { name, harness, rounds, .. } = &mut contestants[index];
+            for turn in 0..candidates.len() {
+                let index = (round + turn) % candidates.len();
+                let Candidate { name, harness, rounds, .. } = &mut candidates[index];
                 let phase = Duration::from_millis(split_mix_64(&mut random) % PHASE_MS);
                 let measured = measure(harness, members, phase).await;
                 let measured = measured.map_err(|error| format!("{name}: {error}"))?;
@@ -91,23 +91,23 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     println!(
         "Test clusters: {}; {count} rounds. In ms: from the start until a put succeeds through every \
          member, and from the kill of the leader until a put succeeds.\n",
-        report::contestants(&options.programs)
+        report::programs_and_machine(&options.programs)
     );
     println!(
         "| members | started by | ready: median | p90 | new leader: median | p90 | CPU ms | \
          memory MiB |\n|---|---|---|---|---|---|---|---|"
     );
     for (size, members) in SIZES.into_iter().enumerate() {
-        for contestant in &contestants {
-            println!("{}", row(members, contestant.name, &contestant.rounds[size]));
+        for candidate in &candidates {
+            println!("{}", row(members, candidate.name, &candidate.rounds[size]));
         }
     }
-    let broken: Vec<String> =
-        SIZES.iter().enumerate().flat_map(|(size, _)| broken(size, &contestants)).collect();
-    report::verdict(options.assert, &broken)
+    let missed: Vec<String> =
+        SIZES.iter().enumerate().flat_map(|(size, _)| missed(size, &candidates)).collect();
+    report::verdict(options.assert, &missed)
 }
 
-fn contestants(options: &Options) -> Result<Vec<Contestant>, Failure> {
+fn candidates(options: &Options) -> Result<Vec<Candidate>, Failure> {
     let [etcd, kvorum] = &options.programs;
     let directory = &options.directory;
     let log = |name: &str| directory.join(format!("{name}-{}.log", std::process::id()));
@@ -126,7 +126,7 @@ fn contestants(options: &Options) -> Result<Vec<Contestant>, Failure> {
     ];
     let all = all.into_iter().map(|(name, side, harness)| {
         let rounds = [const { Vec::new() }; SIZES.len()];
-        Contestant { name, side, harness, rounds }
+        Candidate { name, side, harness, rounds }
     });
     Ok(all.collect())
 }
@@ -207,7 +207,7 @@ fn row(members: usize, name: &str, rounds: &[Round]) -> String {
         [] => "– | –".to_owned(),
         _ => format!("{} | {}", number(median(values)), number(percentile(values, 90.0))),
     };
-    // The kernel counts hundredths of a second: a median would be one of few values.
+    // The kernel counts hundredths of a second, so the mean is more precise than the median.
     let cpu = milliseconds(rounds.iter().map(|round| round.cpu));
     let cpu = cpu.iter().sum::<f64>() / cpu.len() as f64;
     let memory: Vec<f64> = rounds.iter().map(|round| round.resident_bytes as f64 / MIB).collect();
@@ -221,23 +221,23 @@ fn row(members: usize, name: &str, rounds: &[Round]) -> String {
 }
 
 /// Where kvorum is not faster than etcd.
-fn broken(size: usize, contestants: &[Contestant]) -> Vec<String> {
-    let mut broken = Vec::new();
+fn missed(size: usize, candidates: &[Candidate]) -> Vec<String> {
+    let mut missed = Vec::new();
     let members = SIZES[size];
-    for kvorum in contestants {
-        let is_rival = |etcd: &&Contestant| match kvorum.side {
+    for kvorum in candidates {
+        let is_baseline = |etcd: &&Candidate| match kvorum.side {
             Side::Kvorum => matches!(etcd.side, Side::Etcd | Side::EtcdProgram),
             Side::KvorumProgram => etcd.side == Side::EtcdProgram,
             Side::Etcd | Side::EtcdProgram => false,
         };
-        for etcd in contestants.iter().filter(is_rival) {
+        for etcd in candidates.iter().filter(is_baseline) {
             let mut compare = |what: &str, measured: fn(&[Round]) -> Vec<f64>| {
                 let [ours, theirs] =
                     [kvorum, etcd].map(|side| median(&measured(&side.rounds[size])));
-                // Written so that what is not a number is a broken promise too.
+                // NaN also misses the target.
                 let is_faster = ours < theirs;
                 if !is_faster {
-                    broken.push(format!(
+                    missed.push(format!(
                         "{what}, {members} members: {} takes {} ms, and {} {} ms",
                         kvorum.name,
                         number(ours),
@@ -252,7 +252,7 @@ fn broken(size: usize, contestants: &[Contestant]) -> Vec<String> {
             }
         }
     }
-    broken
+    missed
 }
 
 #[cfg(test)]
@@ -261,7 +261,7 @@ mod tests {
 
     use super::*;
 
-    fn contestant(side: Side, ready_ms: u64, new_leader_ms: u64) -> Contestant {
+    fn candidate(side: Side, ready_ms: u64, new_leader_ms: u64) -> Candidate {
         let round = |new_leader| Round {
             ready: Duration::from_millis(ready_ms),
             cpu: Duration::from_millis(10),
@@ -271,18 +271,18 @@ mod tests {
         let leader = Some(Duration::from_millis(new_leader_ms));
         let harness = Harness::script(Path::new("none"), Path::new("none"));
         let rounds = [vec![round(leader)], vec![round(None)]];
-        Contestant { name: "a", side, harness, rounds }
+        Candidate { name: "a", side, harness, rounds }
     }
 
     #[test]
     fn each_way_is_compared_with_those_that_it_replaces() {
-        let slow = contestant(Side::EtcdProgram, 900, 1_500);
-        let quick = contestant(Side::Etcd, 300, 150);
+        let slow = candidate(Side::EtcdProgram, 900, 1_500);
+        let quick = candidate(Side::Etcd, 300, 150);
         let count = |side, ready, new_leader| {
-            let all = [contestant(side, ready, new_leader)];
-            let rivals = [contestant(slow.side, 900, 1_500), contestant(quick.side, 300, 150)];
-            let all: Vec<Contestant> = all.into_iter().chain(rivals).collect();
-            [0, 1].map(|size| broken(size, &all).len())
+            let all = [candidate(side, ready, new_leader)];
+            let baselines = [candidate(slow.side, 900, 1_500), candidate(quick.side, 300, 150)];
+            let all: Vec<Candidate> = all.into_iter().chain(baselines).collect();
+            [0, 1].map(|size| missed(size, &all).len())
         };
         assert_eq!(count(Side::Kvorum, 30, 60), [0, 0]);
         assert_eq!(count(Side::Kvorum, 30, 160), [1, 0]);
@@ -293,8 +293,8 @@ mod tests {
 
     #[test]
     fn a_single_member_has_no_new_leader() {
-        let contestant = contestant(Side::Kvorum, 30, 60);
-        let row = |size: usize| row(SIZES[size], "a", &contestant.rounds[size]);
+        let candidate = candidate(Side::Kvorum, 30, 60);
+        let row = |size: usize| row(SIZES[size], "a", &candidate.rounds[size]);
         assert_eq!(row(0), "| 3 | a | 30.0 | 30.0 | 60.0 | 60.0 | 10.0 | 3.0 |");
         assert_eq!(row(1), "| 1 | a | 30.0 | 30.0 | – | – | 10.0 | 3.0 |");
     }

@@ -1,14 +1,12 @@
-//! Three members of etcd and three of kvorum in turns.
+//! The throughput of clusters with three members.
 //!
-//! As [`compare`](crate::scenarios::compare) does with single members: every round starts a
-//! cluster of each with empty directories and default flags, who goes first changes
-//! with the round, and the table has medians. Connections go to all members in turns,
-//! as those of etcd's own benchmark tool do when it is given all endpoints, the leader's
-//! coming last: so a single client writes through a follower. Processor time and memory
-//! are sums over the three members.
+//! Every round starts a new cluster of each program with default flags. The order changes with each
+//! round, and the table has medians. Connections are spread over all members, as etcd's benchmark
+//! tool does. The leader is the last, so a single client writes through a follower. Processor time
+//! and memory are sums over the three members.
 //!
-//! A run during which leadership moved is measured again: it would tell about an
-//! election. What is promised ([`broken`]) is throughput of writes and processor time.
+//! A run during which leadership moved is repeated, because it would measure an election. The
+//! targets ([`missed`]) are the rate of writes and the processor time.
 
 use std::path::Path;
 use std::time::Duration;
@@ -33,10 +31,10 @@ pub const MEMORY_FIXED: &str = "memory of three, after 50,000 puts";
 const FIXED_PUTS: usize = 50_000;
 /// How often a run is repeated because leadership moved, before that is an error.
 const ATTEMPTS: usize = 3;
-/// How long a cluster is left alone before its idle memory is looked at.
+/// Idle time before the memory of an idle cluster is measured.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// Who is connected to.
+/// The members that clients connect to.
 #[derive(Clone, Copy, PartialEq)]
 enum To {
     All,
@@ -73,14 +71,14 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         }
     }
     println!("Clusters of three: {}", report::header(&options.programs, (rounds, seconds)));
-    let mut broken_promises = Vec::new();
+    let mut all_missed = Vec::new();
     print!("{}", tables::render(&sides));
     for (name, kind, ..) in RUNS {
         let [etcd, kvorum] =
             sides.each_ref().map(|rounds| Summary::of(figures::runs(rounds, name)));
-        broken_promises.extend(broken(name, kind, &etcd, &kvorum));
+        all_missed.extend(missed(name, kind, &etcd, &kvorum));
     }
-    report::verdict(options.assert, &broken_promises)
+    report::verdict(options.assert, &all_missed)
 }
 
 /// A round as a group of `compare`. The faster cluster holds more versions after runs of the same
@@ -101,22 +99,22 @@ pub async fn with_fixed_puts(
     figures.memory(MEMORY_FIXED, &pids)
 }
 
-/// What kvorum promised and did not keep.
-fn broken(name: &str, kind: Kind, etcd: &Summary, kvorum: &Summary) -> Vec<String> {
-    let mut broken = Vec::new();
-    // Written so that a rate that is not a number is a broken promise too.
+/// The targets that kvorum missed.
+fn missed(name: &str, kind: Kind, etcd: &Summary, kvorum: &Summary) -> Vec<String> {
+    let mut missed = Vec::new();
+    // NaN also misses the target.
     let as_fast = kvorum.rate >= etcd.rate;
     if kind == Kind::Put && !as_fast {
         let ratio = kvorum.rate / etcd.rate;
-        broken.push(format!("{name}: {ratio:.2} of etcd's throughput, not 1.00 or more"));
+        missed.push(format!("{name}: {ratio:.2} of etcd's throughput, not 1.00 or more"));
     }
     let as_cheap = kvorum.cpu_us <= etcd.cpu_us;
     if !as_cheap {
         let costs = [kvorum, etcd].map(|summary| number(summary.cpu_us));
-        broken
+        missed
             .push(format!("{name}: {} us of processor per operation, etcd {}", costs[0], costs[1]));
     }
-    broken
+    missed
 }
 
 async fn measure(
@@ -206,9 +204,9 @@ mod tests {
     }
 
     #[test]
-    fn slower_or_dearer_is_a_broken_promise() {
+    fn a_lower_rate_or_more_cpu_misses_a_target() {
         let etcd = summary(100.0, 10.0);
-        let count = |kind, rate, cpu_us| broken("x", kind, &etcd, &summary(rate, cpu_us)).len();
+        let count = |kind, rate, cpu_us| missed("x", kind, &etcd, &summary(rate, cpu_us)).len();
         assert_eq!(count(Kind::Put, 100.0, 10.0), 0);
         assert_eq!(count(Kind::Put, 99.0, 11.0), 2);
         assert_eq!(count(Kind::Put, f64::NAN, f64::NAN), 2);

@@ -1,15 +1,13 @@
-//! Keys that come and go: what a store takes on its disk when its content changes all
-//! the time and hardly grows.
+//! Disk and memory use of a store whose content changes constantly and does not grow.
 //!
 //! ```text
-//! load --keys ─▶ ( put the next key, delete the oldest ) … ─▶ settled
-//!                 └─ every --compact-every writes: compact to the newest revision
+//! load keys ─▶ ( put the next key, delete the oldest ) … ─▶ settled
+//!               └─ every 100,000 writes: compact to the newest revision
 //! ```
 //!
-//! With `--random` each write puts one of the keys there are. Compactions go on beside the
-//! writes. Looked at all the time are the disk, the raft log apart, and the server's
-//! memory. Nobody asks for a defragmentation. *Live* is what the clients put and did not
-//! delete: keys and values, no overhead.
+//! Compactions run beside the writes, and there is no defragmentation. Disk use without the raft
+//! log, and memory, are sampled all the time. *Live* data is the keys and values that were put and
+//! not deleted, without overhead.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -34,23 +32,22 @@ const LIVE_BYTES: f64 = (KEYS * (KEY_BYTES + VALUE_BYTES)) as f64;
 const CLIENTS: usize = 100;
 /// Writes between two compactions.
 const COMPACT_EVERY: u64 = 100_000;
-/// How often disk and memory are looked at.
+/// Time between two samples of disk and memory.
 const SAMPLE: Duration = Duration::from_millis(50);
-/// How long a server may take for what follows its last write: a checkpoint, and one
-/// rewrite.
+/// Time after the last write, for a checkpoint and one rewrite.
 const SETTLING: Duration = Duration::from_secs(15);
 /// How long the writes between two compactions may take.
-const SLICE_PATIENCE: Duration = Duration::from_secs(600);
-/// Parts of the run for which memory is told.
+const SLICE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Parts of the run for which memory is reported.
 const QUARTERS: usize = 4;
-/// How often live data kvorum may take on its disk, at any time.
-const PROMISED_TIMES_LIVE: f64 = 4.0;
+/// kvorum's disk use must always be below this multiple of the live data.
+const TARGET_TIMES_LIVE: f64 = 4.0;
 /// How much more memory kvorum may take in the last quarter than in the second, at most.
-const PROMISED_GROWTH: f64 = 1.15;
+const TARGET_GROWTH: f64 = 1.15;
 
-/// What was seen of a server at one moment.
+/// The disk and memory use of a server at one time.
 #[derive(Clone, Copy)]
-struct Sight {
+struct Sample {
     at: Instant,
     disk_bytes: u64,
     memory_bytes: u64,
@@ -76,11 +73,12 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         .each(&only, async |program| measure(program, &options.directory, writes).await)
         .await?;
     println!(
-        "{} writes, {} live keys of {KEY_BYTES} and values of {VALUE_BYTES} bytes, a compaction every {} writes: {}\n",
+        "{} writes, {} live keys of {KEY_BYTES} and values of {VALUE_BYTES} bytes, a compaction \
+         every {} writes: {}\n",
         number(writes as f64),
         number(KEYS as f64),
         number(COMPACT_EVERY as f64),
-        report::contestants(&options.programs)
+        report::programs_and_machine(&options.programs)
     );
     let table = Columns::head(&sides);
     table.row("writes per second", |side| number(side.writes_per_second));
@@ -90,36 +88,35 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         let name = format!("memory in quarter {} at most, MiB", quarter + 1);
         table.row(&name, |side| number(side.memory_mib[quarter]));
     }
-    report::verdict(options.assert, &table.side("kvorum").map_or(Vec::new(), broken))
+    report::verdict(options.assert, &table.side("kvorum").map_or(Vec::new(), missed))
 }
 
-/// What kvorum promised and did not keep.
-fn broken(kvorum: &Measured) -> Vec<String> {
-    let mut broken = Vec::new();
-    // Written so that what is not a number is a broken promise too.
-    let small = kvorum.disk_most < PROMISED_TIMES_LIVE;
+/// The targets that kvorum missed.
+fn missed(kvorum: &Measured) -> Vec<String> {
+    let mut missed = Vec::new();
+    // NaN also misses the target.
+    let small = kvorum.disk_most < TARGET_TIMES_LIVE;
     if !small {
         let times = number(kvorum.disk_most);
-        broken
-            .push(format!("{times} times live data on disk, not less than {PROMISED_TIMES_LIVE}"));
+        missed.push(format!("{times} times live data on disk, not less than {TARGET_TIMES_LIVE}"));
     }
     let [_, second, .., last] = kvorum.memory_mib;
-    let flat = last <= second * PROMISED_GROWTH;
+    let flat = last <= second * TARGET_GROWTH;
     if !flat {
         let [second, last] = [second, last].map(number);
-        broken.push(format!("memory grew from {second} MiB to {last} MiB"));
+        missed.push(format!("memory grew from {second} MiB to {last} MiB"));
     }
-    broken
+    missed
 }
 
 async fn measure(program: &Path, parent: &Path, writes: u64) -> Result<Measured, Failure> {
     let server = Rc::new(Server::start(program, parent).await?);
     let endpoint = server.endpoint().to_owned();
     let state = Load::state(&endpoint, CLIENTS, KEYS, VALUE_BYTES);
-    workload::run_within(SLICE_PATIENCE, &state, &[]).await?;
-    let sights = Rc::new(RefCell::new(Vec::new()));
+    workload::run_within(SLICE_TIMEOUT, &state, &[]).await?;
+    let samples = Rc::new(RefCell::new(Vec::new()));
     let mut watching = JoinSet::new();
-    watching.spawn_local(watch(Rc::clone(&server), Rc::clone(&sights)));
+    watching.spawn_local(watch(Rc::clone(&server), Rc::clone(&samples)));
     let mut compactions: JoinSet<Result<(), String>> = JoinSet::new();
     let begun = Instant::now();
     let mut written = 0;
@@ -131,7 +128,7 @@ async fn measure(program: &Path, parent: &Path, writes: u64) -> Result<Measured,
             first: written,
             ..state.clone()
         };
-        workload::run_within(SLICE_PATIENCE, &load, &[]).await?.without_errors()?;
+        workload::run_within(SLICE_TIMEOUT, &load, &[]).await?.without_errors()?;
         written += slice;
         let endpoint = endpoint.clone();
         compactions.spawn_local(async move {
@@ -148,14 +145,14 @@ async fn measure(program: &Path, parent: &Path, writes: u64) -> Result<Measured,
     tokio::time::sleep(SETTLING).await;
     drop(watching);
     let disk_end = server.place().disk_bytes() as f64 / LIVE_BYTES;
-    let sights = sights.borrow();
-    let disk_most = sights.iter().map(|sight: &Sight| sight.disk_bytes).max().unwrap_or(0);
+    let samples = samples.borrow();
+    let disk_most = samples.iter().map(|sample: &Sample| sample.disk_bytes).max().unwrap_or(0);
     let took = ended - begun;
     let memory_mib = std::array::from_fn(|quarter| {
         let end = |quarters: usize| begun + took * quarters as u32 / QUARTERS as u32;
         let (from, to) = (end(quarter), end(quarter + 1));
-        let there = sights.iter().filter(|sight| from <= sight.at && sight.at < to);
-        let most = there.map(|sight| sight.memory_bytes).max().unwrap_or(0);
+        let there = samples.iter().filter(|sample| from <= sample.at && sample.at < to);
+        let most = there.map(|sample| sample.memory_bytes).max().unwrap_or(0);
         most as f64 / MIB
     });
     Ok(Measured {
@@ -166,11 +163,11 @@ async fn measure(program: &Path, parent: &Path, writes: u64) -> Result<Measured,
     })
 }
 
-async fn watch(server: Rc<Server>, sights: Rc<RefCell<Vec<Sight>>>) {
+async fn watch(server: Rc<Server>, samples: Rc<RefCell<Vec<Sample>>>) {
     loop {
         let disk_bytes = server.place().disk_bytes();
         let memory_bytes = usage::resident_bytes(server.pid()).unwrap_or(0);
-        sights.borrow_mut().push(Sight { at: Instant::now(), disk_bytes, memory_bytes });
+        samples.borrow_mut().push(Sample { at: Instant::now(), disk_bytes, memory_bytes });
         tokio::time::sleep(SAMPLE).await;
     }
 }
@@ -184,9 +181,9 @@ mod tests {
     }
 
     #[test]
-    fn a_large_disk_or_growing_memory_is_a_broken_promise() {
-        assert_eq!(broken(&measured(3.9, [50.0, 100.0, 100.0, 110.0])).len(), 0);
-        assert_eq!(broken(&measured(4.0, [50.0, 100.0, 100.0, 130.0])).len(), 2);
-        assert_eq!(broken(&measured(f64::NAN, [1.0; QUARTERS])).len(), 1);
+    fn a_large_disk_or_growing_memory_misses_a_target() {
+        assert_eq!(missed(&measured(3.9, [50.0, 100.0, 100.0, 110.0])).len(), 0);
+        assert_eq!(missed(&measured(4.0, [50.0, 100.0, 100.0, 130.0])).len(), 2);
+        assert_eq!(missed(&measured(f64::NAN, [1.0; QUARTERS])).len(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! A memory limit for a server: a cgroup below that of this process, until it goes out of scope.
+//! A memory limit for a server: a temporary cgroup below that of this process.
 //!
 //! The limit includes the page cache. With cgroup v2, a group that limits its children cannot have
 //! processes. So this process moves to a second child meanwhile, which helps only if it was alone.
@@ -16,7 +16,7 @@ enum Version {
     Two,
 }
 
-/// A cgroup. Its processes must have ended before it goes out of scope.
+/// A cgroup. Its processes must have ended before it is dropped.
 pub struct Cgroup {
     parent: PathBuf,
     directory: PathBuf,

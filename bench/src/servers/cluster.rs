@@ -1,14 +1,12 @@
-//! Clusters of three members on this machine: started, looked at, killed, restarted.
+//! Starts, observes, kills and restarts a cluster of up to three members on this machine.
 //!
 //! ```text
 //! Cluster::start ──▶ kill(n) / stop(n) ──▶ restart(n) ──▶ settled() ──▶ … ──▶ drop
 //! ```
 //!
-//! Members run with the defaults of their program: only names, addresses, directories
-//! and the log level are given, and what a measurement is about. What is waited for is a
-//! condition that the members themselves tell ([`Cluster::settled`]), never a time, and
-//! never without an end. A cluster that goes out of scope is killed, and its directory
-//! removed; that of a member that failed is in the error, as the end of its log.
+//! Members connect directly to each other. They run with the defaults of their program, except for
+//! the flags that a scenario measures. Each wait is for a condition and has a time limit. The error
+//! about a failed member includes the end of its log.
 
 use std::path::Path;
 use std::process::Command;
@@ -27,11 +25,11 @@ use crate::servers::process::{Process, log_tail};
 
 /// Members of a cluster.
 pub const MEMBERS: usize = 3;
-/// How long a cluster may take to be as it is waited for.
+/// Time limit for a cluster to reach an expected state.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a member may take to end after SIGTERM.
-const STOP_PATIENCE: Duration = Duration::from_secs(60);
-/// How often a condition is looked at.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time between two checks of a condition.
 const POLL: Duration = Duration::from_millis(20);
 
 /// Members that are killed when this is dropped.
@@ -56,7 +54,7 @@ impl Cluster {
         Cluster::start_in(&[], program, parent, flags).await
     }
 
-    /// The same, with variables of the environment that are set besides those of this process.
+    /// As [`Cluster::start`], with additional environment variables.
     pub async fn start_in(
         environment: &[(&'static str, String)],
         program: &Path,
@@ -68,7 +66,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The same with so many members, at most [`MEMBERS`], and without waiting.
+    /// Starts `members` members, at most [`MEMBERS`], and does not wait.
     pub fn launch(
         members: usize,
         environment: &[(&'static str, String)],
@@ -115,7 +113,7 @@ impl Cluster {
         self.members[index].process.as_ref().map(Process::pid)
     }
 
-    /// Kills member `index` as a power cut would, and does not wait for it.
+    /// Sends SIGKILL to member `index`, and does not wait for it.
     pub fn kill(&mut self, index: usize) -> Result<(), Failure> {
         let member = &mut self.members[index];
         member.killed.insert(member.process.take().ok_or("the member does not run")?).kill()
@@ -124,7 +122,7 @@ impl Cluster {
     /// Sends SIGTERM to member `index`, and waits until it has ended.
     pub async fn stop(&mut self, index: usize) -> Result<(), Failure> {
         let mut process = self.members[index].process.take().ok_or("the member does not run")?;
-        process.end(Signal::TERM, POLL, STOP_PATIENCE).await
+        process.end(Signal::TERM, POLL, STOP_TIMEOUT).await
     }
 
     /// Starts member `index`, which must not be running.
@@ -135,8 +133,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until every member that runs serves: all know the same leader, complain of
-    /// nothing, and answer a linearizable read. The leader's number.
+    /// Waits until all running members know the same leader, report no error, and answer a
+    /// linearizable read. Returns the index of the leader.
     pub async fn settled(&mut self) -> Result<usize, Failure> {
         self.wait("all members serve", async |cluster| {
             let leader = cluster.leader().await?;
@@ -144,7 +142,7 @@ impl Cluster {
                 let get = RangeRequest { key: Bytes::from_static(b"any"), ..Default::default() };
                 let method = "etcdserverpb.KV/Range";
                 let _: RangeResponse =
-                    calls::call(member.place.endpoint(), method, &get, calls::ANSWER_PATIENCE)
+                    calls::call(member.place.endpoint(), method, &get, calls::RESPONSE_TIMEOUT)
                         .await?;
             }
             Ok(leader)
@@ -152,7 +150,7 @@ impl Cluster {
         .await
     }
 
-    /// The number of the member that all members that run call leader.
+    /// The index of the leader, if all running members agree on it.
     pub async fn leader(&self) -> Result<usize, Failure> {
         let mut found = None;
         for (index, member) in self.members.iter().enumerate() {
@@ -160,8 +158,8 @@ impl Cluster {
                 continue;
             }
             let status = self.status(index).await?;
-            if let Some(complaint) = status.errors.first() {
-                return Err(format!("member {index} says {complaint:?}").into());
+            if let Some(error) = status.errors.first() {
+                return Err(format!("member {index} reports {error:?}").into());
             }
             let id = status.header.map_or(0, |header| header.member_id);
             let view = (status.leader, status.raft_term);
@@ -179,7 +177,7 @@ impl Cluster {
         found.and_then(|(_, leader)| leader).ok_or_else(|| "no leader runs".into())
     }
 
-    /// How member `index` says it is.
+    /// The status of member `index`.
     pub async fn status(&self, index: usize) -> Result<StatusResponse, Failure> {
         calls::status(self.place(index).endpoint()).await
     }
@@ -188,11 +186,11 @@ impl Cluster {
     pub async fn hash(&self, index: usize, revision: i64) -> Result<HashKvResponse, Failure> {
         let method = "etcdserverpb.Maintenance/HashKV";
         let request = HashKvRequest { revision };
-        calls::call(self.place(index).endpoint(), method, &request, calls::WORK_PATIENCE).await
+        calls::call(self.place(index).endpoint(), method, &request, calls::WORK_TIMEOUT).await
     }
 
-    /// Asks `condition` again and again until it has an answer. Gives up when a member
-    /// ends by itself, or after [`WAIT_TIMEOUT`], with what the condition said last.
+    /// Repeats `condition` until it succeeds. Fails if a member ends by itself, or after
+    /// [`WAIT_TIMEOUT`].
     pub async fn wait<T>(
         &mut self,
         what: &str,
@@ -212,8 +210,8 @@ impl Cluster {
             if begun.elapsed() > WAIT_TIMEOUT {
                 let logs: Vec<String> =
                     self.members.iter().map(|member| log_tail(&member.place.log())).collect();
-                let (patience, logs) = (WAIT_TIMEOUT.as_secs(), logs.join("\n"));
-                return Err(format!("not within {patience} s: {what}: {error}\n{logs}").into());
+                let (timeout, logs) = (WAIT_TIMEOUT.as_secs(), logs.join("\n"));
+                return Err(format!("not within {timeout} s: {what}: {error}\n{logs}").into());
             }
             tokio::time::sleep(POLL).await;
         }

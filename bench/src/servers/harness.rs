@@ -1,12 +1,13 @@
-//! What tests start their clusters with: a harness starts a cluster, kills its leader, and ends it.
+//! The ways in which tests start a cluster, kill its leader, and end it.
 //!
 //! ```text
 //! Harness::start ──▶ endpoints ──▶ kill_leader ──▶ end ──▶ start …
 //! ```
 //!
-//! There are three kinds. One starts the server's program for every member, as a script does. One is the
-//! command `kvorum test-cluster`. The third is a program that starts clusters in its own process, and is
-//! told to by lines on its standard input ([`in_process`](crate::servers::in_process) lists them).
+//! There are three kinds of harness. One starts the server's program for every member, as a script
+//! does. One is the command `kvorum test-cluster`. The third is a program that starts clusters in
+//! its own process, and reads commands from its standard input
+//! ([`in_process`](crate::servers::in_process) lists them).
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -34,7 +35,7 @@ pub struct CommandCluster {
     process: Lines,
     /// `host:port` of its HTTP API.
     control: String,
-    /// The connection of a request whose answer nobody has waited for.
+    /// The connection of a request whose response has not been read.
     asked: Option<TcpStream>,
 }
 
@@ -58,8 +59,8 @@ impl Harness {
         Ok(Harness::Program(Lines::start(program, arguments, log)?))
     }
 
-    /// Starts a cluster with so many members, and waits as long as the harness itself does. Returns
-    /// the client URLs.
+    /// Starts a cluster of `members`, and waits as long as the harness itself does. Returns the
+    /// client URLs.
     pub async fn start(&mut self, members: usize) -> Result<Vec<String>, Failure> {
         match self {
             Harness::Script { program, directory, cluster } => {

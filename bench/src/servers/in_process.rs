@@ -14,7 +14,7 @@
 //! ```text
 //! start-in DIR        ready …      three members that sync their writes to this directory
 //! leader              leader 2
-//! delay-disk 2 250    delayed      each sync of this member takes so many milliseconds longer
+//! delay-disk 2 250    delayed      each sync of this member takes 250 ms longer
 //! ```
 
 use std::time::Duration;
@@ -31,13 +31,13 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     // The members run on this thread, so another one waits for the next line.
     let next_line = || tokio::task::spawn_blocking(|| std::io::stdin().lines().next());
     while let Some(line) = next_line().await? {
-        let answer = obey(&line?, &mut running).await;
+        let answer = execute(&line?, &mut running).await;
         println!("{}", answer.unwrap_or_else(|error| format!("failed {error}")));
     }
     Ok(())
 }
 
-async fn obey(line: &str, running: &mut Option<Cluster>) -> Result<String, Failure> {
+async fn execute(line: &str, running: &mut Option<Cluster>) -> Result<String, Failure> {
     let words: Vec<&str> = line.split_whitespace().collect();
     match (&words[..], running.as_ref()) {
         (["start", members], None) => {
@@ -81,12 +81,12 @@ mod tests {
     async fn clusters_follow_one_another() {
         let mut running = None;
         for _ in 0..2 {
-            let ready = obey("start 3", &mut running).await.expect("a cluster");
+            let ready = execute("start 3", &mut running).await.expect("a cluster");
             assert_eq!(ready.matches(" http://127.0.0.1:").count(), 3, "{ready}");
-            assert!(obey("start 3", &mut running).await.is_err(), "one at a time");
-            assert_eq!(obey("kill-leader", &mut running).await.expect("a leader"), "killed");
-            assert_eq!(obey("end", &mut running).await.expect("an end"), "ended");
-            assert!(obey("end", &mut running).await.is_err());
+            assert!(execute("start 3", &mut running).await.is_err(), "one at a time");
+            assert_eq!(execute("kill-leader", &mut running).await.expect("a leader"), "killed");
+            assert_eq!(execute("end", &mut running).await.expect("an end"), "ended");
+            assert!(execute("end", &mut running).await.is_err());
         }
     }
 }

@@ -139,11 +139,11 @@ fn sum_below(directory: &Path, skip: Option<&str>, size: fn(&Metadata) -> u64) -
         .sum()
 }
 
-/// Ports nobody listens on.
+/// Distinct ports that are not in use.
 pub fn free_ports<const N: usize>() -> Result<[u16; N], Failure> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
     let mut random = u64::from(now.subsec_nanos()) ^ u64::from(std::process::id()) << 32;
-    // All are held until there are enough, so that none comes twice.
+    // Each port stays bound until the end, so that none is chosen twice.
     let mut held = Vec::new();
     for _ in PORTS {
         if held.len() == N {
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn free_ports_are_different_and_not_the_kernels_to_give() {
+    fn free_ports_are_distinct_and_below_the_ephemeral_ports() {
         let ports: [u16; 6] = free_ports().expect("ports");
         for (index, port) in ports.iter().enumerate() {
             assert!(PORTS.contains(port));

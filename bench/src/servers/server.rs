@@ -11,10 +11,10 @@ use crate::servers::place::Place;
 use crate::servers::process::Process;
 
 /// How long a server may take to end, or to start with whatever it has to load.
-const START_PATIENCE: Duration = Duration::from_secs(300);
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// How often a starting server is tried.
 const START_POLL: Duration = Duration::from_millis(2);
-/// More than any state here.
+/// More than any scenario stores.
 const QUOTA_BYTES: &str = "68719476736";
 
 /// A server that is killed when it is dropped.
@@ -49,7 +49,7 @@ impl Server {
     /// Ends the process with this signal, starts it with the same data, and waits until its first put
     /// succeeds.
     pub async fn restart(&mut self, signal: Signal) -> Result<(), Failure> {
-        self.process.end(signal, START_POLL, START_PATIENCE).await?;
+        self.process.end(signal, START_POLL, START_TIMEOUT).await?;
         let begun = Instant::now();
         self.process = spawn(&self.place, &self.program)?;
         self.wait(begun, calls::first_put).await
@@ -63,7 +63,7 @@ impl Server {
     ) -> Result<(), Failure> {
         while let Err(error) = first(self.place.endpoint()).await {
             self.process.check()?;
-            if begun.elapsed() > START_PATIENCE {
+            if begun.elapsed() > START_TIMEOUT {
                 return Err(format!("the server does not answer: {error}").into());
             }
             tokio::time::sleep(START_POLL).await;

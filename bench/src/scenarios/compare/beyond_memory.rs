@@ -1,4 +1,4 @@
-//! More values than the server may have memory.
+//! A state that is larger than the server's memory limit.
 //!
 //! ```text
 //! put and get a few hot keys ─▶ load the rest ─▶ get any keys ─▶ get the hot keys ─▶ put any keys
@@ -45,7 +45,7 @@ impl Sizes {
     }
 
     /// For the head of a table.
-    pub fn told(&self) -> String {
+    pub fn description(&self) -> String {
         let Sizes { size_mib, limit_mib } = self;
         format!(
             "{size_mib} MiB in values of {VALUE_BYTES} bytes, with a memory limit of {limit_mib} MiB."

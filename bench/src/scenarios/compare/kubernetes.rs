@@ -36,7 +36,7 @@ use crate::servers::cluster::WAIT_TIMEOUT;
 pub const REQUESTS: &str = "synthetic API server requests, 100 clients";
 pub const MEMORY: &str = "memory, 5,000 nodes and 150,000 pods";
 
-/// Objects at the begin, in the order of [`Resource::ALL`].
+/// Objects at the start, in the order of [`Resource::ALL`].
 const COUNTS: [usize; 4] = [5_000, 5_000, 150_000, 50_000];
 const CLIENTS: usize = 100;
 /// Operations of each client, for each of `--seconds`.
@@ -265,7 +265,7 @@ impl Replay {
     ) -> Result<i64, Failure> {
         let mut txn = requests::if_unchanged(&key, mod_revision, change);
         if mod_revision == 0 {
-            // A create does not ask for the object that is in its way.
+            // A create does not read the existing object.
             txn.failure.clear();
         }
         let mut connection = self.connections[resource as usize].clone();

@@ -1,10 +1,9 @@
-//! etcd and kvorum in turns, and the table of [targets](crate::scenarios::compare::targets).
+//! Measures etcd and kvorum in turns, and prints the table of [`targets`].
 //!
-//! Measurements come in groups; each group starts a server with an empty
-//! directory, measures, and stops it. Within a round a group runs on one server
-//! and at once on the other, and who goes first changes with the round, so what slows
-//! the machine for a while slows both. The medians of a group are printed after its last
-//! round. A failure ends only one round of one server.
+//! Each group of measurements starts a server with an empty directory, measures, and stops it. In a
+//! round, a group runs on one program and then on the other. The order changes with each round, so
+//! that other load on the machine affects both. The medians of a group are printed after its last
+//! round. A failure ends only one round of one program.
 
 mod beyond_memory;
 mod kubernetes;
@@ -28,8 +27,8 @@ use crate::scenarios::plan::{self, Plan};
 use crate::scenarios::throughput;
 
 /// How long a round of one server may take, besides the time of [`RUNS_MAX`] runs.
-const PATIENCE: Duration = Duration::from_secs(600);
-const BEYOND_MEMORY_PATIENCE: Duration = Duration::from_secs(3_600);
+const TIMEOUT: Duration = Duration::from_secs(600);
+const BEYOND_MEMORY_TIMEOUT: Duration = Duration::from_secs(3_600);
 const RUNS_MAX: u32 = 24;
 
 /// `kvorum-bench compare`.
@@ -71,7 +70,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints what the names of a group's rows do not say. Returns the number of its rounds.
+/// Prints the notes of a group. Returns the number of its rounds.
 fn introduce(group: Group, sizes: &Sizes, rounds: usize) -> usize {
     match group {
         Group::Cluster => println!("Three members. Processor time and memory are sums.\n"),
@@ -85,7 +84,7 @@ fn introduce(group: Group, sizes: &Sizes, rounds: usize) -> usize {
                 println!("Not measured: {why}.\n");
                 return 0;
             }
-            println!("{} One round.\n", sizes.told());
+            println!("{} One round.\n", sizes.description());
             return 1;
         }
         _ => {}
@@ -94,8 +93,8 @@ fn introduce(group: Group, sizes: &Sizes, rounds: usize) -> usize {
 }
 
 async fn in_turns(group: Group, plan: &Plan, sizes: &Sizes, rounds: usize) -> Measured {
-    let patience = if group == Group::BeyondMemory { BEYOND_MEMORY_PATIENCE } else { PATIENCE };
-    let patience = patience + plan.duration * RUNS_MAX;
+    let timeout = if group == Group::BeyondMemory { BEYOND_MEMORY_TIMEOUT } else { TIMEOUT };
+    let timeout = timeout + plan.duration * RUNS_MAX;
     let (begun, mut sides) = (Instant::now(), [Vec::new(), Vec::new()]);
     for round in 0..rounds {
         let order: &[usize] = match group {
@@ -107,10 +106,10 @@ async fn in_turns(group: Group, plan: &Plan, sizes: &Sizes, rounds: usize) -> Me
             eprintln!("round {} of {rounds}, {}, {}", round + 1, group.name(), SIDES[side]);
             let mut figures = Figures::default();
             let measuring = measure(group, plan, sizes, (round, side), &mut figures);
-            match tokio::time::timeout(patience, measuring).await {
+            match tokio::time::timeout(timeout, measuring).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => figures.fail(&error),
-                Err(_) => figures.fail(&format!("not finished after {patience:?}").into()),
+                Err(_) => figures.fail(&format!("not finished after {timeout:?}").into()),
             }
             sides[side].push(figures);
         }

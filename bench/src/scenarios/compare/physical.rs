@@ -1,4 +1,4 @@
-//! What no server can beat on this machine: a write with `fdatasync`, and a call that does nothing.
+//! The lower bounds of this machine: a write with `fdatasync`, and a call that does nothing.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;

@@ -1,4 +1,4 @@
-//! What puts notice when the disk of the leader becomes slow, and when leadership moves.
+//! The latency of puts when the disk of the leader becomes slow, and when leadership moves.
 //!
 //! The three members are those of [`in_process`](crate::servers::in_process), with real syncs. So this measures
 //! the library that the benchmark was built with, and not the program of `--kvorum`.
@@ -24,10 +24,11 @@ const DELAY_MS: u64 = 250;
 /// Puts per second of each of the two clients.
 const RATE: usize = 250;
 /// How long leadership may take to move.
-const MOVE_PATIENCE: Duration = Duration::from_secs(15);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(20);
 
-/// The delayed puts count from the begin of the delay until the time of one run after the move.
+/// The delayed puts are measured from the start of the delay until one run's duration after
+/// leadership has moved.
 pub async fn measure(plan: &Plan, figures: &mut Figures) -> Result<(), Failure> {
     let place = Place::below(&plan.options.directory)?;
     let mut cluster = Lines::start(&std::env::current_exe()?, &["in-process"], place.log())?;
@@ -52,14 +53,14 @@ pub async fn measure(plan: &Plan, figures: &mut Figures) -> Result<(), Failure> 
     cluster.ask(&format!("delay-disk {first} {DELAY_MS}"), "delayed").await?;
     let (begun, mut moved) = (Instant::now(), None);
     let puts = [start(0).await?, start(1).await?];
-    while moved.is_none() && begun.elapsed() < MOVE_PATIENCE {
+    while moved.is_none() && begun.elapsed() < MOVE_TIMEOUT {
         tokio::time::sleep(POLL).await;
         moved = (leader(&mut cluster).await? != first).then(|| begun.elapsed());
     }
     finish(DELAYED, puts).await;
     cluster.ask(&format!("delay-disk {first} 0"), "delayed").await?;
     cluster.ask("end", "ended").await?;
-    figures.time(MOVED, moved.ok_or_else(|| format!("the same leader after {MOVE_PATIENCE:?}"))?);
+    figures.time(MOVED, moved.ok_or_else(|| format!("the same leader after {MOVE_TIMEOUT:?}"))?);
     Ok(())
 }
 

@@ -4,7 +4,8 @@ use crate::report::figures::Aspect::{self, Amount, Cpu, P50, P99, Rate};
 use crate::scenarios::compare::{beyond_memory, kubernetes, million, physical, single, slow_disk};
 use crate::scenarios::throughput;
 
-/// How many times its normal value a p99 may be and count as unchanged. That of equal runs differs too.
+/// A p99 counts as unchanged up to this multiple of its normal value, because equal runs differ
+/// too.
 const UNCHANGED_TIMES: f64 = 1.25;
 /// The largest ratios of kvorum's memory and start time to etcd's.
 const MEMORY_PART: f64 = 0.5;
@@ -30,10 +31,10 @@ pub enum Group {
 /// What must hold of one of kvorum's figures.
 #[derive(Clone, Copy)]
 pub enum Goal {
-    /// So many times etcd's.
+    /// A multiple of etcd's figure.
     AtLeast(f64),
     AtMost(f64),
-    /// At most so many times a figure of kvorum or of the machine, in this group and with this name.
+    /// At most this multiple of a figure of kvorum or of the machine, given by its group and name.
     Within(f64, Group, &'static str),
     /// It could be measured.
     Works,

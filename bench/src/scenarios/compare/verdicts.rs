@@ -2,7 +2,7 @@
 //!
 //! A figure that kvorum failed to deliver misses its target.
 
-use crate::report::figures::{Aspect, Figures, cell, middle};
+use crate::report::figures::{Aspect, Figures, cell, median_of};
 use crate::report::{ETCD, KVORUM};
 use crate::scenarios::compare::targets::{Goal, Group, Target};
 
@@ -26,7 +26,7 @@ enum Verdict {
     NotMeasured,
 }
 
-/// A target and what became of it.
+/// A target and its result.
 pub struct Row {
     text: String,
     verdict: Verdict,
@@ -51,27 +51,27 @@ pub fn table(rows: &[Row]) -> String {
 
 fn row((name, aspect, goal): Target, measured: &Measured, earlier: &[Measured]) -> Row {
     let Measured { group, sides } = measured;
-    let [etcd, kvorum] = sides.each_ref().map(|rounds| middle(rounds, name, aspect));
+    let [etcd, kvorum] = sides.each_ref().map(|rounds| median_of(rounds, name, aspect));
     let (base, target) = match goal {
         Goal::AtLeast(times) => (etcd.clone(), format!("≥ {times}x")),
         Goal::AtMost(times) => (etcd.clone(), format!("≤ {times}x")),
         Goal::Works => (etcd.clone(), "works".to_owned()),
         Goal::Within(times, group, name) => {
             let other = earlier.iter().chain([measured]).find(|other| other.group == group);
-            let base = middle(other.map_or(&[], |other| &other.sides[KVORUM]), name, aspect);
+            let base = median_of(other.map_or(&[], |other| &other.sides[KVORUM]), name, aspect);
             let target = format!("≤ {times}x of {} ({name})", cell(&base));
             (base, target)
         }
     };
     let ratio = kvorum.as_ref().ok().zip(base.ok()).map(|(ours, base)| ours.0 / base.0);
-    // An etcd that worked until the data outgrew its memory has no rate. Any rate is more than that.
-    let outgrown = *group == Group::BeyondMemory
+    // An etcd that ran out of memory has no rate. Any rate of kvorum then meets the target.
+    let out_of_memory = *group == Group::BeyondMemory
         && sides[ETCD].iter().any(|round| round.failure.is_some() && !round.samples.is_empty());
     let verdict = match (goal, ratio.filter(|ratio| ratio.is_finite())) {
         _ if sides[KVORUM].is_empty() => Verdict::NotMeasured,
         _ if kvorum.is_err() => Verdict::Missed,
         (Goal::Works, _) => Verdict::Met,
-        (Goal::AtLeast(_), None) if outgrown => Verdict::Met,
+        (Goal::AtLeast(_), None) if out_of_memory => Verdict::Met,
         (_, None) => Verdict::NotCompared,
         (Goal::AtLeast(times), Some(ratio)) if ratio >= times => Verdict::Met,
         (Goal::AtMost(times) | Goal::Within(times, ..), Some(ratio)) if ratio <= times => {

@@ -24,9 +24,9 @@ const SMALL_VALUE_BYTES: usize = 32;
 /// The most bytes that the key space has while the size of values grows.
 const STATE_BYTES: usize = 64 << 20;
 /// How long a server may take for a sweep, besides the time of its runs.
-const PATIENCE: Duration = Duration::from_secs(1_200);
+const TIMEOUT: Duration = Duration::from_secs(1_200);
 
-/// What grows.
+/// The quantity that grows.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Sweep {
     Watchers,
@@ -103,10 +103,10 @@ impl Sweep {
     pub async fn measure(self, plan: &Plan, side: usize) -> Vec<Figures> {
         let mut steps: Vec<_> =
             self.steps(plan).into_iter().map(|size| (size, Figures::default())).collect();
-        let patience = PATIENCE + plan.duration * 2 * steps.len() as u32;
-        let result = tokio::time::timeout(patience, self.grow(plan, side, &mut steps)).await;
+        let timeout = TIMEOUT + plan.duration * 2 * steps.len() as u32;
+        let result = tokio::time::timeout(timeout, self.grow(plan, side, &mut steps)).await;
         let result =
-            result.unwrap_or_else(|_| Err(format!("not finished after {patience:?}").into()));
+            result.unwrap_or_else(|_| Err(format!("not finished after {timeout:?}").into()));
         let mut figures: Vec<Figures> = steps.into_iter().map(|(_, figures)| figures).collect();
         let incomplete =
             |step: &Figures| self.panels().iter().any(|(_, name, _)| step.sample(name).is_none());

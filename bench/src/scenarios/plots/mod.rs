@@ -19,7 +19,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let sweeps = plan::select(&mut args, &Sweep::ALL, Sweep::name)?;
     args.finish()?;
     std::fs::create_dir_all(&output)?;
-    let mut notes = vec![report::contestants(&plan.options.programs)];
+    let mut notes = vec![report::programs_and_machine(&plan.options.programs)];
     notes.extend(plan.trial());
     println!("{}\n", notes.join("\n"));
     let mut failures = Vec::new();

@@ -1,8 +1,8 @@
-//! Clients on a thread of their own, so that what they do delays nothing that is measured.
+//! Clients on their own thread, so that their work does not delay the measured clients.
 //!
 //! ```text
-//! Crowd::gather ─ prepare: open connections ─▶ waiting ─┬─ go() ─ act ─▶ its result
-//!                                                       └─ drop ─▶ the connections close
+//! ClientThread::start ─ prepare ─▶ waiting ─┬─ go() ─ act ─▶ its result
+//!                                           └─ drop ─▶ the connections close
 //! ```
 
 use std::time::Duration;
@@ -14,32 +14,32 @@ use tokio::task::LocalSet;
 use crate::error::Failure;
 use crate::load::client::{Connection, frame};
 
-/// How long a crowd may take to gather.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Time limit for the preparation.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Clients that are connected, and do nothing yet.
-pub struct Crowd<T> {
+/// Clients that are connected and wait for [`ClientThread::go`].
+pub struct ClientThread<T> {
     go: oneshot::Sender<()>,
     result: oneshot::Receiver<T>,
 }
 
-impl<T: Send + 'static> Crowd<T> {
+impl<T: Send + 'static> ClientThread<T> {
     /// Starts a thread, and waits until it has run `prepare`.
-    pub async fn gather<P>(
+    pub async fn start<P>(
         prepare: impl AsyncFnOnce() -> Result<P, Failure> + Send + 'static,
         act: impl AsyncFnOnce(P) -> T + Send + 'static,
-    ) -> Result<Crowd<T>, Failure> {
+    ) -> Result<ClientThread<T>, Failure> {
         let (ready, prepared) = oneshot::channel();
-        let (go, told_to_go) = oneshot::channel();
+        let (go, released) = oneshot::channel();
         let (sender, result) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        std::thread::Builder::new().name("crowd".to_owned()).spawn(move || {
+        std::thread::Builder::new().name("clients".to_owned()).spawn(move || {
             LocalSet::new().block_on(&runtime, async {
                 match prepare().await {
                     Ok(clients) => {
-                        // If nobody waits any more, nobody says "go" either.
+                        // If the receiver was dropped, so was the sender of `go`.
                         let _gone = ready.send(Ok(()));
-                        if told_to_go.await.is_ok() {
+                        if released.await.is_ok() {
                             let _gone = sender.send(act(clients).await);
                         }
                     }
@@ -47,9 +47,9 @@ impl<T: Send + 'static> Crowd<T> {
                 }
             });
         })?;
-        let prepared = tokio::time::timeout(PATIENCE, prepared).await;
-        prepared.map_err(|_| format!("the clients are not connected after {PATIENCE:?}"))???;
-        Ok(Crowd { go, result })
+        let prepared = tokio::time::timeout(TIMEOUT, prepared).await;
+        prepared.map_err(|_| format!("the clients are not connected after {TIMEOUT:?}"))???;
+        Ok(ClientThread { go, result })
     }
 
     /// Lets the clients act, and waits until they have.
@@ -59,7 +59,7 @@ impl<T: Send + 'static> Crowd<T> {
     }
 }
 
-/// So many connections, each of which the server has answered. No user is needed for that.
+/// Opens `count` connections, and makes a health check on each. That needs no user.
 pub async fn connect(endpoint: &str, count: usize) -> Result<Vec<Connection>, Failure> {
     let mut connections = Vec::with_capacity(count);
     for number in 1..=count {
@@ -81,14 +81,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_crowd_acts_when_it_is_told_to_and_ends_when_it_is_not() {
-        let crowd = Crowd::gather(async || Ok(20), async |number| number + 1).await;
-        assert_eq!(crowd.expect("a crowd").go().await.expect("a result"), 21);
+    async fn the_thread_acts_after_go_and_ends_when_it_is_dropped() {
+        let thread = ClientThread::start(async || Ok(20), async |number| number + 1).await;
+        assert_eq!(thread.expect("a thread").go().await.expect("a result"), 21);
         let (held, ended) = oneshot::channel::<()>();
-        let crowd = Crowd::gather(async || Ok(held), async |_| ()).await.expect("a crowd");
-        drop(crowd);
+        let thread = ClientThread::start(async || Ok(held), async |_| ()).await.expect("a thread");
+        drop(thread);
         assert!(ended.await.is_err(), "what was prepared is dropped");
-        let failed = Crowd::gather(async || Err::<(), _>("no".into()), async |()| ()).await;
+        let failed = ClientThread::start(async || Err::<(), _>("no".into()), async |()| ()).await;
         assert_eq!(failed.err().expect("an error").to_string(), "no");
     }
 }
