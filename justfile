@@ -33,11 +33,11 @@ fix:
     cargo fmt --all
     cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
     KVORUM_UPDATE_DOCS=1 cargo test --lib config
-    KVORUM_REGENERATE=1 cargo test --test proto
+    KVORUM_REGENERATE=1 cargo test --test project proto
     cargo update --workspace --manifest-path tests/third-party/Cargo.toml
     cargo fmt --manifest-path tests/chaos/Cargo.toml
 
-# Run the commands of README.md in a new clone. Needs root.
+# Install kvorum and run the commands of README.md in a new clone. Needs root.
 readme:
     tests/readme.sh
 
@@ -45,9 +45,10 @@ readme:
 release *target:
     packaging/release.sh {{target}}
 
-# Test the files of `just release`: in empty file systems, and on a minimal Debian. Needs root.
-release-test:
+# Test the files of `just release`, the packaged crate, and the README's installation. Needs root.
+release-test: readme
     packaging/test.sh
+    cargo test --test project package -- --ignored
 
 # Build the release again in another directory, and compare the checksums. Takes ten minutes.
 release-reproducible: release
@@ -81,10 +82,6 @@ rolling *flags: contestants
 # Measure how long a member that is 1 GiB behind needs to catch up, and the cost for the leader.
 snapshot-catchup *flags: contestants
     target/release/examples/kvorum-bench snapshot-catchup {{flags}}
-
-# Measure memory, starts, gets, and puts during a compaction with 1 GiB of values, or --size-mib.
-large *flags: contestants
-    target/release/examples/kvorum-bench large {{flags}}
 
 # Measure disk and memory use under puts and deletes: 30 minutes, or a few with --writes 1000000.
 sliding-window *flags: contestants
@@ -128,12 +125,12 @@ kubeadm:
 # Run Patroni with two PostgreSQL servers on kvorum. Needs root.
 patroni:
     cargo build --release
-    tests/replace/patroni.sh target/release/kvorum
+    tests/compat/replace/patroni.sh target/release/kvorum
 
 # Let CoreDNS answer from the records of kvorum. Needs root.
 coredns:
     cargo build --release
-    tests/replace/coredns.sh target/release/kvorum
+    tests/compat/replace/coredns.sh target/release/kvorum
 
 # Upgrade three members under load from each release, which is built from the git history.
 upgrade *commits:

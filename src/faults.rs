@@ -167,7 +167,7 @@ pub struct Faults {
 }
 
 /// A connection through a [`Gate`]: silent while it is held, and broken once it is closed.
-pub struct Gated<S> {
+pub(crate) struct Gated<S> {
     stream: S,
     reads: Side,
     writes: Side,
@@ -201,7 +201,7 @@ impl Side {
 
 impl<S> Gated<S> {
     /// Leads `stream` through the gate.
-    pub fn new(stream: S, gate: &Gate) -> Gated<S> {
+    pub(crate) fn new(stream: S, gate: &Gate) -> Gated<S> {
         Gated { stream, reads: Side::new(gate), writes: Side::new(gate) }
     }
 }

@@ -124,16 +124,12 @@
 //! # Modules
 //!
 //! The modules documented here are the public API. The internal modules, from the highest layer to
-//! the lowest, are: `api` (gRPC, HTTP), [`engine`], `runtime` (threads and queues), `net` (peers),
+//! the lowest, are: `api` (gRPC, HTTP), [`engine`], `runtime` (threads and queues), `peer` (other members),
 //! `raft` and `state` (what a command does), `mvcc` and `lease` (pure data structures), `log` and
 //! `storage` (files). A module uses only modules of lower layers. `ARCHITECTURE.md` in the
 //! repository describes how a write and a read pass through them.
 
 #![forbid(unsafe_code)]
-#![cfg_attr(
-    test,
-    allow(clippy::duplicate_mod, reason = "two fuzz tests share modules with tests/fuzz.rs")
-)]
 
 pub mod client;
 pub mod config;
@@ -144,45 +140,35 @@ pub mod server;
 pub mod testing;
 pub mod version;
 
+mod advice;
+mod faults;
+mod lease;
+mod os;
+mod runtime;
+#[cfg(test)]
+mod simulation;
+mod trace;
+
 // Public only for this repository's binary, tests and tools, which use single modules. Programs
 // must not use them: they may change in any release.
-mod advice;
 #[doc(hidden)]
 pub mod api;
 #[doc(hidden)]
 pub mod auth;
 #[doc(hidden)]
-pub mod backup;
-#[doc(hidden)]
-pub mod bolt;
-mod disk_space;
-#[doc(hidden)]
-pub mod dns;
-#[doc(hidden)]
-pub mod faults;
-mod file_lock;
-mod files;
-#[doc(hidden)]
-pub mod kv;
-mod large_file;
-#[doc(hidden)]
-pub mod lease;
-mod localhost;
+pub mod etcd_files;
 #[doc(hidden)]
 pub mod log;
-mod memory;
 #[doc(hidden)]
 pub mod metrics;
 #[doc(hidden)]
 pub mod mvcc;
 #[doc(hidden)]
-pub mod net;
+pub mod peer;
 #[doc(hidden)]
 pub mod raft;
 #[doc(hidden)]
-pub mod runtime;
-#[cfg(test)]
-mod simulation;
+pub mod random;
 #[doc(hidden)]
 pub mod snapshot;
 #[doc(hidden)]
@@ -191,13 +177,13 @@ pub mod startup;
 pub mod state;
 #[doc(hidden)]
 pub mod storage;
-#[cfg(test)]
-mod test_ports;
-mod time_slice;
+#[cfg_attr(not(feature = "tls"), path = "tls/absent.rs")]
 #[doc(hidden)]
-pub mod trace;
+pub mod tls;
 #[doc(hidden)]
-pub mod watch_hub;
+pub mod transport;
+#[doc(hidden)]
+pub mod values;
 
 pub use client::Client;
 pub use config::Config;

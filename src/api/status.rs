@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use crate::error::Error;
 
 /// The gRPC code of `error`.
-pub fn code(error: &Error) -> Code {
+pub(crate) fn code(error: &Error) -> Code {
     match error {
         Error::EmptyKey
         | Error::KeyNotFound
@@ -105,7 +105,7 @@ pub fn code(error: &Error) -> Code {
 }
 
 /// The gRPC status of `error`: its code and its exact text.
-pub fn status(error: Error) -> Status {
+pub(crate) fn status(error: Error) -> Status {
     Status::new(code(&error), error.to_string())
 }
 

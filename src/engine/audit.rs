@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use super::Engine;
 use crate::auth::tokens::fingerprint;
 use crate::error::Error;
-use crate::net::Call;
 use crate::pb::kvorumpb::Identity;
+use crate::peer::Call;
 
 /// Denied requests that are logged per [`INTERVAL`]. Further ones are only counted, so that a client
 /// without permission cannot fill the disk with log messages.

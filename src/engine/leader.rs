@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use super::Engine;
 use crate::error::Error;
-use crate::net::Client;
 use crate::pb::etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse};
 use crate::pb::kvorumpb::Identity;
+use crate::peer::Client;
 use crate::state::Access;
 
 /// Pause before a failed call to the leader is retried; etcd's value.

@@ -9,9 +9,9 @@ use super::commit::response;
 use super::{Engine, spans};
 use crate::error::Error;
 use crate::lease::{self, Lease};
-use crate::net::{Client, refusal};
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::{Identity, command::Request};
+use crate::peer::{Client, refusal};
 use crate::state::{Access, check};
 
 /// Leases listed per hold of the state's lock.

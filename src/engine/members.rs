@@ -16,11 +16,11 @@ use tokio::time::timeout;
 use super::Engine;
 use super::commit::response;
 use crate::error::Error;
-use crate::net::{Client, Peers, refusal};
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::{
     Identity, MemberChange, MemberPublish, MemberRecord, command::Request, member_change::Change,
 };
+use crate::peer::{Client, Peers, refusal};
 use crate::state::Access;
 use crate::state::members::member_id;
 use crate::state::reconfig::{self, View};

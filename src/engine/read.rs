@@ -13,13 +13,13 @@ use bytes::Bytes;
 use super::Engine;
 use super::caller::check_current;
 use crate::error::Error;
-use crate::kv::{self, Kv, Place, ReadCache};
 use crate::mvcc::Store;
 use crate::pb::etcdserverpb::TxnRequest;
 use crate::state::Access;
 use crate::state::allowance::Allowance;
 use crate::state::answer::Answer;
 use crate::state::txn::{NeededValues, Step};
+use crate::values::{self, Kv, Place, ReadCache};
 
 /// Keys read per hold of the state's lock; takes well under a millisecond.
 pub(super) const KEYS_PER_STEP: usize = 4096;
@@ -44,7 +44,7 @@ impl Engine {
     /// [`Error::Stopped`] after a shutdown or a fatal error.
     pub fn serializable_check(&self) -> Result<(), Error> {
         let is_over = *self.parts.shared.published.stopped.borrow()
-            || self.parts.shared.fault.get().is_some();
+            || self.parts.shared.fatal.get().is_some();
         if is_over { Err(Error::Stopped) } else { Ok(()) }
     }
 
@@ -78,7 +78,7 @@ impl Engine {
             }
         });
         // Lists do not pass the cache.
-        let (cache, is_short) = (&self.parts.read_cache, kv::is_short_read(on_disk, bytes));
+        let (cache, is_short) = (&self.parts.read_cache, values::is_short_read(on_disk, bytes));
         let mut must_wait = !is_short;
         if on_disk > 0 && is_short {
             answer.visit(&mut |kv| must_wait |= !load(cache, kv, Place::read_now));
@@ -113,18 +113,18 @@ impl Engine {
             let Ok(()) = state.authorize(identity.as_ref(), Access::Txn(request)) else { return };
             needed.on_disk(state.store())
         };
-        if !kv::is_short_read(kvs.len(), kvs.iter().map(Kv::len).sum())
+        if !values::is_short_read(kvs.len(), kvs.iter().map(Kv::len).sum())
             || !kvs.iter_mut().all(Kv::load_now)
         {
             // An error means that the runtime stops.
-            let _ = tokio::task::spawn_blocking(move || kv::prefetch(&kvs)).await;
+            let _ = tokio::task::spawn_blocking(move || values::prefetch(&kvs)).await;
         }
     }
 
     /// Stops the member if this error means that a version cannot be read from its disk.
     pub(super) fn note_unreadable(&self, error: &Error) {
         if let Error::Unreadable(error) = error {
-            self.parts.shared.fault.raise("read", error);
+            self.parts.shared.fatal.raise("read", error);
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::Lease;
 
 /// Time after which an expired lease is reported again, in case its revocation was lost.
-pub const REVOKE_RETRY: Duration = Duration::from_secs(3);
+pub(super) const REVOKE_RETRY: Duration = Duration::from_secs(3);
 
 /// Grace period for a late keepalive. The next keepalive is expected after a third of the TTL, or
 /// after the interval between the last two keepalives if that is longer. A lease whose keepalive is
@@ -20,7 +20,7 @@ const TAKEN_OVER_PART: u32 = 12;
 
 /// The result of a keepalive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Renewal {
+pub(crate) enum Renewal {
     /// The lease was renewed: its whole TTL starts now.
     Renewed {
         /// The TTL granted, in seconds.
@@ -109,7 +109,7 @@ impl Entry {
 /// reports the oldest first, at most `max` at a time, and one log entry revokes many leases. So
 /// even a large number of expired leases is processed in batches.
 #[derive(Debug)]
-pub struct Expiry {
+pub(crate) struct Expiry {
     primary: bool,
     checkpoint_interval: Duration,
     /// The last token issued. [`Expiry::demote`] does not reset it, so a token from an earlier
@@ -123,7 +123,7 @@ pub struct Expiry {
 impl Expiry {
     /// Starts without leadership. `checkpoint_interval` is the longest time between two remaining
     /// TTLs of a lease that [`Expiry::due_checkpoints`] reports. Zero disables them.
-    pub fn new(checkpoint_interval: Duration) -> Expiry {
+    pub(crate) fn new(checkpoint_interval: Duration) -> Expiry {
         Expiry {
             primary: false,
             checkpoint_interval,
@@ -137,13 +137,13 @@ impl Expiry {
     /// This member became leader. Clears the deadlines of an earlier leadership. The caller must
     /// then call [`Expiry::schedule`] for every lease, with the election timeout as `extend`, in as
     /// many steps as it likes. Until then, a lease cannot be renewed and does not expire.
-    pub fn promote(&mut self) {
+    pub(crate) fn promote(&mut self) {
         self.demote();
         self.primary = true;
     }
 
     /// This member is no longer the leader: no lease expires here and none can be renewed.
-    pub fn demote(&mut self) {
+    pub(crate) fn demote(&mut self) {
         self.primary = false;
         self.entries.clear();
         self.by_report.clear();
@@ -159,7 +159,7 @@ impl Expiry {
     /// answers none for a lease with a committed remaining TTL, because it would have to cancel
     /// that first. So `extend` is not added to a remaining TTL; otherwise a lease would never end
     /// if leaders changed often enough.
-    pub fn schedule(&mut self, lease: &Lease, now: Duration, extend: Duration) {
+    pub(crate) fn schedule(&mut self, lease: &Lease, now: Duration, extend: Duration) {
         if !self.primary || self.entries.contains_key(&lease.id()) {
             return;
         }
@@ -185,21 +185,21 @@ impl Expiry {
 
     /// Records that a remaining TTL of 0 was committed for this lease, after
     /// [`Renewal::CommitFirst`] returned `token`. Remaining TTLs issued after `token` still count.
-    pub fn renewal_committed(&mut self, id: i64, token: u64) {
+    pub(crate) fn renewal_committed(&mut self, id: i64, token: u64) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.taken_back = entry.taken_back.max(token);
         }
     }
 
     /// Removes the deadline of a revoked lease.
-    pub fn forget(&mut self, id: i64) {
+    pub(crate) fn forget(&mut self, id: i64) {
         self.remove(id);
     }
 
     /// Handles a keepalive: moves the deadline to the whole TTL from now. A later deadline stays as
     /// it is. That occurs after a leader change, when [`Expiry::schedule`] has added `extend` for
     /// clients to which the previous leader promised that much.
-    pub fn renew(&mut self, id: i64, now: Duration) -> Renewal {
+    pub(crate) fn renew(&mut self, id: i64, now: Duration) -> Renewal {
         if !self.primary {
             return Renewal::NotPrimary;
         }
@@ -225,23 +225,23 @@ impl Expiry {
 
     /// The time until a lease expires; zero if it has expired. `None` if the lease does not exist
     /// or this member is not the leader.
-    pub fn remaining(&self, id: i64, now: Duration) -> Option<Duration> {
+    pub(crate) fn remaining(&self, id: i64, now: Duration) -> Option<Duration> {
         self.entries.get(&id).map(|entry| entry.deadline.saturating_sub(now))
     }
 
     /// Whether the lease exists and has expired.
-    pub fn is_due(&self, id: i64, now: Duration) -> bool {
+    pub(crate) fn is_due(&self, id: i64, now: Duration) -> bool {
         self.entries.get(&id).is_some_and(|entry| entry.deadline <= now)
     }
 
     /// Whether any lease has expired, reported or not.
-    pub fn has_due(&self, now: Duration) -> bool {
+    pub(crate) fn has_due(&self, now: Duration) -> bool {
         self.entries.values().any(|entry| entry.deadline <= now)
     }
 
     /// Returns up to `max` expired leases, longest overdue first. Each is reported again after
     /// [`REVOKE_RETRY`] unless [`Expiry::forget`] was called for it.
-    pub fn expired(&mut self, now: Duration, max: usize) -> Vec<i64> {
+    pub(crate) fn expired(&mut self, now: Duration, max: usize) -> Vec<i64> {
         let due: Vec<i64> =
             self.by_report.range(..=(now, i64::MAX)).take(max).map(|(_, id)| *id).collect();
         for id in &due {
@@ -257,7 +257,7 @@ impl Expiry {
     /// seconds, rounded up. From now on, a keepalive for them returns [`Renewal::CommitFirst`].
     /// Propose both in the order in which they were requested: the last one in the log takes
     /// effect.
-    pub fn due_checkpoints(&mut self, now: Duration, max: usize) -> Vec<(i64, i64)> {
+    pub(crate) fn due_checkpoints(&mut self, now: Duration, max: usize) -> Vec<(i64, i64)> {
         let due: Vec<i64> =
             self.by_checkpoint.range(..=(now, i64::MAX)).take(max).map(|(_, id)| *id).collect();
         let mut remainders = Vec::with_capacity(due.len());
@@ -279,7 +279,7 @@ impl Expiry {
     /// ids above `after`, ascending. It skips leases with a recent keepalive whose next keepalive
     /// is expected: the next leader gives them the whole TTL, and their next keepalive costs no
     /// write.
-    pub fn handover(&mut self, now: Duration, after: i64, max: usize) -> Vec<(i64, i64)> {
+    pub(crate) fn handover(&mut self, now: Duration, after: i64, max: usize) -> Vec<(i64, i64)> {
         let is_abandoned =
             |entry: &Entry| !entry.renewed || now >= entry.since.saturating_add(entry.patience());
         let later = self.entries.range((Excluded(after), Unbounded));

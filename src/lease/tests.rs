@@ -492,7 +492,7 @@ proptest! {
                     due.truncate(max);
                     let due: Vec<i64> = due.into_iter().map(|(_, id)| id).collect();
                     for id in &due {
-                        plain.get_mut(id).unwrap().2 = now + REVOKE_RETRY;
+                        plain.get_mut(id).unwrap().2 = now + expiry::REVOKE_RETRY;
                     }
                     prop_assert_eq!(expiry.expired(now, max), due);
                 }

@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 
 use super::format::{file_number, segment_name, segment_numbers};
 use super::{LogError, guard};
-use crate::file_lock::FileLock;
-use crate::files;
+use crate::os::file_lock::FileLock;
+use crate::os::files;
 
 /// The file that is locked while a process has the log open.
 const LOCK: &str = "LOCK";

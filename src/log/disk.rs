@@ -20,7 +20,7 @@ use super::{
     AppendReceipt, Entry, HardState, Identity, LogError, LogStore, Mark, OpenSegment, OpenSegments,
     Options, Recovered, Span, SyncStats, read_last,
 };
-use crate::disk_space::DiskSpace;
+use crate::os::disk_space::DiskSpace;
 
 /// If no spare is ready, the writer creates a segment itself and fills it with this many zero
 /// bytes, which takes about a millisecond. This is mainly the first segment of a new log.

@@ -16,7 +16,7 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use crate::files;
+use crate::os::files;
 
 /// The name of the file. etcd looks for the suffix `.wal`.
 pub(super) const GUARD: &str = "kvorum.wal";

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::dir::temporary_name;
-use crate::files;
+use crate::os::files;
 
 /// The segments of a log, oldest first. Their files stay open after the log is dropped.
 pub type OpenSegments = Arc<Mutex<Vec<OpenSegment>>>;

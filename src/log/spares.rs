@@ -23,8 +23,8 @@ use parking_lot::{Condvar, Mutex};
 
 use super::LogError;
 use super::dir::{Directory, Step};
-use crate::disk_space::DiskSpace;
-use crate::large_file::{self, SYNC_EVERY_BYTES, Unlinked};
+use crate::os::disk_space::DiskSpace;
+use crate::os::large_file::{self, SYNC_EVERY_BYTES, Unlinked};
 
 /// Maximum number of ready files. Only one is created in advance; a second one is always a reused
 /// segment.

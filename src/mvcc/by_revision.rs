@@ -29,7 +29,7 @@ use super::chain::Chain;
 use super::record::{StoredRecord, record_bytes};
 use super::store::Store;
 use super::{Revision, Version};
-use crate::kv::Kv;
+use crate::values::Kv;
 
 /// Minimum window size in records, about 20 MiB.
 const WINDOW_RECORDS: usize = 1 << 18;

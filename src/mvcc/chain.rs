@@ -28,7 +28,7 @@ use bytes::Bytes;
 
 use super::tree::Counted;
 use super::{Revision, Version};
-use crate::kv::Kv;
+use crate::values::Kv;
 
 /// A full chain grows by this fraction (a quarter). Doubling would leave up to half of it unused.
 const GROWTH_PART: usize = 4;

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use super::by_revision::RevisionWalk;
 use super::record::read_records;
 use super::store::Store;
-use crate::kv::ReadError;
+use crate::values::ReadError;
 
 /// A HashKV computation in progress. It runs in steps, so that the store is never locked for long.
 /// Between steps the store may be written and compacted, as long as every [`Store::compact_step`]

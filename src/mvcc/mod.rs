@@ -31,14 +31,14 @@ mod record;
 mod restore;
 mod store;
 mod tree;
-pub mod watch;
+pub(crate) mod watch;
 
 #[cfg(test)]
 mod tests;
 
 use bytes::Bytes;
 
-use crate::kv::Kv;
+use crate::values::Kv;
 
 pub use by_revision::RevisionWalk;
 pub use hash::HashKv;

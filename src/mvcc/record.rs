@@ -14,8 +14,8 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{Change, Revision, Version};
-use crate::kv::{Kv, ReadError, read_all};
 use crate::pb::mvccpb::KeyValue;
+use crate::values::{Kv, ReadError, read_all};
 
 /// A record: its revision, whether it is a tombstone, and the encoded `KeyValue`.
 pub type Record = (Revision, bool, Bytes);

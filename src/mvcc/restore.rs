@@ -13,8 +13,8 @@ use super::record::{Record, size_bytes};
 use super::store::Store;
 use super::tree::Tree;
 use super::{Revision, Version};
-use crate::kv::{Kv, Place};
 use crate::pb::mvccpb::KeyValue;
+use crate::values::{Kv, Place};
 
 /// Limit of revisions and versions, which later writes must be able to increase.
 const NUMBER_MAX: i64 = i64::MAX / 2;

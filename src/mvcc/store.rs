@@ -46,8 +46,8 @@ use super::record::{encode, record, size_bytes};
 use super::tree::Tree;
 use super::{Change, KeyRange, RangeEnd, Revision, StoredRecord, Version};
 use crate::error::Error;
-use crate::kv::{Kv, Place};
 use crate::pb::mvccpb::KeyValue;
+use crate::values::{Kv, Place};
 
 /// A multi-version map from keys to values.
 pub struct Store {

@@ -8,9 +8,9 @@
 
 use std::os::fd::{BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
 
-use kvorum::api::listener::is_listening;
 use kvorum::config::Config;
 use kvorum::server::OpenSockets;
+use kvorum::transport::listener::is_listening;
 use rustix::io::{FdFlags, fcntl_getfd, fcntl_setfd};
 use socket2::SockRef;
 

@@ -21,6 +21,7 @@ use super::Configuration;
 use crate::log::{Entry, HardState, Mark};
 
 /// In a cluster, applied entries are dropped when the cache exceeds this size in bytes.
+/// A follower that needs dropped entries is sent a snapshot.
 const APPLIED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The same limit for a single-member cluster. No member needs to catch up, but these entries can
 /// help one that is about to join.

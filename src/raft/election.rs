@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use raft::StateRole;
 
 use super::{Node, RaftError};
+use crate::random::Rng;
 
 /// A member that lost the connection to its leader waits this fraction of an election timeout before it
 /// campaigns, and [`TURN_TICKS`] more for each voter before it.
@@ -48,12 +49,9 @@ fn spread(from: usize, random: u64) -> usize {
     from + usize::try_from(random % from.max(1) as u64).unwrap_or(0)
 }
 
-/// Mixes the bits of a number (splitmix64).
+/// The first random number of this seed.
 pub(super) fn mix(number: u64) -> u64 {
-    let mut z = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+    Rng::new(number).next()
 }
 
 impl Node {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::apply_thread::{ApplyThread, CompactionPace};
 use super::checkpoint_thread::{CheckpointThread, Checkpointer, large_log_mark};
-use super::fault::Fatal;
+use super::fatal::Fatal;
 use super::lease_duty::LeaseDuty;
 use super::log_thread::LogThread;
 use super::log_writer::LogWriter;
@@ -22,17 +22,17 @@ use super::raft_thread::{Outbox, RaftParts, Replay};
 use super::resident::Resident;
 use super::shared::Shared;
 use super::timing::SyncTimes;
+use super::watch_history::StateHistory;
+use super::watch_hub::{HubHandle, WatchConfig, WatchHub};
 use crate::log::{self, LogError, LogStore, Mark, Span};
 use crate::pb::etcdserverpb::ResponseHeader;
 use crate::raft::{self, Node, Start};
 use crate::snapshot::hashes::{self, CompactionHashes};
-use crate::snapshot::history::StateHistory;
 use crate::storage::{Generations, Storage};
-use crate::watch_hub::{HubHandle, WatchConfig, WatchHub};
 
 /// The settings of the parts, most of them from flags.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// `--heartbeat-interval`: one tick of raft's clock.
     pub heartbeat: Duration,
     /// `--election-timeout`.
@@ -58,7 +58,7 @@ pub struct Settings {
 }
 
 /// The data read from disk, or created for a new member, except the state.
-pub struct Durable {
+pub(crate) struct Durable {
     /// The data for the raft node.
     pub start: Start,
     /// The raft log, open for appending.
@@ -70,7 +70,7 @@ pub struct Durable {
 }
 
 /// The connections between this member's raft thread and the other members.
-pub struct Network {
+pub(crate) struct Network {
     /// Sends raft's messages.
     pub outbox: Box<dyn Outbox>,
     /// Sends commands to the leader.
@@ -84,7 +84,7 @@ pub struct Network {
 }
 
 /// The parts of a member, ready to run.
-pub struct Assembled {
+pub(crate) struct Assembled {
     /// For [`RaftThread::new`](super::raft_thread::RaftThread::new).
     pub raft: RaftParts,
     /// Writes the raft log.
@@ -113,7 +113,7 @@ pub struct Assembled {
 ///
 /// # Errors
 /// The log and the checkpoint do not match, or the checkpoint cannot be read.
-pub fn assemble(
+pub(crate) fn assemble(
     shared: Shared,
     durable: Durable,
     network: Network,
@@ -151,8 +151,8 @@ pub fn assemble(
     let (to_log, log_tasks) = mpsc::channel();
     let (to_apply, apply_tasks) = mpsc::channel();
     let (to_checkpoint, checkpoint_tasks) = mpsc::channel();
-    let fault = shared.fault.clone();
-    let history = StateHistory::new(&shared.state, move |error| fault.raise("watch", error));
+    let fatal = shared.fatal.clone();
+    let history = StateHistory::new(&shared.state, move |error| fatal.raise("watch", error));
     let (hub, hub_handle, feed) = WatchHub::new(history, header_source(&shared), settings.watch);
     let hashes = Arc::new(CompactionHashes::default());
     let (hash_queue, hasher) = hashes::hasher(Arc::clone(&shared.state), Arc::clone(&hashes));
@@ -195,7 +195,7 @@ pub fn assemble(
             writer,
             tasks: log_tasks,
             raft: to_raft.clone(),
-            fault: shared.fault.clone(),
+            fatal: shared.fatal.clone(),
             metrics: Arc::clone(&shared.metrics),
         },
         apply: ApplyThread {
@@ -264,7 +264,7 @@ fn read_for_followers(
 }
 
 /// Response headers of this member.
-fn header_source(shared: &Shared) -> crate::watch_hub::HeaderSource {
+fn header_source(shared: &Shared) -> super::watch_hub::HeaderSource {
     let (identity, published) = (shared.identity, Arc::clone(&shared.published));
     Arc::new(move |revision| ResponseHeader {
         cluster_id: identity.cluster_id,

@@ -23,7 +23,7 @@ use crate::pb::kvorumpb::{AutoCompact, command::Request};
 
 /// How much history is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Retention {
+pub(crate) enum Retention {
     /// The history of this period.
     Period(Duration),
     /// This many revisions.
@@ -37,7 +37,7 @@ const SAMPLES_PER_INTERVAL: u32 = 10;
 
 /// Decides when to compact, and to which revision.
 #[derive(Debug)]
-pub struct Schedule {
+pub(crate) struct Schedule {
     retention: Retention,
     /// Periodic mode: sampled revisions, oldest first.
     samples: VecDeque<i64>,
@@ -48,12 +48,12 @@ pub struct Schedule {
 
 impl Schedule {
     /// Starts the schedule at `now`.
-    pub fn new(retention: Retention, now: Duration) -> Schedule {
+    pub(crate) fn new(retention: Retention, now: Duration) -> Schedule {
         Schedule { retention, samples: VecDeque::new(), last: now, compacted: 0 }
     }
 
     /// How often to call [`Schedule::step`].
-    pub fn interval(&self) -> Duration {
+    pub(crate) fn interval(&self) -> Duration {
         match self.retention {
             Retention::Period(period) => period.min(PERIODIC_INTERVAL_MAX) / SAMPLES_PER_INTERVAL,
             Retention::Revisions(_) => REVISION_INTERVAL,
@@ -63,7 +63,7 @@ impl Schedule {
     /// Returns the revision to compact to, if a compaction is due at `now`. `revision` is the
     /// latest revision. Report success with [`Schedule::compacted`]; otherwise the next step
     /// returns a revision again.
-    pub fn step(&mut self, now: Duration, revision: i64) -> Option<i64> {
+    pub(crate) fn step(&mut self, now: Duration, revision: i64) -> Option<i64> {
         let target = match self.retention {
             Retention::Revisions(kept) => revision.saturating_sub(kept),
             Retention::Period(period) => {
@@ -86,14 +86,14 @@ impl Schedule {
     }
 
     /// Records a successful compaction to `revision` at `now`.
-    pub fn compacted(&mut self, now: Duration, revision: i64) {
+    pub(crate) fn compacted(&mut self, now: Duration, revision: i64) {
         self.last = now;
         self.compacted = revision;
     }
 }
 
 /// Runs a [`Schedule`]: compacts while this member leads, until the future is dropped.
-pub async fn run(shared: Shared, proposer: Arc<Proposer>, retention: Retention) {
+pub(crate) async fn run(shared: Shared, proposer: Arc<Proposer>, retention: Retention) {
     let began = Instant::now();
     let mut schedule = Schedule::new(retention, Duration::ZERO);
     let mut ticks = tokio::time::interval(schedule.interval().max(Duration::from_millis(1)));

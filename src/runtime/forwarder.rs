@@ -11,13 +11,13 @@ use super::messages::Proposal;
 use super::proposer::Forwarder;
 use super::waiters::Waiters;
 use crate::error::Error;
-use crate::net::Peers;
 use crate::pb::kvorumpb;
+use crate::peer::Peers;
 use crate::raft::Refused;
 use crate::version::Level;
 
 /// See the module documentation.
-pub struct PeerForwarder {
+pub(crate) struct PeerForwarder {
     /// The connections that the commands take.
     pub peers: Peers,
     /// Notified of commands that could not be sent.

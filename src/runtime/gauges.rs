@@ -11,12 +11,12 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 
 use super::shared::Shared;
-use crate::kv::ReadCache;
+use super::watch_hub::HubHandle;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
-use crate::watch_hub::HubHandle;
+use crate::values::ReadCache;
 
 /// See the module documentation.
-pub struct Gauges {
+pub(crate) struct Gauges {
     /// Provides the values, and the metrics to update.
     pub shared: Shared,
     /// Provides the watch statistics.
@@ -30,14 +30,14 @@ pub struct Gauges {
 
 /// The members and alarms of earlier scrapes. Limited by the number of members that ever existed.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub(crate) struct Seen {
     members: BTreeSet<u64>,
     alarms: BTreeSet<(u64, i32)>,
 }
 
 impl Gauges {
     /// Updates the metrics. Holds the state's lock for a moment.
-    pub fn refresh(&self) {
+    pub(crate) fn refresh(&self) {
         let mut seen = self.seen.lock();
         let metrics = &self.shared.metrics;
         metrics.kvorum_read_cache_bytes.set(self.read_cache.size_bytes() as i64);

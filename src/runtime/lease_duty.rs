@@ -25,7 +25,7 @@ thread_local! {
 }
 
 /// See the module documentation.
-pub struct LeaseDuty {
+pub(crate) struct LeaseDuty {
     /// Provides the deadlines, the leases, and whether this member leads.
     pub shared: Shared,
     /// Proposes the revocations.
@@ -36,7 +36,7 @@ pub struct LeaseDuty {
 
 impl LeaseDuty {
     /// Runs until the future is dropped: keeps the deadlines while this member leads.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut led_term = None;
         let mut ticks = tokio::time::interval(EXPIRY_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

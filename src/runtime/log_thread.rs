@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::Instant;
 
-use super::fault::Fault;
+use super::fatal::FatalCell;
 use super::log_writer::SharedLogWriter;
 use super::messages::{Flow, LogTask, RaftInput};
 use crate::log::{LogError, Mark};
@@ -22,7 +22,7 @@ use crate::metrics::Metrics;
 const APPENDS_PER_SYNC: usize = 1024;
 
 /// Everything the log thread works with.
-pub struct LogThread {
+pub(crate) struct LogThread {
     /// The log.
     pub writer: SharedLogWriter,
     /// The thread's mailbox.
@@ -30,16 +30,16 @@ pub struct LogThread {
     /// Notified of persisted writes.
     pub raft: Sender<RaftInput>,
     /// Where a fatal error goes.
-    pub fault: Fault,
+    pub fatal: FatalCell,
     /// Metrics for truncations.
     pub metrics: Arc<Metrics>,
 }
 
 impl LogThread {
     /// Runs until told to stop or the disk fails.
-    pub fn run(self) {
+    pub(crate) fn run(self) {
         if let Err(error) = self.run_until_stopped() {
-            self.fault.raise("raft log", error);
+            self.fatal.raise("raft log", error);
         }
     }
 

@@ -21,10 +21,10 @@ use crate::raft::Append;
 const ATTEST_AFTER: Duration = Duration::from_millis(10);
 
 /// The writer of a member. The lock is held for a whole write with its sync.
-pub type SharedLogWriter = Arc<Mutex<LogWriter>>;
+pub(crate) type SharedLogWriter = Arc<Mutex<LogWriter>>;
 
 /// See the module documentation.
-pub struct LogWriter {
+pub(crate) struct LogWriter {
     log: Box<dyn LogStore>,
     failure: Option<LogError>,
     /// Stays set if a change panics. The other thread must not write then.
@@ -39,7 +39,7 @@ pub struct LogWriter {
 impl LogWriter {
     /// A writer for `log`. It warns of slow syncs only while `has_peers`, because a single member has no
     /// elections to lose.
-    pub fn new(
+    pub(crate) fn new(
         log: Box<dyn LogStore>,
         sync_times: SyncTimes,
         has_peers: Box<dyn Fn() -> bool + Send>,

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use super::shared::Shared;
-use crate::net::Peers;
 use crate::pb::kvorumpb::MemberRecord;
+use crate::peer::Peers;
 
 /// A removed member stops after this time (etcd's value), or after an election timeout if that is
 /// longer. Other members may have yet to learn of the removal from this member, and the last voter
@@ -13,7 +13,7 @@ use crate::pb::kvorumpb::MemberRecord;
 const FAREWELL: Duration = Duration::from_secs(1);
 
 /// See the module documentation.
-pub struct MembershipWatch {
+pub(crate) struct MembershipWatch {
     /// Provides the members and their changes; receives the report that this member was removed.
     pub shared: Shared,
     /// The connections to other members.
@@ -24,7 +24,7 @@ pub struct MembershipWatch {
 
 impl MembershipWatch {
     /// Runs until the future is dropped.
-    pub async fn follow(self) {
+    pub(crate) async fn follow(self) {
         let mut changes = self.shared.published.members.subscribe();
         let mut before = self.shared.state.read().members().records();
         loop {
@@ -35,7 +35,7 @@ impl MembershipWatch {
             before = now;
             if self.is_removed() {
                 tokio::time::sleep(FAREWELL.max(self.election_timeout)).await;
-                self.shared.fault.raise_removal();
+                self.shared.fatal.raise_removal();
                 return;
             }
             if changes.changed().await.is_err() {
@@ -45,7 +45,7 @@ impl MembershipWatch {
     }
 
     /// Connects to the current members.
-    pub fn connect(&self) {
+    pub(crate) fn connect(&self) {
         let (members, level) = {
             let state = self.shared.state.read();
             (state.members().records(), state.level())

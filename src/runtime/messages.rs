@@ -11,8 +11,8 @@ use super::resident::Moved;
 use crate::error::Error;
 use crate::faults::Gate;
 use crate::log::{Entry, HardState, Mark};
-use crate::net::Refusals;
-use crate::net::snapshot::Arrived;
+use crate::peer::Refusals;
+use crate::peer::snapshot::Arrived;
 use crate::raft::{Append, Change, Configuration};
 use crate::snapshot::records::Written;
 use crate::state::{Delta, StateMachine};
@@ -21,7 +21,7 @@ use crate::trace::{Span, Trace};
 
 /// Messages to the raft thread.
 #[derive(Debug)]
-pub enum RaftInput {
+pub(crate) enum RaftInput {
     /// Block the thread while the gate is held.
     Wait {
         /// The gate.
@@ -100,7 +100,7 @@ pub enum RaftInput {
 
 /// A command to append to the log.
 #[derive(Debug)]
-pub struct Proposal {
+pub(crate) struct Proposal {
     /// The encoded command.
     pub command: Bytes,
     /// The change to raft's configuration, if the command makes one.
@@ -113,16 +113,17 @@ pub struct Proposal {
 
 /// The trace of a sampled command that waits to be appended.
 #[derive(Debug)]
-pub struct Traced {
+pub(crate) struct Traced {
     /// The parent of the spans that record its way.
     pub trace: Trace,
     /// Ends when the command is appended or refused.
+    #[expect(dead_code, reason = "dropping it ends the span")]
     pub queue: Span,
 }
 
 /// Messages to the log thread.
 #[derive(Debug)]
-pub enum LogTask {
+pub(crate) enum LogTask {
     /// Make these entries durable, then report them as persisted. The spans of the sampled commands
     /// among them end then.
     Append(Append, Vec<Span>),
@@ -148,7 +149,7 @@ pub enum LogTask {
 }
 
 /// Messages to the apply thread.
-pub enum ApplyTask {
+pub(crate) enum ApplyTask {
     /// Apply these committed entries, which follow the previous ones.
     Entries(Vec<Entry>),
     /// These versions are in the checkpoint now.
@@ -162,7 +163,7 @@ pub enum ApplyTask {
 }
 
 /// The state that replaces the current one.
-pub struct Replacement {
+pub(crate) struct Replacement {
     /// The state in the checkpoint.
     pub state: StateMachine,
     /// Notified when the state is replaced.
@@ -171,7 +172,7 @@ pub struct Replacement {
 
 /// Messages to the checkpoint thread.
 #[derive(Debug)]
-pub enum CheckpointTask {
+pub(crate) enum CheckpointTask {
     /// Write this delta and make it durable.
     Write(Box<Delta>, CheckpointReason),
     /// Rewrite the whole checkpoint, free the space of the old one, and answer: [`Error::DiskFull`]
@@ -186,7 +187,7 @@ pub enum CheckpointTask {
 
 /// Why a delta is taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CheckpointReason {
+pub(crate) enum CheckpointReason {
     /// The changes reached a certain age or size.
     Dirty,
     /// More than `--snapshot-count` entries were applied since the last snapshot. The log is
@@ -199,7 +200,7 @@ pub enum CheckpointReason {
 
 /// A received snapshot that raft decided to install.
 #[derive(Debug)]
-pub struct Install {
+pub(crate) struct Install {
     /// The received snapshot, already verified.
     pub received_snapshot: ReceivedSnapshot,
     /// The last entry according to raft's message. The snapshot must end there.

@@ -23,31 +23,32 @@
 //! the log itself, under the lock of the [`log_writer`].
 //!
 //! Threads are stopped in this order: raft, then log and apply, then checkpoint. A thread reports a
-//! fatal error to [`fault`], which stops the server. [`file_watch`] stops it when another program
+//! fatal error to [`fatal`], which stops the server. [`file_watch`] stops it when another program
 //! removes or changes its files.
 
-pub mod apply_thread;
-pub mod assemble;
-pub mod auto_compact;
-pub mod boot_clock;
-pub mod checkpoint_thread;
-pub mod fault;
-pub mod file_watch;
-pub mod forwarder;
-pub mod gauges;
-pub mod lease_duty;
-pub mod leases;
-pub mod log_thread;
-pub mod log_writer;
-pub mod membership_watch;
-pub mod messages;
-pub mod outbox;
-pub mod proposer;
-pub mod published;
-pub mod raft_thread;
-pub mod resident;
-pub mod shared;
-pub mod space;
-pub mod space_watch;
-pub mod timing;
-pub mod waiters;
+pub(crate) mod apply_thread;
+pub(crate) mod assemble;
+pub(crate) mod auto_compact;
+pub(crate) mod checkpoint_thread;
+pub(crate) mod fatal;
+pub(crate) mod file_watch;
+pub(crate) mod forwarder;
+pub(crate) mod gauges;
+pub(crate) mod lease_duty;
+pub(crate) mod leases;
+pub(crate) mod log_thread;
+pub(crate) mod log_writer;
+pub(crate) mod membership_watch;
+pub(crate) mod messages;
+pub(crate) mod outbox;
+pub(crate) mod proposer;
+pub(crate) mod published;
+pub(crate) mod raft_thread;
+pub(crate) mod resident;
+pub(crate) mod shared;
+pub(crate) mod space;
+pub(crate) mod space_watch;
+pub(crate) mod timing;
+pub(crate) mod waiters;
+mod watch_history;
+pub(crate) mod watch_hub;

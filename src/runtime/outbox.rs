@@ -18,13 +18,13 @@ use tokio::runtime::Handle;
 use super::messages::RaftInput;
 use super::raft_thread::Outbox;
 use crate::log::Mark;
-use crate::net::snapshot::{self, SnapshotSource as _};
-use crate::net::{Lane, Peers};
+use crate::peer::snapshot::{self, SnapshotSource as _};
+use crate::peer::{Lane, Peers};
 use crate::raft::{Kind, Outgoing};
 use crate::snapshot::transfer::{Kept, OutgoingSnapshots, RESUME_MAX, Source};
 
 /// Sends messages to the other members.
-pub struct PeerOutbox {
+pub(crate) struct PeerOutbox {
     shared: Arc<Shared>,
 }
 
@@ -48,7 +48,7 @@ struct Sources {
 impl PeerOutbox {
     /// Sends to these peers; reports the results of snapshots to `raft`. Must be called within a
     /// runtime, in which the snapshots are sent.
-    pub fn new(
+    pub(crate) fn new(
         peers: Peers,
         snapshots: Arc<OutgoingSnapshots>,
         raft: Sender<RaftInput>,

@@ -37,7 +37,7 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(20);
 const LEVEL_WAIT: Duration = Duration::from_secs(2);
 
 /// Forwards commands to the leader.
-pub trait Forwarder: Send + Sync {
+pub(crate) trait Forwarder: Send + Sync {
     /// Sends a command to `leader`, to be appended in `term`. Does not wait. A refusal is reported
     /// to the [`Waiters`]; a command that may have been lost on the way is not.
     fn forward(&self, leader: u64, term: u64, proposal: Proposal);
@@ -52,7 +52,7 @@ pub trait Forwarder: Send + Sync {
 }
 
 /// See the module documentation.
-pub struct Proposer {
+pub(crate) struct Proposer {
     pub(super) mailbox: Sender<RaftInput>,
     pub(super) waiters: Arc<Waiters>,
     pub(super) published: Arc<Published>,
@@ -65,7 +65,7 @@ pub struct Proposer {
 
 impl Proposer {
     /// etcd's ReqTimeout: 5 s and two election timeouts.
-    pub fn request_timeout(&self) -> Duration {
+    pub(crate) fn request_timeout(&self) -> Duration {
         REQUEST_TIMEOUT_BASE + 2 * self.election_timeout
     }
 
@@ -77,7 +77,7 @@ impl Proposer {
     /// # Errors
     /// The command's own error, an error that says it was not accepted, or one that leaves the
     /// result unknown: [`Error::is_ambiguous`].
-    pub async fn propose(&self, request: Request) -> Result<Response, Error> {
+    pub(crate) async fn propose(&self, request: Request) -> Result<Response, Error> {
         self.propose_for(None, None, request).await
     }
 
@@ -86,7 +86,7 @@ impl Proposer {
     ///
     /// # Errors
     /// Those of [`Proposer::propose`].
-    pub async fn propose_for(
+    pub(crate) async fn propose_for(
         &self,
         identity: Option<Identity>,
         trace: Option<&Trace>,
@@ -223,7 +223,7 @@ impl Proposer {
     ///
     /// # Errors
     /// [`Error::Timeout`], [`Error::Stopped`].
-    pub async fn read_barrier(&self) -> Result<(), Error> {
+    pub(crate) async fn read_barrier(&self) -> Result<(), Error> {
         // No other member can have acknowledged a write, and this member applies its writes before
         // it acknowledges them.
         if self.published.is_lone_leader() {
@@ -248,7 +248,7 @@ impl Proposer {
     ///
     /// # Errors
     /// [`Error::NotLeader`]; [`Error::Timeout`], [`Error::Stopped`].
-    pub async fn confirm_leadership(&self) -> Result<(), Error> {
+    pub(crate) async fn confirm_leadership(&self) -> Result<(), Error> {
         let role = *self.published.role.borrow();
         if !role.is_leader {
             return Err(Error::NotLeader);
@@ -266,7 +266,7 @@ impl Proposer {
     ///
     /// # Errors
     /// [`Error::LeaderTransferTimeout`], [`Error::Stopped`].
-    pub async fn transfer_leader(&self, to: u64) -> Result<(), Error> {
+    pub(crate) async fn transfer_leader(&self, to: u64) -> Result<(), Error> {
         let deadline = Instant::now() + self.request_timeout();
         self.mailbox.send(RaftInput::Transfer(to)).map_err(|_| Error::Stopped)?;
         let moved = self.wait_for(&self.published.role, |role| role.leader == to, deadline).await;
@@ -278,7 +278,7 @@ impl Proposer {
 
     /// Transfers leadership to any suitable voter before this member stops, if it leads. Waits for
     /// at most an election timeout.
-    pub async fn resign(&self) {
+    pub(crate) async fn resign(&self) {
         let role = *self.published.role.borrow();
         if !role.is_leader || self.published.is_lone_leader() {
             return;
@@ -322,7 +322,7 @@ impl Proposer {
 }
 
 /// The change that a command makes to raft's configuration, in addition to the member records.
-pub fn change_of(request: &Request) -> Option<Change> {
+pub(crate) fn change_of(request: &Request) -> Option<Change> {
     let Request::MemberChange(change) = request else { return None };
     match change.change.as_ref()? {
         member_change::Change::Add(member) if member.is_learner => Some(Change::Listen(member.id)),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use super::boot_clock::BootClock;
+use crate::os::boot_clock::BootClock;
 use crate::raft::{Progress, Role};
 use crate::state::StateMachine;
 
@@ -19,7 +19,7 @@ use crate::state::StateMachine;
 /// `applied`, `applied_term`, `members`, `removed_below`, `size_bytes`, `learner`, `removed` and
 /// `auth_enabled`; the checkpoint thread writes `checkpoint_bytes`.
 #[derive(Debug)]
-pub struct Published {
+pub(crate) struct Published {
     /// The current leader, as far as this member knows.
     pub role: watch::Sender<Role>,
     /// The highest index whose entry is applied and visible.
@@ -52,7 +52,7 @@ pub struct Published {
 
 impl Published {
     /// The values at the start: `applied` and its term were recovered from disk.
-    pub fn new(applied: u64, applied_term: u64, boot_clock: BootClock) -> Published {
+    pub(crate) fn new(applied: u64, applied_term: u64, boot_clock: BootClock) -> Published {
         Published {
             boot_clock,
             role: watch::Sender::new(Role::default()),
@@ -76,17 +76,17 @@ impl Published {
     }
 
     /// The term of the last applied entry; etcd calls it `raft_term` in headers.
-    pub fn applied_term(&self) -> u64 {
+    pub(crate) fn applied_term(&self) -> u64 {
         self.applied_term.load(Ordering::Relaxed)
     }
 
     /// The commit index.
-    pub fn committed(&self) -> u64 {
+    pub(crate) fn committed(&self) -> u64 {
         self.committed.load(Ordering::Relaxed)
     }
 
     /// Whether this applied entry may be missing in the log on disk. A majority has it.
-    pub fn is_ahead_of_log(&self, index: u64) -> bool {
+    pub(crate) fn is_ahead_of_log(&self, index: u64) -> bool {
         index > self.logged.load(Ordering::Acquire)
     }
 
@@ -96,7 +96,7 @@ impl Published {
     }
 
     /// Total size of all records in the state; the quota applies to it.
-    pub fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.size_bytes.load(Ordering::Relaxed)
     }
 
@@ -104,14 +104,14 @@ impl Published {
     /// and everything that removed members may have heard of. Then no other member can have
     /// acknowledged a write, all writes acknowledged in earlier runs are applied, and this member
     /// applies its own writes before it acknowledges them.
-    pub fn is_lone_leader(&self) -> bool {
+    pub(crate) fn is_lone_leader(&self) -> bool {
         self.lone_leader.load(Ordering::Acquire)
     }
 
     /// The time since a majority last confirmed this member as leader, as far as it knows,
     /// including time for which the machine was suspended. A leader that was suspended does not
     /// notice it, and must not answer clients from its old state.
-    pub fn confirmed_ago(&self) -> Option<Duration> {
+    pub(crate) fn confirmed_ago(&self) -> Option<Duration> {
         let confirmed = *self.confirmed.lock();
         confirmed.map(|at| self.boot_clock.now().saturating_sub(at))
     }
@@ -122,25 +122,25 @@ impl Published {
     }
 
     /// Whether this member is a learner as of the last applied entry.
-    pub fn is_learner(&self) -> bool {
+    pub(crate) fn is_learner(&self) -> bool {
         self.learner.load(Ordering::Relaxed)
     }
 
     /// Whether this member has yet to apply the entry with its own name. Until then it may also lack
     /// entries from before it was added.
-    pub fn is_joining(&self) -> bool {
+    pub(crate) fn is_joining(&self) -> bool {
         self.joining.load(Ordering::Acquire)
     }
 
     /// Whether the member with this ID was removed, as of the last applied entry. Called for every
     /// message from a peer, so it does not wait for the state's lock.
-    pub fn is_removed(&self, id: u64) -> bool {
+    pub(crate) fn is_removed(&self, id: u64) -> bool {
         self.removed.read().contains(&id)
     }
 
     /// Whether authentication is enabled as of the last applied entry. Every write asks, so it does
     /// not wait for the state's lock.
-    pub fn is_auth_enabled(&self) -> bool {
+    pub(crate) fn is_auth_enabled(&self) -> bool {
         self.auth_enabled.load(Ordering::Relaxed)
     }
 
@@ -150,7 +150,7 @@ impl Published {
     }
 
     /// Called by the apply thread, and by the server when it starts.
-    pub fn set_members(&self, state: &StateMachine) {
+    pub(crate) fn set_members(&self, state: &StateMachine) {
         self.learner.store(state.is_learner(), Ordering::Relaxed);
         let own = state.members().get(state.member_id());
         self.joining.store(own.is_none_or(|own| own.name.is_empty()), Ordering::Release);

@@ -17,10 +17,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
 
-use crate::kv::Place;
 use crate::mvcc::{Revision, key_of};
 use crate::snapshot::records::Written;
 use crate::state::StateMachine;
+use crate::values::Place;
 
 /// Versions that are freed, compacted or get a new place per hold of the state's lock: well under a
 /// millisecond.
@@ -30,7 +30,7 @@ const OVERHEAD_BYTES: usize = 128;
 
 /// The versions that are in memory and on disk. See the module documentation.
 #[derive(Debug)]
-pub struct Resident {
+pub(crate) struct Resident {
     /// Oldest first.
     versions: VecDeque<Written>,
     bytes: usize,
@@ -39,7 +39,7 @@ pub struct Resident {
 
 /// New places of versions, after a rewrite of the checkpoint.
 #[derive(Debug)]
-pub struct Moved {
+pub(crate) struct Moved {
     /// The key, the revision and the new place of each version, in revision order.
     pub(super) versions: Vec<(Box<[u8]>, Revision, Place)>,
     /// Whether these are the first versions of the checkpoint.
@@ -67,7 +67,7 @@ impl Drop for Waiting {
 
 impl Resident {
     /// Keeps up to `bytes_max` bytes of versions in memory.
-    pub fn new(bytes_max: usize) -> Resident {
+    pub(crate) fn new(bytes_max: usize) -> Resident {
         Resident { versions: VecDeque::new(), bytes: 0, bytes_max }
     }
 
@@ -219,6 +219,6 @@ mod tests {
         resident.bytes_max = 0;
         resident.free_some(&state, VERSIONS_PER_STEP);
         let last = state.read().store().get(b"k", 6).unwrap().kv.clone();
-        assert_eq!(last, crate::kv::Kv::Disk(moved[4].2.clone()));
+        assert_eq!(last, crate::values::Kv::Disk(moved[4].2.clone()));
     }
 }

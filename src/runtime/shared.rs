@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-use super::boot_clock::BootClock;
-use super::fault::Fault;
+use super::fatal::FatalCell;
 use super::leases::LeaseClock;
 use super::published::Published;
 use super::space::Shortage;
 use super::waiters::Waiters;
 use crate::log::Identity;
 use crate::metrics::Metrics;
+use crate::os::boot_clock::BootClock;
 use crate::snapshot::pins::Pins;
 use crate::snapshot::rolling_hashes::{At, RollingHashes};
 use crate::state::StateMachine;
@@ -25,7 +25,7 @@ thread_local! {
 
 /// One member's shared data. Clones are handles to the same data.
 #[derive(Clone)]
-pub struct Shared {
+pub(crate) struct Shared {
     /// The IDs of this member and its cluster.
     pub identity: Identity,
     /// The state machine. Other threads read it under a shared lock; only the apply thread writes.
@@ -45,13 +45,18 @@ pub struct Shared {
     /// Counters and gauges.
     pub metrics: Arc<Metrics>,
     /// Where a thread reports a fatal error.
-    pub fault: Fault,
+    pub fatal: FatalCell,
 }
 
 impl Shared {
     /// The handles of a member that starts with `state`. `boot` is different for every start and
     /// distinguishes this run's commands from those of earlier runs.
-    pub fn new(state: StateMachine, boot: u64, clock: BootClock, metrics: Arc<Metrics>) -> Shared {
+    pub(crate) fn new(
+        state: StateMachine,
+        boot: u64,
+        clock: BootClock,
+        metrics: Arc<Metrics>,
+    ) -> Shared {
         #[cfg(test)]
         let boot = if REUSES_BOOT.get() { 0 } else { boot };
         let applied = state.applied();
@@ -72,7 +77,7 @@ impl Shared {
             shortage: Arc::default(),
             rolling_hashes: Arc::new(RollingHashes::new(last)),
             metrics,
-            fault: Fault::default(),
+            fatal: FatalCell::default(),
         }
     }
 

@@ -27,12 +27,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::disk_space::DiskSpace;
+use crate::os::disk_space::DiskSpace;
 
 /// Maximum reserve for the log and for operations that are not refused, in bytes.
-pub const RESERVE_BYTES_MAX: u64 = 96 << 20;
+pub(crate) const RESERVE_BYTES_MAX: u64 = 96 << 20;
 /// Minimum reserve: a log segment without a preallocated file takes 1 MiB.
-pub const RESERVE_BYTES_MIN: u64 = 2 << 20;
+pub(crate) const RESERVE_BYTES_MIN: u64 = 2 << 20;
 /// The reserve is at most this fraction of a disk (a quarter), unless that is less than
 /// [`RESERVE_BYTES_MIN`].
 const RESERVE_PART_OF_DISK: u64 = 4;
@@ -44,7 +44,7 @@ const LOG_PART_OF_RESERVE: u64 = 8;
 const REWRITE_PART_OF_DISK: u64 = 16;
 /// Maximum disk space that the store needs per byte of records. With tiny keys and values it takes
 /// a third more than the records.
-pub const STORE_BYTES_PER_BYTE: u64 = 2;
+pub(crate) const STORE_BYTES_PER_BYTE: u64 = 2;
 /// Maximum free space that a checkpoint needs in addition to its records, in bytes. A store that
 /// fills its disk has to be reopened, and this margin avoids that.
 const STORE_SPARE_BYTES: u64 = 8 << 20;
@@ -55,15 +55,17 @@ const LOG_SPARE_BYTES: u64 = 32 << 20;
 /// compaction, if at all. A checkpoint takes at most this percentage of the data left by the last
 /// compaction plus the data written since. During a rewrite, the new checkpoint is added. The total
 /// must stay below four times the live data.
-pub const REWRITE_PERCENT: u64 = 140;
+pub(crate) const REWRITE_PERCENT: u64 = 140;
 /// Checkpoints smaller than this, in bytes, are not rewritten, unless the disk is small
 /// ([`rewrite_floor_bytes`]).
-pub const REWRITE_FLOOR_BYTES: u64 = 32 << 20;
+pub(crate) const REWRITE_FLOOR_BYTES: u64 = 32 << 20;
 /// Writers wait when more than this is applied but not yet in the checkpoint. The limit bounds the
 /// memory for these changes, the log's size, and the replay after a restart.
-pub const UNWRITTEN_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub(crate) const UNWRITTEN_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// While less than this is applied but not yet in the checkpoint, the checkpoint thread keeps up with
 /// the writes. With more writes, a slow rewrite would let the old checkpoint grow too much.
+/// Above it, a rewrite does not yield, and writes and frees files in larger steps, which is faster
+/// and delays puts more.
 const UNWRITTEN_BYTES_LOW: usize = 512 * 1024;
 /// While the disks have space for a write of this size, a write that is too large is refused on its
 /// own, without refusing all others.
@@ -73,7 +75,7 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether writes that need space are accepted, and if not, why.
 #[derive(Debug)]
-pub struct Shortage {
+pub(crate) struct Shortage {
     /// Whether a test lets the disks count as full.
     is_simulated: AtomicBool,
     disk_is_low: AtomicBool,
@@ -116,12 +118,12 @@ impl Default for Shortage {
 
 impl Shortage {
     /// Whether writes that need space are refused.
-    pub fn is_present(&self) -> bool {
+    pub(crate) fn is_present(&self) -> bool {
         self.disk_is_low.load(Ordering::Acquire) || self.checkpoint_waits.load(Ordering::Acquire)
     }
 
     /// Sets whether the disks count as full from the next check on.
-    pub fn simulate(&self, is_full: bool) {
+    pub(crate) fn simulate(&self, is_full: bool) {
         self.is_simulated.store(is_full, Ordering::Relaxed);
     }
 
@@ -136,7 +138,7 @@ impl Shortage {
 
     /// Why writes that need space are refused: which disk is full, and what to do. Used in errors
     /// and in the status.
-    pub fn reason(&self) -> String {
+    pub(crate) fn reason(&self) -> String {
         let seen = self.seen.lock().clone();
         let Some(seen) = seen.filter(|_| self.disk_is_low.load(Ordering::Acquire)) else {
             return "the checkpoint has no space left on its disk. Free space there, or raise the \
@@ -155,7 +157,7 @@ impl Shortage {
 
     /// Deducts the space for a write of this size; returns `false` if there is not enough until the
     /// next check.
-    pub fn admit(&self, bytes: u64) -> bool {
+    pub(crate) fn admit(&self, bytes: u64) -> bool {
         let needed_bytes = on_disk_bytes(bytes);
         let take = |room: u64| match room {
             u64::MAX => Some(u64::MAX),
@@ -166,7 +168,7 @@ impl Shortage {
 
     /// If a write of this size is too large for the space found by the last check, but small writes
     /// still fit, returns the reason for refusing it.
-    pub fn refusal_of_large(&self, bytes: u64) -> Option<String> {
+    pub(crate) fn refusal_of_large(&self, bytes: u64) -> Option<String> {
         let seen = self.seen.lock().clone()?;
         let needed_bytes = on_disk_bytes(bytes);
         let room_bytes = seen.free_bytes.saturating_sub(seen.kept_bytes);
@@ -184,7 +186,7 @@ impl Shortage {
 
     /// Called when a write was refused for lack of space. From then on all writes that need space
     /// are refused, until a check finds more space.
-    pub fn run_short(&self) {
+    pub(crate) fn run_short(&self) {
         if !self.disk_is_low.swap(true, Ordering::AcqRel)
             && let Some(Seen { directory, free_bytes, kept_bytes }) = &*self.seen.lock()
         {
@@ -230,7 +232,7 @@ impl Shortage {
     }
 
     /// Whether writers have to wait for the checkpoint: [`UNWRITTEN_BYTES_MAX`].
-    pub fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.unwritten_bytes() > UNWRITTEN_BYTES_MAX
     }
 
@@ -258,13 +260,13 @@ fn mebibytes(bytes: u64) -> String {
 
 /// Free bytes on a directory's disk. `None` when the disk does not report them, which does not
 /// count as a shortage.
-pub fn free_bytes(directory: &Path) -> Option<u64> {
+pub(crate) fn free_bytes(directory: &Path) -> Option<u64> {
     DiskSpace::of(directory).map(|space| space.free_bytes)
 }
 
 /// The free space that new writes must leave on a disk of this size, in addition to the space
 /// needed for accepted writes, if the member holds `data_bytes` of data.
-pub fn reserve_bytes(disk_bytes: u64, data_bytes: u64) -> u64 {
+pub(crate) fn reserve_bytes(disk_bytes: u64, data_bytes: u64) -> u64 {
     (2 * RESERVE_BYTES_MIN)
         .saturating_add(data_bytes)
         .min(disk_bytes / RESERVE_PART_OF_DISK)
@@ -273,7 +275,7 @@ pub fn reserve_bytes(disk_bytes: u64, data_bytes: u64) -> u64 {
 
 /// The reserve on a directory's disk. The maximum reserve if the disk does not report its size;
 /// then it is not compared with anything.
-pub fn reserve_bytes_at(directory: Option<&Path>, data_bytes: u64) -> u64 {
+pub(crate) fn reserve_bytes_at(directory: Option<&Path>, data_bytes: u64) -> u64 {
     let space = directory.and_then(DiskSpace::of);
     space.map_or(RESERVE_BYTES_MAX, |space| reserve_bytes(space.total_bytes, data_bytes))
 }
@@ -297,7 +299,7 @@ pub(super) fn new_checkpoint_bytes(checkpoint_bytes: u64, reserve_bytes: u64) ->
 /// Whether a directory's disk has space for the checkpoint made from a received snapshot that takes
 /// `stored_bytes` on it, and for the log. Both are compressed in the same way. Also `true` if the disk
 /// does not report its size.
-pub fn has_room_for_snapshot(directory: &Path, stored_bytes: u64) -> bool {
+pub(crate) fn has_room_for_snapshot(directory: &Path, stored_bytes: u64) -> bool {
     DiskSpace::of(directory).is_none_or(|space| {
         let reserve_bytes = reserve_bytes(space.total_bytes, stored_bytes);
         space.free_bytes >= new_checkpoint_bytes(rewritten_bytes(stored_bytes), reserve_bytes)
@@ -305,7 +307,7 @@ pub fn has_room_for_snapshot(directory: &Path, stored_bytes: u64) -> bool {
 }
 
 /// The minimum size for a checkpoint rewrite: [`REWRITE_FLOOR_BYTES`], or less on a small disk.
-pub fn rewrite_floor_bytes(directory: Option<&Path>) -> u64 {
+pub(crate) fn rewrite_floor_bytes(directory: Option<&Path>) -> u64 {
     let disk_bytes = directory.and_then(DiskSpace::of).map_or(u64::MAX, |space| space.total_bytes);
     floor_bytes().min((disk_bytes / REWRITE_PART_OF_DISK).max(RESERVE_BYTES_MIN))
 }
@@ -313,7 +315,7 @@ pub fn rewrite_floor_bytes(directory: Option<&Path>) -> u64 {
 /// Whether to rewrite a checkpoint that takes `on_disk_bytes` and needs `kept_bytes` of records.
 /// `overhead_bytes` is the size of its other data after the last rewrite, which a new one would
 /// need again. `floor_bytes` is [`rewrite_floor_bytes`].
-pub fn is_rewrite_due(
+pub(crate) fn is_rewrite_due(
     on_disk_bytes: u64,
     kept_bytes: u64,
     overhead_bytes: u64,
@@ -341,7 +343,7 @@ fn floor_bytes() -> u64 {
 }
 
 /// The size of a rewritten checkpoint with this many bytes of records.
-pub fn rewritten_bytes(records_bytes: u64) -> u64 {
+pub(crate) fn rewritten_bytes(records_bytes: u64) -> u64 {
     records_bytes.saturating_add(records_bytes / 8)
 }
 

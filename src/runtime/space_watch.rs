@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use super::shared::Shared;
 use super::space::{INTERVAL, on_disk_bytes, reserve_bytes};
-use crate::disk_space::DiskSpace;
+use crate::os::disk_space::DiskSpace;
 
 /// Checks the disks of `directories` until the future is dropped.
-pub async fn run(directories: Vec<PathBuf>, shared: Shared) {
+pub(crate) async fn run(directories: Vec<PathBuf>, shared: Shared) {
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {

@@ -18,7 +18,11 @@ const ELECTION_TIMEOUT_MAX_MS: u128 = 50_000;
 
 /// The warning for the operator if one sync of the log took `fsync`; `None` if that is fast enough
 /// for both intervals.
-pub fn advice(fsync: Duration, heartbeat: Duration, election_timeout: Duration) -> Option<String> {
+pub(crate) fn advice(
+    fsync: Duration,
+    heartbeat: Duration,
+    election_timeout: Duration,
+) -> Option<String> {
     if fsync <= heartbeat && fsync.saturating_mul(ROUND_TRIPS) <= election_timeout {
         return None;
     }
@@ -53,7 +57,7 @@ const TELL_EVERY: Duration = Duration::from_secs(600);
 
 /// The durations of the log's last syncs, to decide whether to warn the operator.
 #[derive(Debug)]
-pub struct SyncTimes {
+pub(crate) struct SyncTimes {
     heartbeat: Duration,
     election_timeout: Duration,
     last: VecDeque<Duration>,
@@ -62,12 +66,12 @@ pub struct SyncTimes {
 
 impl SyncTimes {
     /// Uses these values of `--heartbeat-interval` and `--election-timeout`.
-    pub fn new(heartbeat: Duration, election_timeout: Duration) -> SyncTimes {
+    pub(crate) fn new(heartbeat: Duration, election_timeout: Duration) -> SyncTimes {
         SyncTimes { heartbeat, election_timeout, last: VecDeque::new(), told_at: None }
     }
 
     /// Records a sync that took `fsync` and ended at `now`. Returns the warning if one is due.
-    pub fn note(&mut self, fsync: Duration, now: Instant) -> Option<String> {
+    pub(crate) fn note(&mut self, fsync: Duration, now: Instant) -> Option<String> {
         if self.last.len() >= WINDOW_SYNCS {
             self.last.pop_front();
         }

@@ -27,23 +27,23 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::error::Error;
-use crate::net::PEER_MESSAGE_BYTES_MAX;
 use crate::pb::kvorumpb::CommandHeader;
+use crate::peer::PEER_MESSAGE_BYTES_MAX;
 use crate::raft::Refused;
 use crate::state::Outcome;
 use crate::trace::Trace;
 
 /// Maximum commands that this member has proposed and that are not answered yet.
-pub const PENDING_MAX: usize = 100_000;
+pub(crate) const PENDING_MAX: usize = 100_000;
 /// Maximum total size of these commands, in bytes. A single larger command is refused, whatever the
 /// value of `--max-request-bytes`.
-pub const PENDING_BYTES_MAX: usize = 128 * 1024 * 1024;
+pub(crate) const PENDING_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// A proposal must fit into a message to other members.
 const _: () = assert!(PENDING_BYTES_MAX < PEER_MESSAGE_BYTES_MAX / 2);
 
 /// The answer to a proposer.
 #[derive(Debug)]
-pub enum Answer {
+pub(crate) enum Answer {
     /// The command was applied, with this result.
     Applied(Outcome),
     /// A leader refused the command; it is in no log.
@@ -56,7 +56,7 @@ pub enum Answer {
 }
 
 /// Proposals of this member that are not answered yet.
-pub struct Waiters {
+pub(crate) struct Waiters {
     member: u64,
     /// Random for each start, so that commands from an earlier run of this member do not match the
     /// callers of this run.
@@ -76,7 +76,7 @@ struct Waiting {
 }
 
 /// A caller that waits for its command.
-pub struct Waiter {
+pub(crate) struct Waiter {
     sender: oneshot::Sender<Answer>,
     /// The trace of its command, if it is sampled.
     pub(super) trace: Option<Trace>,
@@ -112,30 +112,30 @@ impl Waiting {
 
 impl Waiter {
     /// Answers the caller, who may have gone.
-    pub fn answer(self, answer: Answer) {
+    pub(crate) fn answer(self, answer: Answer) {
         let _ = self.sender.send(answer);
     }
 }
 
 impl Waiters {
     /// Starts without waiting callers. `boot` must be different for every start.
-    pub fn new(member: u64, boot: u64) -> Waiters {
+    pub(crate) fn new(member: u64, boot: u64) -> Waiters {
         Waiters { member, boot, sequence: AtomicU64::new(1), waiting: Mutex::default() }
     }
 
     /// A header for the next command of this member.
-    pub fn next_header(&self) -> CommandHeader {
+    pub(crate) fn next_header(&self) -> CommandHeader {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         CommandHeader { member: self.member, boot: self.boot, sequence }
     }
 
     /// Distinguishes the ReadIndex contexts of this run from all others.
-    pub fn boot(&self) -> u64 {
+    pub(crate) fn boot(&self) -> u64 {
         self.boot
     }
 
     /// The total size of the commands in progress, in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.waiting.lock().bytes
     }
 
@@ -144,7 +144,7 @@ impl Waiters {
     ///
     /// # Errors
     /// [`Error::TooManyRequests`] when too much is in progress already.
-    pub fn register(
+    pub(crate) fn register(
         &self,
         header: &CommandHeader,
         bytes: usize,
@@ -170,7 +170,7 @@ impl Waiters {
     }
 
     /// Removes and returns the waiting caller of the command with this header.
-    pub fn take(&self, header: &CommandHeader) -> Option<Waiter> {
+    pub(crate) fn take(&self, header: &CommandHeader) -> Option<Waiter> {
         if header.member != self.member || header.boot != self.boot {
             return None;
         }
@@ -179,12 +179,12 @@ impl Waiters {
 
     /// Notes that a connection to another member broke, so that commands may have been lost with
     /// it.
-    pub fn connection_broke(&self) {
+    pub(crate) fn connection_broke(&self) {
         self.waiting.lock().doubtful_below = self.sequence.load(Ordering::Relaxed);
     }
 
     /// Reports that the proposal was refused and will never be carried out.
-    pub fn refuse(&self, sequence: u64, refused: Refused) {
+    pub(crate) fn refuse(&self, sequence: u64, refused: Refused) {
         let waiter = self.waiting.lock().remove(sequence);
         if let Some(waiter) = waiter {
             waiter.answer(Answer::Refused(refused));
@@ -193,7 +193,7 @@ impl Waiters {
 
     /// An entry of this term is applied, and so is everything before it. Commands proposed for
     /// earlier terms that are still waiting are overtaken.
-    pub fn overtake(&self, term: u64) {
+    pub(crate) fn overtake(&self, term: u64) {
         let mut waiting = self.waiting.lock();
         if term <= waiting.applied_term {
             return;
@@ -214,7 +214,7 @@ impl Waiters {
 
     /// Answers all callers with `error`, because the member stops, or has skipped the entries that
     /// they wait for.
-    pub fn fail_all(&self, error: &Error) {
+    pub(crate) fn fail_all(&self, error: &Error) {
         let mut waiting = self.waiting.lock();
         waiting.bytes = 0;
         let waiters = std::mem::take(&mut waiting.waiters);

@@ -11,6 +11,7 @@ use super::{Server, StartError};
 use crate::config::{ClusterState, Config, Gate, Url};
 use crate::error::Error;
 use crate::mvcc::{Revision, Store};
+use crate::os::test_ports::free_port;
 use crate::pb::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest,
     MemberAddRequest, PutRequest, alarm_request::AlarmAction,
@@ -18,7 +19,6 @@ use crate::pb::etcdserverpb::{
 use crate::pb::kvorumpb::{Command, command::Request};
 use crate::pb::mvccpb::KeyValue;
 use crate::state::Effects;
-use crate::test_ports::free_port;
 
 /// Time limit for steps that hang. It is far longer than any step takes.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -23,9 +23,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 
-use crate::net::refusal;
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::{MembersRequest, MembersResponse};
+use crate::peer::refusal;
 
 /// Time limit for a peer to answer a member of a new cluster; etcd's value.
 const NEW_TIMEOUT: Duration = Duration::from_secs(1);
@@ -155,8 +155,8 @@ pub(super) mod tests {
     use tonic::transport::{Endpoint, Uri};
 
     use super::*;
-    use crate::api::in_process_channel;
     use crate::pb::kvorumpb::MemberRecord;
+    use crate::transport::in_process::in_process_channel;
 
     /// How a test peer handles the request.
     #[derive(Clone)]

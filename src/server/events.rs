@@ -3,9 +3,9 @@
 
 use tracing::info;
 
-use crate::api::listener::Listener;
 use crate::config::{Config, Url};
 use crate::engine::Engine;
+use crate::transport::listener::Listener;
 use crate::version;
 
 fn texts(urls: &[Url]) -> Vec<&str> {

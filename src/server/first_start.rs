@@ -29,12 +29,12 @@ use std::path::PathBuf;
 use futures_util::future::join_all;
 
 use super::StartError;
+use super::peer_port::confirming_router;
 use super::sockets::{bind_peers, peer_serve_options};
-use crate::api::listener::{Listener, refuse, serve};
-use crate::api::peer::confirming_router;
 use crate::config::Config;
 use crate::engine::Engine;
-use crate::net::identity::Secret;
+use crate::peer::identity::Secret;
+use crate::transport::listener::{Listener, refuse, serve};
 
 /// The peer listeners, bound on demand.
 pub(super) struct PeerListeners<'a> {

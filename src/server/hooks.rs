@@ -3,11 +3,11 @@
 use tokio::sync::oneshot;
 
 use super::Server;
-use crate::api::Restartable;
-use crate::api::connector::Wire;
 use crate::faults::{Faults, Gate};
-use crate::runtime::fault::Fault;
+use crate::runtime::fatal::FatalCell;
 use crate::runtime::messages::RaftInput;
+use crate::transport::connector::Wire;
+use crate::transport::in_process::Restartable;
 
 /// How a test cluster reaches into a server that it starts.
 pub(crate) struct Hooks {
@@ -63,7 +63,7 @@ impl Server {
     }
 
     /// Where a fatal error is reported.
-    pub(crate) fn fault(&self) -> &Fault {
-        &self.fault
+    pub(crate) fn fatal(&self) -> &FatalCell {
+        &self.fatal
     }
 }

@@ -8,9 +8,9 @@ use std::os::fd::OwnedFd;
 use socket2::{SockAddr, Socket};
 
 use super::StartError;
-use crate::api::listener::Listener;
-use crate::api::tls::Tls;
 use crate::config::{Address, Url};
+use crate::tls::Tls;
+use crate::transport::listener::Listener;
 
 /// Listening sockets that a server uses instead of binding its listen URLs, for
 /// [`Server::start_on`](super::Server::start_on). TCP sockets and Unix sockets are possible, such as
@@ -95,7 +95,7 @@ mod tests {
     use std::os::unix::net::UnixListener;
 
     use super::*;
-    use crate::api::tls::{AutoTls, TlsSettings};
+    use crate::tls::{AutoTls, TlsSettings};
 
     /// See [`Listener::uses_tls`]. `None` if it is refused.
     fn served(socket: OwnedFd, urls: &str) -> Option<Vec<bool>> {

@@ -13,15 +13,15 @@ use crate::config::Config;
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::metrics::PeerMetrics;
-use crate::net::identity::{Identity, Secret};
-use crate::net::pull::{self, ImageChunks};
-use crate::net::snapshot::{Incoming, SnapshotSource as _};
-use crate::net::{Call, Receiver, Refusals, SnapshotReplies};
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::{
     self, MembersResponse, Refusal, RollingHash, RollingHashesRequest, RollingHashesResponse,
     SnapshotChunk, SnapshotProgress,
 };
+use crate::peer::identity::{Identity, Secret};
+use crate::peer::pull::{self, ImageChunks};
+use crate::peer::snapshot::{Incoming, SnapshotSource as _};
+use crate::peer::{Call, Receiver, Refusals, SnapshotReplies};
 use crate::raft::Refused;
 use crate::runtime::messages::{Proposal, RaftInput, Traced};
 use crate::runtime::proposer::change_of;
@@ -33,6 +33,7 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of members with a damaged checkpoint that this member sends snapshots to at the
 /// same time.
+/// A further member asks another peer, or asks again.
 pub(super) const PULLS_MAX: usize = 2;
 
 /// See the module documentation.

@@ -25,11 +25,11 @@ use tokio::time::{Instant, sleep};
 
 use super::first_start::PeerListeners;
 use super::{StartError, discover};
-use crate::net::identity::{Caller, Secret};
-use crate::net::pull::{PullError, Pulled, pull};
-use crate::net::{Connector, refusal};
 use crate::pb::kvorumpb::peer_client::PeerClient;
-use crate::runtime::fault::{Fatal, Fault};
+use crate::peer::identity::{Caller, Secret};
+use crate::peer::pull::{PullError, Pulled, pull};
+use crate::peer::{Connector, refusal};
+use crate::runtime::fatal::{Fatal, FatalCell};
 use crate::startup::error::OpenError;
 use crate::startup::recover::{self, Bootstrap, Place, Recovery};
 use crate::startup::repair::{Damage, ReplaceError};
@@ -212,9 +212,9 @@ async fn pull_from(
         Err(PullError::Refused(why)) if refusal::is_removed(&why) => {
             // Blocks on the disk, but only briefly, and the member stops after it.
             damage.note_removal();
-            let fault = Fault::default();
-            fault.raise_removal();
-            Err(fault.wait().await)
+            let fatal = FatalCell::default();
+            fatal.raise_removal();
+            Err(fatal.wait().await)
         }
         pulled => Ok(pulled.map_err(|error| format!("{url}: {error}"))),
     }
@@ -238,10 +238,10 @@ mod tests {
 
     use super::discover::tests::{answering, refusing};
     use super::*;
-    use crate::api::in_process_channel;
     use crate::config::Config;
-    use crate::net::BadUrl;
     use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
+    use crate::peer::BadUrl;
+    use crate::transport::in_process::in_process_channel;
 
     async fn open(
         place: Place,

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use super::StartError;
 use super::open_sockets::adopt;
-use crate::api::connector::{Dial, PING_INTERVAL, PING_TIMEOUT, Wire, lazy_connector};
-use crate::api::listener::{Listener, ServeOptions, SocketOptions};
-use crate::api::tls::client::ClientTls;
-use crate::api::tls::{AutoTls, Side, Tls, TlsSettings, TlsVersion};
 use crate::config::{Config, Gate, Url};
-use crate::net::Connector;
+use crate::peer::Connector;
+use crate::tls::client::ClientTls;
+use crate::tls::{AutoTls, Side, Tls, TlsSettings, TlsVersion};
+use crate::transport::connector::{Dial, PING_INTERVAL, PING_TIMEOUT, Wire, lazy_connector};
+use crate::transport::listener::{Listener, ServeOptions, SocketOptions};
 
 /// Interval between keepalive pings on a connection from a peer, and the time limit for the answer.
 /// A peer that vanished opens a new connection when it returns; its old ones must not accumulate.

@@ -17,12 +17,12 @@ use tokio::task::JoinHandle;
 
 use super::StartError;
 use crate::error::Error;
-use crate::runtime::fault::Fault;
+use crate::runtime::fatal::FatalCell;
 use crate::runtime::messages::{CheckpointTask, RaftInput};
 use crate::runtime::shared::Shared;
 use crate::runtime::waiters::Waiters;
+use crate::runtime::watch_hub::HubHandle;
 use crate::trace::Export;
-use crate::watch_hub::HubHandle;
 
 /// Stops all tasks and threads.
 pub(super) struct Stop {
@@ -127,7 +127,7 @@ impl Threads {
 }
 
 /// After a fatal error, fails all waiting requests and refuses new ones.
-pub(super) async fn end_on_fault(
+pub(super) async fn end_on_fatal(
     shared: Shared,
     hub: HubHandle,
     raft: mpsc::Sender<RaftInput>,
@@ -135,7 +135,7 @@ pub(super) async fn end_on_fault(
 ) {
     let mut stopped = stop.subscribe();
     tokio::select! {
-        _ = shared.fault.wait() => {
+        _ = shared.fatal.wait() => {
             hub.close();
             // This stops the remaining threads and rejects all pending requests.
             let _ = raft.send(RaftInput::Stop);
@@ -149,10 +149,10 @@ pub(super) async fn end_on_fault(
 /// Starts a thread. A panic in it stops the server like any other fatal error.
 pub(super) fn spawn(
     name: &'static str,
-    fault: &Fault,
+    fatal: &FatalCell,
     run: impl FnOnce() + Send + 'static,
 ) -> Result<ThreadHandle<()>, StartError> {
-    let guard = PanicGuard { thread: name, fault: fault.clone() };
+    let guard = PanicGuard { thread: name, fatal: fatal.clone() };
     let run = move || {
         let _guard = guard;
         run();
@@ -165,13 +165,13 @@ pub(super) fn spawn(
 
 struct PanicGuard {
     thread: &'static str,
-    fault: Fault,
+    fatal: FatalCell,
 }
 
 impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.fault.raise(
+            self.fatal.raise(
                 self.thread,
                 "the thread panicked; please report the panic message from the log",
             );
@@ -196,11 +196,11 @@ mod tests {
 
     #[test]
     fn a_thread_that_panics_is_a_fatal_error_and_one_that_ends_is_not() {
-        let fault = Fault::default();
-        spawn("calm", &fault, || {}).unwrap().join().unwrap();
-        assert!(fault.get().is_none());
-        spawn("test", &fault, || panic!("on purpose")).unwrap().join().unwrap_err();
-        let fatal = fault.get().unwrap().to_string();
+        let fatal = FatalCell::default();
+        spawn("calm", &fatal, || {}).unwrap().join().unwrap();
+        assert!(fatal.get().is_none());
+        spawn("test", &fatal, || panic!("on purpose")).unwrap().join().unwrap_err();
+        let fatal = fatal.get().unwrap().to_string();
         assert!(fatal.starts_with("test: ") && fatal.contains("panicked"), "{fatal}");
     }
 
@@ -215,7 +215,7 @@ mod tests {
             // This index was never committed, so the raft crate panics.
             let too_far = RaftInput::Applied(u64::MAX);
             member.stop.threads.as_ref().unwrap().raft.send(too_far).unwrap();
-            let fatal = timeout(PATIENCE, member.fault.wait()).await;
+            let fatal = timeout(PATIENCE, member.fatal.wait()).await;
             let answer =
                 member.engine.range(RangeRequest { key: "key".into(), ..Default::default() });
             let answer = timeout(PATIENCE, answer).await;

@@ -1,17 +1,17 @@
-//! Deterministic random numbers from a seed.
+//! Random numbers in the units of the simulation.
 
-/// splitmix64: small, fast, and the same on every machine.
+use crate::random::{Rng, scramble};
+
 #[derive(Debug, Clone)]
-pub(super) struct Random(u64);
+pub(super) struct Random(Rng);
 
 impl Random {
     pub(super) fn new(seed: u64) -> Random {
-        Random(mix(seed))
+        Random(Rng::new(scramble(seed)))
     }
 
     pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        mix(self.0)
+        self.0.next()
     }
 
     /// A number below `end`, which must not be 0.
@@ -32,11 +32,4 @@ impl Random {
     pub(super) fn index(&mut self, len: usize) -> usize {
         self.below(len as u64) as usize
     }
-}
-
-pub(super) fn mix(number: u64) -> u64 {
-    let mut z = number;
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }

@@ -17,8 +17,8 @@ use tokio::sync::{mpsc, watch};
 use super::pins::{Pin, Pins};
 use crate::error::Error;
 use crate::mvcc::HashKv;
+use crate::os::time_slice::TimeSlice;
 use crate::state::StateMachine;
-use crate::time_slice::TimeSlice;
 
 /// Maximum stored hashes; etcd's value.
 const HASHES_MAX: usize = 10;
@@ -29,7 +29,7 @@ const KEYS_PER_STEP: usize = 256;
 
 /// A hash as returned by `HashKV`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct KeyValueHash {
+pub(crate) struct KeyValueHash {
     /// The hash.
     pub hash: u32,
     /// The compact revision at which the hashed range starts.
@@ -39,7 +39,7 @@ pub struct KeyValueHash {
 }
 
 /// A hash to compute. A compaction's hash is prepared before the compaction takes effect.
-pub struct HashJob {
+pub(crate) struct HashJob {
     hash: HashKv,
     /// Keeps the versions that the hash reads.
     pin: Pin,
@@ -47,7 +47,7 @@ pub struct HashJob {
 
 impl HashJob {
     /// Must be called under the same hold of the state's lock in which `hash` was prepared.
-    pub fn new(hash: HashKv, pins: &Arc<Pins>) -> HashJob {
+    pub(crate) fn new(hash: HashKv, pins: &Arc<Pins>) -> HashJob {
         let pin = pins.pin(hash.compact_revision());
         HashJob { hash, pin }
     }
@@ -55,7 +55,7 @@ impl HashJob {
 
 /// The hashes of the last compactions.
 #[derive(Debug, Default)]
-pub struct CompactionHashes {
+pub(crate) struct CompactionHashes {
     kept: watch::Sender<Kept>,
 }
 
@@ -69,14 +69,14 @@ struct Kept {
 impl CompactionHashes {
     /// The hash of the compaction to `revision`, if it is one of the last. Waits while the hash is
     /// being computed.
-    pub async fn get(&self, revision: i64) -> Option<KeyValueHash> {
+    pub(crate) async fn get(&self, revision: i64) -> Option<KeyValueHash> {
         let mut kept = self.kept.subscribe();
         let settled = kept.wait_for(|kept| !kept.under_way.contains(&revision)).await.ok()?;
         settled.done.get(&revision).copied()
     }
 
     /// All stored hashes, newest first.
-    pub fn newest_first(&self) -> Vec<KeyValueHash> {
+    pub(crate) fn newest_first(&self) -> Vec<KeyValueHash> {
         self.kept.borrow().done.values().rev().copied().collect()
     }
 
@@ -115,7 +115,7 @@ impl Drop for UnderWay {
 }
 
 /// The apply thread's handle to the hash queue.
-pub struct HashQueue {
+pub(crate) struct HashQueue {
     jobs: mpsc::Sender<(HashJob, UnderWay)>,
     hashes: Arc<CompactionHashes>,
 }
@@ -123,7 +123,7 @@ pub struct HashQueue {
 impl HashQueue {
     /// Queues the hash of a compaction that took effect. Never blocks. If the queue is full, the
     /// compaction gets no hash and its versions are removed earlier.
-    pub fn push(&self, job: HashJob) {
+    pub(crate) fn push(&self, job: HashJob) {
         let under_way = UnderWay::begin(&self.hashes, job.hash.revision());
         // If the queue is full, the job and its pin are dropped.
         let _ = self.jobs.try_send((job, under_way));
@@ -131,10 +131,10 @@ impl HashQueue {
 }
 
 /// Computes the queued hashes until the queue is dropped.
-pub type Hasher = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
+pub(crate) type Hasher = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A queue of hashes to compute, and the task that computes them.
-pub fn hasher(
+pub(crate) fn hasher(
     state: Arc<RwLock<StateMachine>>,
     hashes: Arc<CompactionHashes>,
 ) -> (HashQueue, Hasher) {
@@ -172,7 +172,7 @@ pub fn hasher(
 /// revision; [`Error::Unreadable`].
 ///
 /// It does not check how much its pin keeps in memory: it waits for no client, so it ends soon.
-pub fn work_out(state: &RwLock<StateMachine>, job: HashJob) -> Result<KeyValueHash, Error> {
+pub(crate) fn work_out(state: &RwLock<StateMachine>, job: HashJob) -> Result<KeyValueHash, Error> {
     let HashJob { mut hash, pin } = job;
     let mut slice = TimeSlice::begin();
     loop {

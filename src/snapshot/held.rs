@@ -17,7 +17,7 @@ use crate::state::StateMachine;
 
 /// Maximum size of the versions that a reader may keep although they were compacted after it
 /// started.
-pub const HELD_BYTES_MAX: u64 = 512 << 20;
+pub(crate) const HELD_BYTES_MAX: u64 = 512 << 20;
 /// Changes examined per hold of the state's lock: well under a millisecond.
 const CHANGES_PER_STEP: usize = 4096;
 /// Maximum such steps per call, because some readers are async tasks. A reader with more to count

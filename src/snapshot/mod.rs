@@ -6,17 +6,14 @@
 //! | [`transfer`] | a snapshot for a follower that is far behind |
 //! | [`save`] | a snapshot file, as `etcdctl snapshot save` writes it |
 //! | [`hashes`] | `HashKV`, to compare members |
-//! | [`history`] | watchers that missed events |
 //!
 //! [`pins`] keeps compaction from removing what such a read still needs, and [`held`] limits how
 //! much that is.
 
-pub mod hashes;
-pub mod held;
-pub mod history;
-mod may_block;
+pub(crate) mod hashes;
+pub(crate) mod held;
 pub mod pins;
 pub mod records;
-pub mod rolling_hashes;
-pub mod save;
+pub(crate) mod rolling_hashes;
+pub(crate) mod save;
 pub mod transfer;

@@ -14,11 +14,12 @@ const RECENT_MAX: usize = 4096;
 /// The hashes at multiples of this index are stored for longer.
 const MILESTONE_EVERY: u64 = 1024;
 /// Number of such hashes: they cover the last quarter of a million entries.
+/// Members that are further apart are compared after one has caught up.
 const MILESTONES_MAX: usize = 256;
 
 /// The rolling hash at one index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct At {
+pub(crate) struct At {
     /// The index.
     pub index: u64,
     /// The value of [`crate::state::StateMachine::rolling_hash`] at that index.
@@ -27,7 +28,7 @@ pub struct At {
 
 /// The stored hashes. Written by the apply thread.
 #[derive(Debug)]
-pub struct RollingHashes {
+pub(crate) struct RollingHashes {
     kept: Mutex<Kept>,
 }
 
@@ -41,13 +42,13 @@ struct Kept {
 
 impl RollingHashes {
     /// Starts with the recovered index and hash.
-    pub fn new(recovered: At) -> RollingHashes {
+    pub(crate) fn new(recovered: At) -> RollingHashes {
         let kept = Kept { recent: [recovered].into(), milestones: VecDeque::new(), replaced: 0 };
         RollingHashes { kept: Mutex::new(kept) }
     }
 
     /// Adds the hashes of applied entries, in order.
-    pub fn extend(&self, applied: &[At]) {
+    pub(crate) fn extend(&self, applied: &[At]) {
         let mut kept = self.kept.lock();
         for at in applied {
             push(&mut kept.recent, *at, RECENT_MAX);
@@ -58,7 +59,7 @@ impl RollingHashes {
     }
 
     /// Called when the state was replaced by a snapshot: discards the hashes of the old state.
-    pub fn replace(&self, at: At) {
+    pub(crate) fn replace(&self, at: At) {
         let mut kept = self.kept.lock();
         kept.recent = [at].into();
         kept.milestones.clear();
@@ -66,23 +67,23 @@ impl RollingHashes {
     }
 
     /// How often the state was replaced.
-    pub fn replaced(&self) -> u64 {
+    pub(crate) fn replaced(&self) -> u64 {
         self.kept.lock().replaced
     }
 
     /// The latest hash.
-    pub fn newest(&self) -> Option<At> {
+    pub(crate) fn newest(&self) -> Option<At> {
         self.kept.lock().recent.back().copied()
     }
 
     /// The newest `max` milestones after the index `beyond`.
-    pub fn milestones(&self, beyond: u64, max: usize) -> Vec<At> {
+    pub(crate) fn milestones(&self, beyond: u64, max: usize) -> Vec<At> {
         let kept = self.kept.lock();
         kept.milestones.iter().rev().take_while(|at| at.index > beyond).take(max).copied().collect()
     }
 
     /// The hash at an index, if it is applied and still stored.
-    pub fn get(&self, index: u64) -> Option<u64> {
+    pub(crate) fn get(&self, index: u64) -> Option<u64> {
         let kept = self.kept.lock();
         find(&kept.recent, index).or_else(|| find(&kept.milestones, index))
     }

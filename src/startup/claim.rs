@@ -19,8 +19,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::file_lock::{DirectoryLock, FileLock};
-use crate::files;
+use crate::os::file_lock::{DirectoryLock, FileLock};
+use crate::os::files;
 
 /// How often the directory is created again if another process removes it meanwhile. After that,
 /// the other process keeps it.

@@ -36,12 +36,12 @@ use prost::Message as _;
 use super::claim::Claim;
 use super::restore::RESTORED;
 use super::stage::{NewMember, Source, StageError, StagingDirectory};
-use crate::backup::file::SnapshotFile;
-use crate::backup::marker;
-use crate::backup::wal::{self, Change, Unapplied, Wal, WalError};
-use crate::file_lock::FileLock;
-use crate::files;
+use crate::etcd_files::file::SnapshotFile;
+use crate::etcd_files::marker;
+use crate::etcd_files::wal::{self, Change, Unapplied, Wal, WalError};
 use crate::log::{BOOTSTRAP, Entry, HardState, Identity, Log, Mark};
+use crate::os::file_lock::FileLock;
+use crate::os::files;
 use crate::storage::DiskGenerations;
 
 /// Where etcd's files are moved to, within the data directory.
@@ -165,7 +165,7 @@ fn database(data_dir: &Path) -> PathBuf {
 ///
 /// # Errors
 /// The error of the operating system, with the file name.
-pub fn is_etcds(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<bool> {
+pub(crate) fn is_etcds(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<bool> {
     let path = database(data_dir);
     let named = |error: io::Error| {
         io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display()))
@@ -187,7 +187,7 @@ pub fn is_etcds(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<bool> {
 ///   log directory. Since kvorum writes the marker file, etcd no longer creates a database then.
 ///
 /// A database with any content belongs to an etcd that ran with its log elsewhere.
-pub fn left_without_data(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
+pub(crate) fn left_without_data(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
     let path = database(data_dir);
     let own_log = data_dir.join("member").join("wal");
     let has_no_log = |dir: &Path| wal::files(dir).is_ok_and(|files| files.is_empty());
@@ -223,7 +223,7 @@ fn is_empty(path: &Path) -> Option<bool> {
 ///
 /// # Errors
 /// [`ImportError`].
-pub fn import(
+pub(crate) fn import(
     claim: &Claim,
     wal_dir: Option<&Path>,
     fsync: bool,

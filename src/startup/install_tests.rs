@@ -15,11 +15,11 @@ use tokio::sync::oneshot;
 use super::recover::{self, Bootstrap, Place, Recovery};
 use crate::log::{BOOTSTRAP, Entry, HardState, Mark};
 use crate::metrics::Metrics;
-use crate::net::snapshot::SnapshotSource as _;
+use crate::os::boot_clock::BootClock;
 use crate::pb::etcdserverpb::PutRequest;
 use crate::pb::kvorumpb::{Command, command::Request};
+use crate::peer::snapshot::SnapshotSource as _;
 use crate::raft::Node;
-use crate::runtime::boot_clock::BootClock;
 use crate::runtime::checkpoint_thread::{CheckpointThread, UnderWay};
 use crate::runtime::log_thread::LogThread;
 use crate::runtime::log_writer::LogWriter;
@@ -134,7 +134,7 @@ impl Bench {
             ),
             tasks,
             raft,
-            fault: shared.fault.clone(),
+            fatal: shared.fatal.clone(),
             metrics: Arc::clone(&shared.metrics),
         };
         let (apply_sender, apply_tasks) = mpsc::channel();

@@ -11,9 +11,9 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use crate::os::{dns, localhost};
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
 use crate::version::Minor;
-use crate::{dns, localhost};
 
 /// Resolves `host:port` to an address.
 pub type Resolve<'a> = &'a dyn Fn(&str) -> io::Result<SocketAddr>;

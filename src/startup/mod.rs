@@ -15,16 +15,16 @@
 //! [`assemble`](crate::runtime::assemble) then creates the parts of the running member.
 
 pub mod claim;
-pub mod current;
+pub(crate) mod current;
 mod directories;
 pub mod error;
-pub mod force;
-pub mod import;
+pub(crate) mod force;
+pub(crate) mod import;
 #[cfg(test)]
 mod install_tests;
 pub mod join;
 pub mod recover;
-pub mod repair;
+pub(crate) mod repair;
 pub mod rescue;
 pub mod restore;
 pub mod stage;

@@ -3,15 +3,15 @@
 use bytes::Bytes;
 
 use crate::error::Error;
-use crate::kv::{Kv, ReadError, read_all, read_into};
-use crate::memory::{JSON_COPIES, LARGE_BYTES, Reservation, TooLarge};
+use crate::os::memory::{JSON_COPIES, LARGE_BYTES, Reservation, TooLarge};
+use crate::values::{Kv, ReadError, read_all, read_into};
 
 /// What a record of a response takes beside its bytes: the lists that refer to it.
 const RECORD_OVERHEAD_BYTES: usize = 48;
 
 /// The memory of one response.
 #[derive(Debug, Default)]
-pub struct Allowance {
+pub(crate) struct Allowance {
     /// Whether the JSON gateway converts the response.
     is_json: bool,
     /// What was reserved before the request changed anything.

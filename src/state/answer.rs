@@ -7,14 +7,14 @@
 use super::allowance::Allowance;
 use super::by_value::ByValue;
 use crate::error::Error;
-use crate::kv::Kv;
 use crate::pb::etcdserverpb::response_op::Response;
 use crate::pb::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse,
 };
+use crate::values::Kv;
 
 /// A response whose records may still be on disk.
-pub trait Answer {
+pub(crate) trait Answer {
     /// The message for the client.
     type Response;
 

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::allowance::Allowance;
-use crate::kv::{Kv, ReadError, read_all};
 use crate::pb::mvccpb::KeyValue;
+use crate::values::{Kv, ReadError, read_all};
 
 /// Number of values that are read before the rows beyond the limit are dropped.
 const ROWS_PER_STEP: usize = 256;

@@ -17,7 +17,7 @@ use crate::version::Minor;
 
 /// The cluster version and the downgrade, as one member knows them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Agreed {
+pub(crate) struct Agreed {
     /// The cluster version.
     pub cluster: Minor,
     /// The target of the downgrade that is enabled.
@@ -30,7 +30,7 @@ pub struct Agreed {
 
 /// The versions that were set last, if a member missed that. `members` are all members whose versions
 /// are known.
-pub fn to_repeat(members: &[Agreed]) -> Option<Agreed> {
+pub(crate) fn to_repeat(members: &[Agreed]) -> Option<Agreed> {
     let newest = *members.iter().max_by_key(|member| member.set_at)?;
     // A member that has not applied the entry yet only lags behind.
     let has_missed = |member: &Agreed| {
@@ -45,7 +45,7 @@ pub fn to_repeat(members: &[Agreed]) -> Option<Agreed> {
 ///
 /// # Errors
 /// [`Error::InvalidDowngradeTargetVersion`], [`Error::DowngradeInProcess`].
-pub fn check(cluster: Minor, is_enabled: bool, target: Minor) -> Result<(), Error> {
+pub(crate) fn check(cluster: Minor, is_enabled: bool, target: Minor) -> Result<(), Error> {
     if cluster.previous() != Some(target) {
         return Err(Error::InvalidDowngradeTargetVersion);
     }
@@ -54,7 +54,7 @@ pub fn check(cluster: Minor, is_enabled: bool, target: Minor) -> Result<(), Erro
 
 /// The next cluster version, given the versions of all members; `None` if it stays as it is.
 /// `target` is that of the downgrade that is enabled.
-pub fn next_cluster_version(
+pub(crate) fn next_cluster_version(
     cluster: Minor,
     target: Option<Minor>,
     members: &[Minor],
@@ -70,7 +70,7 @@ pub fn next_cluster_version(
 }
 
 /// Whether all members have the target version, so that the downgrade is complete.
-pub fn is_complete(target: Minor, members: &[Minor]) -> bool {
+pub(crate) fn is_complete(target: Minor, members: &[Minor]) -> bool {
     !members.is_empty() && members.iter().all(|member| *member == target)
 }
 

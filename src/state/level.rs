@@ -1,7 +1,7 @@
 //! The [`Level`] of each command, and the decoding that finds commands of a later level.
 //!
 //! A member that ignored a command or a field would differ from the others afterwards. So a command is
-//! proposed only if all members have its level ([`crate::net::Peers::check_level`]), and a member stops
+//! proposed only if all members have its level ([`crate::peer::Peers::check_level`]), and a member stops
 //! at an entry that it does not know completely.
 //!
 //! **A new command, field or meaning of a value** needs three changes: a new [`Level`], a case in
@@ -22,7 +22,7 @@ use crate::pb::kvorumpb::*;
 use crate::version::Level;
 
 /// The level that a member needs to apply a request.
-pub fn required(request: &Request) -> Level {
+pub(crate) fn required(request: &Request) -> Level {
     match request {
         Request::Put(_)
         | Request::DeleteRange(_)
@@ -105,7 +105,7 @@ considered! {
 
 /// Why bytes are not a command that this member can apply.
 #[derive(Debug, thiserror::Error)]
-pub enum Unknown {
+pub(crate) enum Unknown {
     /// They are no command at all.
     #[error(transparent)]
     Invalid(#[from] prost::DecodeError),
@@ -118,7 +118,7 @@ pub enum Unknown {
 ///
 /// # Errors
 /// [`Unknown`].
-pub fn decode(bytes: &Bytes) -> Result<Command, Unknown> {
+pub(crate) fn decode(bytes: &Bytes) -> Result<Command, Unknown> {
     let command = Command::decode(bytes.clone())?;
     // Decoding skips unknown fields. Members write nothing else that it would drop.
     if command.encoded_len() < bytes.len() { Err(Unknown::Later) } else { Ok(command) }

@@ -14,20 +14,20 @@
 //! * [`reconfig`]: checks whether a membership change is safe now.
 //! * [`rolling`]: a hash that differs between members that applied entries differently.
 
-pub mod allowance;
-pub mod answer;
-pub mod auth;
+pub(crate) mod allowance;
+pub(crate) mod answer;
+pub(crate) mod auth;
 mod by_value;
-pub mod check;
-pub mod chunks;
-pub mod downgrade;
-pub mod level;
-pub mod machine;
+pub(crate) mod check;
+pub(crate) mod chunks;
+pub(crate) mod downgrade;
+pub(crate) mod level;
+pub(crate) mod machine;
 pub mod members;
-pub mod reconfig;
-pub mod response;
-pub mod rolling;
-pub mod txn;
+pub(crate) mod reconfig;
+pub(crate) mod response;
+pub(crate) mod rolling;
+pub(crate) mod txn;
 
 pub use auth::{Access, AuthRow, AuthStore, AuthTable};
 #[cfg(test)]

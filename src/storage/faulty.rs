@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use super::record_file::Directory;
 use super::version_file::{ExtendError, INDEX, VersionFile};
 use super::{Batch, MemoryStorage, Placed, Storage, StorageError, Table, Visit, VisitVersion};
-use crate::kv::{DataFile, KvFile};
+use crate::values::{DataFile, KvFile};
 
 /// The state that survives the storages opened on it, and the faults to inject. Clones share the
 /// same disk.
@@ -33,7 +33,7 @@ use crate::kv::{DataFile, KvFile};
 pub struct FaultyDisk(Arc<Mutex<Disk>>);
 
 /// The values of [`VersionFile::encode`].
-type Frozen = [Vec<u8>; 2];
+type VersionFileRecords = [Vec<u8>; 2];
 
 #[derive(Debug, Default)]
 struct Disk {
@@ -45,7 +45,7 @@ struct Disk {
     current: Database,
     files: BTreeMap<&'static str, Arc<Content>>,
     /// The version file after it was last extended, whether that counts or not.
-    extended: Option<Frozen>,
+    extended: Option<VersionFileRecords>,
     /// Number of power failures so far. A storage opened before the last one no longer works.
     cuts: u64,
     /// Number of writes that still succeed.
@@ -64,13 +64,13 @@ struct Disk {
 struct Database {
     records: MemoryStorage,
     /// The part of the version file that counts.
-    frozen: Option<Frozen>,
+    version_file: Option<VersionFileRecords>,
 }
 
 impl Database {
     fn apply(&mut self, write: Write) {
         self.records.apply(write.batch);
-        self.frozen = write.frozen.or(self.frozen.take());
+        self.version_file = write.version_file.or(self.version_file.take());
     }
 }
 
@@ -78,7 +78,7 @@ impl Database {
 #[derive(Debug)]
 struct Write {
     batch: Batch,
-    frozen: Option<Frozen>,
+    version_file: Option<VersionFileRecords>,
 }
 
 /// The content of a file, to which data is only appended.
@@ -132,13 +132,19 @@ impl FaultyDisk {
     /// Opens the storage on this disk.
     pub fn open(&self) -> FaultyStorage {
         let disk = self.0.lock();
-        let encoded = if COUNTS_LEFTOVERS.get() { &disk.extended } else { &disk.current.frozen };
+        let encoded =
+            if COUNTS_LEFTOVERS.get() { &disk.extended } else { &disk.current.version_file };
         let (encoded, opened_after_cuts) = (encoded.clone(), disk.cuts);
         drop(disk);
-        let frozen = encoded.map(|[of_data, of_index]| {
+        let version_file = encoded.map(|[of_data, of_index]| {
             VersionFile::open(self, &of_data, Some(&of_index)).expect("an intact version file")
         });
-        FaultyStorage { disk: self.clone(), opened_after_cuts, frozen, frozen_grew: false }
+        FaultyStorage {
+            disk: self.clone(),
+            opened_after_cuts,
+            version_file,
+            version_file_grew: false,
+        }
     }
 
     /// Removes the index of the version file.
@@ -248,9 +254,9 @@ impl DataFile for FaultyFile {
 pub struct FaultyStorage {
     disk: FaultyDisk,
     opened_after_cuts: u64,
-    frozen: Option<VersionFile>,
+    version_file: Option<VersionFile>,
     /// Whether the version file has records that the database does not know yet.
-    frozen_grew: bool,
+    version_file_grew: bool,
 }
 
 impl FaultyStorage {
@@ -274,14 +280,15 @@ impl FaultyStorage {
 impl Storage for FaultyStorage {
     fn write(&mut self, batch: Batch) -> Result<(), StorageError> {
         batch.check(self.last_version().as_deref())?;
-        let frozen = self.frozen.as_ref().filter(|_| self.frozen_grew).map(VersionFile::encode);
+        let version_file =
+            self.version_file.as_ref().filter(|_| self.version_file_grew).map(VersionFile::encode);
         self.with_disk(|disk| {
-            disk.unsynced.push(Write { batch: batch.clone(), frozen: frozen.clone() });
+            disk.unsynced.push(Write { batch: batch.clone(), version_file: version_file.clone() });
             disk.count_write().map_err(|error| StorageError::io(dir(), "write", error))?;
-            disk.current.apply(Write { batch, frozen });
+            disk.current.apply(Write { batch, version_file });
             Ok(())
         })?;
-        self.frozen_grew = false;
+        self.version_file_grew = false;
         Ok(())
     }
 
@@ -298,23 +305,23 @@ impl Storage for FaultyStorage {
             return Ok(());
         }
         let failed = |error| StorageError::io(dir(), "write the version file", error);
-        let frozen = match &mut self.frozen {
-            Some(frozen) => frozen,
+        let version_file = match &mut self.version_file {
+            Some(version_file) => version_file,
             none => none.insert(VersionFile::create(&self.disk, false).map_err(failed)?),
         };
-        frozen.extend(&mut records, placed).map_err(|error| match error {
+        version_file.extend(&mut records, placed).map_err(|error| match error {
             ExtendError::Io(error) => failed(error),
             ExtendError::OutOfOrder => StorageError::VersionOrder,
         })?;
-        self.disk.0.lock().extended = Some(frozen.encode());
-        self.frozen_grew = true;
+        self.disk.0.lock().extended = Some(version_file.encode());
+        self.version_file_grew = true;
         Ok(())
     }
 
     fn scan_versions(&self, visit: &mut VisitVersion<'_>) -> Result<(), StorageError> {
         let records = self.records()?;
-        if let Some(frozen) = &self.frozen
-            && frozen.scan_places(visit).map_err(damaged)?.is_break()
+        if let Some(version_file) = &self.version_file
+            && version_file.scan_places(visit).map_err(damaged)?.is_break()
         {
             return Ok(());
         }
@@ -322,19 +329,19 @@ impl Storage for FaultyStorage {
     }
 
     fn kv_file(&self) -> Option<Arc<KvFile>> {
-        self.frozen.as_ref().map(|frozen| Arc::clone(frozen.reader()))
+        self.version_file.as_ref().map(|version_file| Arc::clone(version_file.reader()))
     }
 
     fn keep_kv_file(&mut self, earlier: Option<Arc<KvFile>>) {
-        if let Some((frozen, earlier)) = self.frozen.as_mut().zip(earlier)
+        if let Some((version_file, earlier)) = self.version_file.as_mut().zip(earlier)
             && !FORGETS_READERS.get()
         {
-            frozen.set_reader(earlier);
+            version_file.set_reader(earlier);
         }
     }
 
     fn last_version(&self) -> Option<Bytes> {
-        self.frozen.as_ref().map(|frozen| Bytes::copy_from_slice(frozen.last()))
+        self.version_file.as_ref().map(|version_file| Bytes::copy_from_slice(version_file.last()))
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
@@ -363,8 +370,8 @@ impl Storage for FaultyStorage {
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
         let records = self.records()?;
-        if let Some(frozen) = self.frozen.as_ref().filter(|_| table == Table::Mvcc)
-            && frozen.scan(from, to, visit).map_err(damaged)?.is_break()
+        if let Some(version_file) = self.version_file.as_ref().filter(|_| table == Table::Mvcc)
+            && version_file.scan(from, to, visit).map_err(damaged)?.is_break()
         {
             return Ok(());
         }
@@ -385,15 +392,18 @@ impl Storage for FaultyStorage {
 
     fn size_uncompressed(&self) -> Result<u64, StorageError> {
         let bytes = self.size_on_disk()?;
-        Ok(self.frozen.as_ref().map_or(bytes, |frozen| frozen.uncompressed(bytes)))
+        Ok(self
+            .version_file
+            .as_ref()
+            .map_or(bytes, |version_file| version_file.uncompressed(bytes)))
     }
 
     fn suspect(&self) -> Option<&Path> {
-        self.frozen.as_ref()?.is_suspect().then(dir)
+        self.version_file.as_ref()?.is_suspect().then(dir)
     }
 
     fn is_outdated(&self) -> bool {
-        self.frozen.as_ref().is_some_and(|frozen| !frozen.has_index())
+        self.version_file.as_ref().is_some_and(|version_file| !version_file.has_index())
     }
 }
 

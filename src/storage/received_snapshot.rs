@@ -4,7 +4,7 @@
 //! member/snap/incoming-7.image      being received, or waiting for the sender to resume
 //! ```
 //!
-//! The file consists of blocks (`kv::block`) like those of the version file. So it takes about as
+//! The file consists of blocks (`values::block`) like those of the version file. So it takes about as
 //! much space as the checkpoint that is made from it.
 //!
 //! Data is only appended to a received snapshot, and the file is deleted when the received snapshot
@@ -23,10 +23,11 @@ use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 
 use super::snapshot_stream::{SnapshotError, SnapshotReader};
-use crate::kv::{DataFile as _, block};
-use crate::{files, large_file};
+use crate::os::{files, large_file};
+use crate::values::{DataFile as _, block};
 
 /// Maximum number of received snapshots at a time. Each can become as large as the whole state.
+/// At the limit, the oldest inactive one is removed, or the sender is refused.
 pub const RECEIVED_SNAPSHOTS_MAX: usize = 2;
 const PREFIX: &str = "incoming-";
 const SUFFIX: &str = ".image";

@@ -154,7 +154,7 @@ fn long_values_come_back_whole() {
     });
 }
 
-fn frozen(count: usize) -> impl Iterator<Item = (Bytes, Vec<u8>)> {
+fn version_records(count: usize) -> impl Iterator<Item = (Bytes, Vec<u8>)> {
     (0..count).map(|at| (format!("{at:04}").into(), long_value(at * 10, at).to_vec()))
 }
 
@@ -165,18 +165,18 @@ fn put_head(storage: &mut dyn Storage) {
 }
 
 #[test]
-fn frozen_records_are_as_others_but_stay() {
+fn version_records_are_as_others_but_stay() {
     on_each(|storage| {
         assert_eq!(storage.last_version(), None);
-        storage.append_versions(&mut frozen(500).take(200)).unwrap();
+        storage.append_versions(&mut version_records(500).take(200)).unwrap();
         put_head(storage);
-        storage.append_versions(&mut frozen(500).skip(200)).unwrap();
+        storage.append_versions(&mut version_records(500).skip(200)).unwrap();
         put_head(storage);
         storage.append_versions(&mut std::iter::empty()).unwrap();
         storage.sync().unwrap();
         let found = records(storage, Table::Mvcc);
         assert_eq!(found.len(), 500);
-        for ((key, value), (expected_key, expected)) in found.iter().zip(frozen(500)) {
+        for ((key, value), (expected_key, expected)) in found.iter().zip(version_records(500)) {
             assert!(key[..] == expected_key && value[..] == expected);
         }
         assert_eq!(records_between(storage, Table::Mvcc, b"0100", b"0103").len(), 3);
@@ -194,12 +194,12 @@ fn frozen_records_are_as_others_but_stay() {
 }
 
 #[test]
-fn frozen_records_come_in_order() {
+fn version_records_come_in_order() {
     on_each(|storage| {
-        storage.append_versions(&mut frozen(9).skip(5)).unwrap();
+        storage.append_versions(&mut version_records(9).skip(5)).unwrap();
         put_head(storage);
         if storage.last_version().is_some() {
-            let refused = storage.append_versions(&mut frozen(7).skip(6));
+            let refused = storage.append_versions(&mut version_records(7).skip(6));
             assert!(matches!(refused, Err(StorageError::VersionOrder)), "{refused:?}");
         }
     });
@@ -207,12 +207,12 @@ fn frozen_records_come_in_order() {
 
 /// A crash between appending records and the next batch loses the records.
 #[test]
-fn frozen_records_count_with_the_next_batch() {
+fn version_records_count_with_the_next_batch() {
     on_each_disk(|open| {
         for (count, counts) in [(10, false), (15, true), (20, false), (17, false), (30, true)] {
             let mut storage = open();
             let before = records(&*storage, Table::Mvcc).len();
-            storage.append_versions(&mut frozen(count).skip(before)).unwrap();
+            storage.append_versions(&mut version_records(count).skip(before)).unwrap();
             if counts {
                 put_head(&mut *storage);
                 storage.sync().unwrap();
@@ -222,18 +222,20 @@ fn frozen_records_count_with_the_next_batch() {
             let found = records(&*storage, Table::Mvcc);
             let expected = if counts { count } else { before };
             assert_eq!(found.len(), expected);
-            assert!(found.iter().zip(frozen(count)).all(|(found, put)| found.0[..] == put.0));
-            let last = frozen(expected).last().map(|(key, _)| key);
+            assert!(
+                found.iter().zip(version_records(count)).all(|(found, put)| found.0[..] == put.0)
+            );
+            let last = version_records(expected).last().map(|(key, _)| key);
             assert_eq!(storage.last_version(), last);
         }
     });
 }
 
 #[test]
-fn damage_to_frozen_records_is_named() {
+fn damage_to_version_records_is_named() {
     let dir = TempDir::new().unwrap();
     let mut storage = SledStorage::open(&checkpoint(&dir)).unwrap();
-    storage.append_versions(&mut frozen(20)).unwrap();
+    storage.append_versions(&mut version_records(20)).unwrap();
     put_head(&mut storage);
     storage.sync().unwrap();
     let before = records(&storage, Table::Mvcc);
@@ -352,17 +354,17 @@ fn an_ordered_fault_strikes_once_and_for_all() {
 
 /// If appending records or the next batch fails at any point, either all records are there or none.
 #[test]
-fn a_fault_while_records_are_frozen_leaves_all_or_none() {
+fn a_fault_while_versions_are_appended_leaves_all_or_none() {
     for (fails_after, keep) in (0..4).flat_map(|nth| [(nth, 0), (nth, 1)]) {
         let disk = FaultyDisk::new();
         let mut storage = disk.open();
-        storage.append_versions(&mut frozen(3)).unwrap();
+        storage.append_versions(&mut version_records(3)).unwrap();
         put_head(&mut storage);
         storage.sync().unwrap();
         // A block of the version file, one of the index, and a batch.
         disk.fail_write_after(fails_after);
         let mut freeze_and_write = || {
-            storage.append_versions(&mut frozen(8).skip(3))?;
+            storage.append_versions(&mut version_records(8).skip(3))?;
             let mut batch = Batch::new();
             batch.put(Table::Head, "head", "after");
             storage.write(batch)
@@ -376,10 +378,10 @@ fn a_fault_while_records_are_frozen_leaves_all_or_none() {
         let before = if has_batch { 8 } else { 3 };
         assert_eq!(records(&storage, Table::Mvcc).len(), before);
         // Remaining records of the failed attempt do no harm.
-        storage.append_versions(&mut frozen(9).skip(before)).unwrap();
+        storage.append_versions(&mut version_records(9).skip(before)).unwrap();
         put_head(&mut storage);
         let found = records(&storage, Table::Mvcc);
-        assert!(found.iter().zip(frozen(9)).all(|(found, put)| found.0[..] == put.0));
+        assert!(found.iter().zip(version_records(9)).all(|(found, put)| found.0[..] == put.0));
         assert_eq!(found.len(), 9);
     }
 }
@@ -389,7 +391,7 @@ fn after_a_full_disk_a_storage_may_be_reopened_unless_a_sync_failed() {
     let disk = FaultyDisk::new();
     let mut storage = disk.open();
     disk.fill_after(2);
-    let error = storage.append_versions(&mut frozen(3)).unwrap_err();
+    let error = storage.append_versions(&mut version_records(3)).unwrap_err();
     assert!(error.is_full() && storage.may_be_reopened());
     disk.power_cut(0);
     let mut storage = disk.open();
@@ -591,8 +593,8 @@ fn an_older_state_is_not_taken_for_the_newest() {
     put(&mut storage, b"c", "not synced");
     storage.sync().unwrap();
     drop(storage);
-    let mark = fs::read(checkpoint(&dir).join("synced")).unwrap();
-    fs::write(checkpoint(&old).join("synced"), &mark).unwrap();
+    let sync_count = fs::read(checkpoint(&dir).join("synced")).unwrap();
+    fs::write(checkpoint(&old).join("synced"), &sync_count).unwrap();
     let error = SledStorage::open(&checkpoint(&old)).unwrap_err();
     assert!(error.to_string().contains("only 2 of 4 writes"), "{error}");
     // Losing the whole database must not look like a new checkpoint either.
@@ -606,7 +608,7 @@ fn an_older_state_is_not_taken_for_the_newest() {
     assert!(error.to_string().contains("only 0 of 4 writes"), "{error}");
     // One valid slot of the counter file is enough. Without any, the state cannot be verified.
     let spoil = |at: &[usize]| {
-        let mut spoiled = mark.clone();
+        let mut spoiled = sync_count.clone();
         at.iter().for_each(|at| spoiled[*at] ^= 1);
         fs::write(checkpoint(&dir).join("synced"), &spoiled).unwrap();
         SledStorage::open(&checkpoint(&dir)).map(|_| ())

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::cleaner::{Cleaner, PREFIX, remove_abandoned};
-use crate::disk_space::DiskSpace;
+use crate::os::disk_space::DiskSpace;
 
 /// The memory of the machine as a file system.
 const MEMORY: &str = "/dev/shm";

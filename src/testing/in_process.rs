@@ -14,7 +14,6 @@ use super::error::Error;
 use super::member::{Change, Identity, Member, Simulated, State, View};
 use super::network::Network;
 use super::wait::until;
-use crate::api::Restartable;
 use crate::client::Client;
 use crate::config::Config;
 use crate::engine::Engine;
@@ -23,6 +22,7 @@ use crate::pb::etcdserverpb::{
     LeaseTimeToLiveRequest, MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest,
 };
 use crate::server::{Hooks, OpenSockets, Server};
+use crate::transport::in_process::Restartable;
 
 /// Time until a member must have noticed that its disk is full, or no longer is. It looks ten times
 /// a second.
@@ -175,9 +175,9 @@ impl Member for InProcess {
         })?;
         started.serve_in_process(&self.clients, gate.clone());
         let supervisor = tokio::spawn({
-            let (fault, member) = (started.fault().clone(), Arc::downgrade(&self));
+            let (fatal, member) = (started.fatal().clone(), Arc::downgrade(&self));
             async move {
-                let fatal = fault.wait().await;
+                let fatal = fatal.wait().await;
                 if let Some(member) = member.upgrade() {
                     let state = if fatal.is_removal() { State::Removed } else { State::Down };
                     member.end_failed(state).await;

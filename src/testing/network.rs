@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, duplex, split};
 use tokio::sync::{mpsc, watch};
 
-use crate::api::connector::Wire;
-use crate::api::listener::Io;
 use crate::faults::Gate;
+use crate::transport::connector::Wire;
+use crate::transport::listener::Io;
 
 /// Bytes that are read at once.
 const CHUNK_BYTES: usize = 64 * 1024;

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use super::{Action, InvalidAction, Target};
 use crate::config::{closest, parse_duration};
+use crate::random::Rng;
 
 /// The most actions of a schedule. It limits the memory of a run and the size of its report.
 const MAX_EVENTS: u128 = 10_000;
@@ -170,7 +171,7 @@ impl Schedule {
         for (index, step) in self.steps.iter().enumerate() {
             // Each step has its own numbers, so that a change of one step leaves the others.
             let seed = self.seed.wrapping_add((index as u64) << 32);
-            let mut random = Random { state: seed, members: members.max(1) };
+            let mut random = Random { numbers: Rng::new(seed), members: members.max(1) };
             let before = last.filter(|_| step.follows);
             let mut previous = None;
             for (event, continues) in step.events(&mut random) {
@@ -366,7 +367,9 @@ impl Step {
                     }
                 }
                 Actions::Random(choices) => {
-                    let Some(choice) = choices.get(random.below(choices.len())) else { continue };
+                    let Some(choice) = choices.get(random.numbers.below(choices.len())) else {
+                        continue;
+                    };
                     let action = match choice {
                         Choice::Listed(action) => action.clone(),
                         Choice::Drawn(fault) => fault(random),
@@ -567,37 +570,28 @@ impl<'a> Words<'a> {
     }
 }
 
-/// Random numbers that depend on the seed only (splitmix64).
+/// Random choices that depend on the seed only.
 struct Random {
-    state: u64,
+    numbers: Rng,
     members: usize,
 }
 
 impl Random {
-    /// A number below `end`, or 0.
-    fn below(&mut self, end: usize) -> usize {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut number = self.state;
-        number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        number ^= number >> 31;
-        (number % (end.max(1) as u64)) as usize
-    }
-
     fn member(&mut self) -> Target {
-        Target::Member(self.below(self.members))
+        Target::Member(self.numbers.below(self.members))
     }
 
     /// Two members. They differ if the cluster has two.
     fn two_members(&mut self) -> (Target, Target) {
-        let from = self.below(self.members);
-        let distance = 1 + self.below(self.members - 1);
+        let from = self.numbers.below(self.members);
+        let distance = 1 + self.numbers.below(self.members - 1);
         (Target::Member(from), Target::Member((from + distance) % self.members))
     }
 
     /// Cuts off a minority: one member of three, up to two of five.
     fn partition(&mut self) -> Action {
-        let (first, size) = (self.below(self.members), 1 + self.below((self.members - 1) / 2));
+        let (first, size) =
+            (self.numbers.below(self.members), 1 + self.numbers.below((self.members - 1) / 2));
         let is_cut_off = |index: &usize| (index + self.members - first) % self.members < size;
         let (minority, majority): (Vec<usize>, Vec<usize>) =
             (0..self.members).partition(is_cut_off);
@@ -607,7 +601,7 @@ impl Random {
     }
 
     fn delay(&mut self) -> Duration {
-        Duration::from_millis(10 * (1 + self.below(20) as u64))
+        Duration::from_millis(10 * (1 + self.numbers.below(20) as u64))
     }
 }
 
@@ -705,7 +699,7 @@ mod tests {
     #[test]
     fn a_random_partition_leaves_a_majority() {
         for members in 3..8 {
-            let mut random = Random { state: 1, members };
+            let mut random = Random { numbers: Rng::new(1), members };
             for _ in 0..50 {
                 let Action::Partition(groups) = random.partition() else { panic!() };
                 assert_eq!(groups.concat().len(), members);

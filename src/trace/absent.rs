@@ -13,87 +13,91 @@ use super::Settings;
 
 /// Would begin the spans of a server.
 #[derive(Debug, Clone)]
-pub struct Tracer(Infallible);
+pub(crate) struct Tracer(Infallible);
 
 /// Would be a handle to a span.
 #[derive(Debug, Clone)]
-pub struct Trace(());
+pub(crate) struct Trace(());
 
 /// Would be an operation in progress.
 #[derive(Debug)]
-pub struct Span(Trace);
+pub(crate) struct Span(Trace);
 
 /// Would send the spans.
 #[derive(Debug)]
-pub struct Export(Infallible);
+pub(crate) struct Export(Infallible);
 
 /// An attribute without a content.
 #[derive(Debug)]
-pub struct KeyValue(());
+pub(crate) struct KeyValue(());
 
 /// The feature is missing. `Config::validate` refuses such settings earlier.
 #[derive(Debug, thiserror::Error)]
 #[error("kvorum was built without the feature distributed-tracing")]
-pub struct NotBuilt;
+pub(crate) struct NotBuilt;
 
 impl Tracer {
     /// # Errors
     /// Always.
-    pub fn start(_: &Settings) -> Result<(Tracer, Export), NotBuilt> {
+    pub(crate) fn start(_: &Settings) -> Result<(Tracer, Export), NotBuilt> {
         Err(NotBuilt)
     }
 
     /// See `spans`.
-    pub fn call(&self, _: &HeaderMap, _: impl FnOnce() -> (String, Vec<KeyValue>)) -> Option<Span> {
+    pub(crate) fn call(
+        &self,
+        _: &HeaderMap,
+        _: impl FnOnce() -> (String, Vec<KeyValue>),
+    ) -> Option<Span> {
         None
     }
 
     /// See `spans`.
-    pub fn root(&self, _: &'static str, _: impl FnOnce() -> Vec<KeyValue>) -> Option<Span> {
+    pub(crate) fn root(&self, _: &'static str, _: impl FnOnce() -> Vec<KeyValue>) -> Option<Span> {
         None
     }
 
     /// See `spans`.
-    pub fn continued(&self, _: &str) -> Option<Trace> {
+    pub(crate) fn continued(&self, _: &str) -> Option<Trace> {
         None
     }
 }
 
 impl Trace {
     /// See `spans`.
-    pub fn child(&self, _: &'static str, _: Vec<KeyValue>) -> Span {
+    pub(crate) fn child(&self, _: &'static str, _: Vec<KeyValue>) -> Span {
         Span(Trace(()))
     }
 
     /// See `spans`.
-    pub fn child_since(&self, _: &'static str, _: Vec<KeyValue>, _: SystemTime) -> Span {
+    pub(crate) fn child_since(&self, _: &'static str, _: Vec<KeyValue>, _: SystemTime) -> Span {
         Span(Trace(()))
     }
 
     /// See `spans`.
-    pub fn stage(&self, _: &'static str) -> Span {
+    pub(crate) fn stage(&self, _: &'static str) -> Span {
         Span(Trace(()))
     }
 
     /// See `spans`.
-    pub fn stage_since(&self, _: &'static str, _: SystemTime) -> Span {
+    pub(crate) fn stage_since(&self, _: &'static str, _: SystemTime) -> Span {
         Span(Trace(()))
     }
 
     /// See `spans`.
-    pub fn event(&self, _: &'static str) {}
+    pub(crate) fn event(&self, _: &'static str) {}
 
     /// See `spans`.
-    pub fn exception(&self, _: &impl Display) {}
+    pub(crate) fn exception(&self, _: &impl Display) {}
 
     /// See `spans`.
-    pub fn attribute(&self, _: KeyValue) {}
+    pub(crate) fn attribute(&self, _: KeyValue) {}
 
     /// See `spans`.
-    pub fn fail(&self, _: impl Into<Cow<'static, str>>) {}
+    pub(crate) fn fail(&self, _: impl Into<Cow<'static, str>>) {}
 
     /// See `spans`.
-    pub fn traceparent(&self) -> String {
+    pub(crate) fn traceparent(&self) -> String {
         String::new()
     }
 }
@@ -112,19 +116,19 @@ impl Drop for Span {
 
 impl Export {
     /// See `export`.
-    pub async fn finish(self) {
+    pub(crate) async fn finish(self) {
         match self.0 {}
     }
 }
 
 impl KeyValue {
     /// See `spans`.
-    pub fn new<K, V>(_: K, _: V) -> KeyValue {
+    pub(crate) fn new<K, V>(_: K, _: V) -> KeyValue {
         KeyValue(())
     }
 }
 
 /// See `spans`.
-pub fn text(_: &'static str, _: &[u8]) -> KeyValue {
+pub(crate) fn text(_: &'static str, _: &[u8]) -> KeyValue {
     KeyValue(())
 }

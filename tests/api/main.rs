@@ -1,22 +1,31 @@
-//! Tests the gRPC API of a running server from a client's view.
+//! The API as clients see it: gRPC, JSON, HTTP, TLS, authentication, metrics and traces.
 //!
-//! Each test starts its own server in memory and uses the generated clients over an in-process
+//! A test that uses [`rig`] starts its own server in memory and uses the generated clients over an in-process
 //! channel. A few tests use TCP. The expected results are what etcd documents or does, including
 //! the error texts.
 
-#![allow(clippy::indexing_slicing, reason = "this is test code")]
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "this is test code")]
+#![allow(clippy::indexing_slicing, clippy::string_slice, reason = "this is test code")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is test code")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "this is test code")]
+#![allow(clippy::panic, clippy::unreachable, reason = "this is test code")]
 
-#[path = "../common/wait.rs"]
-#[allow(dead_code, reason = "every test binary uses a part of this")]
-mod wait;
+#[path = "../common/mod.rs"]
+mod common;
 
+mod auth;
+mod certificates;
 mod cluster;
 mod concurrency;
+mod http;
 mod kubernetes;
 mod lease;
 mod long_calls;
+mod metrics;
+mod quota;
 mod rig;
 mod scripts;
+mod tls;
+mod tracing;
 mod watch;
+mod websocket;
 mod wire;

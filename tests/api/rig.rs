@@ -24,7 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-pub(crate) use crate::wait::{soon, until};
+pub(crate) use crate::common::wait::{soon, until};
 
 /// Asserts that a call failed with this code and exactly this text.
 #[track_caller]

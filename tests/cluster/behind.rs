@@ -3,9 +3,11 @@
 
 use kvorum::pb::etcdserverpb as pb;
 
+use crate::common::cluster::{Ask as _, Cluster, put};
+use crate::common::last_used;
 use crate::common::server;
+use crate::common::wait::{soon, until};
 use crate::every_member::Watch;
-use crate::rig::{Cluster, put, soon, until};
 
 /// The leader's log holds little, so that who is stopped for a moment needs a snapshot.
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=100", "--snapshot-catchup-entries=10"];
@@ -174,7 +176,7 @@ async fn a_member_with_a_damaged_log_comes_back_as_a_new_one() {
     let segment = logs.filter(|path| path.extension().is_some_and(|end| end == "segment")).max();
     let segment = segment.unwrap();
     let mut bytes = std::fs::read(&segment).unwrap();
-    let used = bytes.iter().rposition(|&byte| byte != 0).unwrap();
+    let used = last_used(&bytes).unwrap();
     bytes[used / 2] ^= 1;
     std::fs::write(&segment, bytes).unwrap();
     cluster[forgotten].spawn();

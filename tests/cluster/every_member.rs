@@ -13,8 +13,8 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
-use crate::common::server::TestServer;
-use crate::rig::{Cluster, get, put, soon, until};
+use crate::common::cluster::{Ask, equal, get, put, three, three_with};
+use crate::common::wait::{soon, until};
 
 /// A watch of everything that begins with `prefix`, at one member.
 pub(crate) struct Watch {
@@ -26,7 +26,7 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    pub(crate) async fn open(member: &TestServer, prefix: &str, start_revision: i64) -> Watch {
+    pub(crate) async fn open(member: &impl Ask, prefix: &str, start_revision: i64) -> Watch {
         let mut end = prefix.as_bytes().to_vec();
         *end.last_mut().unwrap() += 1;
         let create = pb::WatchCreateRequest {
@@ -63,19 +63,19 @@ impl Watch {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_takes_every_request_and_answers_in_its_own_name() {
-    let mut cluster = Cluster::start(&[]).await;
-    cluster.leader().await;
-    let mut revision = cluster[0].status().await.unwrap().header.unwrap().revision;
+    let (cluster, members) = three().await;
+    cluster.leader().await.unwrap();
+    let mut revision = members[0].status().await.unwrap().header.unwrap().revision;
     let mut clusters = std::collections::BTreeSet::new();
     for at in 0..3 {
-        let id = cluster[at].id().await;
+        let id = members[at].id().await;
         let mut check = |header: Option<pb::ResponseHeader>, expected: i64| {
             let header = header.expect("a header");
             assert_eq!((header.member_id, header.revision), (id, expected));
             assert!(header.raft_term > 0);
             clusters.insert(header.cluster_id);
         };
-        let mut kv = cluster[at].kv();
+        let mut kv = members[at].kv();
         // Each sees at once what it has written itself.
         let key = format!("k{at}");
         revision += 1;
@@ -102,13 +102,13 @@ async fn every_member_takes_every_request_and_answers_in_its_own_name() {
         assert_eq!(again.message(), "etcdserver: mvcc: required revision has been compacted");
         assert_eq!(again.code(), Code::OutOfRange);
         // The others have it, too.
-        for other in 0..3 {
+        for other in &members {
             let old = pb::RangeRequest { revision: revision - 2, ..get(&key) };
-            let refused = cluster[other].kv().range(old).await.expect_err("it is compacted");
+            let refused = other.kv().range(old).await.expect_err("it is compacted");
             assert_eq!(refused.code(), Code::OutOfRange);
         }
 
-        let mut leases = cluster[at].leases();
+        let mut leases = members[at].leases();
         let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await;
         let granted = granted.unwrap().into_inner();
         check(granted.header, revision);
@@ -116,9 +116,9 @@ async fn every_member_takes_every_request_and_answers_in_its_own_name() {
         revision += 1;
         let leased = pb::PutRequest { lease, ..put("leased", "v") };
         check(kv.put(leased).await.unwrap().into_inner().header, revision);
-        for other in 0..3 {
-            let mut leases = cluster[other].leases();
-            let id = cluster[other].id().await;
+        for other in &members {
+            let mut leases = other.leases();
+            let id = other.id().await;
             let asked = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: lease }]);
             let mut kept = leases.lease_keep_alive(asked).await.unwrap().into_inner();
             let kept = soon("a keepalive", kept.next()).await.unwrap().unwrap();
@@ -126,7 +126,7 @@ async fn every_member_takes_every_request_and_answers_in_its_own_name() {
             assert_eq!(kept.header.unwrap().member_id, id);
             let ask = pb::LeaseTimeToLiveRequest { id: lease, keys: true };
             let left = until("the lease to be known", || async {
-                let mut leases = cluster[other].leases();
+                let mut leases = other.leases();
                 let left = leases.lease_time_to_live(ask).await.unwrap().into_inner();
                 (left.keys.len() == 1).then_some(left)
             })
@@ -139,8 +139,8 @@ async fn every_member_takes_every_request_and_answers_in_its_own_name() {
         revision += 1;
         let revoked = leases.lease_revoke(pb::LeaseRevokeRequest { id: lease }).await;
         check(revoked.unwrap().into_inner().header, revision);
-        for other in 0..3 {
-            assert_eq!(cluster[other].read("leased").await.unwrap(), None);
+        for other in &members {
+            assert_eq!(other.read("leased").await.unwrap(), None);
         }
         let gone = leases.lease_revoke(pb::LeaseRevokeRequest { id: lease }).await;
         let gone = gone.expect_err("it is revoked");
@@ -149,29 +149,29 @@ async fn every_member_takes_every_request_and_answers_in_its_own_name() {
             (Code::NotFound, "etcdserver: requested lease not found")
         );
         // A keepalive of a lease that is gone says so by a TTL of 0, wherever it is asked.
-        for other in 0..3 {
+        for other in &members {
             let asked = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: lease }]);
-            let mut leases = cluster[other].leases();
+            let mut leases = other.leases();
             let mut kept = leases.lease_keep_alive(asked).await.unwrap().into_inner();
             assert_eq!(soon("a keepalive", kept.next()).await.unwrap().unwrap().ttl, 0);
         }
     }
     assert_eq!(clusters.len(), 1);
-    cluster.equal().await;
+    equal(&members).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_s_watches_see_all_writes_in_order() {
     const WRITES: usize = 50;
-    let cluster = Cluster::start(&[]).await;
+    let (_cluster, members) = three().await;
     let mut watches = Vec::new();
-    for member in &cluster.members {
+    for member in &members {
         watches.push(Watch::open(member, "w/", 0).await);
     }
     let mut expected = Vec::new();
     for write in 0..WRITES {
         let (key, value) = (format!("w/{write}"), format!("by {}", write % 3));
-        let revision = cluster[write % 3].put(&key, &value).await.unwrap();
+        let revision = members[write % 3].put(&key, &value).await.unwrap();
         expected.push((revision, key, value));
     }
     for watch in &mut watches {
@@ -181,7 +181,7 @@ async fn every_member_s_watches_see_all_writes_in_order() {
     }
     // And from the past, at another member.
     let first = expected[0].0;
-    for member in &cluster.members {
+    for member in &members {
         let mut watch = Watch::open(member, "w/", first).await;
         for expected in &expected {
             assert_eq!(watch.next().await, *expected);
@@ -192,8 +192,8 @@ async fn every_member_s_watches_see_all_writes_in_order() {
 /// A read at any member sees what was acknowledged by any other before it began.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_see_what_other_members_have_acknowledged() {
-    let cluster = Cluster::start(&[]).await;
-    let clients: Vec<_> = cluster.members.iter().map(TestServer::kv).collect();
+    let (_cluster, members) = three().await;
+    let clients: Vec<_> = members.iter().map(Ask::kv).collect();
     for round in 0..60 {
         let value = round.to_string();
         let mut writer = clients[round % 3].clone();
@@ -209,14 +209,14 @@ async fn reads_see_what_other_members_have_acknowledged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_is_one_lock_whichever_member_is_asked() {
-    let cluster = Cluster::start(&[]).await;
+    let (_cluster, members) = three().await;
     let mut held = Vec::new();
     let mut waiting = Vec::new();
     for at in 0..3 {
-        let mut leases = cluster[at].leases();
+        let mut leases = members[at].leases();
         let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 });
         let lease = granted.await.unwrap().into_inner().id;
-        let mut locks = LockClient::new(cluster[at].channel());
+        let mut locks = LockClient::new(members[at].channel());
         let lock = LockRequest { name: "lock".into(), lease };
         if at == 0 {
             held.push(soon("the lock", locks.lock(lock)).await.unwrap().into_inner().key);
@@ -226,7 +226,7 @@ async fn a_lock_is_one_lock_whichever_member_is_asked() {
         // It is in the queue before the next one comes.
         until("who waits for the lock", || async {
             let all = pb::RangeRequest { range_end: "lock0".into(), ..get("lock/") };
-            let answer = cluster[2].kv().range(all).await.unwrap();
+            let answer = members[2].kv().range(all).await.unwrap();
             (answer.into_inner().count == at as i64 + 1).then_some(())
         })
         .await;
@@ -234,7 +234,7 @@ async fn a_lock_is_one_lock_whichever_member_is_asked() {
     for (at, waits) in waiting.into_iter().enumerate() {
         assert!(!waits.is_finished());
         // At a member that neither holds nor waits for it.
-        let mut locks = LockClient::new(cluster[2 - at].channel());
+        let mut locks = LockClient::new(members[2 - at].channel());
         let key = held.pop().unwrap();
         soon("the unlock", locks.unlock(UnlockRequest { key })).await.unwrap();
         held.push(soon("the next to have it", waits).await.unwrap());
@@ -245,17 +245,17 @@ async fn a_lock_is_one_lock_whichever_member_is_asked() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keepalives_through_any_member_keep_a_lease() {
     const TTL: i64 = 2;
-    let mut cluster = Cluster::start(&[]).await;
-    let follower = cluster.follower().await;
+    let (cluster, members) = three().await;
+    let follower = (cluster.leader().await.unwrap() + 1) % 3;
     let lease = pb::LeaseGrantRequest { ttl: TTL, id: 7 };
-    cluster[follower].leases().lease_grant(lease).await.unwrap();
+    members[follower].leases().lease_grant(lease).await.unwrap();
     let leased = pb::PutRequest { lease: 7, ..put("leased", "v") };
-    cluster[follower].kv().put(leased).await.unwrap();
+    members[follower].kv().put(leased).await.unwrap();
     let began = Instant::now();
     let mut last = began;
     let mut at = 0;
     while began.elapsed() < Duration::from_secs(3 * TTL as u64) {
-        let mut leases = cluster[at % 3].leases();
+        let mut leases = members[at % 3].leases();
         let before = Instant::now();
         let asked = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 7 }]);
         let mut kept = leases.lease_keep_alive(asked).await.unwrap().into_inner();
@@ -265,7 +265,7 @@ async fn keepalives_through_any_member_keep_a_lease() {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     until("the lease to end", || async {
-        cluster[0].read("leased").await.unwrap().is_none().then_some(())
+        members[0].read("leased").await.unwrap().is_none().then_some(())
     })
     .await;
     assert!(last.elapsed() >= Duration::from_secs(TTL as u64), "too early: {:?}", last.elapsed());
@@ -273,18 +273,18 @@ async fn keepalives_through_any_member_keep_a_lease() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_that_has_no_space_for_a_write_raises_its_own_alarm() {
-    let mut cluster = Cluster::start(&["--quota-backend-bytes=100000"]).await;
-    cluster.leader().await;
+    let (cluster, members) = three_with(|config| config.quota_backend_bytes = 100_000).await;
+    cluster.leader().await.unwrap();
     let value = "v".repeat(60_000);
-    cluster[0].put("a", &value).await.unwrap();
-    cluster.equal().await;
+    members[0].put("a", &value).await.unwrap();
+    equal(&members).await;
     let mut expected = Vec::new();
-    for at in 0..3 {
-        let refused = cluster[at].put("b", &value).await.unwrap_err();
+    for member in &members {
+        let refused = member.put("b", &value).await.unwrap_err();
         assert_eq!(refused.code(), Code::ResourceExhausted, "{refused:?}");
-        expected.push((cluster[at].id().await, pb::AlarmType::Nospace as i32));
+        expected.push((member.id().await, pb::AlarmType::Nospace as i32));
         let all = pb::AlarmRequest::default();
-        let alarms = cluster[at].maintenance().alarm(all).await.unwrap().into_inner().alarms;
+        let alarms = member.maintenance().alarm(all).await.unwrap().into_inner().alarms;
         let mut alarms: Vec<_> =
             alarms.iter().map(|found| (found.member_id, found.alarm)).collect();
         alarms.sort_unstable();

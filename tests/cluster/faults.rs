@@ -11,9 +11,10 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status};
 
+use crate::common::cluster::{Ask as _, Cluster, equal, get, put, three};
+use crate::common::wait::{soon, until};
 use crate::common::{judge, server};
 use crate::every_member::Watch;
-use crate::rig::{Cluster, get, put, soon, until};
 
 /// The members other than `at`.
 fn others(at: usize) -> [usize; 2] {
@@ -23,13 +24,13 @@ fn others(at: usize) -> [usize; 2] {
 // etcd #12680: a new leader drops the question and the read hangs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_acknowledged_outlives_the_leader() {
-    let mut cluster = Cluster::start(&[]).await;
+    let (cluster, members) = three().await;
     for round in 0..3 {
-        let leader = cluster.leader().await;
+        let leader = cluster.leader().await.unwrap();
         let [survivor, other] = others(leader);
-        let mut watch = Watch::open(&cluster[survivor], "k", 0).await;
+        let mut watch = Watch::open(&members[survivor], "k", 0).await;
         // Writes go on through a survivor while the leader dies.
-        let mut kv = cluster[survivor].kv();
+        let mut kv = members[survivor].kv();
         let writing = tokio::spawn(async move {
             let mut revisions = Vec::new();
             for write in 0..200 {
@@ -43,7 +44,7 @@ async fn what_was_acknowledged_outlives_the_leader() {
         for write in 0..20 {
             assert_eq!(watch.next().await.2, write.to_string());
         }
-        cluster[leader].kill();
+        cluster.kill(leader).await.unwrap();
         let revisions = writing.await.unwrap();
         assert!(revisions.is_sorted_by(|a, b| a < b), "{revisions:?}");
         for (write, expected) in revisions.iter().enumerate().skip(20) {
@@ -51,36 +52,36 @@ async fn what_was_acknowledged_outlives_the_leader() {
             assert_eq!((revision, value), (*expected, write.to_string()));
         }
         // Each was carried out once.
-        let kv = cluster[other].read(&format!("k{round}")).await.unwrap().unwrap();
+        let kv = members[other].read(&format!("k{round}")).await.unwrap().unwrap();
         assert_eq!((kv.version, kv.mod_revision), (200, revisions[199]));
-        cluster[leader].serve();
-        cluster.equal().await;
+        cluster.restart(leader).await.unwrap();
+        equal(&members).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_outlives_the_leader_and_ends_in_time() {
     const TTL: Duration = Duration::from_secs(4);
-    let mut cluster = Cluster::start(&[]).await;
-    let leader = cluster.leader().await;
+    let (cluster, members) = three().await;
+    let leader = cluster.leader().await.unwrap();
     let [one, two] = others(leader);
     let mut revision = 0;
     for id in [1, 2] {
         let lease = pb::LeaseGrantRequest { ttl: TTL.as_secs() as i64, id };
-        cluster[leader].leases().lease_grant(lease).await.unwrap();
+        members[leader].leases().lease_grant(lease).await.unwrap();
         let leased = pb::PutRequest { lease: id, ..put(&format!("lease{id}"), "v") };
-        let answer = cluster[leader].kv().put(leased).await.unwrap().into_inner();
+        let answer = members[leader].kv().put(leased).await.unwrap().into_inner();
         revision = answer.header.unwrap().revision;
     }
     let granted = Instant::now();
-    let mut watch = Watch::open(&cluster[one], "lease", revision + 1).await;
-    cluster[leader].kill();
+    let mut watch = Watch::open(&members[one], "lease", revision + 1).await;
+    cluster.kill(leader).await.unwrap();
     // One is kept through both of the others, the other is not.
     let mut last = granted;
     let kept_until = granted + 2 * TTL;
     let mut at = 0;
     while Instant::now() < kept_until {
-        let mut leases = cluster[[one, two][at % 2]].leases();
+        let mut leases = members[[one, two][at % 2]].leases();
         at += 1;
         let before = Instant::now();
         let asked = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]);
@@ -279,25 +280,25 @@ async fn a_write_whose_leader_is_lost_times_out_as_on_etcd() {
 /// answers with what it knew nor disturbs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_stood_still_serves_nothing_old() {
-    let mut cluster = Cluster::start(&[]).await;
-    let leader = cluster.leader().await;
+    let (cluster, members) = three().await;
+    let leader = cluster.leader().await.unwrap();
     let [one, two] = others(leader);
     let lease = pb::LeaseGrantRequest { ttl: 2, id: 7 };
-    cluster[leader].leases().lease_grant(lease).await.unwrap();
-    cluster[leader].put("k", "old").await.unwrap();
+    members[leader].leases().lease_grant(lease).await.unwrap();
+    members[leader].put("k", "old").await.unwrap();
     // Connections that are there already, so that requests wait inside.
-    let mut kv = cluster[leader].kv();
+    let mut kv = members[leader].kv();
     kv.range(get("k")).await.unwrap();
-    let mut leases = cluster[leader].leases();
+    let mut leases = members[leader].leases();
     let (keepalives, receiver) = tokio::sync::mpsc::channel(8);
     keepalives.send(pb::LeaseKeepAliveRequest { id: 7 }).await.unwrap();
     let kept = leases.lease_keep_alive(ReceiverStream::new(receiver)).await;
     let mut kept = kept.unwrap().into_inner();
     assert_eq!(soon("a keepalive", kept.next()).await.unwrap().unwrap().ttl, 2);
 
-    cluster[leader].signal(Signal::STOP);
+    cluster.pause(leader).await.unwrap();
     let stopped = Instant::now();
-    soon("a put at the others", cluster[one].put("k", "new")).await.unwrap();
+    soon("a put at the others", members[one].put("k", "new")).await.unwrap();
     // What is asked from here on must not be answered by what was. (A read that was on its
     // way before the put was begun may be.)
     let reads: Vec<_> = (0..20)
@@ -306,18 +307,18 @@ async fn a_leader_that_stood_still_serves_nothing_old() {
             tokio::spawn(async move { kv.range(get("k")).await })
         })
         .collect();
-    let term = cluster[two].status().await.unwrap().raft_term;
+    let term = members[two].status().await.unwrap().raft_term;
     tokio::time::sleep(Duration::from_secs(3).saturating_sub(stopped.elapsed())).await;
     until("the lease to end", || async {
         let ask = pb::LeaseTimeToLiveRequest { id: 7, keys: false };
-        let left = cluster[one].leases().lease_time_to_live(ask).await.ok()?.into_inner();
+        let left = members[one].leases().lease_time_to_live(ask).await.ok()?.into_inner();
         (left.ttl < 0).then_some(())
     })
     .await;
     for _ in 0..3 {
         keepalives.send(pb::LeaseKeepAliveRequest { id: 7 }).await.unwrap();
     }
-    cluster[leader].signal(Signal::CONT);
+    cluster.resume(leader).await.unwrap();
     for read in reads {
         match soon("a read", read).await.unwrap() {
             Ok(answer) => {
@@ -339,10 +340,10 @@ async fn a_leader_that_stood_still_serves_nothing_old() {
             None => break,
         }
     }
-    let now = cluster.leader().await;
+    let now = cluster.leader().await.unwrap();
     assert_ne!(now, leader, "it follows");
-    assert_eq!(cluster[leader].status().await.unwrap().raft_term, term, "it does not disturb");
-    cluster.equal().await;
+    assert_eq!(members[leader].status().await.unwrap().raft_term, term, "it does not disturb");
+    equal(&members).await;
 }
 
 /// Who is asked by then does not lead any more, or not yet; the client is not told.
@@ -351,12 +352,12 @@ async fn a_leader_that_stood_still_serves_nothing_old() {
 async fn the_time_left_of_a_lease_is_told_while_leaders_change() {
     const TTL: i64 = 600;
     const LEAST: usize = 10;
-    let mut cluster = Cluster::start(&[]).await;
+    let (cluster, members) = three().await;
     let lease = pb::LeaseGrantRequest { ttl: TTL, id: 7 };
-    cluster[0].leases().lease_grant(lease).await.unwrap();
+    members[0].leases().lease_grant(lease).await.unwrap();
     let told: [_; 3] = std::array::from_fn(|_| Arc::new(AtomicUsize::new(0)));
     let mut asking = tokio::task::JoinSet::new();
-    for (member, told) in cluster.members.iter().zip(&told) {
+    for (member, told) in members.iter().zip(&told) {
         let (mut leases, told) = (member.leases(), Arc::clone(told));
         asking.spawn(async move {
             loop {
@@ -370,10 +371,8 @@ async fn the_time_left_of_a_lease_is_told_while_leaders_change() {
     }
     let mut moves = 0;
     while moves < LEAST || told.iter().any(|told| told.load(Ordering::Relaxed) < LEAST) {
-        let leader = cluster.leader().await;
-        let target_id = cluster[(leader + 1) % 3].id().await;
-        let moved = pb::MoveLeaderRequest { target_id };
-        soon("a move", cluster[leader].maintenance().move_leader(moved)).await.unwrap();
+        let leader = cluster.leader().await.unwrap();
+        cluster.move_leader((leader + 1) % 3).await.unwrap();
         moves += 1;
         if let Some(ended) = asking.try_join_next() {
             ended.unwrap();

@@ -2,7 +2,7 @@
 
 use kvorum::pb::etcdserverpb as pb;
 
-use crate::rig::Cluster;
+use crate::common::cluster::{Ask as _, Cluster};
 
 /// The connection to the old leader lasts longer than a request may take, so a request that waits for it
 /// fails.

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::rig::{Cluster, until};
+use crate::common::cluster::{Ask as _, Cluster};
+use crate::common::wait::until;
 
 /// Long enough to tell a hand-over from an election.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,7 +3,8 @@
 use kvorum::pb::etcdserverpb as pb;
 use tonic::Status;
 
-use crate::rig::{Cluster, get, put, soon};
+use crate::common::cluster::{Ask as _, Cluster, get, put};
+use crate::common::wait::soon;
 
 const MIB: usize = 1 << 20;
 

@@ -1,15 +1,19 @@
-//! Tests a cluster from its users' view: three members as processes, etcdctl, clients of every
-//! member, and the operations and failures of a cluster.
+//! Several members: elections, membership, snapshots, discovery, upgrades and test clusters.
 //!
 //! Each test has its own cluster on free ports, and waits for conditions. Some tests run the same
 //! steps on a cluster of etcd and compare the answers; their names say so.
 
-#![allow(clippy::indexing_slicing, clippy::print_stderr, reason = "this is test code")]
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "this is test code")]
+#![allow(clippy::indexing_slicing, clippy::string_slice, reason = "this is test code")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is test code")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "this is test code")]
+#![allow(clippy::panic, clippy::unreachable, reason = "this is test code")]
 
-mod behind;
 #[path = "../common/mod.rs"]
 mod common;
+
+mod behind;
+mod discovery;
+mod downgrade;
 mod every_member;
 mod faults;
 mod forwarded;
@@ -20,6 +24,7 @@ mod peer_log;
 mod repair;
 mod restarts;
 mod restored;
-mod rig;
+mod snapshot_transfer;
+mod testing;
 mod upgrade;
 mod watched;

@@ -5,8 +5,9 @@ use std::path::Path;
 
 use kvorum::pb::etcdserverpb as pb;
 
+use crate::common::cluster::{Ask as _, Cluster, Said};
+use crate::common::wait::until;
 use crate::common::{judge, server};
-use crate::rig::{Cluster, Said, until};
 
 /// What was done, and what was said to it, without what is a cluster's own.
 type Transcript = Vec<(String, Said)>;
@@ -190,7 +191,7 @@ async fn life(program: &Path, is_encrypted: bool) -> Transcript {
     cluster[new].spawn();
     until("the learner to have the data", || async {
         let mut kv = cluster[new].kv();
-        let request = pb::RangeRequest { serializable: true, ..crate::rig::get("k") };
+        let request = pb::RangeRequest { serializable: true, ..crate::common::cluster::get("k") };
         kv.range(request).await.ok().filter(|answer| answer.get_ref().count == 1)
     })
     .await;

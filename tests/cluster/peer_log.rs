@@ -3,8 +3,9 @@
 use kvorum::pb::etcdserverpb as pb;
 use serde_json::Value;
 
+use crate::common::cluster::{Ask as _, Cluster};
 use crate::common::server::{self, TestServer};
-use crate::rig::{Cluster, until};
+use crate::common::wait::until;
 
 /// Waits for a line with this message and this value in a field.
 async fn logged(member: &TestServer, message: &str, field: &str, value: &str) {

@@ -5,9 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::common::rng::Rng;
+use kvorum::random::Rng;
+
+use crate::common::cluster::{Ask as _, Cluster};
+use crate::common::last_used;
 use crate::common::server;
-use crate::rig::{Cluster, until};
+use crate::common::wait::until;
 
 /// How often it is killed.
 const KILLS: usize = 8;
@@ -26,7 +29,7 @@ fn damage(data_dir: &Path) {
     let Some(dir) = checkpoint(data_dir) else { return };
     let db = dir.join("db");
     let mut bytes = fs::read(&db).unwrap();
-    let used = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
+    let used = last_used(&bytes).map_or(0, |last| last + 1);
     bytes[..used / 2].fill(0);
     fs::write(&db, bytes).unwrap();
 }

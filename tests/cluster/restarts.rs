@@ -13,9 +13,10 @@ use prost::Message as _;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use crate::common::cluster::{Ask as _, Cluster, get, put};
 use crate::common::ports::free_port;
+use crate::common::wait::{PATIENCE, soon, until};
 use crate::common::{judge, server};
-use crate::rig::{Cluster, PATIENCE, get, put, soon, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everything_is_there_after_all_members_were_stopped_or_killed() {

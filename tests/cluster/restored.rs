@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvorum::pb::etcdserverpb as pb;
 
+use crate::common::cluster::{Ask as _, Cluster, get, put};
 use crate::common::judge;
 use crate::common::server::{self, TestServer};
-use crate::rig::{Cluster, get, put, until};
+use crate::common::wait::until;
 
 /// Runs kvorum's own command in the cluster's directory.
 async fn snapshot(cluster: &Cluster, arguments: Vec<String>) {

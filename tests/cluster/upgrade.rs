@@ -18,8 +18,9 @@ use prost::Message as _;
 use tokio::task::JoinSet;
 use tonic::{Code, Request, Status};
 
+use crate::common::cluster::{Ask as _, Cluster, get, put};
 use crate::common::server::{self, TestServer};
-use crate::rig::{Cluster, POLL, get, put, until};
+use crate::common::wait::{POLL, until};
 
 /// Writes that each running member must acknowledge after each step. They exceed the log, so a member
 /// that was down gets a snapshot.

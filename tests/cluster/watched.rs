@@ -7,10 +7,11 @@ use std::process::Command;
 
 use kvorum::pb::etcdserverpb as pb;
 
+use crate::common::cluster::{Ask as _, Cluster};
 use crate::common::process::{Process, strings};
 use crate::common::scrape::Scrape;
+use crate::common::wait::until;
 use crate::common::{http, judge, server};
-use crate::rig::{Cluster, until};
 
 async fn scrape(cluster: &Cluster, at: usize) -> Scrape {
     let address = cluster[at].client_address();
@@ -235,7 +236,8 @@ async fn health_of_a_learner_is_told_as_on_etcd() {
         cluster.add(0, cluster[new].peer_url(), true).await;
         cluster[new].spawn();
         until("the learner to have the data", || async {
-            let request = pb::RangeRequest { serializable: true, ..crate::rig::get("k") };
+            let request =
+                pb::RangeRequest { serializable: true, ..crate::common::cluster::get("k") };
             let answer = cluster[new].kv().range(request).await.ok()?;
             (answer.get_ref().count == 1).then_some(())
         })

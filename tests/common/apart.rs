@@ -4,8 +4,6 @@
 //! Without these, a test prints that and passes. With `CI=true` it fails, so that a test that no
 //! longer runs is noticed.
 
-#![allow(dead_code, reason = "every test binary uses a part of this")]
-
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,24 +14,24 @@ const DESCRIPTOR: &str = "google/protobuf/descriptor.proto";
 /// A command of cargo for the package in `tests/` of this name, or `None` after printing why
 /// there is none.
 pub(crate) fn cargo(command: &str, package: &str) -> Option<Command> {
-    let mut cargo = cargo_in_place(command, package)?;
+    let mut cargo = cargo_in_place(command)?;
     cargo.args(["--manifest-path", &format!("tests/{package}/Cargo.toml")]);
     cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
     Some(cargo)
 }
 
-/// As [`cargo`], for a package in the directory where the command will run. It has the dependencies
-/// of `package`, and uses what was built for that.
-pub(crate) fn cargo_in_place(command: &str, package: &str) -> Option<Command> {
+/// As [`cargo`], for a package in the directory where the command will run.
+pub(crate) fn cargo_in_place(command: &str) -> Option<Command> {
     if let Some(missing) = missing() {
         assert!(env::var("CI").as_deref() != Ok("true"), "{missing}");
         eprintln!("skipped: {missing}");
         return None;
     }
-    // Kept between runs: only the first builds everything.
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name(package);
+    // The packages share this directory and their settings, so that common dependencies compile once.
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("apart");
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args([command, "--locked"]).env("CARGO_TARGET_DIR", &target);
+    cargo.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0");
     Some(cargo)
 }
 

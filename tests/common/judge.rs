@@ -12,6 +12,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
+use std::sync::{Mutex, PoisonError};
 
 use super::{server, skip};
 
@@ -88,6 +89,8 @@ fn locate<'a>(minors: &[&'a str]) -> Result<Vec<(&'a str, Judges)>, String> {
     let directory = match std::env::var_os("KVORUM_JUDGE_DIR") {
         Some(directory) => PathBuf::from(directory),
         None => {
+            static BUILDING: Mutex<()> = Mutex::new(());
+            let _alone = BUILDING.lock().unwrap_or_else(PoisonError::into_inner);
             let directory = target_directory().join("judge");
             let build = manifest.join("tests/judge/build.sh");
             let output = Command::new(&build)

@@ -3,6 +3,7 @@
 //! * [`process`]: any process, with exactly the given arguments. It can be stopped in every way, and
 //!   started again.
 //! * [`server::TestServer`]: such a process of kvorum or etcd, with free ports and a data directory.
+//! * [`cluster::Cluster`]: several of them.
 //! * [`judge`]: finds or builds the etcd that kvorum is compared with.
 //! * [`grpc`]: calls any method of `proto/` with encoded messages, and shows any message as JSON.
 //! * [`http`]: a small HTTP/1.1 client.
@@ -12,25 +13,27 @@
 //! * [`mask`]: removes the parts of an answer that two correct servers cannot have in common.
 //! * [`wait`]: waits for a condition, with a limit.
 //! * [`scrape`]: reads `/metrics`.
-//! * [`rng`]: random numbers for tests with seeds.
+//! * [`again`], [`namespaces`]: run a test in a process, or a network, of its own.
+//! * [`apart`]: builds the packages that are not in the workspace.
 //!
 //! Nothing here sleeps for a fixed time. Everything polls a condition, and names the condition if
 //! it does not become true.
 
 #![allow(dead_code, reason = "every test binary uses a part of this")]
-#![allow(clippy::indexing_slicing, clippy::print_stderr, reason = "this is test code")]
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "this is test code")]
 
 pub(crate) mod accepted;
+pub(crate) mod again;
+pub(crate) mod apart;
 pub(crate) mod ca;
+pub(crate) mod cluster;
 pub(crate) mod grpc;
 pub(crate) mod http;
 pub(crate) mod judge;
 pub(crate) mod mask;
-#[path = "../../src/test_ports.rs"]
+pub(crate) mod namespaces;
+#[path = "../../src/os/test_ports.rs"]
 pub(crate) mod ports;
 pub(crate) mod process;
-pub(crate) mod rng;
 pub(crate) mod scrape;
 pub(crate) mod server;
 pub(crate) mod wait;
@@ -39,4 +42,12 @@ pub(crate) mod wait;
 pub(crate) fn skip(test: &str, why: &str) {
     assert!(std::env::var("CI").as_deref() != Ok("true"), "{test} cannot run: {why}");
     eprintln!("skipped {test}: {why}");
+}
+
+/// The position of the last byte that is not zero. Log segments end with megabytes of zeros, which a
+/// debug build skips much faster in pages.
+pub(crate) fn last_used(bytes: &[u8]) -> Option<usize> {
+    const PAGE: [u8; 4096] = [0; 4096];
+    let page = bytes.chunks(PAGE.len()).rposition(|page| *page != PAGE[..page.len()])?;
+    bytes[..bytes.len().min((page + 1) * PAGE.len())].iter().rposition(|byte| *byte != 0)
 }

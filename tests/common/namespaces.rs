@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::common;
+use super::{again, skip};
 
 /// The environment variable with the directory of a test that runs in its namespaces.
 const INSIDE: &str = "KVORUM_TEST_NAMESPACE";
@@ -12,7 +12,7 @@ const INSIDE: &str = "KVORUM_TEST_NAMESPACE";
 /// The directory of the test, if it runs in its namespaces. Else runs it there, and returns `None`
 /// when it has passed, or when there can be no namespaces. `files` are environment variables for the
 /// test that name files in its directory.
-pub(crate) fn enter(test: &str, files: &[(&str, &str)]) -> Option<PathBuf> {
+pub(crate) fn enter(files: &[(&str, &str)]) -> Option<PathBuf> {
     if let Some(directory) = std::env::var_os(INSIDE) {
         run("ip", &["link", "set", "lo", "up"]);
         return Some(directory.into());
@@ -24,18 +24,18 @@ pub(crate) fn enter(test: &str, files: &[(&str, &str)]) -> Option<PathBuf> {
     };
     let probe = unshare().args(["ip", "link", "set", "lo", "up"]).output();
     if !probe.as_ref().is_ok_and(|probe| probe.status.success()) {
-        common::skip(test, &format!("it needs unshare, ip and user namespaces: {probe:?}"));
+        skip(&again::name(), &format!("it needs unshare, ip and user namespaces: {probe:?}"));
         return None;
     }
     let directory = tempfile::Builder::new().prefix("kvorum-namespaces-").tempdir().unwrap();
-    let status = unshare()
-        .arg(std::env::current_exe().unwrap())
-        .args(["--exact", test, "--nocapture"])
-        .env(INSIDE, directory.path())
-        .envs(files.iter().map(|(name, file)| (name, directory.path().join(file))))
-        .status()
-        .unwrap();
-    assert!(status.success(), "{test} failed in its namespaces: {status}");
+    let test = again::command();
+    again::passes(
+        unshare()
+            .arg(test.get_program())
+            .args(test.get_args())
+            .env(INSIDE, directory.path())
+            .envs(files.iter().map(|(name, file)| (name, directory.path().join(file)))),
+    );
     None
 }
 

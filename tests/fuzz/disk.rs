@@ -6,15 +6,15 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use kvorum::kv::{Kv, read_all};
 use kvorum::log::{BOOTSTRAP, Entry, HardState, Identity, Log, LogStore, Mark, Options};
+use kvorum::random::Rng;
 use kvorum::snapshot::{records, transfer};
 use kvorum::state::StateMachine;
 use kvorum::storage::received_snapshot::ReceivedSnapshots;
 use kvorum::storage::snapshot_stream::SnapshotWriter;
 use kvorum::storage::{Batch, MemoryStorage, SledStorage, Storage, Table};
+use kvorum::values::{Kv, read_all};
 
-use super::rng::Rng;
 use super::{damage, run, sample, scratch};
 
 const PAGE_BYTES: usize = 4096;
@@ -54,7 +54,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 /// Corrects the checksums of a segment: that of its header, and those of each record up to the
-/// first one whose length leads to none. (The format is in `src/log.rs`.)
+/// first one whose length leads to none. (The format is in `src/log/mod.rs`.)
 fn correct_segment(segment: &mut [u8]) {
     let Some(page) = segment.first_chunk_mut::<PAGE_BYTES>() else { return };
     let checksum = crc32c::crc32c(&page[..PAGE_BYTES - 4]);
@@ -233,7 +233,7 @@ fn version_file() {
 }
 
 /// Corrects the checksums of the version file's blocks. (The format is in
-/// `src/kv/block.rs`.)
+/// `src/values/block.rs`.)
 fn correct_blocks(file: &mut [u8]) {
     let mut at = 16;
     while let Some((header, rest)) =

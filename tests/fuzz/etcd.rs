@@ -2,16 +2,16 @@
 
 use std::fs;
 
-use kvorum::backup::decode::{self, DecodeError};
-use kvorum::backup::encode::{self, Rest};
-use kvorum::backup::file::SnapshotFile;
-use kvorum::backup::{Bucket, Digest, TRAILER_BYTES, status, wal};
-use kvorum::bolt::format::fnv1a;
-use kvorum::bolt::write::{Plan, Writer};
+use kvorum::etcd_files::bolt::format::fnv1a;
+use kvorum::etcd_files::bolt::write::{Plan, Writer};
+use kvorum::etcd_files::decode::{self, DecodeError};
+use kvorum::etcd_files::encode::{self, Rest};
+use kvorum::etcd_files::file::SnapshotFile;
+use kvorum::etcd_files::{Bucket, Digest, TRAILER_BYTES, status, wal};
+use kvorum::random::Rng;
 use prost::Message as _;
 use prost::encoding::encode_varint;
 
-use super::rng::Rng;
 use super::{damage, run, sample, scratch};
 
 const PAGE_BYTES: usize = 4096;

@@ -5,9 +5,9 @@ use axum::body::Body;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use kvorum::api::gateway;
+use kvorum::random::Rng;
 use tower::ServiceExt as _;
 
-use super::rng::Rng;
 use super::{damage, run};
 
 const MESSAGE_BYTES_MAX: usize = 2 << 20;

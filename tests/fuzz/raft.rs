@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use kvorum::log::{BOOTSTRAP, HardState, Mark};
 use kvorum::raft::{Change, Configuration, Kind, Node, Outgoing, Start, is_change};
+use kvorum::random::Rng;
 
-use super::rng::Rng;
 use super::{damage, run};
 
 /// Number of turns of a case. In the first ones, nothing is damaged.

@@ -13,7 +13,6 @@ pub mod meter;
 pub mod objects;
 pub mod probe;
 pub mod puts;
-pub mod random;
 pub mod requests;
 pub mod usage;
 pub mod values;

@@ -4,8 +4,7 @@
 //! which stand for IDs, addresses and times. They are not valid objects.
 
 use bytes::Bytes;
-
-use crate::load::random::split_mix_64;
+use kvorum::random::Rng;
 
 /// Of each [`FIELD_BYTES`] of an object, the first [`UNIQUE_BYTES`] are its own.
 const FIELD_BYTES: usize = 96;
@@ -55,7 +54,7 @@ impl Resource {
 
     /// The key of object `number`.
     pub fn key(self, number: usize) -> Bytes {
-        let (namespace, hash) = (self.namespace(number), split_mix_64(&mut (number as u64)));
+        let (namespace, hash) = (self.namespace(number), Rng::new(number as u64).next());
         Bytes::from(match self {
             Resource::Node | Resource::Lease => {
                 format!("{namespace}worker-{number}.cluster.example")
@@ -74,18 +73,19 @@ impl Resource {
             Resource::Event => 700,
         };
         let words: Vec<&str> = WORDS.split(' ').collect();
-        let mut random = self as u64;
-        let word = || words[split_mix_64(&mut random) as usize % words.len()];
+        let mut random = Rng::new(self as u64);
+        let word = || words[random.next() as usize % words.len()];
         let fields = std::iter::repeat_with(word).map(|word| format!("\"f:{word}\":{{}},"));
         fields.flat_map(String::into_bytes).take(size_bytes).collect()
     }
 }
 
 /// An object of this [pattern](Resource::pattern). Each `seed` gives another one.
-pub fn object(pattern: &[u8], mut seed: u64) -> Bytes {
+pub fn object(pattern: &[u8], seed: u64) -> Bytes {
+    let mut random = Rng::new(seed);
     let mut object = pattern.to_vec();
     for field in object.chunks_mut(FIELD_BYTES) {
-        let mut digits = split_mix_64(&mut seed);
+        let mut digits = random.next();
         for byte in field.iter_mut().take(UNIQUE_BYTES) {
             *byte = b"0123456789abcdef"[digits as usize % 16];
             digits /= 16;

@@ -7,16 +7,15 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-
-use crate::load::random::split_mix_64;
+use kvorum::random::Rng;
 
 /// A prime, so that values begin at other offsets in each pass through the buffer.
 const BUFFER_BYTES: usize = 8_388_593;
 
 static BUFFER: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    let (mut buffer, mut random) = (vec![0; BUFFER_BYTES], 0);
+    let (mut buffer, mut random) = (vec![0; BUFFER_BYTES], Rng::new(0));
     for word in buffer.chunks_mut(size_of::<u64>()) {
-        word.copy_from_slice(&split_mix_64(&mut random).to_le_bytes()[..word.len()]);
+        word.copy_from_slice(&random.next().to_le_bytes()[..word.len()]);
     }
     buffer
 });

@@ -14,6 +14,7 @@ use kvorum::pb::etcdserverpb::{
 };
 use kvorum::pb::health::HealthCheckRequest;
 use kvorum::pb::mvccpb::KeyValue;
+use kvorum::random::Rng;
 use prost::Message as _;
 use tokio::sync::{Barrier, Notify};
 use tokio::task::JoinSet;
@@ -22,7 +23,6 @@ use crate::error::Failure;
 use crate::load::client::{Connection, Path, Stream, frame};
 use crate::load::histogram::Histogram;
 use crate::load::meter::{Meter, Outcome};
-use crate::load::random::split_mix_64;
 use crate::load::requests::{self, Template, scan_watch};
 use crate::load::values;
 use crate::load::watch_stream::{self, EVENT_TIMEOUT, WATCHERS_PER_STREAM};
@@ -191,7 +191,7 @@ struct Client {
     index: usize,
     connection: Connection,
     shared: Rc<Shared>,
-    random: u64,
+    random: Rng,
     put: Template,
     get: Template,
     page: Template,
@@ -216,7 +216,7 @@ struct Paths {
 impl Client {
     fn new(index: usize, connection: Connection, shared: &Rc<Shared>) -> Result<Client, Failure> {
         let load = &shared.load;
-        let random = 0x9e37_79b9_7f4a_7c15 ^ (index as u64);
+        let random = Rng::new(0x9e37_79b9_7f4a_7c15 ^ index as u64);
         // Key i belongs to client i modulo the number of clients.
         let own = (load.keys + load.clients - 1 - index.min(load.keys - 1)) / load.clients;
         Ok(Client {
@@ -290,7 +290,7 @@ impl Client {
             Kind::TxnUpdate => self.update().await,
             Kind::KeepAlive => self.keep_alive().await,
             Kind::Watch => self.put_and_wait().await,
-            Kind::Kubernetes => match split_mix_64(&mut self.random) % 100 {
+            Kind::Kubernetes => match self.random.next() % 100 {
                 // Most requests are status updates and renewals of leases.
                 0..55 => self.update().await,
                 55..90 => self.get().await,
@@ -305,7 +305,7 @@ impl Client {
     }
 
     fn any_key(&mut self) -> u64 {
-        split_mix_64(&mut self.random) % self.shared.load.keys as u64
+        self.random.next() % self.shared.load.keys as u64
     }
 
     async fn put(&mut self, key: u64) -> Result<(), Failure> {
@@ -341,7 +341,7 @@ impl Client {
 
     async fn update(&mut self) -> Result<(), Failure> {
         let load = &self.shared.load;
-        let slot = (split_mix_64(&mut self.random) % self.own.len() as u64) as usize;
+        let slot = (self.random.next() % self.own.len() as u64) as usize;
         let number = (slot * load.clients + self.index) as u64;
         let key = requests::key(number);
         // If the revision is unknown or outdated, the response has the current one.

@@ -22,6 +22,7 @@ use kvorum::pb::etcdserverpb::{
     AuthUserAddResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse, AuthenticateRequest,
     AuthenticateResponse,
 };
+use kvorum::random::Rng;
 use prost::Message;
 use tokio::task::JoinSet;
 
@@ -30,7 +31,6 @@ use crate::error::Failure;
 use crate::load::client::{Connection, frame};
 use crate::load::client_thread::{self, ClientThread};
 use crate::load::puts::{Latencies, Puts, RATE};
-use crate::load::random::split_mix_64;
 use crate::load::requests::{PREFIX, PREFIX_END};
 use crate::load::{calls, usage};
 use crate::report::numbers::{MIB, number};
@@ -204,7 +204,7 @@ impl Clients {
     ) -> Duration {
         let name = user(number % self.users);
         let request = frame(&AuthenticateRequest { password: password(&name), name });
-        let mut random = number as u64;
+        let mut random = Rng::new(number as u64);
         let mut first = None;
         loop {
             let since = Instant::now();
@@ -215,7 +215,7 @@ impl Clients {
             latencies.borrow_mut().count(since, result);
             let first = *first.get_or_insert_with(|| begun.elapsed());
             // A random time of up to two pauses, so that clients are not synchronized.
-            let per_mille = split_mix_64(&mut random) % 2_000;
+            let per_mille = random.next() % 2_000;
             tokio::time::sleep(PAUSE * per_mille as u32 / 1_000).await;
             if begun.elapsed() >= self.duration {
                 return first;

@@ -19,13 +19,13 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvorum::random::Rng;
 use tokio::task::JoinSet;
 
 use crate::args::Args;
 use crate::error::Failure;
 use crate::load::calls;
 use crate::load::client::{Connection, Path};
-use crate::load::random::split_mix_64;
 use crate::load::requests::Template;
 use crate::report::numbers::{median, number, percentile};
 use crate::report::{self, ETCD, KVORUM};
@@ -59,7 +59,7 @@ const CLUSTERS: [(&str, usize, &[&str]); 3] = [
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
     let kills = args.number("kills", 50)?.max(1);
-    let mut random = options::seed(&mut args)?;
+    let mut random = Rng::new(options::seed(&mut args)?);
     args.finish()?;
     let mut clusters = Vec::new();
     for (_, program, flags) in CLUSTERS {
@@ -71,7 +71,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         for turn in 0..CLUSTERS.len() {
             let index = (kill + turn) % CLUSTERS.len();
             let name = CLUSTERS[index].0;
-            let phase = Duration::from_millis(split_mix_64(&mut random) % PHASE_MS);
+            let phase = Duration::from_millis(random.next() % PHASE_MS);
             let gap = kill_leader(&mut clusters[index], phase).await;
             let gap = gap.map_err(|error| format!("{name}: {error}"))?;
             eprintln!("kill {} of {kills}, {name}: {} ms", kill + 1, gap.as_millis());
@@ -210,12 +210,12 @@ impl Writers {
 
 impl Shared {
     async fn write(self: Rc<Self>, index: usize) {
-        let mut random = index as u64;
+        let mut random = Rng::new(index as u64);
         let mut at = index;
         let mut connection = None;
         loop {
             let endpoint = &self.endpoints[at % self.endpoints.len()];
-            let put = self.put.with(split_mix_64(&mut random) % KEYS);
+            let put = self.put.with(random.next() % KEYS);
             let attempt = attempt(&mut connection, endpoint, put);
             let error = match tokio::time::timeout(WRITE_TIMEOUT, attempt).await {
                 Ok(Ok(())) => {

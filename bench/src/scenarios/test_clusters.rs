@@ -12,13 +12,13 @@
 
 use std::time::{Duration, Instant};
 
+use kvorum::random::Rng;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::args::Args;
 use crate::error::Failure;
 use crate::load::probe::Probe;
-use crate::load::random::split_mix_64;
 use crate::report;
 use crate::report::numbers::{MIB, median, number, percentile};
 use crate::scenarios::options::{self, Options};
@@ -65,7 +65,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
     let count = args.number("rounds", 20)?.max(1);
     let only = args.text("only", "");
-    let mut random = options::seed(&mut args)?;
+    let mut random = Rng::new(options::seed(&mut args)?);
     args.finish()?;
     let mut candidates = candidates(&options)?;
     candidates.retain(|candidate| candidate.name.contains(&only));
@@ -74,7 +74,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
             for turn in 0..candidates.len() {
                 let index = (round + turn) % candidates.len();
                 let Candidate { name, harness, rounds, .. } = &mut candidates[index];
-                let phase = Duration::from_millis(split_mix_64(&mut random) % PHASE_MS);
+                let phase = Duration::from_millis(random.next() % PHASE_MS);
                 let measured = measure(harness, members, phase).await;
                 let measured = measured.map_err(|error| format!("{name}: {error}"))?;
                 let new_leader = measured.new_leader.map(|took| took.as_millis());

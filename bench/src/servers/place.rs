@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
 
+use kvorum::random::Rng;
+
 use crate::error::Failure;
-use crate::load::random::split_mix_64;
 use crate::servers::cgroup::Cgroup;
 
 /// These ports are below those of outgoing connections, which could take a member's port while it
@@ -142,14 +143,14 @@ fn sum_below(directory: &Path, skip: Option<&str>, size: fn(&Metadata) -> u64) -
 /// Distinct ports that are not in use.
 pub fn free_ports<const N: usize>() -> Result<[u16; N], Failure> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
-    let mut random = u64::from(now.subsec_nanos()) ^ u64::from(std::process::id()) << 32;
+    let mut random = Rng::new(u64::from(now.subsec_nanos()) ^ u64::from(std::process::id()) << 32);
     // Each port stays bound until the end, so that none is chosen twice.
     let mut held = Vec::new();
     for _ in PORTS {
         if held.len() == N {
             break;
         }
-        let offset = split_mix_64(&mut random) % PORTS.len() as u64;
+        let offset = random.next() % PORTS.len() as u64;
         held.extend(TcpListener::bind(("127.0.0.1", PORTS.start + offset as u16)));
     }
     let ports: Vec<u16> = held

@@ -10,7 +10,7 @@ use http::StatusCode;
 
 use super::read_rest;
 use crate::api::http::error;
-use crate::api::listener::Connection;
+use crate::transport::listener::Connection;
 
 /// etcd's text.
 const IGNORED: &str = "CommonName of client sending a request against gateway will be ignored and \

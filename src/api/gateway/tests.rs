@@ -574,9 +574,9 @@ async fn an_object_that_never_ends_is_given_up_at_the_limit() {
 #[tokio::test]
 async fn grpc_and_json_and_probes_are_served_on_one_port() {
     use super::super::http::{self, AccessControl, tests::FakeSource};
-    use super::super::listener::{Listener, ServeOptions, SocketOptions, serve};
     use crate::metrics::Metrics;
     use crate::pb::etcdserverpb::kv_client::KvClient;
+    use crate::transport::listener::{Listener, ServeOptions, SocketOptions, serve};
 
     let grpc = tonic::service::Routes::new(KvServer::new(Fake)).into_axum_router();
     let metrics = Metrics::new().unwrap();

@@ -3,6 +3,7 @@
 use tonic::Status;
 
 /// Limit of nested objects and arrays, as in Go's `encoding/json`.
+/// A deeper body gets status 400.
 const DEPTH_MAX: usize = 10_000;
 
 /// Checks that `json` is UTF-8, is not nested deeper than [`DEPTH_MAX`] and has no unpaired

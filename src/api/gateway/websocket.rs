@@ -39,7 +39,7 @@ use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 
 use super::*;
 use crate::api::http::error;
-use crate::api::listener::NextProtocol;
+use crate::transport::listener::NextProtocol;
 
 /// The only version of the protocol (RFC 6455).
 const VERSION: HeaderValue = HeaderValue::from_static("13");

@@ -10,9 +10,9 @@ use axum::response::{IntoResponse as _, Response};
 use http::header::{CONNECTION, HOST, HeaderName, HeaderValue, ORIGIN, UPGRADE};
 use http::{Method, StatusCode, Version};
 
-use super::super::clean_path::cleaned;
-use super::super::listener::Connection;
+use super::clean_path::cleaned;
 use super::error;
+use crate::transport::listener::Connection;
 
 /// Restricts HTTP access from browsers: `--cors` and `--host-whitelist`. It does not apply to gRPC.
 #[derive(Debug, Clone, Default)]

@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tower::ServiceExt as _;
 
-use super::super::listener::Connection;
 use super::*;
 use crate::pb::etcdserverpb::AlarmType;
+use crate::transport::listener::Connection;
 
 /// A server whose state is set by the test.
 #[derive(Default)]

@@ -14,12 +14,12 @@ use http_body::{Body, Frame};
 use tonic::codegen::BoxFuture;
 use tonic::{Code, Status};
 
-use super::super::listener::Connection;
 use super::messages::{Messages, Passed};
 use super::stops::Stops;
 use super::{Response, Shared, span};
 use crate::metrics::GrpcMethod;
 use crate::trace::Span;
+use crate::transport::listener::Connection;
 
 /// The metrics of one call.
 pub(super) struct Accounting {

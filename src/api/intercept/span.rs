@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use tonic::Code;
 
-use super::super::listener::Connection;
 use crate::trace::{KeyValue, Span, Trace, Tracer};
+use crate::transport::listener::Connection;
 
 /// Begins the span of a call, if it is sampled, and adds it to the extensions of the request for the
 /// services. As in etcd, a call of an unknown method has none.

@@ -12,9 +12,9 @@ use tokio_stream::Stream as _;
 use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
-use super::super::grpc_timeout;
 use super::super::status::status;
 use super::Shared;
+use super::grpc_timeout;
 use crate::error::Error;
 
 /// Number of consecutive checks without a leader, one election timeout apart, after which streams

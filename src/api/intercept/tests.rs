@@ -10,7 +10,6 @@ use tonic::codegen::Service as _;
 use tonic::{Code, Streaming};
 use tower::ServiceExt as _;
 
-use super::super::listener::Connection;
 use super::messages::{PREFIX_BYTES, Passed};
 use super::stops::LEADERLESS_CHECKS;
 use super::*;
@@ -21,6 +20,7 @@ use crate::pb::etcdserverpb::{
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, TxnRequest,
     TxnResponse, WatchRequest, WatchResponse,
 };
+use crate::transport::listener::Connection;
 
 const LIMIT: u32 = 1000;
 

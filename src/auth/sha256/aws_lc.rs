@@ -5,7 +5,7 @@ use aws_lc_rs::{digest, hmac};
 use super::Hash;
 
 /// Computes a hash from successive pieces.
-pub struct Sha256(digest::Context);
+pub(crate) struct Sha256(digest::Context);
 
 impl Default for Sha256 {
     fn default() -> Sha256 {
@@ -15,34 +15,34 @@ impl Default for Sha256 {
 
 impl Sha256 {
     /// Adds the next bytes.
-    pub fn update(&mut self, bytes: &[u8]) {
+    pub(crate) fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
     /// The hash of all bytes.
-    pub fn finish(self) -> Hash {
+    pub(crate) fn finish(self) -> Hash {
         hash(self.0.finish().as_ref())
     }
 }
 
 /// A key that authenticates messages.
-pub struct Key(hmac::Key);
+pub(crate) struct Key(hmac::Key);
 
 impl Key {
     /// Any number of bytes can be a key.
-    pub fn new(key: &[u8]) -> Key {
+    pub(crate) fn new(key: &[u8]) -> Key {
         Key(hmac::Key::new(hmac::HMAC_SHA256, key))
     }
 
     /// The tag of the message that consists of these parts.
-    pub fn sign(&self, parts: &[&[u8]]) -> Hash {
+    pub(crate) fn sign(&self, parts: &[&[u8]]) -> Hash {
         let mut context = hmac::Context::with_key(&self.0);
         parts.iter().for_each(|part| context.update(part));
         hash(context.sign().as_ref())
     }
 
     /// Whether `tag` is the tag of `message`. Takes the same time for all tags.
-    pub fn verify(&self, message: &[u8], tag: &Hash) -> bool {
+    pub(crate) fn verify(&self, message: &[u8], tag: &Hash) -> bool {
         hmac::verify(&self.0, message, tag).is_ok()
     }
 }

@@ -10,26 +10,26 @@ const BLOCK_BYTES: usize = 64;
 
 /// Computes a hash from successive pieces.
 #[derive(Default)]
-pub struct Sha256(sha2::Sha256);
+pub(crate) struct Sha256(sha2::Sha256);
 
 impl Sha256 {
     /// Adds the next bytes.
-    pub fn update(&mut self, bytes: &[u8]) {
+    pub(crate) fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
     /// The hash of all bytes.
-    pub fn finish(self) -> Hash {
+    pub(crate) fn finish(self) -> Hash {
         self.0.finalize().into()
     }
 }
 
 /// A key that authenticates messages.
-pub struct Key(Hmac<sha2::Sha256>);
+pub(crate) struct Key(Hmac<sha2::Sha256>);
 
 impl Key {
     /// Any number of bytes can be a key.
-    pub fn new(key: &[u8]) -> Key {
+    pub(crate) fn new(key: &[u8]) -> Key {
         let mut block = [0; BLOCK_BYTES];
         let hashed;
         let short = if key.len() > BLOCK_BYTES {
@@ -43,14 +43,14 @@ impl Key {
     }
 
     /// The tag of the message that consists of these parts.
-    pub fn sign(&self, parts: &[&[u8]]) -> Hash {
+    pub(crate) fn sign(&self, parts: &[&[u8]]) -> Hash {
         let mut mac = self.0.clone();
         parts.iter().for_each(|part| mac.update(part));
         mac.finalize().into_bytes().into()
     }
 
     /// Whether `tag` is the tag of `message`. Takes the same time for all tags.
-    pub fn verify(&self, message: &[u8], tag: &Hash) -> bool {
+    pub(crate) fn verify(&self, message: &[u8], tag: &Hash) -> bool {
         self.0.clone().chain_update(message).verify(tag.into()).is_ok()
     }
 }

@@ -28,13 +28,8 @@ pub(super) fn tampered(token: &str) -> impl Iterator<Item = String> {
 
 /// Changes, removes and inserts bytes. Equal seeds make equal texts.
 pub(super) fn mutated(text: &str, seed: u64) -> String {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut random = |below: usize| {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        (state >> 11) as usize % below.max(1)
-    };
+    let mut numbers = crate::random::Rng::new(seed);
+    let mut random = |bound: usize| numbers.below(bound);
     let mut chars: Vec<char> = text.chars().collect();
     for _ in 0..=random(4) {
         let at = random(chars.len());

@@ -1,16 +1,8 @@
-//! Damaged configuration files, flags and variables: `tests/fuzz.rs` explains how. It cannot call
+//! Damaged configuration files, flags and variables: `tests/fuzz/main.rs` explains how. It cannot call
 //! the parser without access to the machine.
 
-#[path = "../../../tests/fuzz/damage.rs"]
-#[allow(dead_code, reason = "other tests use the rest")]
-mod damage;
-#[path = "../../../tests/common/rng.rs"]
-#[allow(dead_code, reason = "other tests use the rest")]
-mod rng;
-#[path = "../../../tests/fuzz/seeds.rs"]
-mod seeds;
-
 use super::{Outcome, run_file, run_with};
+use crate::random::{damage, seeds};
 
 /// Uses all parts of YAML that the reader knows.
 const FILE: &str = r#"%YAML 1.1

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use super::index::{Index, Slot};
 use super::large::{LARGE_PREV_BYTES, Unbuilt};
 use super::{Compacted, History, Outbox, Page, StreamId, Watchers, header};
-use crate::kv::Kv;
 use crate::mvcc::Change;
 use crate::pb::etcdserverpb::WatchResponse;
+use crate::values::Kv;
 
 /// Maximum number of changes that one step reads from history (whole revisions are read).
 pub(super) const READ_CHANGES: usize = 1024;
@@ -27,7 +27,7 @@ const ENDED_WATCHERS: usize = 1 << 16;
 impl<O: Outbox> Watchers<O> {
     /// Advances the position by one read of history, after the registry missed changes. Returns
     /// whether it moved.
-    pub fn advance<H: History + ?Sized>(&mut self, history: &H) -> bool {
+    pub(crate) fn advance<H: History + ?Sized>(&mut self, history: &H) -> bool {
         match history.changes(self.position + 1, READ_CHANGES, READ_BYTES) {
             Ok(mut page) if page.through > self.position => {
                 self.load_for_live(&mut page.changes, history);
@@ -54,7 +54,7 @@ impl<O: Outbox> Watchers<O> {
 
     /// Reads the records into memory that the Live watchers need of these changes. If that fails, they
     /// fall behind.
-    pub fn load_for_live<H: History + ?Sized>(&self, changes: &mut [Change], history: &H) {
+    pub(crate) fn load_for_live<H: History + ?Sized>(&self, changes: &mut [Change], history: &H) {
         history.load(self.needed(&self.live, changes).0);
     }
 
@@ -89,14 +89,14 @@ impl<O: Outbox> Watchers<O> {
     }
 
     /// Whether [`Watchers::catch_up`] has work to do.
-    pub fn has_turns(&self) -> bool {
+    pub(crate) fn has_turns(&self) -> bool {
         !self.turns.is_empty()
     }
 
     /// Gives one stream its turn: reads history once for its Behind watcher that is furthest
     /// behind. All other Behind watchers, of any stream, that need the same changes share the read.
     /// Returns whether there was any progress.
-    pub fn catch_up<H: History + ?Sized>(&mut self, history: &H) -> bool {
+    pub(crate) fn catch_up<H: History + ?Sized>(&mut self, history: &H) -> bool {
         while let Some(stream) = self.turns.pop_front() {
             let Some(state) = self.streams.get_mut(&stream) else { continue };
             state.in_turns = false;

@@ -13,7 +13,7 @@ use bytes::{BufMut, Bytes};
 use prost::encoding::{encode_varint, encoded_len_varint};
 
 use super::super::Change;
-use crate::kv::Kv;
+use crate::values::Kv;
 
 const TYPE_DELETE: [u8; 2] = [0x08, 0x01];
 const KV_TAG: u8 = 0x12;

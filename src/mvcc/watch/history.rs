@@ -1,11 +1,11 @@
 //! The history from which watchers that are behind read, one [`Page`] at a time.
 
-use crate::kv::{Kv, read_into};
-use crate::memory::{Reservation, TooLarge};
 use crate::mvcc::{Change, Revision, Store};
+use crate::os::memory::{Reservation, TooLarge};
+use crate::values::{Kv, read_into};
 
 /// The changes of the store since its last compaction.
-pub trait History {
+pub(crate) trait History {
     /// The latest revision.
     fn revision(&self) -> i64;
 
@@ -56,7 +56,7 @@ impl History for Store {
 
 /// A part of the history, starting at the requested revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Page {
+pub(crate) struct Page {
     /// The changes, in revision order.
     pub changes: Vec<Change>,
     /// `changes` contains every change up to this revision.
@@ -66,7 +66,7 @@ pub struct Page {
 impl Page {
     /// Takes whole revisions from `changes` until the next one would exceed `max_changes` or
     /// `max_bytes`. `changes` is the history from some revision up to `revision`.
-    pub fn collect(
+    pub(crate) fn collect(
         changes: impl IntoIterator<Item = Change>,
         revision: i64,
         max_changes: usize,
@@ -99,13 +99,13 @@ impl Page {
 }
 
 /// The size of the records in a change, in bytes.
-pub fn change_bytes(change: &Change) -> usize {
+pub(crate) fn change_bytes(change: &Change) -> usize {
     change.kv.len() + change.prev.as_ref().map_or(0, Kv::len)
 }
 
 /// The requested history starts before the compact revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Compacted {
+pub(crate) struct Compacted {
     /// The compact revision: earlier history is gone.
     pub compact_revision: i64,
 }

@@ -231,15 +231,15 @@ fn stab(tree: &Tree, key: &[u8], visit: &mut impl FnMut(Slot)) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::Random;
     use super::*;
+    use crate::random::Rng;
 
-    fn key(random: &mut Random) -> Bytes {
+    fn key(random: &mut Rng) -> Bytes {
         let letters = (0..1 + random.below(3)).map(|_| b'a' + random.below(4) as u8);
         letters.collect::<Vec<u8>>().into()
     }
 
-    fn range(random: &mut Random) -> KeyRange {
+    fn range(random: &mut Rng) -> KeyRange {
         let start = key(random);
         let end = match random.below(4) {
             0 => Bytes::new(),
@@ -272,7 +272,7 @@ mod tests {
     fn finds_what_a_walk_over_all_ranges_finds() {
         for seed in 0..20 {
             println!("seed {seed}");
-            let mut random = Random::new(seed);
+            let mut random = Rng::new(seed);
             let mut index = Index::default();
             let mut model: Vec<(Slot, KeyRange)> = Vec::new();
             for slot in 0..600 {

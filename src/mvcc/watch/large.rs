@@ -11,8 +11,8 @@ use bytes::Bytes;
 use super::event::SharedEvent;
 use super::index::{Index, Slot};
 use super::{History, Outbox, Watchers, header};
-use crate::memory::TooLarge;
 use crate::mvcc::Change;
+use crate::os::memory::TooLarge;
 use crate::pb::etcdserverpb::WatchResponse;
 
 /// Previous records of this total size, in bytes, are too large for the usual way. It is more than a

@@ -16,27 +16,7 @@ use super::*;
 use crate::mvcc::{Revision, Store};
 use crate::pb::mvccpb::event::EventType;
 use crate::pb::mvccpb::{Event, KeyValue};
-
-/// SplitMix64: the same seed always gives the same numbers.
-pub(crate) struct Random(u64);
-
-impl Random {
-    pub(crate) fn new(seed: u64) -> Random {
-        Random(seed)
-    }
-
-    pub(crate) fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((mixed ^ (mixed >> 31)) % bound as u64) as usize
-    }
-
-    pub(crate) fn one_in(&mut self, n: usize) -> bool {
-        self.below(n) == 0
-    }
-}
+use crate::random::Rng;
 
 /// A store's complete history and its compact revision.
 pub(crate) struct Past {
@@ -98,7 +78,7 @@ impl Past {
     }
 
     /// Writes one revision with one to three changes to six keys.
-    pub(crate) fn write_at_random(&mut self, random: &mut Random) -> Vec<Change> {
+    pub(crate) fn write_at_random(&mut self, random: &mut Rng) -> Vec<Change> {
         let keys = ["a", "aa", "b", "ba", "c", "d"];
         let first = random.below(keys.len());
         let value = random.below(1000).to_string();
@@ -333,7 +313,7 @@ fn mark(id: i64, watch: &mut Watch, revision: i64, past: &Past) {
     watch.next = revision + 1;
 }
 
-pub(crate) fn create_at_random(random: &mut Random, revision: i64) -> WatchCreateRequest {
+pub(crate) fn create_at_random(random: &mut Rng, revision: i64) -> WatchCreateRequest {
     let keys: [&'static str; 6] = ["", "a", "aa", "b", "c", "d"];
     let ends: [&'static str; 6] = ["", "", "\0", "b", "c", "e"];
     let filter = |filter| if random_bit(filter, revision) { vec![filter as i32] } else { vec![] };
@@ -412,7 +392,7 @@ const FRAGMENT_BYTES: usize = 150;
 
 /// A registry with its history, its streams and their clients, under random load.
 struct World {
-    random: Random,
+    random: Rng,
     past: Past,
     watchers: Watchers<Mailbox>,
     streams: BTreeMap<StreamId, (Mailbox, Client)>,
@@ -425,7 +405,7 @@ struct World {
 impl World {
     fn new(seed: u64) -> World {
         World {
-            random: Random::new(seed),
+            random: Rng::new(seed),
             past: Past::new(),
             watchers: Watchers::new(1, FRAGMENT_BYTES),
             streams: BTreeMap::new(),
@@ -593,7 +573,7 @@ fn the_store_is_a_history_to_watch() {
     let mut seen = Seen::default();
     for seed in 0..40 {
         println!("seed {seed}");
-        let mut random = Random::new(seed);
+        let mut random = Rng::new(seed);
         let (mut store, mut past) = (Store::new(), Past::new());
         let mut watchers = Watchers::new(1, FRAGMENT_BYTES);
         let mailbox = Mailbox::with_capacity(8);
@@ -604,7 +584,7 @@ fn the_store_is_a_history_to_watch() {
                 0..=4 => {
                     let mut write = store.write();
                     let key =
-                        |random: &mut Random| Bytes::from(["a", "aa", "b", "c"][random.below(4)]);
+                        |random: &mut Rng| Bytes::from(["a", "aa", "b", "c"][random.below(4)]);
                     if random.one_in(3) {
                         let (from, to) = (key(&mut random), key(&mut random));
                         write.delete_range(&KeyRange::from_wire(from, to));

@@ -52,11 +52,8 @@ pub(crate) const fn list(name: &'static str, default: &'static str, help: &'stat
 const LIST: &str = "strings";
 
 /// The output format. All commands have this flag.
-pub(crate) const WRITE_OUT: Flag = string(
-    "write-out",
-    "simple",
-    "set the output format (fields, json, simple, table); -w for short",
-);
+pub(crate) const WRITE_OUT: Flag =
+    string("write-out", "simple", "Print results as simple, table, json or fields; -w for short");
 
 /// The letters of the short flags, with their long names.
 pub(super) const SHORT_NAMES: [(&str, &str); 5] = [

@@ -7,11 +7,11 @@ use std::error::Error as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kvorum::api::connector::{CLIENT_PING_INTERVAL, Dial, connector_with};
-use kvorum::api::tls::client::ClientTls;
-use kvorum::api::tls::{Side, TlsSettings};
 use kvorum::pb::etcdserverpb::AuthenticateRequest;
 use kvorum::pb::etcdserverpb::auth_client::AuthClient;
+use kvorum::tls::client::ClientTls;
+use kvorum::tls::{Side, TlsSettings};
+use kvorum::transport::connector::{CLIENT_PING_INTERVAL, Dial, connector_with};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{ConnectError, Status};

@@ -15,7 +15,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kvorum::backup::Digest;
+use kvorum::etcd_files::Digest;
 use kvorum::pb::etcdserverpb::SnapshotRequest;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use rustix::fs::{FlockOperation, flock};
@@ -247,7 +247,7 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
-    use kvorum::api::connector::Dial;
+    use kvorum::transport::connector::Dial;
 
     use super::super::connection::Credentials;
     use super::*;

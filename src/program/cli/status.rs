@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use kvorum::backup::file::SnapshotFile;
-use kvorum::backup::status::{Status, status};
+use kvorum::etcd_files::file::SnapshotFile;
+use kvorum::etcd_files::status::{Status, status};
 
 use super::rescue::Source;
 use super::table::{self, human_bytes};

@@ -14,7 +14,8 @@ use prost::Message;
 
 use super::json::{self, Json};
 use super::notation::quote;
-use super::output::{Format, Reply, Text};
+use super::output::{Format, Reply};
+use super::text::Text;
 use super::{Call, Client, Command, EXIT_BAD_CONNECTION, Failure, Flag, fields};
 use crate::program::cli::EXIT_ERROR;
 use crate::program::cli::arguments::{string, switch};

@@ -6,7 +6,7 @@ use kvorum::pb::etcdserverpb::ResponseHeader;
 use kvorum::pb::mvccpb::KeyValue;
 
 use super::notation::quote;
-use super::output::Text;
+use super::text::Text;
 
 /// Adds a field.
 pub(super) fn field(text: &mut Text, name: &str, value: impl Display) {

@@ -18,7 +18,8 @@ use prost::Message as _;
 
 use super::json::Json;
 use super::notation::{int, quote};
-use super::output::{Format, Reply, Text, unsupported, write};
+use super::output::{Format, Reply, unsupported, write};
+use super::text::Text;
 use super::{Arguments, Call, Client, Command, Failure, Flag, bad_arguments, fields, simple};
 use crate::program::cli::arguments::{string, switch};
 

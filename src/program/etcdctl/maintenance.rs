@@ -14,7 +14,8 @@ use prost::Message as _;
 use super::endpoint::{CLUSTER, each, took};
 use super::json::Json;
 use super::notation::uint;
-use super::output::{Done, Reply, Text, write};
+use super::output::{Done, Reply, write};
+use super::text::Text;
 use super::{Call, Client, Command, Failure, bad_arguments, fields, with_etcdctls_code};
 use crate::program::cli::{EXIT_ERROR, save};
 

@@ -10,7 +10,8 @@ use prost::Message;
 
 use super::json::{self, Json};
 use super::notation::quote;
-use super::output::{Reply, Text, unsupported};
+use super::output::{Reply, unsupported};
+use super::text::Text;
 use super::words::member_id;
 use super::{Call, Command, Failure, Flag, bad_arguments, fields};
 use crate::program::cli::arguments::{string, switch};

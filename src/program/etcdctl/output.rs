@@ -6,6 +6,7 @@ use kvorum::pb::etcdserverpb::ResponseHeader;
 use prost::Message;
 
 use super::json::Json;
+use super::text::Text;
 use super::{Arguments, Failure, fields};
 use crate::program::cli::EXIT_BAD_FEATURE;
 
@@ -26,24 +27,6 @@ const FORMATS: [(&str, Format); 5] = [
     ("protobuf", Format::Protobuf),
     ("table", Format::Table),
 ];
-
-/// Text that is being written.
-#[derive(Debug, Default)]
-pub(super) struct Text {
-    pub(super) bytes: Vec<u8>,
-    /// `--hex`.
-    pub(super) is_hex: bool,
-    /// `--print-value-only`.
-    pub(super) is_value_only: bool,
-}
-
-impl Text {
-    /// Adds a line.
-    pub(super) fn line(&mut self, line: impl AsRef<[u8]>) {
-        self.bytes.extend_from_slice(line.as_ref());
-        self.bytes.push(b'\n');
-    }
-}
 
 /// A response that can be printed. etcdctl refuses some formats for some responses.
 pub(super) trait Reply {

@@ -2,7 +2,7 @@
 
 use kvorum::pb::mvccpb::KeyValue;
 
-use super::output::Text;
+use super::text::Text;
 
 /// Adds a key and its value. `--hex` writes each byte as `\x61`.
 pub(super) fn key_value(text: &mut Text, kv: &KeyValue) {

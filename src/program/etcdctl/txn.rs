@@ -15,7 +15,8 @@ use prost::Message as _;
 
 use super::json::Json;
 use super::notation::{int, quote, split, unquote};
-use super::output::{Reply, Text, write};
+use super::output::{Reply, write};
+use super::text::Text;
 use super::{Call, Command, EXIT_INVALID_INPUT, Failure, arguments, bad_arguments, fields, kv};
 use crate::program::cli::arguments::switch;
 

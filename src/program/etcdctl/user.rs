@@ -13,8 +13,9 @@ use kvorum::pb::etcdserverpb::{
 use prost::Message as _;
 
 use super::json::Json;
-use super::output::{Done, Reply, Text, write};
+use super::output::{Done, Reply, write};
 use super::role::Role;
+use super::text::Text;
 use super::{Call, Command, Failure, Flag, bad_arguments, with_etcdctls_code};
 use crate::program::cli::arguments::{string, switch};
 use crate::program::cli::password;

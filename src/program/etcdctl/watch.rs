@@ -23,7 +23,8 @@ use tonic::Code;
 use super::client::{Client, is_lost, message};
 use super::json::{Json, array, object, string as json_string};
 use super::notation::{quote, split};
-use super::output::{Reply, Text, write};
+use super::output::{Reply, write};
+use super::text::Text;
 use super::{
     Arguments, Call, Command, EXIT_INTERRUPTED, EXIT_INVALID_INPUT, Failure, Flag, arguments,
     bad_arguments, fields, kv, simple,

@@ -5,9 +5,9 @@ use prost::Message as _;
 use super::*;
 use crate::pb::etcdserverpb::{CompactionRequest, PutRequest};
 use crate::pb::kvorumpb::command::Request;
+use crate::runtime::watch_history::StateHistory;
+use crate::runtime::watch_hub::{WatchConfig, WatchHub};
 use crate::snapshot::hashes::hasher;
-use crate::snapshot::history::StateHistory;
-use crate::watch_hub::{WatchConfig, WatchHub};
 
 /// The number of compactions that are hashed when these entries are applied. The entries up to
 /// `recovered_index` were in the log when the member started.

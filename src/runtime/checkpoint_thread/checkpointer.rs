@@ -20,6 +20,8 @@ const DIRTY_AGE_MAX: Duration = Duration::from_secs(1);
 /// Changes of this size are written without waiting for that age.
 const DIRTY_BYTES_SOON: usize = 4 * 1024 * 1024;
 /// Entries of this size cause a snapshot before `--snapshot-count` does. A start checks the whole log.
+/// The log is truncated to where this limit was last reached. After a start, it leaves the newest
+/// 256 MiB. `--snapshot-catchup-entries` or a full disk may leave less.
 const SNAPSHOT_BYTES: usize = 256 * 1024 * 1024;
 /// While there are changes, the apply thread checks this often whether a delta has become due
 /// because a disk is low on space.
@@ -31,7 +33,9 @@ const BUSY_RETRY: Duration = Duration::from_millis(10);
 /// The entry up to which a starting member truncates its log because of its size: the newest one that
 /// `SNAPSHOT_BYTES` follow. `applied` are the applied entries of the log with their
 /// sizes, oldest first. `None` if there are not that many.
-pub fn large_log_mark(applied: impl DoubleEndedIterator<Item = (Mark, usize)>) -> Option<Mark> {
+pub(crate) fn large_log_mark(
+    applied: impl DoubleEndedIterator<Item = (Mark, usize)>,
+) -> Option<Mark> {
     let mut kept_bytes = 0;
     for (mark, bytes) in applied.rev() {
         if kept_bytes >= SNAPSHOT_BYTES {
@@ -43,7 +47,7 @@ pub fn large_log_mark(applied: impl DoubleEndedIterator<Item = (Mark, usize)>) -
 }
 
 /// See the module documentation.
-pub struct Checkpointer {
+pub(crate) struct Checkpointer {
     tasks: Sender<CheckpointTask>,
     busy: Arc<AtomicBool>,
     snapshot_count: u64,
@@ -62,7 +66,7 @@ pub struct Checkpointer {
 impl Checkpointer {
     /// `snapshot_index` is the index of the last snapshot, as far as known. `applied_index` is the
     /// recovered index. `busy` and `shortage` are shared with the checkpoint thread.
-    pub fn new(
+    pub(crate) fn new(
         tasks: Sender<CheckpointTask>,
         busy: Arc<AtomicBool>,
         shortage: Arc<Shortage>,
@@ -85,7 +89,7 @@ impl Checkpointer {
     }
 
     /// Records the changes made by applied entries.
-    pub fn note(&mut self, state: &StateMachine) {
+    pub(crate) fn note(&mut self, state: &StateMachine) {
         let dirty = state.dirty();
         self.applied_index = state.applied().index;
         self.dirty_bytes = dirty.records_bytes;
@@ -96,12 +100,12 @@ impl Checkpointer {
     }
 
     /// Counts entries of the log, also those that change nothing, and those from before the start.
-    pub fn count(&mut self, entry_bytes: usize) {
+    pub(crate) fn count(&mut self, entry_bytes: usize) {
         self.entry_bytes += entry_bytes;
     }
 
     /// When to call [`Checkpointer::checkpoint_if_due`] again if nothing else happens.
-    pub fn due_at(&self) -> Option<Instant> {
+    pub(crate) fn due_at(&self) -> Option<Instant> {
         let due = if self.reason_now().is_some() {
             Instant::now()
         } else {
@@ -116,7 +120,7 @@ impl Checkpointer {
 
     /// Takes a delta and sends it to the checkpoint thread if one is due and the previous one is
     /// written.
-    pub fn checkpoint_if_due(&mut self, state: &RwLock<StateMachine>) {
+    pub(crate) fn checkpoint_if_due(&mut self, state: &RwLock<StateMachine>) {
         let old = self.dirty_since.is_some_and(|since| since.elapsed() >= DIRTY_AGE_MAX);
         let Some(reason) = self.reason_now().or(old.then_some(CheckpointReason::Dirty)) else {
             return;
@@ -144,12 +148,12 @@ impl Checkpointer {
         self.shortage.set_dirty_bytes(0);
         self.dirty_bytes = 0;
         self.dirty_since = None;
-        // The checkpoint thread ends only when told to, or after it reported a fault.
+        // The checkpoint thread ends only when told to, or after it reported a fatal error.
         let _ = self.tasks.send(CheckpointTask::Write(delta, reason));
     }
 
     /// The state was replaced by one whose checkpoint is durable, which counts as a snapshot.
-    pub fn replaced(&mut self, state: &StateMachine) {
+    pub(crate) fn replaced(&mut self, state: &StateMachine) {
         self.snapshot_index = state.applied().index;
         self.entry_bytes = 0;
         self.delta_bytes = 0;

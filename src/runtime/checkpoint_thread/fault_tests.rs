@@ -13,11 +13,10 @@ use tempfile::TempDir;
 
 use super::tests::Bench;
 use super::*;
-use crate::kv::{DataFile as _, Kv};
 use crate::log::HardState;
-use crate::net::snapshot::SnapshotSource as _;
 use crate::pb::etcdserverpb::{CompactionRequest, PutRequest};
 use crate::pb::kvorumpb::{Command, command::Request};
+use crate::peer::snapshot::SnapshotSource as _;
 use crate::runtime::messages::Install;
 use crate::runtime::resident::Resident;
 use crate::snapshot::transfer::Source;
@@ -25,6 +24,7 @@ use crate::state::{Effects, StateMachine};
 use crate::storage::DiskGenerations;
 use crate::storage::failpoint::{Operation, PLAN};
 use crate::storage::received_snapshot::ReceivedSnapshots;
+use crate::values::{DataFile as _, Kv};
 
 /// A member that keeps no values in memory, and another one without a disk that applies the same entries.
 struct Rig {
@@ -141,7 +141,7 @@ impl Rig {
     }
 
     fn checkpoints(&self) -> Vec<PathBuf> {
-        let mut found = crate::files::entries(self.dir.path()).unwrap();
+        let mut found = crate::os::files::entries(self.dir.path()).unwrap();
         found.retain(|path| path.file_name().unwrap().to_str().unwrap().starts_with("ckpt-"));
         found.sort();
         found

@@ -23,12 +23,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::CheckpointThread;
-use crate::large_file;
+use crate::os::large_file;
+use crate::os::time_slice::TimeSlice;
 use crate::runtime::messages::ApplyTask;
 use crate::runtime::resident::{Moved, VERSIONS_PER_STEP, Waiting};
 use crate::snapshot::records::{self, RecoverError};
 use crate::storage::{Storage, StorageError};
-use crate::time_slice::TimeSlice;
 
 /// Maximum messages with new places that wait for the apply thread.
 const MOVED_WAITING_MAX: usize = 4;

@@ -35,7 +35,7 @@ type Caller = oneshot::Sender<Result<(), Error>>;
 type Rewritten = Result<Result<(), Error>, StorageError>;
 
 /// A rewrite in progress.
-pub struct Rewrite {
+pub(crate) struct Rewrite {
     next: Box<dyn Storage>,
     records: Records,
     /// The state without its records, as of the last of `records`.

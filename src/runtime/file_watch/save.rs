@@ -19,8 +19,8 @@ const PREFIX: &str = "kvorum-";
 const INFIX: &str = "-revision-";
 
 /// A snapshot file that a member has saved in this directory, if there is one.
-pub fn saved_in(dir: &Path) -> Option<PathBuf> {
-    crate::files::entries(dir).ok()?.into_iter().find(|path| {
+pub(crate) fn saved_in(dir: &Path) -> Option<PathBuf> {
+    crate::os::files::entries(dir).ok()?.into_iter().find(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         name.starts_with(PREFIX) && name.contains(INFIX) && name.ends_with(".db")
     })

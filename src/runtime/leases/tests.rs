@@ -2,12 +2,12 @@ use std::sync::mpsc::{self, Receiver};
 
 use prost::Message as _;
 
-use super::super::boot_clock::BootClock;
 use super::super::proposer::Forwarder;
 use super::super::waiters::Answer;
 use super::*;
 use crate::log::Mark;
 use crate::metrics::Metrics;
+use crate::os::boot_clock::BootClock;
 use crate::pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use crate::pb::kvorumpb::Command;
 use crate::raft::Role;

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
+use crate::os::boot_clock::BootClock;
 use crate::raft::Node;
-use crate::runtime::boot_clock::BootClock;
 
 /// Pause before a ReadIndex round without an answer is repeated. etcd waits 500 ms. A new leader
 /// drops requests that arrive before its first commit, and reads need not wait half a second for

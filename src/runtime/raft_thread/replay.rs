@@ -22,13 +22,14 @@ use crate::runtime::space::STORE_BYTES_PER_BYTE;
 /// A step ends after this many bytes of entries. Less than this is applied without a replay.
 const STEP_BYTES: usize = 4 << 20;
 /// The next step waits while more than this is applied but not yet in the checkpoint, in bytes.
+/// The step does not wait if the disk is full.
 const UNWRITTEN_BYTES_MAX: u64 = 8 << 20;
 /// While the next step waits for the checkpoint, the thread checks again after this time.
 const CHECKPOINT_POLL: Duration = Duration::from_millis(2);
 
 /// The committed entries that are yet to be applied.
 #[derive(Debug, Default)]
-pub struct Replay {
+pub(crate) struct Replay {
     /// The last index that was passed on.
     after: u64,
     /// The entries of the span that was read last.
@@ -42,7 +43,7 @@ pub struct Replay {
 impl Replay {
     /// Takes the committed entries that are not applied, unless they are few. `start` then counts them as
     /// applied.
-    pub fn take_from(start: &mut Start) -> Replay {
+    pub(crate) fn take_from(start: &mut Start) -> Replay {
         let (after, commit) = (start.applied, start.hard_state.commit);
         let unread: VecDeque<Span> =
             start.unread.iter().filter(|span| span.last.index > after).copied().collect();

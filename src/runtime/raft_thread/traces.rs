@@ -7,6 +7,7 @@ use crate::trace::{Span, Trace};
 
 /// Sampled commands whose replication is recorded at the same time. Without a majority, nothing else
 /// limits them while clients retry.
+/// Further writes have no spans for the disk and the replication.
 const REPLICATING_MAX: usize = 10_000;
 
 #[derive(Default)]

@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use super::settings::random;
 use crate::config::{ClusterState, Config, Url};
 use crate::engine::Limits;
-use crate::net::Connector;
 use crate::pb::kvorumpb::MemberRecord;
-use crate::server::first_start::PeerListeners;
-use crate::server::registry::Registry;
-use crate::server::sockets::own_peer_urls;
+use crate::peer::Connector;
+use crate::server::discovery::registry::Registry;
 #[cfg(feature = "discovery")]
-use crate::server::srv;
+use crate::server::discovery::srv;
+use crate::server::first_start::PeerListeners;
+use crate::server::sockets::own_peer_urls;
 use crate::server::{StartError, discover, own_urls, repair};
 use crate::snapshot::transfer::RESUME_MAX;
 use crate::startup::error::OpenError;

@@ -10,7 +10,7 @@ use super::Member;
 use crate::config::Config;
 use crate::engine::Engine;
 use crate::error::Error;
-use crate::runtime::fault::Fault;
+use crate::runtime::fatal::FatalCell;
 use crate::runtime::published::Published;
 use crate::server::{StartError, events};
 
@@ -29,7 +29,7 @@ impl Member {
         let recovered = applied.wait_for(|applied| *applied >= self.recovered_commit);
         tokio::select! {
             _ = recovered => {}
-            fatal = self.fault.wait() => return Err(fatal.into()),
+            fatal = self.fatal.wait() => return Err(fatal.into()),
         }
         self.engine.check_initially().await?;
         Ok(())
@@ -49,7 +49,7 @@ impl Member {
         Readiness {
             engine: self.engine.clone(),
             published: Arc::clone(&self.published),
-            fault: self.fault.clone(),
+            fatal: self.fatal.clone(),
         }
     }
 }
@@ -58,7 +58,7 @@ impl Member {
 pub(in crate::server) struct Readiness {
     engine: Engine,
     published: Arc<Published>,
-    fault: Fault,
+    fatal: FatalCell,
 }
 
 impl Readiness {
@@ -75,7 +75,7 @@ impl Readiness {
         loop {
             tokio::select! {
                 _ = &mut leader => break,
-                fatal = self.fault.wait() => return Err(fatal.into()),
+                fatal = self.fatal.wait() => return Err(fatal.into()),
                 () = sleep(TELL_EVERY) => self.engine.log_who_is_missing(),
             }
         }
@@ -90,9 +90,9 @@ impl Readiness {
                 Ok(()) => {
                     events::published(&self.engine, &config.name, &client_urls);
                     self.engine.answer_alarm_first().await;
-                    return self.fault.get().map_or(Ok(()), |fatal| Err(fatal.into()));
+                    return self.fatal.get().map_or(Ok(()), |fatal| Err(fatal.into()));
                 }
-                Err(error) if self.fault.get().is_none() && error != Error::Stopped => {
+                Err(error) if self.fatal.get().is_none() && error != Error::Stopped => {
                     // Retry without a limit, as etcd does: the other members may still be starting.
                     if Instant::now() >= tell_at {
                         tracing::warn!(
@@ -105,7 +105,7 @@ impl Readiness {
                     sleep(PUBLISH_PAUSE).await;
                 }
                 Err(error) => {
-                    return Err(self.fault.get().map_or(StartError::Publish(error), Into::into));
+                    return Err(self.fatal.get().map_or(StartError::Publish(error), Into::into));
                 }
             }
         }

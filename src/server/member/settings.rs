@@ -2,16 +2,16 @@
 
 use crate::config::{AutoCompaction, Config, Gate};
 use crate::engine::Limits;
-use crate::memory;
 use crate::metrics::Metrics;
+use crate::os::memory;
 use crate::runtime::apply_thread::CompactionPace;
 use crate::runtime::assemble::Settings;
 use crate::runtime::auto_compact::Retention;
 use crate::runtime::checkpoint_thread::FULL_RETRY;
+use crate::runtime::watch_hub::WatchConfig;
 use crate::server::StartError;
 use crate::startup::recover::Place;
 use crate::trace;
-use crate::watch_hub::WatchConfig;
 
 pub(super) fn place(config: &Config) -> Place {
     if config.in_memory {

@@ -9,8 +9,8 @@ use tokio::sync::oneshot;
 
 use super::{Life, Transfer};
 use crate::log::Mark;
-use crate::net::snapshot::{Arrived, SnapshotSource as _};
 use crate::pb::kvorumpb::SnapshotBegin;
+use crate::peer::snapshot::{Arrived, SnapshotSource as _};
 use crate::runtime::messages::RaftInput;
 use crate::snapshot::transfer::Source;
 

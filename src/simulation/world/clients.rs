@@ -13,7 +13,6 @@ use super::event::{Event, Turn};
 use super::machine::Watching;
 use super::{MS, World};
 use crate::error::Error;
-use crate::kv::Kv;
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{
@@ -25,6 +24,7 @@ use crate::pb::kvorumpb::command::Request;
 use crate::pb::mvccpb::KeyValue;
 use crate::state::answer::Answer as _;
 use crate::state::{Outcome, Response};
+use crate::values::Kv;
 
 /// Time limit for an operation after the last fault.
 const LAST_WRITE: Duration = Duration::from_secs(10);

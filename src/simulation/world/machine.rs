@@ -8,10 +8,10 @@ use super::super::member::Life;
 use super::super::random::Random;
 use super::event::Event;
 use crate::log::{HardState, LogStore as _};
+use crate::runtime::watch_hub::WatchStream;
 use crate::snapshot::records;
 use crate::startup::recover::{self, Bootstrap};
 use crate::state::StateMachine;
-use crate::watch_hub::WatchStream;
 
 /// A client's watch of all keys.
 pub(super) struct Watching {

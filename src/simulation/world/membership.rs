@@ -13,7 +13,7 @@
 //! the information of a majority.
 //!
 //! A removed member continues until it has applied its removal or is told about it, and for a while
-//! after that. Members that have applied the removal refuse its messages, as `api/peer.rs` does. In
+//! after that. Members that have applied the removal refuse its messages, as `server/peer_port` does. In
 //! some seeds raft receives them nevertheless and has to tolerate them.
 
 use std::mem;

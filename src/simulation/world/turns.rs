@@ -8,11 +8,11 @@ use tokio::sync::oneshot;
 
 use super::super::Failure;
 use super::super::member::Life;
-use super::super::random::mix;
 use super::event::{Event, Packet, Turn};
 use super::{MS, World};
 use crate::log::Mark;
 use crate::raft::Kind;
+use crate::random::scramble;
 use crate::runtime::messages::{ApplyTask, RaftInput};
 
 impl World {
@@ -24,7 +24,7 @@ impl World {
         }
         machine.boots += 1;
         // Different for every run.
-        let boot = mix(machine.id ^ mix(machine.boots)) ^ self.random.next();
+        let boot = scramble(machine.id ^ scramble(machine.boots)) ^ self.random.next();
         let timing = &self.nature.timing;
         let faults = !self.calm;
         let begun =
@@ -172,8 +172,8 @@ impl World {
     fn look_after(&mut self, member: usize) -> Result<(), Failure> {
         let machine = &self.machines[member];
         let Some(life) = &machine.life else { return Ok(()) };
-        if let Some(fault) = life.shared.fault.get() {
-            return Err(Failure::Violation(format!("{:x} stops: {fault}", machine.id)));
+        if let Some(fatal) = life.shared.fatal.get() {
+            return Err(Failure::Violation(format!("{:x} stops: {fatal}", machine.id)));
         }
         self.judge.leads(machine.id, life.role())?;
         let applies = self.commit(member)?;

@@ -11,9 +11,9 @@ use std::sync::mpsc;
 use std::{mem, panic, thread};
 
 use super::{RecoverError, STEP_BYTES, version};
-use crate::kv::ReadError;
 use crate::mvcc::{Checked, Checker, Restore, Store, read_records};
 use crate::storage::{Storage, Table};
+use crate::values::ReadError;
 
 /// A batch ends with the record that makes it this large, in bytes.
 const BATCH_BYTES: usize = 96 << 10;

@@ -1,7 +1,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
-use crate::bolt::write::tests::read;
+use crate::etcd_files::bolt::write::tests::read;
 use crate::log::Mark;
 use crate::mvcc::{Record, Revision, Store};
 use crate::pb::etcdserverpb::{

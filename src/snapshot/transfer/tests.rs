@@ -150,7 +150,7 @@ fn users_and_roles_survive_a_snapshot_to_a_follower() {
 
 /// As in a checkpoint written locally, so that the values need no more space or memory.
 #[test]
-fn versions_that_were_sent_are_frozen() {
+fn versions_that_were_sent_are_in_the_version_file() {
     let state = state_with_everything();
     let bytes = all(&mut Source::new(1, &state, &Arc::default()));
     let mut storage = MemoryStorage::new();

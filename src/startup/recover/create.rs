@@ -11,11 +11,11 @@
 use std::path::{Path, PathBuf};
 
 use super::{Bootstrap, Recovery, identity, start};
-use crate::files;
 use crate::log::{
     HardState, Identity, Log, LogError, LogStore, Mark, MemoryDisk, MemoryLog, REACHES_UNKNOWN,
     Recovered,
 };
+use crate::os::files;
 use crate::pb::kvorumpb::member_change::Change;
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
 use crate::snapshot::records;

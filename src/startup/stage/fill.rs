@@ -4,8 +4,8 @@ use std::path::Path;
 
 use super::source::Source;
 use super::{StageError, StagingDirectory, names};
-use crate::backup::decode::{self, Contents, DecodeError};
-use crate::backup::marker;
+use crate::etcd_files::decode::{self, Contents, DecodeError};
+use crate::etcd_files::marker;
 use crate::log::{
     Entry, HardState, Identity, Log, LogStore as _, Mark, Options, SEGMENT_BYTES_DEFAULT,
 };

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::thread;
 
 use super::StageError;
-use crate::backup::decode::{self, Contents, DecodeError, major_minor};
-use crate::backup::file::{FileError, SnapshotFile};
-use crate::bolt::read::Database;
+use crate::etcd_files::bolt::read::Database;
+use crate::etcd_files::decode::{self, Contents, DecodeError, major_minor};
+use crate::etcd_files::file::{FileError, SnapshotFile};
 use crate::pb::etcdserverpb::AlarmType;
 use crate::state::{AuthTable, auth::rows};
 use crate::version::ETCD_STORAGE_VERSION;

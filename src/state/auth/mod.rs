@@ -7,10 +7,10 @@
 //!
 //! The store is part of the replicated state, so all members decide equally at the same index.
 
-pub mod access;
-pub mod permissions;
-pub mod rows;
-pub mod store;
+pub(crate) mod access;
+pub(crate) mod permissions;
+pub(crate) mod rows;
+pub(crate) mod store;
 
 pub use access::Access;
 pub use rows::{AuthRow, AuthTable};

@@ -50,14 +50,14 @@ impl Ranges {
 
 /// What a user may do with keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Permissions {
+pub(crate) struct Permissions {
     read: Ranges,
     write: Ranges,
 }
 
 impl Permissions {
     /// The union of `granted`.
-    pub fn new<'a>(granted: impl Iterator<Item = &'a Permission> + Clone) -> Permissions {
+    pub(crate) fn new<'a>(granted: impl Iterator<Item = &'a Permission> + Clone) -> Permissions {
         let ranges = |of: Type| {
             let ranges = granted
                 .clone()
@@ -77,18 +77,18 @@ impl Permissions {
     }
 
     /// Whether all keys of the range may be read.
-    pub fn may_read(&self, key: &[u8], range_end: &[u8]) -> bool {
+    pub(crate) fn may_read(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.read.contains(key, range_end)
     }
 
     /// Whether all keys of the range may be written.
-    pub fn may_write(&self, key: &[u8], range_end: &[u8]) -> bool {
+    pub(crate) fn may_write(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.write.contains(key, range_end)
     }
 }
 
 /// Whether a permission can have this range.
-pub fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
+pub(crate) fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == OPEN || key < range_end)
 }
 

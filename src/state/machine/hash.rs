@@ -3,8 +3,8 @@
 use prost::Message as _;
 
 use super::StateMachine;
-use crate::kv::ReadError;
 use crate::pb::etcdserverpb::AlarmType;
+use crate::values::ReadError;
 
 /// The checksum of everything except the keys: leases, members, alarms, authentication rows, the
 /// cluster version and the downgrade.

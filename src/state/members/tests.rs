@@ -1,4 +1,5 @@
 use super::*;
+use crate::random::Rng;
 
 fn ids(urls: &[&str]) -> Vec<u64> {
     urls.iter().map(|url| member_id(&[(*url).to_owned()], "etcd-cluster")).collect()
@@ -126,28 +127,15 @@ fn an_update_changes_peer_urls_alone() {
     assert_eq!(members.get(4), Some(&MemberRecord { peer_urls: url(44), ..before }));
 }
 
-/// SplitMix64: the same seed always gives the same numbers.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
-    }
-
-    /// A change whose ids and ports are often in use.
-    fn change(&mut self) -> Change {
-        let id = self.below(12);
-        let member = record(id, self.below(12), self.below(2) == 0);
-        match self.below(5) {
-            0 => Change::Remove(id),
-            1 => Change::Promote(id),
-            2 => Change::Update(member),
-            _ => Change::Add(member),
-        }
+/// A change whose ids and ports are often in use.
+fn random_change(random: &mut Rng) -> Change {
+    let id = random.next() % 12;
+    let member = record(id, random.next() % 12, random.one_in(2));
+    match random.below(5) {
+        0 => Change::Remove(id),
+        1 => Change::Promote(id),
+        2 => Change::Update(member),
+        _ => Change::Add(member),
     }
 }
 
@@ -165,12 +153,12 @@ fn assert_promises(members: &Members, before: &Members) {
 #[test]
 fn any_changes_keep_the_promises_and_survive_a_checkpoint() {
     for seed in 0..200 {
-        let mut random = Random(seed);
+        let mut random = Rng::new(seed);
         let mut members = three();
         let mut carried_out = 0;
         for _ in 0..60 {
             let before = members.clone();
-            let change = random.change();
+            let change = random_change(&mut random);
             match members.change(change.clone()) {
                 Ok(()) => carried_out += 1,
                 Err(_) => assert_eq!(members, before, "seed {seed}: {change:?}"),

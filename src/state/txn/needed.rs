@@ -5,29 +5,29 @@
 //! waits for the disk under the lock. The result of the request does not depend on this.
 
 use super::store::Reads;
-use crate::kv::Kv;
 use crate::mvcc::KeyRange;
 use crate::pb::etcdserverpb::compare::CompareTarget;
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{PutRequest, TxnRequest};
+use crate::values::Kv;
 
 /// Maximum keys of one compared range whose values are read in advance.
 const PREFETCHED_KEYS_MAX: usize = 256;
 
 /// The keys whose values requests may need.
 #[derive(Debug, Default)]
-pub struct NeededValues(Vec<KeyRange>);
+pub(crate) struct NeededValues(Vec<KeyRange>);
 
 impl NeededValues {
     /// Adds what a put needs.
-    pub fn add_put(&mut self, put: &PutRequest) {
+    pub(crate) fn add_put(&mut self, put: &PutRequest) {
         if put.ignore_value {
             self.0.push(KeyRange::single(put.key.clone()));
         }
     }
 
     /// Adds what any branch of a transaction needs.
-    pub fn add_txn(&mut self, txn: &TxnRequest) {
+    pub(crate) fn add_txn(&mut self, txn: &TxnRequest) {
         let compares = txn.compare.iter().filter(|one| one.target == CompareTarget::Value as i32);
         self.0.extend(
             compares.map(|one| KeyRange::from_wire(one.key.clone(), one.range_end.clone())),
@@ -42,12 +42,12 @@ impl NeededValues {
     }
 
     /// Whether no value is needed.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The needed versions that are on disk.
-    pub fn on_disk(&self, store: &impl Reads) -> Vec<Kv> {
+    pub(crate) fn on_disk(&self, store: &impl Reads) -> Vec<Kv> {
         let (mut found, max) = (Vec::new(), PREFETCHED_KEYS_MAX);
         for range in &self.0 {
             store.scan(range, store.revision(), max, max, &mut |_, version| {

@@ -7,11 +7,11 @@
 use super::rows::Rows;
 use super::store::Reads;
 use crate::error::Error;
-use crate::kv::Kv;
 use crate::mvcc::KeyRange;
 use crate::pb::etcdserverpb::RangeRequest;
 use crate::state::answer::RangeAnswer;
 use crate::state::header;
+use crate::values::Kv;
 
 /// Maximum number of changes that the store may examine to count the keys at an older revision. If
 /// there are more, the keys are counted by a scan.
@@ -19,7 +19,7 @@ const COUNT_BUDGET: usize = 10_000;
 
 /// The result of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// Take another step.
     More,
     /// Everything was read: call `finish`.
@@ -31,7 +31,7 @@ pub enum Step {
 /// With the default sort order, it stops at the limit if the store knows the count. Otherwise it
 /// reads the whole range.
 #[derive(Debug)]
-pub struct RangeScan {
+pub(crate) struct RangeScan {
     /// The rest of the range.
     rest: KeyRange,
     at: i64,
@@ -52,7 +52,7 @@ impl RangeScan {
     ///
     /// # Errors
     /// `Compacted` or `FutureRevision`.
-    pub fn new(
+    pub(crate) fn new(
         request: RangeRequest,
         current_revision: i64,
         compact_revision: i64,
@@ -77,18 +77,18 @@ impl RangeScan {
     }
 
     /// The revision that is read. It must not be compacted before the last step.
-    pub fn at(&self) -> i64 {
+    pub(crate) fn at(&self) -> i64 {
         self.at
     }
 
     /// Reads at most `max_keys` more keys (at least one), live or deleted, to limit the time of a
     /// step. The first step also counts the keys, which may examine up to 10,000 changes.
-    pub fn step(&mut self, store: &impl Reads, max_keys: usize) -> Step {
+    pub(crate) fn step(&mut self, store: &impl Reads, max_keys: usize) -> Step {
         self.step_to(store, usize::MAX, max_keys)
     }
 
     /// Like [`RangeScan::step`], but returns after at most `max_rows` rows (at least one).
-    pub fn step_to(&mut self, store: &impl Reads, max_rows: usize, max_keys: usize) -> Step {
+    pub(crate) fn step_to(&mut self, store: &impl Reads, max_rows: usize, max_keys: usize) -> Step {
         if self.done {
             return Step::Done;
         }
@@ -139,19 +139,19 @@ impl RangeScan {
     }
 
     /// The number of rows that [`RangeScan::take_kvs`] can take.
-    pub fn ready(&self) -> usize {
+    pub(crate) fn ready(&self) -> usize {
         self.rows.kvs.len()
     }
 
     /// Takes the first `max` rows found so far, to send them before the rest. Use it only for a
     /// range that passed [`crate::state::check::check_range_stream`]. Other ranges are not sorted
     /// yet.
-    pub fn take_kvs(&mut self, max: usize) -> Vec<Kv> {
+    pub(crate) fn take_kvs(&mut self, max: usize) -> Vec<Kv> {
         self.rows.take_kvs(max)
     }
 
     /// Returns the response, after the last step.
-    pub fn finish(self) -> RangeAnswer {
+    pub(crate) fn finish(self) -> RangeAnswer {
         let (kvs, more, by_value) = self.rows.finish();
         RangeAnswer {
             header: header(self.header_revision),

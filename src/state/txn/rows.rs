@@ -5,13 +5,13 @@
 use bytes::Bytes;
 use prost::Message as _;
 
-use crate::kv::Kv;
 use crate::mvcc::Version;
 use crate::pb::etcdserverpb::RangeRequest;
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::mvccpb::KeyValue;
 use crate::state::by_value::ByValue;
 use crate::state::check::{has_default_order, has_revision_filters};
+use crate::values::Kv;
 
 /// Number of extra rows that a sorted range collects before it drops those that cannot be in the
 /// result.

@@ -5,14 +5,14 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::error::Error;
-use crate::kv::Kv;
 use crate::mvcc::{KeyRange, Store, Version, WriteTxn};
 use crate::pb::mvccpb::KeyValue;
+use crate::values::Kv;
 
 /// Reads from a store.
 ///
 /// `at` must be between [`Reads::compact_revision`] and [`Reads::revision`].
-pub trait Reads {
+pub(crate) trait Reads {
     /// The newest readable revision, including changes of a write in progress.
     fn revision(&self) -> i64;
     /// The oldest revision that is guaranteed to be readable.
@@ -35,7 +35,7 @@ pub trait Reads {
 }
 
 /// Writes to a store.
-pub trait Writes {
+pub(crate) trait Writes {
     /// The store.
     type Store: Reads;
     /// The store, for reads. They see earlier writes.

@@ -6,7 +6,6 @@ use prost::Message as _;
 use super::compare::COMPARE_STEP_KEYS;
 use super::rows::{Rows, SORT_SLACK_ROWS};
 use super::*;
-use crate::kv::Kv;
 use crate::mvcc::{RangeEnd, Revision, Store, Version};
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -16,6 +15,7 @@ use crate::pb::etcdserverpb::{
 };
 use crate::pb::mvccpb::KeyValue;
 use crate::state::answer::Answer;
+use crate::values::Kv;
 
 fn range(store: &impl Reads, request: &RangeRequest) -> Result<RangeResponse, Error> {
     let scan = RangeScan::new(request.clone(), store.revision(), store.compact_revision())?;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
 use super::{Block, FILE_HEADER_BYTES};
-use crate::kv::block;
+use crate::values::block;
 
 /// The search for the next block reads this many bytes at once: a sector, which may be unreadable.
 const SEARCH_BYTES: u64 = 4096;

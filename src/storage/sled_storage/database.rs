@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::file_lock;
+use crate::os::file_lock;
 use crate::storage::StorageError;
 use crate::storage::failpoint::{self, Operation};
 use crate::storage::record::{Head, OWN_TABLE, Pieces, decode_head, piece_key, unseal};

@@ -8,10 +8,12 @@ use std::{fs, io};
 use bytes::Bytes;
 
 use super::database::Database;
-use super::{FORMAT, FORMAT_KEY, FORMAT_MAGIC, FROZEN_KEY, MARK_FILE, PROGRESS_KEY, Progress};
-use crate::files;
-use crate::storage::mark::Mark;
+use super::{
+    FORMAT, FORMAT_KEY, FORMAT_MAGIC, PROGRESS_KEY, Progress, SYNC_COUNT_FILE, VERSION_FILE_KEY,
+};
+use crate::os::files;
 use crate::storage::record::{OWN_TABLE, stored_key};
+use crate::storage::sync_count::SyncCount;
 use crate::storage::{StorageError, Table};
 
 /// The length and the number of records precede the last key in the record of the version file.
@@ -47,9 +49,12 @@ impl Tables {
             return Err(StorageError::NewerFormat { dir: dir.to_owned(), found, known: FORMAT });
         }
         tables.progress = own(PROGRESS_KEY).and_then(|progress| Progress::decode(&progress));
-        let of_versions = own(FROZEN_KEY).filter(|record| record.len() >= LAST_KEY_OFFSET);
+        let of_versions = own(VERSION_FILE_KEY).filter(|record| record.len() >= LAST_KEY_OFFSET);
         tables.last_version = of_versions.map(|it| it.slice(LAST_KEY_OFFSET..)).unwrap_or_default();
-        let synced = Mark::open(&copy.join(MARK_FILE)).ok().flatten().map(|mark| mark.number());
+        let synced = SyncCount::open(&copy.join(SYNC_COUNT_FILE))
+            .ok()
+            .flatten()
+            .map(|sync_count| sync_count.number());
         let writes = tables.progress.as_ref().map(|progress| progress.writes);
         tables.is_latest = synced.is_some() && writes >= synced;
         let Ok(mut records) = db.call("read", |db| Ok(db.iter())) else { return Ok(tables) };
@@ -82,7 +87,7 @@ fn copy_files(dir: &Path, copy: &Path) -> io::Result<()> {
     for path in files::entries(dir)? {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         // sled writes `conf` again. A damaged one would keep it from opening the database.
-        if ["db", MARK_FILE].contains(&&*name) || name.starts_with("snap.") {
+        if ["db", SYNC_COUNT_FILE].contains(&&*name) || name.starts_with("snap.") {
             let mut from = fs::File::open(&path)?;
             match io::copy(&mut from, &mut files::create(&copy.join(&*name))?) {
                 // A bad sector: sled uses the part before it.

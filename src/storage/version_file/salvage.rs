@@ -10,10 +10,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{FILE, INDEX, locate};
-use crate::files;
-use crate::kv::{KvFile, Location, Place};
+use crate::os::files;
 use crate::storage::record_file::salvage::blocks;
 use crate::storage::{StorageError, VERSION_FLAGS_BYTES};
+use crate::values::{KvFile, Location, Place};
 
 /// A record of [`Table::Mvcc`](crate::storage::Table::Mvcc) that was found.
 pub(crate) struct Found {

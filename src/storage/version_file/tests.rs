@@ -4,8 +4,8 @@ use prost::Message as _;
 use tempfile::TempDir;
 
 use super::*;
-use crate::kv::{Kv, read_all};
 use crate::pb::mvccpb::KeyValue;
+use crate::values::{Kv, read_all};
 
 /// Version `number`. Runs of 100 values are alternately text and noise.
 fn version(number: u32, len: usize) -> KeyValue {

@@ -18,6 +18,7 @@ use kvorum::pb::etcdserverpb::{
     RangeResponse, TxnResponse, WatchCreateRequest, request_op::Request,
 };
 use kvorum::pb::mvccpb::KeyValue;
+use kvorum::random::Rng;
 use prost::Message as _;
 use rustix::process::Signal;
 use tokio::task::JoinSet;
@@ -27,7 +28,6 @@ use crate::load::client::{Connection, Path, Stream, frame};
 use crate::load::histogram::Histogram;
 use crate::load::meter::Meter;
 use crate::load::objects::{self, Resource};
-use crate::load::random::split_mix_64;
 use crate::load::{calls, fill, requests, watch_stream};
 use crate::report::figures::Figures;
 use crate::scenarios::plan::Plan;
@@ -205,9 +205,9 @@ impl Replay {
     /// Each client has its own objects, so no comparison fails.
     async fn client(self: Rc<Self>, index: usize, operations: usize) -> Result<(), Failure> {
         use Resource::{Event, Lease, Node, Pod};
-        let mut random = index as u64;
+        let mut random = Rng::new(index as u64);
         for _ in 0..operations {
-            let any = split_mix_64(&mut random) as usize;
+            let any = random.next() as usize;
             let own = |resource: Resource| {
                 any % (self.state.revisions[resource as usize].len() / CLIENTS) * CLIENTS + index
             };
@@ -216,7 +216,7 @@ impl Replay {
                 limit: 1,
                 ..Default::default()
             };
-            match split_mix_64(&mut random) % 100 {
+            match random.next() % 100 {
                 0..40 => self.put(Lease, own(Lease)).await?,
                 40..42 => self.put(Node, own(Node)).await?,
                 42..60 => self.put(Pod, own(Pod)).await?,

@@ -18,10 +18,10 @@ use crate::runtime::messages::{ApplyTask, CheckpointTask};
 use crate::runtime::resident::Resident;
 use crate::runtime::shared::Shared;
 use crate::runtime::waiters::Answer;
+use crate::runtime::watch_history::StateHistory;
+use crate::runtime::watch_hub::{HubHandle, Responses, WatchConfig, WatchHub};
 use crate::snapshot::hashes::hasher;
-use crate::snapshot::history::StateHistory;
 use crate::state::StateMachine;
-use crate::watch_hub::{HubHandle, Responses, WatchConfig, WatchHub};
 
 fn put(index: u64) -> Entry {
     let put = PutRequest { key: "k".into(), value: index.to_string().into(), ..Default::default() };

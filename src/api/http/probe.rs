@@ -1,0 +1,53 @@
+//! Implements [`HealthSource`] for the engine.
+
+use super::{HealthSource, Versions};
+use crate::engine::Engine;
+use crate::error::Error;
+use crate::pb::etcdserverpb::AlarmMember;
+
+impl HealthSource for Engine {
+    async fn read(&self, serializable: bool) -> Result<(), Error> {
+        self.serializable_check()?;
+        if serializable { Ok(()) } else { self.linearizable_barrier().await }
+    }
+
+    fn has_leader(&self) -> bool {
+        Engine::has_leader(self)
+    }
+
+    fn alarms(&self) -> Vec<AlarmMember> {
+        Engine::alarms(self)
+    }
+
+    fn disk_shortage(&self) -> Option<String> {
+        Engine::disk_shortage(self)
+    }
+
+    fn is_learner(&self) -> bool {
+        Engine::is_learner(self)
+    }
+
+    fn versions(&self) -> Versions {
+        Versions {
+            server: Engine::versions(self).server.to_owned(),
+            cluster: Some(self.cluster_version()),
+            storage: Some(self.storage_version()),
+        }
+    }
+
+    fn raft_status(&self) -> serde_json::Value {
+        let status = self.raft_status();
+        serde_json::json!({
+            "id": format!("{:x}", self.member_id()),
+            "term": status.term,
+            "commit": status.committed,
+            "applied": status.applied,
+            "lead": format!("{:x}", status.leader),
+            "raftState": if status.is_leader { "StateLeader" } else { "StateFollower" },
+        })
+    }
+
+    fn refresh_metrics(&self) {
+        Engine::refresh_metrics(self);
+    }
+}

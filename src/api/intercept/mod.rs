@@ -1,0 +1,218 @@
+//! Checks and metrics for every gRPC call, before and after its service.
+//!
+//! ```text
+//!            ┌────────────────────────── Intercept ──────────────────────────┐
+//! request ──>│ known method? · count · learner · client-api-version · hasleader│
+//!            │   └─ RequestBody: counts messages and bytes, refuses large ones ──> service
+//! response <─│ ResponseBody: counts, and ends the stream at the deadline or  │<── service
+//!            │   when the leader is lost                                     │
+//!            └───────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! etcd does this in grpc-go and its interceptors. The behaviour is visible to clients: the text of
+//! "unknown service", the code for a message that is too large, `context deadline exceeded`, and
+//! the end of a stream with `hasleader: true` when there is no leader. The texts and the order of
+//! the checks are therefore the same as in etcd.
+//!
+//! Invariants:
+//! - Each call of a known method is counted as handled exactly once, with the code that the client
+//!   received, or with `Canceled` if the client disconnected first.
+//! - A unary call needs no memory allocation here: messages are counted by their five-byte
+//!   prefixes. A deadline needs one allocation, as does the leader check of a stream.
+//! - This module never decodes a message.
+
+mod call;
+pub(super) mod grpc_timeout;
+mod messages;
+mod span;
+mod stops;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use http::HeaderMap;
+use tokio::sync::watch;
+use tonic::Status;
+use tonic::codegen::BoxFuture;
+
+use self::call::{Accounting, Call, ResponseBody};
+use self::messages::Messages;
+use self::stops::{Stops, deadline, watch_leader};
+use super::status::status;
+use crate::error::Error;
+use crate::metrics::Metrics;
+use crate::trace::Tracer;
+
+pub(super) use messages::{PREFIX_BYTES, RequestBody};
+
+/// Methods that a learner answers. For `Range` this applies only to serializable reads, which the
+/// KV service checks.
+const ANSWERED_BY_LEARNERS: [&str; 3] = [
+    "/etcdserverpb.KV/Range",
+    "/etcdserverpb.Maintenance/Status",
+    "/etcdserverpb.Maintenance/Snapshot",
+];
+
+/// A response of a service, before [`Intercept`] processes it.
+pub(super) type Response = http::Response<tonic::body::Body>;
+
+/// The services that [`Intercept`] calls.
+pub(super) trait Dispatch: Send + Sync + 'static {
+    /// Calls the service of a request. Returns `None` if no service has that path.
+    fn dispatch(
+        &self,
+        request: http::Request<RequestBody>,
+    ) -> Option<BoxFuture<Response, Infallible>>;
+
+    /// Whether a service with this full name exists, for example `etcdserverpb.KV`.
+    fn has_service(&self, name: &str) -> bool;
+}
+
+/// Settings and state of the server.
+pub(super) struct Settings {
+    /// Size limit of a client's message in bytes.
+    pub(super) max_message_bytes: u32,
+    /// Interval of the checks for a leader.
+    pub(super) election_timeout: Duration,
+    /// Unary calls that take longer are logged as a warning.
+    pub(super) slow_unary: Duration,
+    /// Whether this member knows a leader.
+    pub(super) has_leader: Box<dyn Fn() -> bool + Send + Sync>,
+    /// The tracer, if distributed tracing is enabled.
+    pub(super) tracer: Option<Tracer>,
+    /// Whether this member is a learner.
+    pub(super) is_learner: Box<dyn Fn() -> bool + Send + Sync>,
+}
+
+/// A `tower` service that checks and counts calls and passes them to the gRPC services.
+pub(super) struct Intercept<D> {
+    services: Arc<D>,
+    shared: Arc<Shared>,
+}
+
+/// State that all calls share. Calls do not change it, except to start the leader check.
+struct Shared {
+    settings: Settings,
+    metrics: Arc<Metrics>,
+    /// Sends a value each time the streams that require a leader must end.
+    leader_lost: watch::Sender<()>,
+    watching_leader: AtomicBool,
+}
+
+impl<D> Clone for Intercept<D> {
+    fn clone(&self) -> Self {
+        Intercept { services: self.services.clone(), shared: self.shared.clone() }
+    }
+}
+
+impl<D: Dispatch> Intercept<D> {
+    pub(super) fn new(services: D, settings: Settings, metrics: Arc<Metrics>) -> Intercept<D> {
+        let shared = Shared {
+            settings,
+            metrics,
+            leader_lost: watch::Sender::new(()),
+            watching_leader: AtomicBool::new(false),
+        };
+        Intercept { services: Arc::new(services), shared: Arc::new(shared) }
+    }
+
+    /// Starts a call.
+    pub(super) fn begin(&self, mut request: http::Request<axum::body::Body>) -> Call {
+        let path = request.uri().path();
+        let Some(method) = self.shared.metrics.grpc.method(path).cloned() else {
+            return Call::refused(&self.unknown(path), None);
+        };
+        method.started.inc();
+        let tracer = self.shared.settings.tracer.as_ref();
+        let span = tracer.and_then(|tracer| span::begin(tracer, &mut request));
+        let path = request.uri().path();
+        let streaming = method.streaming;
+        let accounting = Accounting {
+            shared: self.shared.clone(),
+            method: method.clone(),
+            path: request.uri().path_and_query().cloned(),
+            connection: request.extensions().get().cloned(),
+            started: Instant::now(),
+            sent_bytes: 0,
+            handled: false,
+            span,
+        };
+        let (deadline, needs_leader) = match self.check(path, request.headers(), streaming) {
+            Ok(wishes) => wishes,
+            Err(status) => return Call::refused(&status, Some(accounting)),
+        };
+        let stops = Stops {
+            deadline: deadline.map(|after| Box::pin(tokio::time::sleep(after))),
+            leader_lost: (needs_leader && streaming).then(|| watch_leader(&self.shared)),
+        };
+        let shared = self.shared.clone();
+        let (messages, peeked) = (Messages::default(), VecDeque::new());
+        let mut request =
+            request.map(|body| RequestBody { body, messages, shared, method, peeked });
+        if let Some(path) = request.uri().path_and_query().cloned() {
+            // For the audit log. The services do not see the path.
+            request.extensions_mut().insert(path);
+        }
+        match self.services.dispatch(request) {
+            Some(answer) => Call { answer, stops, accounting: Some(accounting) },
+            None => Call::refused(&Status::unimplemented("unknown service"), Some(accounting)),
+        }
+    }
+
+    /// Reads the deadline and `hasleader` from the metadata. Refuses the same calls as etcd, in the
+    /// same order.
+    fn check(
+        &self,
+        path: &str,
+        headers: &HeaderMap,
+        streaming: bool,
+    ) -> Result<(Option<Duration>, bool), Status> {
+        let deadline = deadline(headers)?;
+        if (self.shared.settings.is_learner)() && !ANSWERED_BY_LEARNERS.contains(&path) {
+            return Err(status(Error::LearnerUnsupported));
+        }
+        let version = headers
+            .get("client-api-version")
+            .map(|version| std::str::from_utf8(version.as_bytes()))
+            .transpose()
+            .map_err(|_| status(Error::InvalidClientApiVersion))?;
+        self.shared.metrics.count_client_request(streaming, version);
+        let needs_leader = headers.get("hasleader").is_some_and(|value| value == "true");
+        if needs_leader && !(self.shared.settings.has_leader)() {
+            return Err(status(Error::NoLeader));
+        }
+        Ok((deadline, needs_leader))
+    }
+
+    /// grpc-go's error for an unknown method.
+    fn unknown(&self, path: &str) -> Status {
+        let path = path.strip_prefix('/').unwrap_or(path);
+        Status::unimplemented(match path.rsplit_once('/') {
+            None => format!("malformed method name: {path:?}"),
+            Some((service, method)) if self.services.has_service(service) => {
+                format!("unknown method {method} for service {service}")
+            }
+            Some((service, _)) => format!("unknown service {service}"),
+        })
+    }
+}
+
+impl<D: Dispatch> tower::Service<http::Request<axum::body::Body>> for Intercept<D> {
+    type Response = http::Response<ResponseBody>;
+    type Error = Infallible;
+    type Future = Call;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<axum::body::Body>) -> Call {
+        self.begin(request)
+    }
+}

@@ -1,0 +1,247 @@
+//! The Election service: leader election with a queue of keys (see [`super::concurrency`]).
+//!
+//! The leader is the session with the oldest key under `<name>/`. The value of this key is the
+//! value that the leader proclaims. `Campaign` waits until the caller's key is the oldest.
+//! `Observe` returns the values of the current leader and of later leaders.
+//!
+//! As in etcd, a campaign without a lease gets a lease of 60 seconds that is not renewed. Also as
+//! in etcd, a campaign that has waited does not check whether its own key still exists. A client
+//! that must be sure compares `rev` when it acts as the leader.
+
+use bytes::Bytes;
+use prost::Message as _;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxStream;
+use tonic::{Request, Response, Status};
+
+use super::caller::acting_for;
+use super::concurrency::{
+    Failure, Queue, Session, Watcher, delete_if, enter, first_kv, put_if, read_kv, revision,
+};
+use crate::api::status::unknown;
+use crate::engine::Engine;
+use crate::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest};
+use crate::pb::mvccpb;
+use crate::pb::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
+    ProclaimResponse, ResignRequest, ResignResponse, election_server,
+};
+
+/// Number of values that are buffered for a slow observer.
+const OBSERVED_VALUES: usize = 16;
+
+pub(super) struct Election {
+    pub(super) engine: Engine,
+}
+
+impl Election {
+    /// The service for one client.
+    async fn acting_for<T>(&self, request: &Request<T>) -> Election {
+        Election { engine: acting_for(&self.engine, request).await }
+    }
+
+    async fn stand(&self, request: CampaignRequest) -> Result<CampaignResponse, Failure> {
+        let mut session = Session::open(&self.engine, request.lease).await?;
+        let queue = Queue::new(&request.name);
+        let lease = session.lease();
+        let key = queue.key(lease);
+        let txn = enter(&key, request.value.clone(), lease, None);
+        let entered = match self.engine.txn(txn).await {
+            Ok(entered) => entered,
+            Err(error) => {
+                session.leave().await;
+                return Err(error.into());
+            }
+        };
+        let own = read_kv(&entered, 0)?;
+        let rev = match &own {
+            Some(own) => own.create_revision,
+            None => entered.header.as_ref().map_or(0, |header| header.revision),
+        };
+        session.entered(key.clone(), rev);
+        let leader = LeaderKey { name: request.name, key, rev, lease };
+        // The session already campaigns. Change its value.
+        if own.is_some_and(|own| own.value != request.value)
+            && let Err(failure) = self.announce(&leader, lease, request.value).await
+        {
+            session.leave().await;
+            return Err(failure);
+        }
+        if let Err(failure) = queue.wait_for_deletes(&self.engine, rev - 1).await {
+            // With the client's own lease, the key keeps its place in the queue for the next
+            // attempt.
+            session.leave_if_granted().await;
+            return Err(failure);
+        }
+        session.keep();
+        Ok(CampaignResponse { header: entered.header, leader: Some(leader) })
+    }
+
+    async fn announce(
+        &self,
+        leader: &LeaderKey,
+        lease: i64,
+        value: Bytes,
+    ) -> Result<Option<ResponseHeader>, Failure> {
+        let response = self.engine.txn(put_if(&leader.key, leader.rev, value, lease)).await?;
+        if response.succeeded { Ok(response.header) } else { Err(Failure::NotLeader) }
+    }
+
+    async fn say(&self, request: ProclaimRequest) -> Result<ProclaimResponse, Failure> {
+        let leader = request.leader.ok_or(Failure::MissingLeaderKey)?;
+        let session = Session::open(&self.engine, leader.lease).await?;
+        match self.announce(&leader, session.lease(), request.value).await {
+            Ok(header) => {
+                session.keep();
+                Ok(ProclaimResponse { header })
+            }
+            Err(failure) => {
+                session.leave().await;
+                Err(failure)
+            }
+        }
+    }
+
+    async fn step_down(&self, request: ResignRequest) -> Result<ResignResponse, Failure> {
+        let leader = request.leader.ok_or(Failure::MissingLeaderKey)?;
+        let response = self.engine.txn(delete_if(leader.key, leader.rev)).await?;
+        Ok(ResignResponse { header: response.header })
+    }
+
+    async fn current(&self, request: LeaderRequest) -> Result<LeaderResponse, Failure> {
+        let response = self.engine.range(Queue::new(&request.name).oldest()).await?;
+        let kv = first_kv(&response)?.ok_or(Failure::NoLeader)?;
+        Ok(LeaderResponse { header: response.header, kv: Some(kv) })
+    }
+}
+
+#[tonic::async_trait]
+impl election_server::Election for Election {
+    async fn campaign(
+        &self,
+        request: Request<CampaignRequest>,
+    ) -> Result<Response<CampaignResponse>, Status> {
+        self.acting_for(&request)
+            .await
+            .stand(request.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(unknown)
+    }
+
+    async fn proclaim(
+        &self,
+        request: Request<ProclaimRequest>,
+    ) -> Result<Response<ProclaimResponse>, Status> {
+        self.acting_for(&request)
+            .await
+            .say(request.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(unknown)
+    }
+
+    async fn leader(
+        &self,
+        request: Request<LeaderRequest>,
+    ) -> Result<Response<LeaderResponse>, Status> {
+        self.acting_for(&request)
+            .await
+            .current(request.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(unknown)
+    }
+
+    type ObserveStream = BoxStream<LeaderResponse>;
+
+    async fn observe(
+        &self,
+        request: Request<LeaderRequest>,
+    ) -> Result<Response<Self::ObserveStream>, Status> {
+        let (values, stream) = mpsc::channel(OBSERVED_VALUES);
+        let Election { engine } = self.acting_for(&request).await;
+        let queue = Queue::new(&request.into_inner().name);
+        tokio::spawn(async move {
+            tokio::select! {
+                () = values.closed() => {}
+                failure = observe(&engine, &queue, &values) => {
+                    // An error means that the client has disconnected.
+                    if let Err(failure) = failure {
+                        let _ = values.send(Err(unknown(failure))).await;
+                    }
+                }
+            }
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
+    }
+
+    async fn resign(
+        &self,
+        request: Request<ResignRequest>,
+    ) -> Result<Response<ResignResponse>, Status> {
+        self.acting_for(&request)
+            .await
+            .step_down(request.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(unknown)
+    }
+}
+
+/// The channel to which [`observe`] sends values.
+type Values = mpsc::Sender<Result<LeaderResponse, Status>>;
+
+/// Sends the values of the current leader and of later leaders until the client disconnects.
+async fn observe(engine: &Engine, queue: &Queue, values: &Values) -> Result<(), Failure> {
+    loop {
+        let response = engine.range(queue.oldest()).await?;
+        let (header, kv) = match first_kv(&response)? {
+            Some(kv) => (response.header, kv),
+            None => match first_put(engine, queue, revision(&response)).await? {
+                Some(first) => first,
+                None => continue,
+            },
+        };
+        let key = kv.key.clone();
+        let start = header.as_ref().map_or(0, |header| header.revision) + 1;
+        if values.send(Ok(LeaderResponse { header, kv: Some(kv) })).await.is_err() {
+            return Ok(());
+        }
+        let create =
+            WatchCreateRequest { key, start_revision: start, ..WatchCreateRequest::default() };
+        let mut watch = Watcher::open(engine, create).await?;
+        // This loop ends when the leader's key is deleted or when the watch must be restarted.
+        'leader: while let Some(response) = watch.next().await? {
+            for event in response.events {
+                let event = mvccpb::Event::decode(event)?;
+                if event.r#type() == mvccpb::event::EventType::Delete {
+                    break 'leader;
+                }
+                let value = LeaderResponse { header: response.header, kv: event.kv };
+                if values.send(Ok(value)).await.is_err() {
+                    return Ok(());
+                }
+            }
+        }
+    }
+}
+
+/// Waits for the first key of a queue. Returns `None` if the start revision is compacted. The
+/// header has the revision of this key, because the response can contain later ones.
+async fn first_put(
+    engine: &Engine,
+    queue: &Queue,
+    start_revision: i64,
+) -> Result<Option<(Option<ResponseHeader>, mvccpb::KeyValue)>, Failure> {
+    let mut watch = Watcher::open(engine, queue.puts(start_revision)).await?;
+    while let Some(response) = watch.next().await? {
+        let Some(event) = response.events.into_iter().next() else { continue };
+        let kv = mvccpb::Event::decode(event)?.kv.unwrap_or_default();
+        let header =
+            response.header.map(|header| ResponseHeader { revision: kv.mod_revision, ..header });
+        return Ok(Some((header, kv)));
+    }
+    Ok(None)
+}

@@ -1,0 +1,272 @@
+//! Encodes large responses piece by piece, as the connection takes them.
+//!
+//! tonic encodes a whole message into one buffer, which doubles the memory of a response. A service
+//! avoids that by attaching a body to a placeholder response ([`attach`]). [`call`] sends this body
+//! instead of tonic's.
+
+use std::convert::Infallible;
+use std::iter::once;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::TryFutureExt as _;
+use http::HeaderMap;
+use http_body::Frame;
+use parking_lot::Mutex;
+use prost::Message;
+use prost::encoding::{self, WireType};
+use tokio_stream::Stream;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, Service};
+
+use crate::api::intercept::{PREFIX_BYTES, RequestBody, Response};
+use crate::os::memory::LARGE_BYTES;
+use crate::pb::etcdserverpb::response_op::Response as Op;
+use crate::pb::etcdserverpb::{
+    DeleteRangeResponse, RangeResponse, ResponseOp, TxnResponse, WatchResponse,
+};
+
+/// A frame of a body ends with the message or record that makes it this large, in bytes.
+const FRAME_BYTES: usize = 64 << 10;
+
+/// A part of an encoded message.
+pub(super) enum Piece {
+    /// Encoded fields.
+    Fields(Vec<u8>),
+    /// The number and the length of a field whose content follows.
+    Begin(u32, usize),
+    /// The number and the content of a field.
+    Record(u32, Bytes),
+}
+
+type Pieces = Box<dyn Iterator<Item = Piece> + Send>;
+
+/// A message that can be large. The numbers in the implementations are those of its fields.
+pub(super) trait InPieces: Message + 'static {
+    fn pieces(self) -> Pieces;
+}
+
+fn with_records(rest: &impl Message, field: u32, records: Vec<Bytes>) -> Pieces {
+    let records = records.into_iter().map(move |record| Piece::Record(field, record));
+    Box::new(once(Piece::Fields(rest.encode_to_vec())).chain(records))
+}
+
+fn nested(field: u32, message: impl InPieces) -> Pieces {
+    Box::new(once(Piece::Begin(field, message.encoded_len())).chain(message.pieces()))
+}
+
+impl InPieces for RangeResponse {
+    fn pieces(mut self) -> Pieces {
+        let records = std::mem::take(&mut self.kvs);
+        with_records(&self, 2, records)
+    }
+}
+
+impl InPieces for DeleteRangeResponse {
+    fn pieces(mut self) -> Pieces {
+        let records = std::mem::take(&mut self.prev_kvs);
+        with_records(&self, 3, records)
+    }
+}
+
+impl InPieces for WatchResponse {
+    fn pieces(mut self) -> Pieces {
+        let records = std::mem::take(&mut self.events);
+        with_records(&self, 11, records)
+    }
+}
+
+impl InPieces for TxnResponse {
+    fn pieces(mut self) -> Pieces {
+        let operations = std::mem::take(&mut self.responses).into_iter();
+        let operations = operations.flat_map(|operation| nested(3, operation));
+        Box::new(once(Piece::Fields(self.encode_to_vec())).chain(operations))
+    }
+}
+
+impl InPieces for ResponseOp {
+    fn pieces(self) -> Pieces {
+        match self.response {
+            Some(Op::ResponseRange(range)) => nested(1, range),
+            Some(Op::ResponseDeleteRange(delete)) => nested(3, delete),
+            Some(Op::ResponseTxn(txn)) => nested(4, txn),
+            Some(Op::ResponsePut(_)) | None => Box::new(once(Piece::Fields(self.encode_to_vec()))),
+        }
+    }
+}
+
+/// A body in the extensions of a response, which must be clonable.
+#[derive(Clone)]
+struct Attached(Arc<Mutex<Body>>);
+
+/// The response of a unary call.
+pub(super) fn respond<M: InPieces + Default + Unpin>(message: M) -> tonic::Response<M> {
+    if message.encoded_len() < LARGE_BYTES {
+        return tonic::Response::new(message);
+    }
+    attach(M::default(), tokio_stream::once(Ok(message)))
+}
+
+/// A response that has `messages` instead of `placeholder`.
+pub(super) fn attach<P, M: InPieces>(
+    placeholder: P,
+    messages: impl Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
+) -> tonic::Response<P> {
+    let body = Body::new(Messages { messages: Some(messages), pieces: None, end: None });
+    let mut response = tonic::Response::new(placeholder);
+    response.extensions_mut().insert(Attached(Arc::new(Mutex::new(body))));
+    response
+}
+
+/// Takes the body of [`attach`] from the extensions of a response.
+pub(super) fn detach(extensions: &mut http::Extensions) -> Option<Body> {
+    extensions.remove().map(|Attached(body)| std::mem::take(&mut *body.lock()))
+}
+
+/// Calls a generated service whose methods may use [`attach`].
+pub(super) fn call<S>(mut generated: S, request: http::Request<RequestBody>) -> S::Future
+where
+    S: Service<http::Request<RequestBody>, Future = BoxFuture<Response, Infallible>>,
+{
+    Box::pin(generated.call(request).map_ok(|mut response| {
+        if let Some(body) = detach(response.extensions_mut()) {
+            *response.body_mut() = body;
+        }
+        response
+    }))
+}
+
+/// Writes gRPC's prefix for a message of this length.
+pub(super) fn put_prefix(data: &mut impl BufMut, len: usize) -> Result<(), Status> {
+    let too_large =
+        |_| Status::resource_exhausted(format!("grpc: message too large ({len} bytes)"));
+    let len = u32::try_from(len).map_err(too_large)?;
+    data.put_u8(0);
+    data.put_u32(len);
+    Ok(())
+}
+
+/// The body of a response with these messages.
+struct Messages<S> {
+    /// `None` after the last one.
+    messages: Option<S>,
+    /// The rest of the large message that is being sent.
+    pieces: Option<Pieces>,
+    /// The status that follows the last message, until it is sent.
+    end: Option<Status>,
+}
+
+impl<S> Messages<S> {
+    fn begin(&mut self, message: impl InPieces, frame: &mut BytesMut) -> Result<(), Status> {
+        let len = message.encoded_len();
+        let is_large = len >= LARGE_BYTES;
+        frame.reserve(PREFIX_BYTES + if is_large { 0 } else { len });
+        put_prefix(frame, len)?;
+        if is_large {
+            self.pieces = Some(message.pieces());
+        } else {
+            message.encode_raw(frame);
+        }
+        Ok(())
+    }
+}
+
+impl<M: InPieces, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for Messages<S> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let mut frame = BytesMut::new();
+        while frame.len() < FRAME_BYTES {
+            match self.pieces.as_mut().and_then(Iterator::next) {
+                Some(Piece::Fields(fields)) => frame.put_slice(&fields),
+                Some(Piece::Record(field, record)) => {
+                    encoding::bytes::encode(field, &record, &mut frame)
+                }
+                Some(Piece::Begin(field, len)) => {
+                    encoding::encode_key(field, WireType::LengthDelimited, &mut frame);
+                    encoding::encode_varint(len as u64, &mut frame);
+                }
+                None => {
+                    self.pieces = None;
+                    let Some(messages) = &mut self.messages else { break };
+                    let Poll::Ready(next) = Pin::new(messages).poll_next(cx) else { break };
+                    let next = next.unwrap_or_else(|| Err(Status::ok("")));
+                    if let Err(end) = next.and_then(|message| self.begin(message, &mut frame)) {
+                        (self.messages, self.end) = (None, Some(end));
+                    }
+                }
+            }
+        }
+        if !frame.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(frame.freeze()))));
+        }
+        if self.messages.is_some() {
+            return Poll::Pending;
+        }
+        Poll::Ready(self.end.take().map(|end| {
+            let mut trailers = HeaderMap::new();
+            end.add_header(&mut trailers).map(|()| Frame::trailers(trailers))
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+    use crate::pb::etcdserverpb::{PutResponse, ResponseHeader};
+
+    const RECORD_BYTES: usize = 30_000;
+
+    fn records() -> Vec<Bytes> {
+        (0..40).map(|number| vec![number; RECORD_BYTES].into()).collect()
+    }
+
+    /// Sends the messages and an error, and checks what arrives.
+    async fn send<M: InPieces + Default + Clone + PartialEq + std::fmt::Debug + Unpin>(sent: &[M]) {
+        let messages = sent.iter().cloned().map(Ok).chain([Err(Status::aborted("the end"))]);
+        let mut response = attach((), tokio_stream::iter(messages.collect::<Vec<_>>()));
+        let mut body = detach(response.extensions_mut()).unwrap();
+        let mut data = BytesMut::new();
+        let trailers = loop {
+            match body.frame().await.unwrap().unwrap().into_data() {
+                Ok(frame) => {
+                    assert!(frame.len() < FRAME_BYTES + RECORD_BYTES + 100, "{}", frame.len());
+                    data.put(frame);
+                }
+                Err(frame) => break frame.into_trailers().unwrap(),
+            }
+        };
+        for message in sent {
+            let len = bytes::Buf::get_uint(&mut data, PREFIX_BYTES) as usize;
+            assert!(M::decode(data.split_to(len)).unwrap() == *message);
+        }
+        assert!(data.is_empty() && body.frame().await.is_none());
+        assert_eq!(Status::from_header_map(&trailers).unwrap().message(), "the end");
+    }
+
+    #[tokio::test]
+    async fn large_messages_arrive_unchanged_in_small_frames() {
+        let header = Some(ResponseHeader { revision: 7, ..ResponseHeader::default() });
+        let range = RangeResponse { header, kvs: records(), more: true, count: 41 };
+        let delete = DeleteRangeResponse { header, deleted: 40, prev_kvs: records() };
+        let txn = |responses: Vec<Op>| {
+            let responses = responses.into_iter().map(|op| ResponseOp { response: Some(op) });
+            TxnResponse { header, succeeded: true, responses: responses.collect() }
+        };
+        let put = Op::ResponsePut(PutResponse { header, prev_kv: "previous".into() });
+        let inner =
+            txn(vec![Op::ResponseDeleteRange(delete), Op::ResponseRange(RangeResponse::default())]);
+        send(&[txn(vec![Op::ResponseRange(range), put, Op::ResponseTxn(inner)])]).await;
+        let small = WatchResponse { header, watch_id: 3, ..WatchResponse::default() };
+        send(&[small.clone(), WatchResponse { events: records(), ..small.clone() }, small]).await;
+    }
+}

@@ -1,0 +1,425 @@
+//! Compares the members' states every second while entries are applied.
+//!
+//! ```text
+//! index    …1000    2048    3310             milestones, and the newest index of recent rounds
+//! own      …1000 ✓  2048 ✓  3310 ✓
+//! peer 7   …1000 ✓  2048 ✓  3310 ✓
+//! peer 9   …1000 ✓  2048 ✗   –               2048 differs: alarm for 9. 3310: 9 only lags behind
+//! ```
+//!
+//! Each member asks the others for their rolling hashes ([`crate::state::rolling`]) at indexes that
+//! it has applied, and compares them with its own. If hashes differ, a majority decides which is
+//! right, as in etcd's check of compaction hashes. The CORRUPT alarm is raised for the members with
+//! another hash. A member that finds itself among them stops at once, so that it no longer serves
+//! clients or leads. There may be no majority: the cluster has two members, or the others do not
+//! answer for [`UNDECIDED_ROUNDS`]. Then the alarm is raised for member 0, which means the whole
+//! cluster, and no member stops.
+//!
+//! An alarm alone does not stop a member: any client can raise one, and it may be older than the
+//! state. While an alarm names a member, that member repeatedly compares all its data with the
+//! others' ([`super::hash_checks`]) and stops if a majority has different data. A member that starts
+//! does this before it serves clients.
+//!
+//! While any CORRUPT alarm is active, all members refuse writes. Operators replace the named member
+//! and disarm the alarm. If they disarm it too early, it is raised again.
+//!
+//! The rolling hash is a chain: each hash covers all entries before it. So a member that agreed at
+//! an index is not asked for that index again.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+
+use super::vote::{Vote, vote};
+use crate::advice::re_add;
+use crate::engine::Engine;
+use crate::pb::etcdserverpb::AlarmType;
+use crate::pb::kvorumpb::RollingHashesRequest;
+use crate::snapshot::rolling_hashes::At;
+
+/// Time between two rounds. A round without new entries sends no requests.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Number of recent rounds whose newest index is compared, for members that lag behind.
+const SAMPLES_MAX: usize = 32;
+/// Number of milestones that are compared, for members that lag further behind.
+const MILESTONES_MAX: usize = 32;
+/// Time limit for a member to answer.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of undecided rounds before the check stops waiting for members that have not answered.
+const UNDECIDED_ROUNDS: u32 = 10;
+/// Interval at which a member that the CORRUPT alarm names compares all its data. The comparison
+/// reads all data.
+const NAMED_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a starting member waits for enough answers before it serves clients anyway. If it never
+/// served, nobody could disarm the alarm.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a corrupt member waits for its own alarm before it stops.
+const ALARM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The result of a round.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    /// No hashes differ.
+    Agreed,
+    /// The hash of these members at the index differs from the hash of a majority.
+    Diverged { index: u64, members: Vec<u64> },
+    /// The hashes at the index differ, and none has a majority. `all` tells whether all members
+    /// have answered.
+    Undecided { index: u64, all: bool },
+}
+
+/// The hashes that a member returned, by index.
+type Answer = BTreeMap<u64, u64>;
+
+/// The highest index at which each other member is known to agree.
+type AgreedUpTo = BTreeMap<u64, u64>;
+
+/// Compares the hashes of `this` member, newest first, with the answers of the others.
+fn judge(
+    this: u64,
+    own: &[At],
+    others: &[u64],
+    agreed: &AgreedUpTo,
+    answers: &BTreeMap<u64, Answer>,
+) -> Verdict {
+    let members = others.len().saturating_add(1);
+    let mut verdict = Verdict::Agreed;
+    for At { index, hash } in own {
+        let mut hashes = vec![(this, *hash)];
+        for other in others {
+            let answered = answers.get(other).and_then(|answer| answer.get(index)).copied();
+            let before = agreed.get(other).filter(|upto| *upto >= index).map(|_| *hash);
+            if let Some(theirs) = answered.or(before) {
+                hashes.push((*other, theirs));
+            }
+        }
+        let all = hashes.len() == members;
+        match vote(members, &hashes) {
+            Vote::Equal => {}
+            Vote::Named(members) => return Verdict::Diverged { index: *index, members },
+            Vote::Nobody if all || verdict == Verdict::Agreed => {
+                verdict = Verdict::Undecided { index: *index, all };
+            }
+            Vote::Nobody => {}
+        }
+    }
+    verdict
+}
+
+/// Records the highest index at which each member agreed.
+fn note_agreed(agreed: &mut AgreedUpTo, own: &[At], answers: &BTreeMap<u64, Answer>) {
+    for (other, answer) in answers {
+        let equal = own.iter().filter(|at| answer.get(&at.index) == Some(&at.hash));
+        if let Some(newest) = equal.map(|at| at.index).max() {
+            let upto = agreed.entry(*other).or_default();
+            *upto = newest.max(*upto);
+        }
+    }
+}
+
+/// What is kept between rounds.
+#[derive(Default)]
+struct Rounds {
+    /// How often the state had been replaced by another member's snapshot.
+    replaced: u64,
+    /// The newest index and hash of each recent round.
+    samples: VecDeque<At>,
+    agreed: AgreedUpTo,
+    /// Number of consecutive undecided rounds.
+    undecided: u32,
+    /// The members that were already reported in the log.
+    told: BTreeSet<u64>,
+}
+
+impl Engine {
+    /// Compares this member with the others until the future is dropped or the member has to stop.
+    pub(crate) async fn compare_states(self) {
+        let mut rounds = Rounds::default();
+        // `answer_alarm_first` handles an alarm from before the start.
+        let mut next_answer = self.is_named_corrupt().then(|| Instant::now() + NAMED_INTERVAL);
+        let mut ticks = interval(INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while self.parts.shared.fatal.get().is_none() {
+            ticks.tick().await;
+            self.compare(&mut rounds).await;
+            if !self.is_named_corrupt() {
+                next_answer = None;
+            } else if next_answer.is_none_or(|at| at <= Instant::now()) {
+                self.answer_alarm().await;
+                next_answer = Some(Instant::now() + NAMED_INTERVAL);
+            }
+        }
+    }
+
+    /// The rolling hash of all entries up to an index, if it is still stored.
+    pub(crate) fn rolling_hash(&self, index: u64) -> Option<u64> {
+        self.parts.shared.rolling_hashes.get(index)
+    }
+
+    /// Whether the CORRUPT alarm is active for this member.
+    fn is_named_corrupt(&self) -> bool {
+        self.is_alarm_active(AlarmType::Corrupt, self.member_id())
+    }
+
+    /// Checks a CORRUPT alarm that names this member before the member serves clients. Stops the
+    /// member if a majority has different data. Gives up if too few others answer.
+    pub(crate) async fn answer_alarm_first(&self) {
+        if !self.is_named_corrupt() {
+            return;
+        }
+        let answer = async {
+            // The rolling hash also covers leases and members, which HashKV does not.
+            self.compare(&mut Rounds::default()).await;
+            while !self.answer_alarm().await && self.is_named_corrupt() {
+                sleep(INTERVAL).await;
+            }
+        };
+        // If the time runs out, serve anyway: writes are refused while the alarm is active.
+        let _ = timeout(ANSWER_TIMEOUT, answer).await;
+    }
+
+    /// Compares all data with the others, because the CORRUPT alarm names this member. Stops the
+    /// member if a majority has different data. Returns whether enough members answered.
+    async fn answer_alarm(&self) -> bool {
+        let is_outvoted = self.is_outvoted().await;
+        match is_outvoted {
+            Some(true) => self.stop_as_corrupt("its data differs from the data of a majority"),
+            Some(false) => tracing::warn!(
+                "the CORRUPT alarm names this member, but no majority has different data: disarm \
+                 the alarm (etcdctl alarm disarm)"
+            ),
+            None => tracing::warn!(
+                "the CORRUPT alarm names this member, but too few members answered to check its \
+                 data: start the other members"
+            ),
+        }
+        is_outvoted.is_some()
+    }
+
+    fn stop_as_corrupt(&self, why: &str) {
+        let this = self.member_id();
+        self.parts.shared.fatal.raise(
+            "self-check",
+            format!(
+                "the data of this member is corrupt: {why}. To repair it, {}. Then disarm the alarm \
+                 (`etcdctl alarm disarm`)",
+                re_add(this)
+            ),
+        );
+    }
+
+    async fn compare(&self, rounds: &mut Rounds) {
+        let hashes = &self.parts.shared.rolling_hashes;
+        let replaced = hashes.replaced();
+        if rounds.replaced != replaced {
+            *rounds = Rounds { replaced, ..Rounds::default() };
+        }
+        if let Some(newest) = hashes.newest()
+            && rounds.samples.back() != Some(&newest)
+        {
+            if rounds.samples.len() >= SAMPLES_MAX {
+                rounds.samples.pop_front();
+            }
+            rounds.samples.push_back(newest);
+        }
+        let this = self.member_id();
+        let others = self.other_members();
+        rounds.agreed.retain(|id, _| others.contains(id));
+        let all_agree_upto = others
+            .iter()
+            .map(|id| rounds.agreed.get(id).copied().unwrap_or_default())
+            .min()
+            .unwrap_or(u64::MAX);
+        let mut own = hashes.milestones(all_agree_upto, MILESTONES_MAX);
+        own.extend(rounds.samples.iter().filter(|at| at.index > all_agree_upto));
+        own.sort_unstable_by_key(|at| std::cmp::Reverse(at.index));
+        own.dedup();
+        if own.is_empty() {
+            return;
+        }
+        let answers = self.ask_for_hashes(&own, &others, &rounds.agreed).await;
+        if hashes.replaced() != rounds.replaced {
+            return;
+        }
+        let verdict = judge(this, &own, &others, &rounds.agreed, &answers);
+        note_agreed(&mut rounds.agreed, &own, &answers);
+        self.act_on(verdict, rounds).await;
+    }
+
+    async fn ask_for_hashes(
+        &self,
+        own: &[At],
+        others: &[u64],
+        agreed: &AgreedUpTo,
+    ) -> BTreeMap<u64, Answer> {
+        let mut calls = JoinSet::new();
+        for other in others.iter().copied() {
+            let upto = agreed.get(&other).copied().unwrap_or_default();
+            let indexes: Vec<u64> =
+                own.iter().map(|at| at.index).filter(|index| *index > upto).collect();
+            // Skip members that are not connected: the call would take long, and a later round asks
+            // them.
+            if indexes.is_empty() || self.parts.peers.active_since(other).is_none() {
+                continue;
+            }
+            let Some(mut client) = self.parts.peers.client(other) else { continue };
+            calls.spawn(async move {
+                let request = RollingHashesRequest { indexes };
+                let answered = timeout(CALL_TIMEOUT, client.rolling_hashes(request)).await;
+                let hashes = answered.ok()?.ok()?.into_inner().hashes;
+                Some((other, hashes.into_iter().map(|at| (at.index, at.hash)).collect()))
+            });
+        }
+        calls.join_all().await.into_iter().flatten().collect()
+    }
+
+    async fn act_on(&self, verdict: Verdict, rounds: &mut Rounds) {
+        let this = self.member_id();
+        match verdict {
+            Verdict::Agreed => {
+                rounds.undecided = 0;
+                rounds.told.clear();
+            }
+            Verdict::Diverged { index, members } => {
+                rounds.undecided = 0;
+                for member in &members {
+                    if rounds.told.insert(*member) {
+                        let member = format!("{member:x}");
+                        tracing::error!(
+                            member,
+                            index,
+                            "the state of a member differs from the state of a majority: remove \
+                             the member (etcdctl member remove), remove its data directory, add it \
+                             again, and disarm the alarm (etcdctl alarm disarm)"
+                        );
+                    }
+                }
+                if members.contains(&this) {
+                    // Raise this member's own alarm first: nothing else may be able to raise it
+                    // after the member has stopped.
+                    let _ = timeout(ALARM_TIMEOUT, self.raise_corrupt(this)).await;
+                    let why =
+                        format!("its state at entry {index} differs from the state of a majority");
+                    return self.stop_as_corrupt(&why);
+                }
+                for member in members {
+                    self.raise_corrupt(member).await;
+                }
+            }
+            Verdict::Undecided { index, all } => {
+                rounds.undecided += 1;
+                if !all && rounds.undecided < UNDECIDED_ROUNDS {
+                    return;
+                }
+                if rounds.told.insert(0) {
+                    tracing::error!(
+                        index,
+                        "the states of the members differ, and none has a majority: find the right \
+                         one (etcdctl endpoint hashkv), replace the other members, and disarm the \
+                         alarm (etcdctl alarm disarm)"
+                    );
+                }
+                self.raise_corrupt(0).await;
+            }
+        }
+    }
+
+    /// Raises the CORRUPT alarm for a member unless it is already active; 0 means the whole
+    /// cluster.
+    pub(super) async fn raise_corrupt(&self, member_id: u64) {
+        if self.is_alarm_active(AlarmType::Corrupt, member_id) {
+            return;
+        }
+        if let Err(error) = self.raise_alarm(AlarmType::Corrupt, member_id).await {
+            let member = format!("{member_id:x}");
+            tracing::warn!(
+                member,
+                %error,
+                "cannot raise the CORRUPT alarm; retrying later. Check that a majority of the \
+                 members is running"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OWN: [At; 3] =
+        [At { index: 30, hash: 3 }, At { index: 20, hash: 2 }, At { index: 10, hash: 1 }];
+
+    /// The verdict of member 1 for these answers of the others.
+    fn judged(others: &[u64], answers: &[(u64, &[(u64, u64)])]) -> Verdict {
+        judged_after(&[], others, answers)
+    }
+
+    fn judged_after(
+        agreed: &[(u64, u64)],
+        others: &[u64],
+        answers: &[(u64, &[(u64, u64)])],
+    ) -> Verdict {
+        let answers = answers.iter().map(|(id, pairs)| (*id, pairs.iter().copied().collect()));
+        judge(1, &OWN, others, &agreed.iter().copied().collect(), &answers.collect())
+    }
+
+    fn diverged(index: u64, members: &[u64]) -> Verdict {
+        Verdict::Diverged { index, members: members.to_vec() }
+    }
+
+    #[test]
+    fn members_that_are_behind_or_away_are_not_accused() {
+        assert_eq!(judged(&[], &[]), Verdict::Agreed);
+        assert_eq!(judged(&[2, 3], &[]), Verdict::Agreed);
+        assert_eq!(judged(&[2, 3], &[(2, &[(10, 1)]), (3, &[])]), Verdict::Agreed);
+        assert_eq!(judged(&[2, 3], &[(2, &[(10, 1), (20, 2)]), (3, &[(30, 3)])]), Verdict::Agreed);
+        // An index that was not asked for is ignored.
+        assert_eq!(judged(&[2, 3], &[(2, &[(15, 9)]), (3, &[(15, 8)])]), Verdict::Agreed);
+    }
+
+    // etcd #14828: the cluster is corrupt, but it is unknown which member is.
+    #[test]
+    fn a_majority_names_the_others() {
+        let right: &[(u64, u64)] = &[(10, 1), (20, 2), (30, 3)];
+        let wrong: &[(u64, u64)] = &[(10, 1), (20, 7), (30, 8)];
+        assert_eq!(judged(&[2, 3], &[(2, right), (3, wrong)]), diverged(30, &[3]));
+        // This member is wrong.
+        assert_eq!(judged(&[2, 3], &[(2, wrong), (3, wrong)]), diverged(30, &[1]));
+        // The wrong member also lags behind, or a right one does.
+        assert_eq!(judged(&[2, 3], &[(2, right), (3, &[(20, 7)])]), diverged(20, &[3]));
+        assert_eq!(judged(&[2, 3], &[(2, &[(20, 2)]), (3, wrong)]), diverged(20, &[3]));
+        // Two members are wrong, with different hashes.
+        let other: &[(u64, u64)] = &[(30, 9)];
+        let five = [(2, right), (3, right), (4, wrong), (5, other)];
+        assert_eq!(judged(&[2, 3, 4, 5], &five), diverged(30, &[4, 5]));
+        // The majority is counted over all members, not only over those that answered.
+        let some = [(2, right), (4, wrong)];
+        let undecided = Verdict::Undecided { index: 30, all: false };
+        assert_eq!(judged(&[2, 3, 4, 5], &some), undecided);
+    }
+
+    #[test]
+    fn who_agreed_later_agreed_before() {
+        let wrong: &[(u64, u64)] = &[(20, 7)];
+        let undecided = Verdict::Undecided { index: 20, all: false };
+        assert_eq!(judged(&[2, 3], &[(3, wrong)]), undecided);
+        assert_eq!(judged_after(&[(2, 25)], &[2, 3], &[(3, wrong)]), diverged(20, &[3]));
+        assert_eq!(judged_after(&[(2, 15)], &[2, 3], &[(3, wrong)]), undecided);
+
+        let mut agreed = AgreedUpTo::from([(2, 20)]);
+        let answer = |pairs: &[(u64, u64)]| pairs.iter().copied().collect::<Answer>();
+        let answers = [(2, answer(&[(10, 1)])), (3, answer(&[(10, 1), (30, 7)])), (4, answer(&[]))];
+        note_agreed(&mut agreed, &OWN, &answers.into_iter().collect());
+        assert_eq!(agreed, AgreedUpTo::from([(2, 20), (3, 10)]));
+    }
+
+    #[test]
+    fn without_a_majority_nobody_is_named() {
+        let wrong: &[(u64, u64)] = &[(10, 1), (20, 7)];
+        let all = Verdict::Undecided { index: 20, all: true };
+        assert_eq!(judged(&[2], &[(2, wrong)]), all);
+        assert_eq!(judged(&[2, 3], &[(2, wrong), (3, &[(20, 8)])]), all);
+    }
+}

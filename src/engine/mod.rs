@@ -1,0 +1,343 @@
+//! The handle for all requests: the API uses it for clients, and Rust programs that embed kvorum
+//! call it directly.
+//!
+//! An [`Engine`] takes etcd's request messages and returns etcd's responses with complete headers.
+//! For a write, it checks the request and the available space, and then has the command committed.
+//! For a read, it waits until the member may answer. Cloning an engine is cheap; all clones use the
+//! same server.
+//!
+//! ```no_run
+//! # async fn example(engine: kvorum::Engine) -> Result<(), kvorum::Error> {
+//! use kvorum::pb::etcdserverpb::{PutRequest, RangeRequest};
+//!
+//! engine.put(PutRequest { key: "k".into(), value: "v".into(), ..Default::default() }).await?;
+//! let found = engine.range(RangeRequest { key: "k".into(), ..Default::default() }).await?;
+//! assert_eq!(found.count, 1);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! **Durability.** When a write returns `Ok`, it is on the disks of a majority, every later read
+//! sees it, and its event is on the way to the watchers.
+//!
+//! **Cancellation.** Dropping the future of a write cancels only the wait for the response. The
+//! write may still happen.
+
+// The requests, mostly by etcd's services.
+mod auth;
+mod kv;
+mod lease;
+mod maintenance;
+mod members;
+mod range_stream;
+mod snapshot;
+mod versions;
+
+// What the requests share: `space` checks the space for a write, `commit` has it committed, `read`
+// waits until a read may run, `response_size` reserves memory for a response, `leader` sends a
+// request to the leader, and `spans` traces requests.
+mod commit;
+mod leader;
+mod read;
+mod response_size;
+mod space;
+mod spans;
+
+// Whom the requests are for, and what they may do.
+mod audit;
+mod caller;
+
+// Comparisons of the members' data.
+mod corruption;
+
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, watch};
+
+use crate::auth::passwords::Passwords;
+use crate::auth::tokens::Tokens;
+use crate::error::Error;
+use crate::metrics::Metrics;
+use crate::pb::etcdserverpb::ResponseHeader;
+use crate::peer::Peers;
+use crate::runtime::gauges::Gauges;
+use crate::runtime::messages::CheckpointTask;
+use crate::runtime::proposer::Proposer;
+use crate::runtime::shared::Shared;
+use crate::runtime::watch_hub::{Check, HubHandle};
+pub use crate::runtime::watch_hub::{Requests, Responses, StreamEnded, WatchStream};
+use crate::snapshot::hashes::CompactionHashes;
+use crate::state::Access;
+use crate::trace::{Trace, Tracer};
+use crate::values::ReadCache;
+pub(crate) use audit::Audit;
+pub(crate) use caller::Credentials;
+pub use corruption::Inconsistent;
+pub use snapshot::Snapshot;
+
+/// Maximum number of snapshot files that are saved at the same time. Each uses about 25 MiB of
+/// memory.
+pub(crate) const SAVES_MAX: usize = 4;
+
+/// Limits and timeouts for requests.
+#[derive(Debug, Clone)]
+pub struct Limits {
+    /// `--max-request-bytes`: maximum size of an encoded write request.
+    pub max_request_bytes: usize,
+    /// `--max-txn-ops`: maximum number of operations in one branch of a transaction.
+    pub max_txn_ops: usize,
+    /// `--quota-backend-bytes`; negative if there is no quota.
+    pub quota_bytes: i64,
+    /// `--strict-reconfig-check`: whether to refuse unsafe membership changes.
+    pub strict_reconfig_check: bool,
+    /// `--max-learners`.
+    pub max_learners: u64,
+    /// `--heartbeat-interval`.
+    pub heartbeat: Duration,
+    /// `--election-timeout`.
+    pub election_timeout: Duration,
+    /// `--warning-unary-request-duration`: requests that take longer are logged.
+    pub warning_unary_request_duration: Duration,
+}
+
+impl Limits {
+    /// The election timeout in heartbeat intervals, the unit that raft counts in.
+    #[doc(hidden)]
+    pub fn election_ticks(&self) -> u32 {
+        self.ticks(self.election_timeout).max(1)
+    }
+
+    /// The number of whole heartbeat intervals in `time`.
+    #[doc(hidden)]
+    pub fn ticks(&self, time: Duration) -> u32 {
+        let ticks = time.as_millis() / self.heartbeat.as_millis().max(1);
+        u32::try_from(ticks).unwrap_or(u32::MAX)
+    }
+}
+
+/// The versions that a server reports to its clients.
+#[derive(Debug, Clone)]
+pub struct Versions {
+    /// The etcd version that this server is compatible with, `X.Y.Z`.
+    pub server: &'static str,
+    /// The newest storage version that this server supports, `X.Y.0`. [`Engine::storage_version`]
+    /// is the current one.
+    pub storage: &'static str,
+}
+
+/// The raft state of this member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RaftStatus {
+    /// The leader's id; 0 if there is no known leader.
+    pub leader: u64,
+    /// Whether this member is the leader.
+    pub is_leader: bool,
+    /// The current term.
+    pub term: u64,
+    /// The commit index.
+    pub committed: u64,
+    /// The applied index.
+    pub applied: u64,
+}
+
+/// The components that an engine uses. The server creates them.
+pub(crate) struct Parts {
+    pub(crate) shared: Shared,
+    pub(crate) proposer: Arc<Proposer>,
+    /// A semaphore with `SAVES_MAX` permits.
+    pub(crate) saves: Arc<Semaphore>,
+    pub(crate) read_cache: Arc<ReadCache>,
+    pub(crate) peers: Peers,
+    pub(crate) hub: HubHandle,
+    pub(crate) hashes: Arc<CompactionHashes>,
+    pub(crate) checkpoint: Sender<CheckpointTask>,
+    pub(crate) gauges: Gauges,
+    /// `--auth-token`.
+    pub(crate) tokens: Tokens,
+    /// `--bcrypt-cost`.
+    pub(crate) passwords: Passwords,
+    /// `--client-cert-auth`: whether a client's certificate proves its user name.
+    pub(crate) client_cert_auth: bool,
+    pub(crate) audit: Audit,
+    /// `None` unless distributed tracing is enabled.
+    pub(crate) tracer: Option<Tracer>,
+    /// True when the server is stopping and accepts no new work.
+    pub(crate) stopping: watch::Receiver<bool>,
+    pub(crate) limits: Limits,
+    pub(crate) versions: Versions,
+}
+
+/// See the module documentation.
+#[derive(Clone)]
+pub struct Engine {
+    parts: Arc<Parts>,
+    /// The client for which the engine acts; `None` for the program and the member itself.
+    client: Option<Arc<Credentials>>,
+    /// The call that the engine acts for, if it is sampled.
+    trace: Option<Trace>,
+}
+
+impl std::fmt::Debug for Engine {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Engine").field("header", &self.header()).finish_non_exhaustive()
+    }
+}
+
+impl Engine {
+    pub(crate) fn new(parts: Parts) -> Engine {
+        Engine { parts: Arc::new(parts), client: None, trace: None }
+    }
+
+    /// The state, for tests that modify it directly.
+    #[cfg(test)]
+    pub(crate) fn state(&self) -> &parking_lot::RwLock<crate::state::StateMachine> {
+        &self.parts.shared.state
+    }
+
+    /// The member's shared data, for tests that cause faults.
+    pub(crate) fn shared(&self) -> &Shared {
+        &self.parts.shared
+    }
+
+    /// Closes the connections to the other members. Handles of a stopped server would keep them.
+    pub(crate) fn disconnect(&self) {
+        self.parts.peers.close();
+    }
+
+    /// Opens a watch stream. It ends when its responses are dropped or the server stops.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`].
+    pub fn watch(&self) -> Result<WatchStream, Error> {
+        self.serializable_check()?;
+        let engine = self.clone();
+        let check: Check = Box::new(move |create| {
+            // The smallest key has one byte.
+            let key = if create.key.is_empty() { b"\0" } else { create.key.as_ref() };
+            let allowed = engine.authorize(Access::Read(key, &create.range_end));
+            allowed.map(drop).map_err(|error| cancel_reason(&error))
+        });
+        Ok(self.parts.hub.open_stream(self.client.is_some().then_some(check)))
+    }
+
+    /// The header for a response that is sent now.
+    pub fn header(&self) -> ResponseHeader {
+        let revision = self.parts.shared.state.read().store().revision();
+        ResponseHeader {
+            cluster_id: self.parts.shared.identity.cluster_id,
+            member_id: self.parts.shared.identity.member_id,
+            revision,
+            raft_term: self.parts.shared.published.applied_term(),
+        }
+    }
+
+    /// Whether this member knows the leader.
+    pub fn has_leader(&self) -> bool {
+        self.parts.shared.published.role.borrow().leader != 0
+    }
+
+    /// Whether this member leads and has no other members.
+    pub(crate) fn is_lone_leader(&self) -> bool {
+        self.parts.shared.published.is_lone_leader()
+    }
+
+    /// Whether this member is a learner.
+    pub fn is_learner(&self) -> bool {
+        self.parts.shared.published.is_learner()
+    }
+
+    /// This member's id.
+    pub fn member_id(&self) -> u64 {
+        self.parts.shared.identity.member_id
+    }
+
+    /// The raft state as this member knows it.
+    pub fn raft_status(&self) -> RaftStatus {
+        let role = *self.parts.shared.published.role.borrow();
+        RaftStatus {
+            leader: role.leader,
+            is_leader: role.is_leader,
+            term: role.term,
+            committed: self.parts.shared.published.committed(),
+            applied: *self.parts.shared.published.applied.borrow(),
+        }
+    }
+
+    /// How long a request waits for the cluster before it times out.
+    pub fn request_timeout(&self) -> Duration {
+        self.parts.proposer.request_timeout()
+    }
+
+    /// The current revision.
+    pub fn revision(&self) -> i64 {
+        self.parts.shared.state.read().store().revision()
+    }
+
+    /// The cluster version that all members support, `X.Y.Z`.
+    pub fn cluster_version(&self) -> String {
+        self.parts.shared.state.read().cluster_version().to_owned()
+    }
+
+    /// The versions that this server reports.
+    pub fn versions(&self) -> &Versions {
+        &self.parts.versions
+    }
+
+    /// The limits for requests.
+    pub fn limits(&self) -> &Limits {
+        &self.parts.limits
+    }
+
+    /// The metrics of this server. Call [`Engine::refresh_metrics`] before rendering them.
+    #[doc(hidden)]
+    pub fn metrics(&self) -> &Arc<Metrics> {
+        &self.parts.shared.metrics
+    }
+
+    /// Updates the metrics that are computed on demand: sizes, revisions, watchers, alarms.
+    #[doc(hidden)]
+    pub fn refresh_metrics(&self) {
+        self.parts.gauges.refresh();
+    }
+
+    /// Becomes true when the server begins to stop. Streams use it to end, because the server waits
+    /// for them.
+    pub(crate) fn stopping(&self) -> watch::Receiver<bool> {
+        self.parts.stopping.clone()
+    }
+
+    /// Waits until a published value meets a condition. Fails when the server begins to stop.
+    async fn wait_for<T>(
+        &self,
+        published: &watch::Sender<T>,
+        condition: impl FnMut(&T) -> bool,
+    ) -> Result<(), Error> {
+        let (mut value, mut stopping) = (published.subscribe(), self.stopping());
+        tokio::select! {
+            met = value.wait_for(condition) => met.map(drop).map_err(|_| Error::Stopped),
+            // An error means that the sender was dropped, which also means stop.
+            _ = stopping.wait_for(|stopping| *stopping) => Err(Error::Stopped),
+        }
+    }
+
+    /// Fills in the header fields that the state machine does not know. The revision stays
+    /// unchanged.
+    fn complete(&self, header: &mut Option<ResponseHeader>) {
+        let header = header.get_or_insert_default();
+        header.cluster_id = self.parts.shared.identity.cluster_id;
+        header.member_id = self.parts.shared.identity.member_id;
+        header.raft_term = self.parts.shared.published.applied_term();
+    }
+}
+
+/// The reason for a watch that is not allowed, in etcd's words.
+fn cancel_reason(error: &Error) -> String {
+    let code = match error {
+        Error::InvalidAuthToken => "Unauthenticated",
+        Error::AuthOldRevision | Error::UserEmpty => "InvalidArgument",
+        _ => "PermissionDenied",
+    };
+    format!("rpc error: code = {code} desc = {error}")
+}

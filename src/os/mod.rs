@@ -1,0 +1,14 @@
+//! What kvorum needs from the operating system: files, memory, clocks, names and the scheduler.
+
+pub(crate) mod boot_clock;
+pub(crate) mod disk_space;
+pub(crate) mod dns;
+pub(crate) mod file_lock;
+pub(crate) mod files;
+pub(crate) mod large_file;
+pub(crate) mod localhost;
+pub(crate) mod may_block;
+pub(crate) mod memory;
+#[cfg(test)]
+pub(crate) mod test_ports;
+pub(crate) mod time_slice;

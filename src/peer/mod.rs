@@ -1,0 +1,263 @@
+//! The transport to the other members of the cluster.
+//!
+//! ```text
+//!  raft thread ── send(to, bytes) ──▶ Queue ──▶ Outgoing ─ one gRPC stream ─▶ peer's port
+//! forwarder ───── propose(to, …) ──▶               ▲
+//!                 (never waits)              link: one task per peer connects,
+//!                                            detects a broken connection, reconnects
+//! others ──────── client(to) ──────▶ unary calls and snapshots, on a separate connection
+//! ```
+//!
+//! Raft does not need reliable transport, because it sends lost messages again. It needs a
+//! transport that never blocks and does not keep old messages. So [`Peers::send`] pushes messages
+//! into a bounded queue. If the queue is full or the connection breaks, messages are dropped, and
+//! raft is told that the peer is unreachable. Raft then sends only probes until the peer responds.
+//!
+//! - **Order.** Messages of one [`Lane`] arrive in the order in which they were sent, also across
+//!   connections. Urgent messages overtake bulk messages in the queue: raft accepts messages in any
+//!   order, and a heartbeat behind 64 MiB of entries would arrive too late. Both lanes share one
+//!   stream, while etcd uses two. The data ahead of an urgent message is limited to 3 MiB, the
+//!   receiver's HTTP/2 window plus one batch. For followers, this data is entries, which count as
+//!   heartbeats anyway. For the leader, it is commands, as on etcd's stream: at 100 Mbit/s, a
+//!   response is then a quarter of a second late.
+//! - **Commands for the leader** use the same stream, so a write through a follower needs no
+//!   separate call and response. They are sent once. [`PeerEvent::Refused`] reports the commands
+//!   that were never sent or that the leader refused. The result of all others is unknown.
+//! - **Few wake-ups.** All waiting messages are sent as one gRPC message, up to [`BATCH_BYTES`]. A
+//!   push takes a lock and, if the stream was idle, wakes the one task that writes.
+//! - **Dead connections** are detected by HTTP/2 pings, which the connector enables, because a
+//!   network partition closes no connection. While a connection is being opened, [`ACCEPT_TIMEOUT`]
+//!   applies.
+//! - **Identity.** The metadata of each call contains the cluster, the caller and the intended
+//!   receiver ([`identity`]). The receiving side is the service in `server/peer_port`, which passes
+//!   incoming messages to a [`Receiver`]. `admission` checks that a caller is who it says.
+//! - **Versions.** `levels` keeps commands away from members that would ignore them.
+//!
+//! This module never decodes raft messages, and does not handle TLS or sockets: a [`Connector`]
+//! creates the channels.
+
+mod admission;
+pub mod identity;
+mod levels;
+mod link;
+pub mod pull;
+mod queue;
+mod receiver;
+pub(crate) mod refusal;
+pub mod snapshot;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::RwLock;
+use tokio::sync::watch;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Channel;
+
+use self::admission::Confirmed;
+use self::identity::{Caller, Identity, Secret};
+use self::link::Link;
+use crate::metrics::{Metrics, PeerMetrics};
+use crate::pb::kvorumpb::peer_client::PeerClient;
+use crate::pb::kvorumpb::refusal::Reason;
+use crate::pb::kvorumpb::{self, MemberRecord, Proposal};
+use crate::version::Level;
+
+pub use self::queue::{
+    BATCH_BYTES, BULK_QUEUE_BYTES, BULK_QUEUE_MESSAGES, URGENT_QUEUE_BYTES, URGENT_QUEUE_MESSAGES,
+};
+pub use self::receiver::{Call, Receiver, Refusals, SnapshotReplies};
+
+/// Maximum time until a peer accepts a stream of messages, from the first packet of the connection.
+/// A member that is stopped by a signal (SIGSTOP) accepts connections, but never responds.
+pub const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum size of a message or response from another member, in bytes. Same value as etcd. It is
+/// the same for all members, whatever their `--max-request-bytes`: if another member refused an
+/// entry in the leader's log, all writes would block. No command comes near this size, see
+/// `PENDING_BYTES_MAX`.
+pub const PEER_MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;
+/// Pause between two attempts to connect to a peer.
+pub const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+/// Pause after the first attempt. It doubles up to [`RECONNECT_PAUSE`] until the first connection. The
+/// members of a new cluster start at about the same time, and wait for the last one.
+pub const FIRST_RECONNECT_PAUSE: Duration = Duration::from_millis(5);
+/// Pause after the peer refused the connection. It will refuse again until an operator changes
+/// something.
+pub const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+/// Time between two measurements of the round-trip time to a peer.
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long to keep sending queued messages to a peer that was removed from the list. They may
+/// include the entry that removes the member.
+pub const LINGER: Duration = Duration::from_secs(1);
+
+/// Creates a channel to a peer URL. The channel connects on its first call. Called within the
+/// runtime, once for each connection.
+pub type Connector = Arc<dyn Fn(&str) -> Result<Channel, BadUrl> + Send + Sync>;
+
+/// A peer URL for which no channel can be created.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("cannot connect to {url}: {reason}")]
+pub struct BadUrl {
+    /// The URL.
+    pub url: String,
+    /// What is wrong with it.
+    pub reason: String,
+}
+
+/// An event on a peer's connection, or the result of a sent command. The sending tasks call the
+/// handler, so it must not block.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PeerEvent {
+    /// From now on, messages reach this peer.
+    Connected(u64),
+    /// The connection to this peer broke, and the queued messages are lost.
+    Broken(u64),
+    /// An attempt to connect to this peer failed. Reported for each attempt.
+    Unreachable(u64),
+    /// A command for the leader is not in any log: the leader refused it, or it was never sent.
+    Refused {
+        /// The sequence number in its [`Proposal`].
+        sequence: u64,
+        /// Why it was refused.
+        reason: Reason,
+    },
+    /// A peer reports that this member was permanently removed from the cluster. Reported each
+    /// time.
+    Removed,
+}
+
+/// The handler for events.
+pub type Events = Arc<dyn Fn(PeerEvent) + Send + Sync>;
+
+/// The priority of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lane {
+    /// Small messages that are useless when late: heartbeats, votes, their responses, timeout-now.
+    Urgent,
+    /// Entries and their acknowledgements.
+    Bulk,
+}
+
+/// A client for calls to a peer. It adds the metadata that identifies both members.
+pub type Client = PeerClient<InterceptedService<Channel, Caller>>;
+
+/// The connections to the other members. Clones share them, and dropping the last clone closes
+/// them.
+#[derive(Clone)]
+pub struct Peers {
+    shared: Arc<Shared>,
+    links: Arc<RwLock<BTreeMap<u64, Link>>>,
+}
+
+/// Data shared by all links.
+struct Shared {
+    identity: Identity,
+    connector: Connector,
+    events: Events,
+    metrics: Arc<Metrics>,
+    secret: Secret,
+    confirmed: Confirmed,
+    /// The level that is in use.
+    level: watch::Sender<Level>,
+}
+
+impl Shared {
+    fn caller(&self, to: u64) -> Caller {
+        Caller::new(self.identity, &self.secret, to)
+    }
+}
+
+fn client(channel: Channel, caller: Caller) -> Client {
+    // Some responses are as large as a client's request may be, for example the keys of a lease.
+    PeerClient::with_interceptor(channel, caller).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
+}
+
+impl Peers {
+    /// Creates an instance without peers; [`Peers::update`] adds them. `identity` is this member.
+    pub fn new(
+        identity: Identity,
+        connector: Connector,
+        events: Events,
+        metrics: Arc<Metrics>,
+    ) -> Peers {
+        let (secret, confirmed) = (Secret::random(), Confirmed::new());
+        let level = watch::Sender::new(Level::FIRST);
+        let shared = Shared { identity, connector, events, metrics, secret, confirmed, level };
+        Peers { shared: Arc::new(shared), links: Arc::default() }
+    }
+
+    /// The key of the proofs in this member's calls.
+    pub fn secret(&self) -> &Secret {
+        &self.shared.secret
+    }
+
+    /// Queues an encoded raft message for the member `to`. Never blocks. Returns `false` if the
+    /// message was dropped because the member is unknown or its queue is full. The caller then
+    /// reports to raft that the member is unreachable.
+    pub fn send(&self, to: u64, message: Bytes, lane: Lane) -> bool {
+        self.links.read().get(&to).is_some_and(|link| link.send(message, lane))
+    }
+
+    /// Queues a command for the leader `to`. Never blocks. Returns `false` if the member is
+    /// unknown. The queue has no limit of its own: the caller limits the number of commands in
+    /// progress in a term, and a command of a newer term removes those of older terms.
+    pub fn propose(&self, to: u64, proposal: Proposal) -> bool {
+        self.links.read().get(&to).map(|link| link.propose(proposal)).is_some()
+    }
+
+    /// Updates the list of members. This member is ignored if it is in the list. Connects to new
+    /// members. Closes connections to removed members after sending the queued messages. Reconnects
+    /// to members whose URLs changed. Must be called within a runtime, in which the connections
+    /// run. Nothing else here keeps a reference to the runtime, because handles may outlive it.
+    pub fn update(&self, peers: &[MemberRecord]) {
+        let mut links = self.links.write();
+        links.retain(|id, _| peers.iter().any(|peer| peer.id == *id));
+        self.shared.confirmed.retain(|id| links.contains_key(&id));
+        for peer in peers.iter().filter(|peer| peer.id != self.shared.identity.member_id) {
+            if links.get(&peer.id).is_none_or(|link| link.urls() != peer.peer_urls) {
+                // Remove the old link first. Otherwise, its drop would reset the gauges of the new
+                // one.
+                links.remove(&peer.id);
+                links.insert(peer.id, Link::new(Arc::clone(&self.shared), peer.clone()));
+            }
+            if let Some(link) = links.get_mut(&peer.id) {
+                link.has_started = !peer.name.is_empty();
+            }
+        }
+    }
+
+    /// Returns a client for calls to the member `to`, on a separate connection from raft's
+    /// messages. `None` if the member is unknown or its URLs are unusable.
+    pub fn client(&self, to: u64) -> Option<Client> {
+        self.client_for(to, None)
+    }
+
+    /// Like [`Peers::client`], for calls on behalf of a client.
+    pub fn client_for(&self, to: u64, client: Option<&kvorumpb::Identity>) -> Option<Client> {
+        self.links.read().get(&to)?.client(client)
+    }
+
+    /// Whether there are no other members.
+    pub fn is_empty(&self) -> bool {
+        self.links.read().is_empty()
+    }
+
+    /// The metrics of a member.
+    pub fn metrics(&self, id: u64) -> PeerMetrics {
+        self.shared.metrics.peer(self.shared.identity.member_id, id)
+    }
+
+    /// The time since which messages have reached the member without interruption; `None` if they
+    /// do not reach it now.
+    pub fn active_since(&self, id: u64) -> Option<Instant> {
+        self.links.read().get(&id)?.active_since()
+    }
+
+    /// Closes all connections after the queued messages are sent, or after [`LINGER`]. Does not
+    /// wait for this.
+    pub fn close(&self) {
+        self.links.write().clear();
+    }
+}

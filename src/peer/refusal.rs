@@ -1,0 +1,128 @@
+//! Interprets error responses of other members.
+//!
+//! A member responds to another member as to a client: with the status that `api/status.rs` creates
+//! from an [`Error`]. The caller converts it back to the error, to return it to its own client or
+//! to act on it. It must also distinguish a response from a broken connection, after which it is
+//! unknown what the other member did.
+
+use std::error::Error as _;
+
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Response, Status};
+
+use crate::error::Error;
+
+/// Metadata key of the response to a member that was removed from the cluster.
+const REMOVED: &str = "kvorum-removed";
+
+/// The text of that response. Same as in etcd.
+const REMOVED_TEXT: &str = "the member has been permanently removed from the cluster";
+
+/// The errors that members return to each other.
+const TOLD: [Error; 29] = [
+    Error::KeyNotFound,
+    Error::RequestTooLarge,
+    Error::Compacted,
+    Error::FutureRevision,
+    Error::LeaseNotFound,
+    Error::LeaseExists,
+    Error::LeaseTtlTooLarge,
+    Error::NoSpace,
+    Error::Corrupt,
+    Error::TooManyRequests,
+    Error::MemberNotFound,
+    Error::MemberBadUrls,
+    Error::PeerUrlExists,
+    Error::MemberNotLearner,
+    Error::LearnerNotReady,
+    Error::NotEnoughStartedMembers,
+    Error::BadLeaderTransferee,
+    Error::NotLeader,
+    Error::AuthNotEnabled,
+    Error::UserEmpty,
+    Error::UserNotFound,
+    Error::PermissionDenied,
+    Error::NoLeader,
+    Error::LeaderChanged,
+    Error::Timeout,
+    Error::TimeoutLeaderFail,
+    Error::TimeoutConnectionLost,
+    Error::TimeoutWaitAppliedIndex,
+    Error::Stopped,
+];
+
+/// The error that a member returned. `None` if it did not respond, or with an unknown error: then
+/// it is unknown whether it processed the request.
+pub(crate) fn error(status: &Status) -> Option<Error> {
+    // Several errors have the same code, so the text identifies them.
+    TOLD.iter().find(|error| error.to_string() == status.message()).cloned()
+}
+
+/// The result of a call: the response, the returned error, or `None` if there was no response.
+///
+/// # Errors
+/// As for [`error`].
+pub(crate) fn answered<T>(answer: Result<Response<T>, Status>) -> Result<T, Option<Error>> {
+    answer.map(Response::into_inner).map_err(|status| error(&status))
+}
+
+/// Why a call failed, including the underlying causes: "transport error" alone does not help.
+pub(crate) fn reason(status: &Status) -> String {
+    let mut text = status.message().to_owned();
+    let mut source = status.source();
+    while let Some(error) = source {
+        let beneath = error.to_string();
+        if !text.contains(&beneath) {
+            text = format!("{text}: {beneath}");
+        }
+        source = error.source();
+    }
+    // An HTTP/2 client reports an HTTP/1 response in this way.
+    if text.contains("frame with invalid size") {
+        text.push_str(
+            ": the peer does not speak kvorum's protocol. If it runs etcd, note that all members \
+             of a cluster must run the same program, either etcd or kvorum",
+        );
+    }
+    text
+}
+
+/// The response to a member that was removed.
+pub(crate) fn removed() -> Status {
+    let mut metadata = MetadataMap::new();
+    metadata.insert(REMOVED, 1_u64.into());
+    Status::with_metadata(Code::FailedPrecondition, REMOVED_TEXT, metadata)
+}
+
+/// Why a member of a lower level than the one in use cannot take part.
+pub(crate) fn too_old(member: u64) -> Status {
+    Status::failed_precondition(format!(
+        "kvorum: member {member:x} runs an earlier kvorum, which does not support features that \
+         this cluster uses: update it"
+    ))
+}
+
+/// Whether a call was refused because this member was removed from the cluster.
+pub(crate) fn is_removed(status: &Status) -> bool {
+    status.metadata().contains_key(REMOVED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_is_told_from_silence() {
+        for told in TOLD {
+            let status = Status::unavailable(told.to_string());
+            assert_eq!(error(&status), Some(told));
+        }
+        assert_eq!(error(&Status::unavailable("connection reset")), None);
+    }
+
+    #[test]
+    fn a_removed_member_is_known_by_more_than_the_text() {
+        assert!(is_removed(&removed()));
+        assert!(!is_removed(&Status::failed_precondition(REMOVED_TEXT)));
+    }
+}

@@ -1,0 +1,549 @@
+//! The thread that applies committed entries. It is the only writer of the state.
+//!
+//! In each turn it takes the waiting entries, decodes them, and applies them under the write lock
+//! for at most about a millisecond. Clients rely on the order of the next steps: first the state is
+//! visible, then watchers are notified, then proposers get their answer.
+//!
+//! Between turns it does all other work that changes the state in memory: physical compaction in
+//! small steps, and deltas for the checkpoint.
+
+mod install;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+// The same as std's, except in tests that control time.
+use tokio::time::Instant;
+
+use super::checkpoint_thread::Checkpointer;
+use super::messages::{ApplyTask, Flow, RaftInput};
+use super::resident::{Resident, VERSIONS_PER_STEP};
+use super::shared::Shared;
+use super::waiters::Answer;
+use super::watch_hub::Feed;
+use crate::error::Error;
+use crate::log::{Entry, Mark};
+use crate::metrics::Op;
+use crate::pb::kvorumpb::{Command, CommandHeader, command::Request};
+use crate::raft;
+use crate::snapshot::hashes::{HashJob, HashQueue};
+use crate::snapshot::rolling_hashes::At;
+use crate::state::answer::{OpAnswer, TxnAnswer};
+use crate::state::level::{self, Unknown};
+use crate::state::txn::NeededValues;
+use crate::state::{Effects, LeaseChange, Outcome, Response};
+use crate::values;
+
+/// Maximum entries applied per hold of the write lock.
+const ENTRIES_PER_LOCK: usize = 256;
+/// Maximum time per hold of the write lock, however many entries wait.
+const LOCK_HELD_MAX: Duration = Duration::from_millis(1);
+/// Applied entries are reported to the raft thread after this time. It only frees their memory, which is
+/// not worth waking it for each write.
+const REPORT_DELAY: Duration = Duration::from_millis(5);
+/// While a reader still needs versions that are due for removal, the thread checks again after this
+/// time, or after `--compaction-sleep-interval` if that is longer.
+const PINNED_PAUSE: Duration = Duration::from_millis(10);
+/// Maximum pause between the parts of a step of physical compaction, for each key of a part. A whole step
+/// can take a millisecond, and other threads may have to wait for it: see [`crate::os::time_slice`].
+const PAUSE_PER_KEY_MAX: Duration = Duration::from_micros(4);
+
+/// Limits of physical compaction: `--compaction-batch-limit`, `--compaction-sleep-interval`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CompactionPace {
+    /// Maximum keys examined per step.
+    pub keys_per_step: usize,
+    /// The total of the pauses for each step.
+    pub pause: Duration,
+}
+
+impl CompactionPace {
+    /// The pause after a part of `keys` keys, which follows `before` keys of the same step. The pauses of
+    /// a step add up to `pause`.
+    fn pause_after(self, before: usize, keys: usize) -> Duration {
+        let count = |keys: usize| u32::try_from(keys).unwrap_or(u32::MAX);
+        let per_key = (self.pause / count(self.keys_per_step).max(1)).min(PAUSE_PER_KEY_MAX);
+        if before + keys < self.keys_per_step {
+            per_key * count(keys)
+        } else {
+            self.pause.saturating_sub(per_key * count(before))
+        }
+    }
+}
+
+/// Everything the apply thread works with.
+pub(crate) struct ApplyThread {
+    /// The member's shared data. Only this thread writes to the state.
+    pub shared: Shared,
+    /// The thread's mailbox.
+    pub tasks: Receiver<ApplyTask>,
+    /// Notified of applied entries.
+    pub raft: Sender<RaftInput>,
+    /// Publishes changes to the watch hub.
+    pub feed: Feed,
+    /// The log's last index when this member started. Compactions up to there are not hashed again,
+    /// as in etcd.
+    pub recovered_index: u64,
+    /// Queue for hashing compactions.
+    pub hashes: HashQueue,
+    /// Receives deltas.
+    pub checkpointer: Checkpointer,
+    /// Frees the memory of versions that are on disk.
+    pub resident: Resident,
+    /// Speed of physical compaction.
+    pub pace: CompactionPace,
+    /// Applying entries for longer than this logs a warning: `--warning-apply-duration`.
+    pub slow_apply: Duration,
+}
+
+/// Work in progress of this thread.
+#[derive(Default)]
+pub(crate) struct Progress {
+    entries: VecDeque<Entry>,
+    /// When the next part of a step of physical compaction is due; `None` when there is nothing to remove.
+    compact_at: Option<Instant>,
+    /// The physical compaction in progress.
+    removal: Option<Removal>,
+    /// The changes that compaction has examined in this step.
+    examined: usize,
+    /// The number of keys that this turn has changed.
+    changed: usize,
+    /// The last applied index, if the raft thread does not know it yet, and when to report it.
+    unreported: Option<(u64, Instant)>,
+}
+
+/// Progress of a physical compaction.
+struct Removal {
+    began: Instant,
+    records: usize,
+}
+
+/// A decoded entry.
+struct Decoded {
+    entry: Mark,
+    command: Option<Command>,
+    /// Whether it also changes raft's configuration if it is accepted.
+    is_change: bool,
+}
+
+/// An applied command, with its result and the data for metrics.
+struct Applied {
+    header: Option<CommandHeader>,
+    outcome: Outcome,
+    op: Option<Op>,
+    took: Duration,
+    /// Number of keys changed.
+    changed: usize,
+}
+
+impl ApplyThread {
+    /// Runs until told to stop, or until an entry cannot be decoded. Then all waiting callers get
+    /// an error.
+    pub(crate) fn run(mut self) {
+        self.run_until_stopped();
+        // Dropping the mailbox tells the raft thread that this thread has ended, so the raft thread
+        // answers later callers.
+        drop(self.tasks);
+        self.shared.waiters.fail_all(&Error::Stopped);
+    }
+
+    fn run_until_stopped(&mut self) {
+        let mut progress = self.begin();
+        loop {
+            let received = if progress.entries.is_empty() {
+                self.receive(&mut progress)
+            } else {
+                self.receive_now(&mut progress)
+            };
+            if received == Flow::Stop {
+                return;
+            }
+            if let Err(error) = self.go_on(&mut progress) {
+                return self.shared.fatal.raise("apply", error);
+            }
+        }
+    }
+
+    /// The initial progress: see [`ApplyThread::run`].
+    fn begin(&self) -> Progress {
+        // The recovered state may hold versions that a compaction had not removed yet.
+        Progress { compact_at: Some(Instant::now() + self.pace.pause), ..Progress::default() }
+    }
+
+    fn go_on(&mut self, progress: &mut Progress) -> Result<(), ApplyError> {
+        self.apply_some(progress)?;
+        if progress.unreported.is_some_and(|(_, due)| due <= Instant::now()) {
+            self.report_applied(progress);
+        }
+        // Compact even while entries keep coming, because compacted versions take memory.
+        // Both kinds of work grow with the changes, so that they keep up with any load.
+        let budget = VERSIONS_PER_STEP + std::mem::take(&mut progress.changed);
+        self.compact(progress, budget);
+        self.resident.free_some(&self.shared.state, budget);
+        self.shared.metrics.kvorum_value_cache_bytes.set(self.resident.size_bytes());
+        self.checkpointer.checkpoint_if_due(&self.shared.state);
+        Ok(())
+    }
+
+    /// Handles the waiting work without waiting for more. The simulator calls this instead of
+    /// [`ApplyThread::run`]. Returns whether more work waits.
+    #[cfg(test)]
+    pub(crate) fn turn(&mut self, progress: &mut Option<Progress>) -> Result<bool, ApplyError> {
+        let mut under_way = progress.take().unwrap_or_else(|| self.begin());
+        self.receive_now(&mut under_way);
+        let went = self.go_on(&mut under_way);
+        let more = !under_way.entries.is_empty();
+        if !more {
+            // The thread would wake up for this.
+            self.report_applied(&mut under_way);
+        }
+        *progress = Some(under_way);
+        went.map(|()| more)
+    }
+
+    /// Waits for a message, or until other work is due.
+    fn receive(&mut self, progress: &mut Progress) -> Flow {
+        let now = Instant::now();
+        let free_at = self.resident.is_over().then_some(now);
+        let report_at = progress.unreported.map(|(_, due)| due);
+        let due = [progress.compact_at, self.checkpointer.due_at(), free_at, report_at];
+        let due = due.into_iter().flatten().min();
+        let received = match due {
+            Some(due) => self.tasks.recv_timeout(due.saturating_duration_since(now)),
+            None => self.tasks.recv().map_err(|_| RecvTimeoutError::Disconnected),
+        };
+        match received {
+            Ok(task) => self.accept(task, progress),
+            Err(RecvTimeoutError::Timeout) => Flow::GoOn,
+            Err(RecvTimeoutError::Disconnected) => Flow::Stop,
+        }
+    }
+
+    fn receive_now(&mut self, progress: &mut Progress) -> Flow {
+        while progress.entries.len() < ENTRIES_PER_LOCK {
+            match self.tasks.try_recv() {
+                Ok(task) => match self.accept(task, progress) {
+                    Flow::Stop => return Flow::Stop,
+                    Flow::GoOn => {}
+                },
+                Err(TryRecvError::Empty) => break,
+                Err(TryRecvError::Disconnected) => return Flow::Stop,
+            }
+        }
+        Flow::GoOn
+    }
+
+    fn accept(&mut self, task: ApplyTask, progress: &mut Progress) -> Flow {
+        match task {
+            ApplyTask::Entries(entries) => progress.entries.extend(entries),
+            ApplyTask::Written(written) => self.resident.add(written),
+            ApplyTask::Moved(moved) => self.resident.relocate(moved, &self.shared.state),
+            ApplyTask::Install(replacement) => {
+                // A later report would be of an entry before the snapshot.
+                self.report_applied(progress);
+                self.install(*replacement, progress);
+            }
+            ApplyTask::Stop => return Flow::Stop,
+        }
+        Flow::GoOn
+    }
+
+    /// Applies the next batch of entries and reports the results.
+    fn apply_some(&mut self, progress: &mut Progress) -> Result<(), ApplyError> {
+        let batch: Vec<Entry> =
+            progress.entries.drain(..progress.entries.len().min(ENTRIES_PER_LOCK)).collect();
+        let mut decoded = VecDeque::with_capacity(batch.len());
+        for entry in batch {
+            self.checkpointer.count(entry.data.len());
+            decoded.push_back(decode(entry)?);
+        }
+        self.prefetch(&decoded);
+        while !decoded.is_empty() {
+            self.apply_under_lock(&mut decoded, progress)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the values that the commands need into the page cache: see [`NeededValues`].
+    fn prefetch(&self, decoded: &VecDeque<Decoded>) {
+        let commands = decoded.iter().filter_map(|decoded| decoded.command.as_ref());
+        for Command { request, identity, .. } in commands {
+            let mut needed = NeededValues::default();
+            let Some(request) = request else { continue };
+            match request {
+                Request::Put(put) => needed.add_put(put),
+                Request::Txn(txn) => needed.add_txn(txn),
+                _ => {}
+            }
+            if needed.is_empty() {
+                continue;
+            }
+            let state = self.shared.state.read();
+            if state.authorize_command(identity.as_ref(), request).is_ok() {
+                let kvs = needed.on_disk(state.store());
+                drop(state);
+                values::prefetch(&kvs);
+            }
+        }
+    }
+
+    fn apply_under_lock(
+        &mut self,
+        decoded: &mut VecDeque<Decoded>,
+        progress: &mut Progress,
+    ) -> Result<(), ApplyError> {
+        let mut effects = Effects::default();
+        let mut applied = Vec::with_capacity(decoded.len());
+        let mut rolling_hashes = Vec::with_capacity(decoded.len());
+        let mut last = Mark::default();
+        // Raft waits for the first entry of a term, and for changes of its configuration.
+        let mut is_awaited = false;
+        let began = Instant::now();
+
+        let mut state = self.shared.state.write();
+        let revision_before = state.store().revision();
+        let mut held = began.elapsed();
+        while let Some(Decoded { entry, command, is_change }) = decoded.pop_front() {
+            last = entry;
+            is_awaited |= is_change || command.is_none();
+            let Some(command) = command else {
+                state.apply_empty(entry);
+                rolling_hashes.push(At { index: entry.index, hash: state.rolling_hash() });
+                continue;
+            };
+            let header = command.header;
+            let op = command.request.as_ref().map(Op::from);
+            let changes_before = effects.changes.len();
+            let outcome = state.apply(entry, command, &mut effects);
+            if let Err(Error::Unreadable(error)) = outcome {
+                // The entry was not applied, and other members can apply it.
+                return Err(ApplyError::Unreadable(error));
+            }
+            rolling_hashes.push(At { index: entry.index, hash: state.rolling_hash() });
+            let changed = effects.changes.len() - changes_before;
+            if is_change {
+                let (index, is_accepted) = (entry.index, outcome.is_ok());
+                let _ = self.raft.send(RaftInput::Changed { index, is_accepted });
+            }
+            if entry.index <= self.recovered_index {
+                effects.compactions.clear();
+            }
+            let now = began.elapsed();
+            let took = now.saturating_sub(held);
+            held = now;
+            applied.push(Applied { header, outcome, op, took, changed });
+            if held >= LOCK_HELD_MAX {
+                break;
+            }
+        }
+        let revision = state.store().revision();
+        self.checkpointer.note(&state);
+        self.shared.leases.take_note(&effects.leases, state.lessor());
+        self.shared.published.set_size(state.store().size_in_use_bytes());
+        self.shared.published.set_auth_enabled(state.auth().is_enabled());
+        if effects.members_changed {
+            self.shared.published.set_members(&state);
+        }
+        for hash in std::mem::take(&mut effects.compactions) {
+            // Pin the revision before compaction can remove anything that the hash reads.
+            self.hashes.push(HashJob::new(hash, &self.shared.pins));
+        }
+        drop(state);
+
+        self.shared.rolling_hashes.extend(&rolling_hashes);
+        self.shared.published.set_applied(last.index, last.term);
+        progress.changed += effects.changes.len();
+        self.count(&applied, &effects, last);
+        if !effects.changes.is_empty() {
+            self.feed.publish(revision_before, revision, Arc::from(effects.changes));
+        }
+        let took = began.elapsed();
+        if took >= self.slow_apply {
+            self.shared.metrics.server_slow_apply_total.inc();
+            tracing::warn!(
+                took = ?took,
+                expected = ?self.slow_apply,
+                entries = applied.len(),
+                "apply request took too long"
+            );
+        }
+        self.answer(applied, began, progress);
+        self.shared.waiters.overtake(last.term);
+        let due = progress.unreported.map_or(began + REPORT_DELAY, |(_, due)| due);
+        progress.unreported = Some((last.index, due));
+        if is_awaited {
+            self.report_applied(progress);
+        }
+        self.checkpointer.checkpoint_if_due(&self.shared.state);
+        Ok(())
+    }
+
+    /// Tells the raft thread what is applied.
+    fn report_applied(&self, progress: &mut Progress) {
+        if let Some((index, _)) = progress.unreported.take() {
+            // If the raft thread has ended, it does not need this message.
+            let _ = self.raft.send(RaftInput::Applied(index));
+        }
+    }
+
+    /// Sends the results of the commands, whose turn began at `began`, to the proposers.
+    fn answer(&self, applied: Vec<Applied>, began: Instant, progress: &mut Progress) {
+        for Applied { header, outcome, .. } in applied {
+            if matches!(outcome, Ok(Response::Compact(_))) {
+                progress.compact_at = Some(Instant::now());
+                progress.removal.get_or_insert_with(Removal::begin);
+            }
+            if let Some(waiter) = header.and_then(|header| self.shared.waiters.take(&header)) {
+                if let Some(trace) = &waiter.trace {
+                    drop(trace.stage_since("apply", SystemTime::now() - began.elapsed()));
+                }
+                waiter.answer(Answer::Applied(outcome));
+            }
+        }
+    }
+
+    /// Counts like etcd: keys for puts, operations for deletes.
+    fn count(&self, applied: &[Applied], effects: &Effects, last: Mark) {
+        let metrics = &self.shared.metrics;
+        metrics.server_proposals_applied_total.set(last.index as i64);
+
+        let (mut puts, mut put_bytes) = (0, 0);
+        for change in effects.changes.iter().filter(|change| !change.deleted) {
+            puts += 1;
+            put_bytes += change.key.len() + change.value_len();
+        }
+        metrics.mvcc_put_total.inc_by(puts);
+        metrics.debugging_mvcc_total_put_size_in_bytes.add(put_bytes as i64);
+
+        let mut deletes = 0;
+        for Applied { outcome, op, took, changed, .. } in applied {
+            if let Some(op) = *op {
+                let success = matches!(outcome, Ok(_) | Err(Error::Compacted));
+                metrics.server_apply_duration_seconds.observe(op, success, *took);
+                deletes += match outcome {
+                    Ok(Response::DeleteRange(_)) => 1,
+                    Ok(Response::Txn(answer)) => deletes_in(answer),
+                    // Revoking a lease deletes its keys one by one.
+                    _ if op == Op::LeaseRevoke => *changed as u64,
+                    _ => 0,
+                };
+            }
+            if let Ok(Response::LeaseGrant(response)) = outcome {
+                metrics.debugging_lease_granted_total.inc();
+                metrics.debugging_lease_ttl_total.observe(response.ttl as f64);
+            }
+        }
+        metrics.mvcc_delete_total.inc_by(deletes);
+        let revoked =
+            effects.leases.iter().filter(|change| matches!(change, LeaseChange::Revoked(_)));
+        metrics.debugging_lease_revoked_total.inc_by(revoked.count() as u64);
+    }
+
+    /// Examines up to `budget` changes for physical compaction, if it is due. Entries are applied between
+    /// the parts of a step, so a write does not wait for a whole step.
+    fn compact(&mut self, progress: &mut Progress, budget: usize) {
+        if progress.compact_at.is_none_or(|due| due > Instant::now()) {
+            return;
+        }
+        // Check under the read lock, so that a step that removes nothing does not block readers.
+        if self.shared.state.read().store().is_compaction_pinned(self.floor()) {
+            progress.compact_at = Some(Instant::now() + self.pace.pause.max(PINNED_PAUSE));
+            return;
+        }
+        let began = Instant::now();
+        let mut state = self.shared.state.write();
+        let floor = self.floor();
+        let waiting = state.dirty().removed;
+        let budget = budget.min(self.pace.keys_per_step - progress.examined);
+        let done = state.compact_step(floor, budget);
+        let removed = state.dirty().removed - waiting;
+        let compact_revision = state.store().compact_revision();
+        self.checkpointer.note(&state);
+        self.shared.published.set_size(state.store().size_in_use_bytes());
+        drop(state);
+        let metrics = &self.shared.metrics;
+        metrics
+            .debugging_mvcc_db_compaction_pause_duration_milliseconds
+            .observe(milliseconds(began.elapsed()));
+        metrics.debugging_mvcc_db_compaction_keys_total.inc_by(removed as u64);
+        if removed > 0 {
+            progress.removal.get_or_insert_with(Removal::begin).records += removed;
+        }
+        let pause = self.pace.pause_after(progress.examined, budget);
+        progress.compact_at = (!done).then(|| Instant::now() + pause);
+        progress.examined += budget;
+        if done || progress.examined >= self.pace.keys_per_step {
+            progress.examined = 0;
+        }
+        if done {
+            if let Some(Removal { began, records }) = progress.removal.take() {
+                let took = began.elapsed();
+                metrics
+                    .debugging_mvcc_db_compaction_total_duration_milliseconds
+                    .observe(milliseconds(took));
+                metrics.debugging_mvcc_db_compaction_last.set(unix_seconds());
+                tracing::info!(compact_revision, ?took, records, "finished scheduled compaction");
+            }
+            self.shared.published.removed_below.send_replace(compact_revision);
+        }
+    }
+
+    /// The lowest pinned revision. Compaction must keep what a reader of that revision needs.
+    fn floor(&self) -> i64 {
+        self.shared.pins.lowest().unwrap_or(i64::MAX)
+    }
+}
+
+impl Removal {
+    fn begin() -> Removal {
+        Removal { began: Instant::now(), records: 0 }
+    }
+}
+
+/// Why a committed entry cannot be applied.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ApplyError {
+    /// It is not a valid command. The log's checksum is correct, so another program or a newer version
+    /// wrote the entry.
+    #[error(
+        "entry {index} of the raft log is not a command that this version can decode ({error}); \
+         start the version that wrote it, or restore from a snapshot"
+    )]
+    Corrupt { index: u64, error: Unknown },
+    /// It needs a value that cannot be read from disk.
+    #[error("{0}")]
+    Unreadable(String),
+}
+
+fn decode(entry: Entry) -> Result<Decoded, ApplyError> {
+    let mark = Mark { index: entry.index, term: entry.term };
+    let is_change = raft::is_change(&entry);
+    let command = raft::command(&entry).map(level::decode);
+    let command =
+        command.transpose().map_err(|error| ApplyError::Corrupt { index: mark.index, error })?;
+    Ok(Decoded { entry: mark, command, is_change })
+}
+
+/// Number of delete operations that a transaction carried out.
+fn deletes_in(answer: &TxnAnswer) -> u64 {
+    let deletes = answer.operations.iter().map(|operation| match operation {
+        OpAnswer::Delete(_) => 1,
+        OpAnswer::Txn(inner) => deletes_in(inner),
+        _ => 0,
+    });
+    deletes.sum()
+}
+
+fn milliseconds(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1e3
+}
+
+fn unix_seconds() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,448 @@
+//! Checkpoints: writes the state in memory to the store in the background.
+//!
+//! The log holds everything that clients were told. A checkpoint only shortens the replay at the
+//! next start, so no request waits for one, and it is written in large steps:
+//!
+//! ```text
+//! apply thread ── delta (all changes up to index A) ──▶ checkpoint thread
+//!                    key versions, appended to the version file   │ write
+//!                    one batch: leases, members, head with A      │ write (atomic)
+//!                    the store's file                             │ fsync  → A is durable
+//! log thread   ◀── truncate to the last snapshot ≤ A − catch-up ──┘
+//! ```
+//!
+//! When a delta would leave too much unneeded data in the checkpoint, the whole state, including
+//! the delta, is written to a new checkpoint, and the old one is deleted: see `rewrite`.
+//!
+//! Invariants:
+//! * The head is written after everything it refers to, in one batch with all data other than key
+//!   versions. After a crash before that batch, the key versions already written are not part of
+//!   the checkpoint.
+//! * Versions removed by compaction stay in the version file, and each start compacts them again,
+//!   until the checkpoint is rewritten without them.
+//! * The log is truncated only up to entries that a durable checkpoint includes.
+//! * The head's index never decreases. Leases are updated in place, so an older head with newer
+//!   leases would not match the state at any index.
+
+mod checkpointer;
+mod install;
+mod replace;
+mod retired;
+mod rewrite;
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+// The same as std's, except in tests that control time.
+use tokio::time::Instant;
+
+pub(crate) use self::checkpointer::{Checkpointer, large_log_mark};
+pub(crate) use self::install::Installing;
+pub(crate) use self::rewrite::Rewrite;
+use super::messages::{ApplyTask, CheckpointReason, CheckpointTask, Flow, LogTask};
+use super::shared::Shared;
+use super::space::{self, STORE_BYTES_PER_BYTE};
+use crate::error::Error;
+use crate::log::Mark;
+use crate::snapshot::records;
+use crate::snapshot::transfer::FillError;
+use crate::state::Delta;
+use crate::storage::{Generations, Storage, StorageError};
+use crate::values::KvFile;
+
+/// Pause before writing to a full store again.
+pub(crate) const FULL_RETRY: Duration = Duration::from_secs(1);
+/// While versions may be read from the files of earlier checkpoints, the thread checks this often
+/// whether their space can be freed.
+const RETIRED_POLL: Duration = Duration::from_millis(100);
+/// After a start, the thread checks the values that the start did not read. It pauses for this time
+/// between the steps, which limits the reads to 10 MiB per second.
+const VERIFY_PAUSE: Duration = Duration::from_millis(25);
+/// The thread checks this often whether any reader has found a damaged value: see `replace`.
+/// Otherwise a snapshot for a follower would fail at the same value again and again.
+const DAMAGE_POLL: Duration = Duration::from_secs(1);
+
+/// Everything the checkpoint thread works with.
+pub(crate) struct CheckpointThread {
+    /// The store. `None` while there is no writable store, because its disk was full or it loses writes.
+    pub storage: Option<Box<dyn Storage>>,
+    /// Creates the next store.
+    pub generations: Box<dyn Generations>,
+    /// The member's shared data. This thread only reads the state.
+    pub shared: Shared,
+    /// The thread's mailbox.
+    pub tasks: Receiver<CheckpointTask>,
+    /// Tells the log thread which entries it can delete.
+    pub log: Sender<LogTask>,
+    /// Replaces the state.
+    pub apply: Sender<ApplyTask>,
+    /// The applied index of the checkpoint on disk.
+    pub durable_index: u64,
+    /// Size of the checkpoint's data other than key versions (for example leases) at the last
+    /// rewrite by this thread, in bytes; 0 before the first.
+    pub overhead_bytes: u64,
+    /// The revision of the checkpoint on disk.
+    pub durable_revision: i64,
+    /// Set while a delta is being written; cleared by this thread.
+    pub busy: Arc<AtomicBool>,
+    /// The store's directory, for checking the free space; `None` when the store is in memory.
+    pub directory: Option<PathBuf>,
+    /// Whether the current checkpoint may be reopened while `storage` is `None`.
+    pub reopen: bool,
+    /// [`FULL_RETRY`], or a shorter time in tests.
+    pub full_retry: Duration,
+    /// Whether compaction removed data since the last rewrite, while the disk was short of space.
+    pub has_compacted: bool,
+    /// `--snapshot-catchup-entries`.
+    pub catch_up_entries: u64,
+    /// Snapshots that the log still reaches back to, oldest first. The log is truncated at one of
+    /// them.
+    pub snapshots: VecDeque<Mark>,
+    /// The index of the last snapshot that was installed or taken for [`CheckpointReason::LargeLog`];
+    /// after a start, that of [`large_log_mark`]. The next snapshot for that reason removes the
+    /// entries up to it, however few are left.
+    pub large_log_index: u64,
+    /// The version files of earlier checkpoints, from which versions may still be read.
+    pub retired: Vec<Arc<KvFile>>,
+    /// The version file of the current checkpoint, while `storage` is `None`.
+    pub closed_file: Option<Arc<KvFile>>,
+    /// The rewrite in progress. Each turn continues it.
+    pub rewrite: Option<Rewrite>,
+}
+
+impl CheckpointThread {
+    /// Runs until told to stop or the store fails.
+    pub(crate) fn run(mut self) {
+        if let Err(error) = self.run_until_stopped() {
+            self.shared.fatal.raise("checkpoint", error);
+        }
+    }
+
+    fn run_until_stopped(&mut self) -> Result<(), CheckpointError> {
+        let mut under_way = UnderWay::default();
+        self.convert()?;
+        loop {
+            if let Some(installing) = under_way.installing.take()
+                && !self.finish_install(installing)
+            {
+                return Ok(());
+            }
+            let verifies = self.verify_some()?;
+            let task = match under_way.passed.pop_front() {
+                Some(task) => Ok(task),
+                None if self.rewrite.is_some() => self.tasks.recv_timeout(Duration::ZERO),
+                None if under_way.delta.is_some() => self.tasks.recv_timeout(self.full_retry),
+                None if verifies => self.tasks.recv_timeout(VERIFY_PAUSE),
+                None if !self.retired.is_empty() => self.tasks.recv_timeout(RETIRED_POLL),
+                None => self.tasks.recv_timeout(DAMAGE_POLL),
+            };
+            if self.turn(task, &mut under_way)? == Flow::Stop {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Handles one task, and writes the waiting delta if there is space.
+    pub(crate) fn turn(
+        &mut self,
+        task: Result<CheckpointTask, RecvTimeoutError>,
+        under_way: &mut UnderWay,
+    ) -> Result<Flow, CheckpointError> {
+        match task {
+            Ok(CheckpointTask::Write(mut delta, reason)) => {
+                self.mark_if_ahead(&mut delta);
+                under_way.delta = Some(WaitingDelta { delta, reason, since: Instant::now() });
+            }
+            Ok(CheckpointTask::Rewrite(done)) => self.rewrite_for(done, &mut under_way.passed)?,
+            Ok(CheckpointTask::Install(install)) => {
+                under_way
+                    .passed
+                    .extend(self.cancel_rewrite().into_iter().map(CheckpointTask::Rewrite));
+                match self.begin_install(*install)? {
+                    Some(installing) => under_way.installing = Some(installing),
+                    None => return Ok(Flow::Stop),
+                }
+            }
+            // A delta that waits for space is in the log, so it can be dropped.
+            Ok(CheckpointTask::Stop) | Err(RecvTimeoutError::Disconnected) => {
+                self.cancel_rewrite();
+                return Ok(Flow::Stop);
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+        self.free_retired();
+        if let Some(delta) = &under_way.delta
+            && self.write(delta)?
+        {
+            under_way.delta = None;
+        }
+        self.continue_rewrite()?;
+        Ok(Flow::GoOn)
+    }
+
+    /// The log may lack the last applied entries after a crash. A start then continues from the
+    /// checkpoint as from an installed snapshot, instead of reporting a damaged log.
+    fn mark_if_ahead(&self, delta: &mut Delta) {
+        delta.head.installed = self.shared.published.is_ahead_of_log(delta.head.applied_index);
+    }
+
+    /// Rewrites the checkpoint once for all waiting callers, even if other tasks are queued between
+    /// their requests. The other tasks are left in `passed`, in order.
+    fn rewrite_for(
+        &mut self,
+        first: oneshot::Sender<Result<(), Error>>,
+        passed: &mut VecDeque<CheckpointTask>,
+    ) -> Result<(), StorageError> {
+        let mut waiting = vec![first];
+        passed.extend(self.tasks.try_iter());
+        for task in std::mem::take(passed) {
+            match task {
+                CheckpointTask::Rewrite(done) => waiting.push(done),
+                other => passed.push_back(other),
+            }
+        }
+        waiting.retain(|done| !done.is_closed());
+        if waiting.is_empty() {
+            return Ok(());
+        }
+        self.defragment(waiting)
+    }
+
+    /// Writes a delta if there is space for it; returns `false` if not. No data is lost in the
+    /// meantime: the log holds what the checkpoint lacks, and writes that need space are refused.
+    fn write(&mut self, waiting: &WaitingDelta) -> Result<bool, StorageError> {
+        let WaitingDelta { delta, reason, since } = waiting;
+        // Either the checkpoint was rewritten while the delta waited and now includes it, or a
+        // snapshot was installed and the log no longer reaches back to the delta.
+        let is_superseded = delta.head.applied_index < self.durable_index;
+        let delta_bytes = records::new_bytes(delta, self.durable_revision);
+        if !is_superseded && !self.write_where_there_is_space(delta, delta_bytes)? {
+            // The delta may wait for a rewrite instead of space.
+            let is_replaced = self.storage.is_none() && !self.reopen && self.rewrite.is_some();
+            if !is_replaced && !self.shared.shortage.set_checkpoint_waits(true) {
+                tracing::error!(
+                    needed_bytes = self.needed_bytes(delta_bytes),
+                    "no disk space for the checkpoint, refusing writes that need space; \
+                     free space on the disk of --data-dir"
+                );
+            }
+            return Ok(false);
+        }
+        if self.shared.shortage.set_checkpoint_waits(false) {
+            tracing::info!("the checkpoint has enough disk space again");
+        }
+        self.shared.shortage.set_delta_bytes(0);
+        self.busy.store(false, Ordering::Release);
+        if !is_superseded {
+            self.tell(delta, *reason, since.elapsed())?;
+        }
+        // A delta that a rewrite has superseded is durable too. Only a delta from before an installed
+        // snapshot is below `large_log_index`, and the log does not have its entries any more.
+        let mark = Mark { index: delta.head.applied_index, term: delta.head.applied_term };
+        if *reason != CheckpointReason::Dirty && mark.index >= self.large_log_index {
+            self.truncate(mark, *reason);
+        }
+        Ok(true)
+    }
+
+    /// Appends a delta to the checkpoint, or rewrites the checkpoint including it. `delta_bytes` is
+    /// the size of the delta's records that the checkpoint lacks.
+    fn write_where_there_is_space(
+        &mut self,
+        delta: &Delta,
+        delta_bytes: u64,
+    ) -> Result<bool, StorageError> {
+        // A complete rewrite includes the delta, so the delta is not written separately.
+        let is_due = self.is_worth_rewriting(delta_bytes)?;
+        if is_due && self.start_rewrite()? {
+            return Ok(true);
+        }
+        let fits = |bytes| self.has_free(self.needed_bytes(bytes));
+        let fits =
+            fits(delta_bytes) || fits(records::new_stored_bytes(delta, self.durable_revision));
+        if fits && self.has_storage()? {
+            let Some(storage) = self.storage.as_deref_mut() else { return Ok(false) };
+            let began = Instant::now();
+            return match records::write(storage, delta, self.durable_revision) {
+                Ok(written) => {
+                    if !written.is_empty() {
+                        // Without the apply thread, nobody needs these places.
+                        let _ = self.apply.send(ApplyTask::Written(written));
+                    }
+                    // Rewrites are not measured: they take longer by design and would look like a
+                    // slow disk.
+                    let took = began.elapsed().as_secs_f64();
+                    self.shared.metrics.disk_backend_commit_duration_seconds.observe(took);
+                    self.durable_index = delta.head.applied_index;
+                    self.durable_revision = delta.head.revision;
+                    if let Some(rewrite) = &mut self.rewrite {
+                        rewrite.grown_bytes += delta_bytes;
+                    }
+                    self.free_compacted(delta.dirty.removed)?;
+                    Ok(true)
+                }
+                Err(error) if error.is_full() => {
+                    self.close_full_storage(&error);
+                    Ok(false)
+                }
+                Err(error) => Err(error),
+            };
+        }
+        // The state includes this delta. Compaction may have left so little data that
+        // a complete new checkpoint fits although the delta does not fit beside the old data.
+        // A rewrite in progress may end before this delta, which then waits for the next turn.
+        Ok(!is_due && self.rewrite.is_none() && self.rewrite_where_there_is_space()?.is_ok())
+    }
+
+    /// The store filled the disk and cannot be used any more. It is reopened when there is space,
+    /// if that is safe.
+    fn close_full_storage(&mut self, error: &StorageError) {
+        tracing::error!(
+            %error,
+            "the checkpoint's disk is full; free space on the disk of --data-dir"
+        );
+        if let Some(mut storage) = self.storage.take() {
+            self.closed_file = storage.kv_file();
+            self.reopen = storage.may_be_reopened();
+        }
+    }
+
+    /// Whether there is a usable store, reopening the one that filled the disk if necessary. It
+    /// holds all earlier deltas durably.
+    fn has_storage(&mut self) -> Result<bool, StorageError> {
+        if self.storage.is_none() && self.reopen {
+            match self.generations.reopen() {
+                Ok(mut storage) => {
+                    storage.keep_kv_file(self.closed_file.take());
+                    self.storage = Some(storage);
+                }
+                Err(error) => {
+                    tracing::warn!(
+                        %error,
+                        "cannot reopen the checkpoint after its disk was full; free space on the \
+                         disk of --data-dir"
+                    );
+                    self.reopen = error.is_full();
+                }
+            }
+        }
+        Ok(self.storage.is_some())
+    }
+
+    /// Reports that the delta is durable.
+    fn tell(
+        &mut self,
+        delta: &Delta,
+        reason: CheckpointReason,
+        took: Duration,
+    ) -> Result<(), StorageError> {
+        let index = delta.head.applied_index;
+        let took = took.as_secs_f64();
+        tracing::debug!(
+            index,
+            ?reason,
+            took,
+            records = delta.dirty.records.len(),
+            "checkpoint is durable"
+        );
+        if let Some(storage) = &self.storage {
+            self.shared.published.checkpoint_bytes.send_replace(storage.size_uncompressed()?);
+        }
+        if reason != CheckpointReason::Dirty {
+            self.shared.metrics.debugging_snap_save_total_duration_seconds.observe(took);
+            tracing::info!(snapshot_index = index, "saved snapshot");
+        }
+        Ok(())
+    }
+
+    /// Called when a snapshot is durable. Truncates the log to the newest snapshot that is at least
+    /// `catch_up_entries` behind it, so that members slightly behind can still catch up from the
+    /// log.
+    fn truncate(&mut self, snapshot: Mark, reason: CheckpointReason) {
+        let previous = match reason {
+            CheckpointReason::LargeLog => {
+                std::mem::replace(&mut self.large_log_index, snapshot.index)
+            }
+            _ => 0,
+        };
+        self.snapshots.push_back(snapshot);
+        // A disk that is low on space keeps no entries for members that are behind. They are sent a
+        // snapshot.
+        let catch_up_entries =
+            if self.shared.shortage.is_tight() { 0 } else { self.catch_up_entries };
+        let keep = snapshot.index.saturating_sub(catch_up_entries).max(previous);
+        let mut to = None;
+        while let Some(mark) = self.snapshots.front().filter(|mark| mark.index <= keep) {
+            to = Some(*mark);
+            self.snapshots.pop_front();
+        }
+        if let Some(to) = to {
+            // When the server stops, the log thread may have stopped already.
+            let _ = self.log.send(LogTask::Truncate(to));
+        }
+    }
+
+    /// Free space needed to write this many bytes of records.
+    fn needed_bytes(&self, records_bytes: u64) -> u64 {
+        let spare_bytes = space::store_spare_bytes(self.reserve_bytes());
+        records_bytes.saturating_mul(STORE_BYTES_PER_BYTE).saturating_add(spare_bytes)
+    }
+
+    fn reserve_bytes(&self) -> u64 {
+        let data_bytes = self.shared.published.size_bytes();
+        space::reserve_bytes_at(self.directory.as_deref(), data_bytes)
+    }
+
+    fn has_free(&self, bytes: u64) -> bool {
+        let free = self.directory.as_deref().and_then(space::free_bytes);
+        free.is_none_or(|free| free >= bytes)
+    }
+}
+
+/// Why the checkpoint thread cannot continue.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CheckpointError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error("cannot install the received snapshot: {0}")]
+    Install(#[from] FillError),
+}
+
+/// Work that continues after the current turn.
+#[derive(Default)]
+pub(crate) struct UnderWay {
+    delta: Option<WaitingDelta>,
+    /// Tasks to handle before those still in the mailbox.
+    passed: VecDeque<CheckpointTask>,
+    /// An installation in progress. No other task is handled before it is done.
+    pub(crate) installing: Option<Installing>,
+}
+
+#[cfg(test)]
+impl UnderWay {
+    pub(crate) fn waits_for_space(&self) -> bool {
+        self.delta.is_some()
+    }
+
+    /// The next task, if there is one.
+    pub(crate) fn next(&mut self, tasks: &Receiver<CheckpointTask>) -> Option<CheckpointTask> {
+        self.passed.pop_front().or_else(|| tasks.try_recv().ok())
+    }
+}
+
+/// A delta that is being written or waits for space.
+struct WaitingDelta {
+    delta: Box<Delta>,
+    reason: CheckpointReason,
+    since: Instant,
+}
+
+#[cfg(test)]
+mod fault_tests;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,103 @@
+//! The first fatal error of this member.
+//!
+//! After a failed fsync, a log that cannot be written or an inconsistent state, the member must not
+//! acknowledge anything. The thread that finds such an error reports it here. The server then
+//! answers all waiting requests and stops. The process keeps running, because kvorum may be
+//! embedded in another program.
+
+use std::sync::{Arc, OnceLock};
+
+use tokio::sync::watch;
+
+/// Why the member cannot continue. The text names what failed and where.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{text}")]
+pub struct Fatal {
+    text: Arc<str>,
+    is_removal: bool,
+}
+
+/// The message of a member that was removed from its cluster.
+const REMOVED: &str = "the member has been permanently removed from the cluster, and its data \
+    directory can no longer be used. To add a new member in its place, remove the directory, run \
+    `etcdctl member add`, and start it with --initial-cluster-state=existing";
+
+impl Fatal {
+    /// A fatal error with this text.
+    pub fn new(text: impl Into<String>) -> Fatal {
+        Fatal { text: Arc::from(text.into()), is_removal: false }
+    }
+
+    /// Whether the member stops because it was removed from its cluster, not because of an error.
+    pub fn is_removal(&self) -> bool {
+        self.is_removal
+    }
+}
+
+/// Holds the first fatal error. Clones share it.
+#[derive(Debug, Clone)]
+pub(crate) struct FatalCell {
+    first: Arc<OnceLock<Fatal>>,
+    /// Takes the place of `first`: see [`FatalCell::raise_cause`].
+    cause: Arc<OnceLock<Fatal>>,
+    raised: watch::Sender<bool>,
+}
+
+impl Default for FatalCell {
+    fn default() -> FatalCell {
+        FatalCell {
+            first: Arc::default(),
+            cause: Arc::default(),
+            raised: watch::Sender::new(false),
+        }
+    }
+}
+
+impl FatalCell {
+    /// Reports that the part `who` cannot continue. Only the first report counts.
+    pub(crate) fn raise(&self, who: &str, error: impl std::fmt::Display) {
+        let fatal = Fatal::new(format!("{who}: {error}"));
+        if self.first.set(fatal).is_ok() {
+            tracing::error!(
+                error = %error,
+                "{who} failed, stopping this member. If the error does not say what to do, restart \
+                 this member"
+            );
+            self.raised.send_replace(true);
+        }
+    }
+
+    /// Like [`FatalCell::raise`], for an error that may have caused an earlier one. It takes its place.
+    pub(crate) fn raise_cause(&self, who: &str, error: impl std::fmt::Display) {
+        self.cause.get_or_init(|| Fatal::new(format!("{who}: {error}")));
+        self.raise(who, error);
+    }
+
+    /// Reports that this member was removed from its cluster, which is not an error.
+    pub(crate) fn raise_removal(&self) {
+        let fatal = Fatal { text: Arc::from(REMOVED), is_removal: true };
+        if self.first.set(fatal).is_ok() {
+            tracing::warn!("{REMOVED}");
+            self.raised.send_replace(true);
+        }
+    }
+
+    /// The reported error, if there is one.
+    pub(crate) fn get(&self) -> Option<Fatal> {
+        self.cause.get().or(self.first.get()).cloned()
+    }
+
+    /// Waits for the first report. Dropping the future has no effect.
+    pub(crate) async fn wait(&self) -> Fatal {
+        let mut raised = self.raised.subscribe();
+        loop {
+            if let Some(fatal) = self.get() {
+                return fatal;
+            }
+            // The sender lives as long as `self`, so this error cannot happen.
+            if raised.changed().await.is_err() {
+                return Fatal::new("stopped");
+            }
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Stops a member whose files another program removes, replaces or truncates.
+//!
+//! Writes to an open file succeed even if it has lost its name, so the member would go on acknowledging
+//! writes that the next start does not find. A thread therefore checks the files every `INTERVAL`, and
+//! once more when the member stops. After a loss it does this:
+//!
+//! ```text
+//! stop the raft, log and apply threads ─▶ save the data (see `save`) ─▶ report the fatal error
+//! ```
+//!
+//! The thread takes no lock that a write needs for long. `check` says which files it looks at, and how it
+//! tells the member's own changes from those of others.
+
+mod check;
+mod save;
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::thread;
+use std::time::Duration;
+
+use self::check::{Files, Loss};
+pub(crate) use self::save::saved_in;
+use super::messages::RaftInput;
+use super::shared::Shared;
+use crate::log::OpenSegments;
+
+/// Time between two checks.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A loss counts if a second check after this time finds it too. The member may have renamed or removed
+/// the file during the first one.
+const CONFIRM_PAUSE: Duration = Duration::from_millis(100);
+/// Maximum checks in a row that find different losses, as while a directory is being removed.
+const CONFIRMATIONS_MAX: usize = 10;
+
+/// See the module documentation.
+pub(crate) struct FileWatch {
+    files: Files,
+    shared: Shared,
+    raft: Sender<RaftInput>,
+}
+
+impl FileWatch {
+    /// Notes the files as they are now. The member's threads must not run yet. Blocks.
+    pub(crate) fn new(
+        member_dir: &Path,
+        segments: OpenSegments,
+        shared: Shared,
+        raft: Sender<RaftInput>,
+    ) -> FileWatch {
+        let mut watch = FileWatch { files: Files::new(member_dir, segments), shared, raft };
+        watch.check();
+        watch
+    }
+
+    /// Runs until `running` is disconnected, which means that the raft, log and apply threads have ended.
+    /// `is_dropped`: nobody waits for the member's end, so its owner may be removing the files.
+    pub(crate) fn run(mut self, running: &Receiver<()>, is_dropped: &AtomicBool) {
+        loop {
+            let has_ended = running.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout);
+            let loss = self.confirmed_loss();
+            // The data of a member that was removed from its cluster is of no use.
+            let is_removed = self.shared.fatal.get().is_some_and(|fatal| fatal.is_removal());
+            if is_removed || is_dropped.load(Ordering::Acquire) {
+                return;
+            }
+            match loss {
+                Some(loss) => return self.stop(&loss, running),
+                None if has_ended => return,
+                None => {}
+            }
+        }
+    }
+
+    fn check(&mut self) -> Vec<Loss> {
+        let Shared { state, shortage, .. } = &self.shared;
+        self.files.check(&|| state.read().store().revision(), shortage.is_present())
+    }
+
+    fn confirmed_loss(&mut self) -> Option<Loss> {
+        let mut before = self.check();
+        for _ in 0..CONFIRMATIONS_MAX {
+            if before.is_empty() {
+                break;
+            }
+            thread::sleep(CONFIRM_PAUSE);
+            let now = self.check();
+            if let Some(loss) = now.iter().find(|loss| before.contains(loss)) {
+                return Some(loss.clone());
+            }
+            before = now;
+        }
+        None
+    }
+
+    fn stop(mut self, loss: &Loss, running: &Receiver<()>) {
+        // An error means that the raft thread has ended.
+        let _ = self.raft.send(RaftInput::Stop);
+        tracing::error!(%loss, "a file of this member is lost; refusing requests and saving the data");
+        // After this, the state has every write that this member has acknowledged.
+        let _ = running.recv();
+        let losses = self.check();
+        let saved = save::save(&self.files, &losses, &self.shared);
+        let error = format!(
+            "{loss} while this member ran. Keep cleanup jobs and other programs away from --data-dir and \
+             --wal-dir. {saved}"
+        );
+        self.shared.fatal.raise_cause("data directory", error);
+    }
+}

@@ -1,0 +1,333 @@
+//! Lease deadlines, kept by the leader.
+//!
+//! Deadlines exist only in the leader's memory. Keepalives extend them without writing to the log.
+//! When a lease expires, the leader proposes to revoke it, and only the applied proposal ends the
+//! lease. Before it proposes that, the leader confirms that it still leads: it may have been
+//! suspended for minutes without noticing (etcd #15247).
+//!
+//! The remaining time of leases that nobody renews is committed from time to time, and before the
+//! leader stops normally. So leases expire even if no leader stays for as long as their TTL.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{Mutex as AsyncMutex, watch};
+// The same as std's, except in tests that control time.
+use tokio::time::Instant;
+
+use super::proposer::Proposer;
+use super::published::Published;
+use crate::error::Error;
+use crate::lease::{Expiry, Lessor, Renewal};
+use crate::pb::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest};
+use crate::pb::kvorumpb::{LeaseRemainders, command::Request};
+use crate::state::{LeaseChange, StateMachine};
+
+/// Maximum time between log entries with the remaining time of a lease that nobody renews; etcd's
+/// value.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
+/// Maximum leases per such log entry; etcd's value.
+const CHECKPOINTS_PER_ENTRY: usize = 1000;
+/// How long a leader that stops normally may commit remaining times. Leases that it does not reach
+/// restart with the next leader from their full TTL or from the last committed remaining time.
+const HANDOVER_MAX: Duration = Duration::from_secs(1);
+/// Maximum leases that get a deadline per hold of the lock when this member becomes leader.
+const SCHEDULED_PER_STEP: usize = 10_000;
+
+/// The lease deadlines. Keepalives, the apply thread (for granted and revoked leases) and the
+/// [leader's lease task](super::lease_duty) share one lock and hold it briefly.
+pub(crate) struct LeaseClock {
+    began: Instant,
+    /// How far a test has advanced the clock, in microseconds.
+    advanced_micros: AtomicU64,
+    deadlines: Mutex<Deadlines>,
+    /// Wakes waiting keepalives: a lease was revoked, or this member finished taking over, or is no
+    /// longer the leader.
+    changed: watch::Sender<()>,
+    /// Held while remaining times are being committed, so that a keepalive that resets one is
+    /// committed after them.
+    remainders: AsyncMutex<()>,
+    published: Arc<Published>,
+}
+
+struct Deadlines {
+    expiry: Expiry,
+    /// Whether every lease has a deadline. `false` until this member has taken over as leader.
+    complete: bool,
+    /// The term in which this member leads, or last led.
+    term: u64,
+}
+
+impl LeaseClock {
+    /// Starts without deadlines. `published` tells whether this member leads.
+    pub(crate) fn new(published: Arc<Published>) -> LeaseClock {
+        let expiry = Expiry::new(CHECKPOINT_INTERVAL);
+        let deadlines = Deadlines { expiry, complete: false, term: 0 };
+        LeaseClock {
+            began: Instant::now(),
+            advanced_micros: AtomicU64::new(0),
+            deadlines: Mutex::new(deadlines),
+            changed: watch::Sender::new(()),
+            remainders: AsyncMutex::new(()),
+            published,
+        }
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        let advanced = Duration::from_micros(self.advanced_micros.load(Ordering::Relaxed));
+        self.began.elapsed().saturating_add(advanced)
+    }
+
+    /// Advances the clock, so that tests need not wait for leases to expire.
+    pub(crate) fn advance(&self, by: Duration) {
+        let micros = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
+        let add = |advanced: u64| Some(advanced.saturating_add(micros));
+        // The function always returns a value, so this cannot fail.
+        let _ = self.advanced_micros.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        // Wakes the task that revokes expired leases.
+        self.published.role.send_modify(|_| {});
+    }
+
+    /// Whether there are leases that have expired and are not revoked yet.
+    pub(crate) fn has_expired(&self) -> bool {
+        self.deadlines.lock().expiry.has_due(self.now())
+    }
+
+    /// Records granted and revoked leases. Called by the apply thread before it reports the
+    /// changes.
+    pub(crate) fn take_note(&self, changes: &[LeaseChange], lessor: &Lessor) {
+        if changes.is_empty() {
+            return;
+        }
+        let now = self.now();
+        let mut forgotten = false;
+        let mut deadlines = self.deadlines.lock();
+        for change in changes {
+            match *change {
+                LeaseChange::Granted(id) => {
+                    if let Some(lease) = lessor.get(id) {
+                        deadlines.expiry.schedule(lease, now, Duration::ZERO);
+                    }
+                }
+                LeaseChange::Revoked(id) => {
+                    deadlines.expiry.forget(id);
+                    forgotten = true;
+                }
+            }
+        }
+        drop(deadlines);
+        if forgotten {
+            self.changed.send_replace(());
+        }
+    }
+
+    /// The remaining time of a lease, if this member leads.
+    pub(crate) fn remaining(&self, id: i64) -> Option<Duration> {
+        self.deadlines.lock().expiry.remaining(id, self.now())
+    }
+
+    /// Gives every lease a deadline when this member becomes leader in `term`. For `extend` see
+    /// [`Expiry::schedule`].
+    pub(super) fn take_over(&self, term: u64, state: &RwLock<StateMachine>, extend: Duration) {
+        {
+            let mut deadlines = self.deadlines.lock();
+            deadlines.complete = false;
+            deadlines.term = term;
+            deadlines.expiry.promote();
+        }
+        let mut after = i64::MIN;
+        loop {
+            let state = state.read();
+            let now = self.now();
+            let mut deadlines = self.deadlines.lock();
+            let mut scheduled = 0;
+            for lease in state.lessor().iter_after(after).take(SCHEDULED_PER_STEP) {
+                deadlines.expiry.schedule(lease, now, extend);
+                after = lease.id();
+                scheduled += 1;
+            }
+            if scheduled < SCHEDULED_PER_STEP {
+                deadlines.complete = true;
+                break;
+            }
+        }
+        self.changed.send_replace(());
+    }
+
+    /// Called when this member is no longer the leader.
+    pub(super) fn demote(&self) {
+        let mut deadlines = self.deadlines.lock();
+        deadlines.complete = false;
+        deadlines.expiry.demote();
+        drop(deadlines);
+        self.changed.send_replace(());
+    }
+
+    /// Handles a keepalive: restarts the lease's time. Returns the TTL in seconds, or 0 if the
+    /// lease does not exist.
+    ///
+    /// An expired lease exists until its revocation is committed. The call waits for that, as etcd
+    /// does. It also waits while this member is still taking over, or if another member has already
+    /// applied a grant that this one has not. An answer of 0 would tell the client that its keys
+    /// are gone while others can still read them.
+    ///
+    /// # Errors
+    /// [`Error::NotLeader`] when this member does not lead, [`Error::NoLeader`] when it stops
+    /// leading during the call; [`Error::Timeout`], [`Error::Stopped`].
+    pub(crate) async fn keep_alive(&self, id: i64, proposer: &Proposer) -> Result<i64, Error> {
+        let mut waiting = None;
+        let mut is_up_to_date = false;
+        loop {
+            let (renewal, complete) = {
+                let mut deadlines = self.deadlines.lock();
+                (deadlines.expiry.renew(id, self.now()), deadlines.complete)
+            };
+            match renewal {
+                // Confirm after the renewal: the member could be suspended between an earlier check
+                // and the answer.
+                Renewal::Renewed { ttl_secs } => {
+                    return proposer.confirm_leadership().await.map(|()| ttl_secs);
+                }
+                Renewal::NotFound if complete && is_up_to_date => {
+                    return proposer.confirm_leadership().await.map(|()| 0);
+                }
+                Renewal::NotFound if complete => {
+                    proposer.read_barrier().await?;
+                    is_up_to_date = true;
+                }
+                Renewal::NotFound | Renewal::NotPrimary | Renewal::Expired => match &mut waiting {
+                    // Most keepalives do not wait. One that does subscribes first and then checks
+                    // once more, so that it misses no change.
+                    None => waiting = Some(self.waiting(proposer)),
+                    Some(waiting) => self.wait(waiting).await?,
+                },
+                Renewal::CommitFirst { token } => {
+                    // The log says, or is about to say, that the lease has little time left. A
+                    // later leader must not use that value after this keepalive is acknowledged.
+                    drop(self.remainders.lock().await);
+                    let whole = LeaseCheckpoint { id, remaining_ttl: 0 };
+                    let request = LeaseCheckpointRequest { checkpoints: vec![whole] };
+                    proposer.propose(Request::LeaseCheckpoint(request)).await?;
+                    self.deadlines.lock().expiry.renewal_committed(id, token);
+                }
+            }
+        }
+    }
+
+    /// Commits the remaining time of leases that nobody renews, before this member transfers
+    /// leadership or stops, if it leads. Takes at most [`HANDOVER_MAX`].
+    pub(crate) async fn hand_over(&self, proposer: &Proposer) {
+        // After a timeout, the last proposal may still be committed. That is harmless: a keepalive
+        // that resets the value is proposed later, and this proposal is not repeated.
+        match tokio::time::timeout(HANDOVER_MAX, self.commit_all_remainders(proposer)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => {
+                tracing::warn!(
+                    %error,
+                    "failed to save the remaining time of leases before transferring leadership; \
+                     some may live longer than their TTL. No action is needed"
+                )
+            }
+            Err(_) => tracing::warn!(
+                "no time to save the remaining time of all leases before transferring leadership; \
+                 some may live longer than their TTL. No action is needed"
+            ),
+        }
+    }
+
+    /// Up to `max` expired leases.
+    pub(super) fn expired(&self, max: usize) -> Vec<i64> {
+        let now = self.now();
+        self.deadlines.lock().expiry.expired(now, max)
+    }
+
+    /// Keeps only the leases that are still expired.
+    pub(super) fn retain_due(&self, ids: &mut Vec<i64>) {
+        let now = self.now();
+        let deadlines = self.deadlines.lock();
+        ids.retain(|id| deadlines.expiry.is_due(*id, now));
+    }
+
+    /// Commits the remaining time of leases for which that is due. Returns whether there were any.
+    pub(super) async fn commit_due_remainders(&self, term: u64, proposer: &Proposer) -> bool {
+        let _on_their_way = self.remainders.lock().await;
+        let now = self.now();
+        let due = self.deadlines.lock().expiry.due_checkpoints(now, CHECKPOINTS_PER_ENTRY);
+        if due.is_empty() {
+            return false;
+        }
+        if let Err(error) = proposer.propose(remainders(term, due)).await {
+            tracing::warn!(
+                %error,
+                "failed to save the remaining time of leases; will retry within minutes"
+            );
+        }
+        true
+    }
+
+    async fn commit_all_remainders(&self, proposer: &Proposer) -> Result<(), Error> {
+        let _on_their_way = self.remainders.lock().await;
+        let mut after = i64::MIN;
+        loop {
+            let (term, left) = {
+                let now = self.now();
+                let mut deadlines = self.deadlines.lock();
+                let left = deadlines.expiry.handover(now, after, CHECKPOINTS_PER_ENTRY);
+                (deadlines.term, left)
+            };
+            let Some((last, _)) = left.last() else { return Ok(()) };
+            after = *last;
+            proposer.propose(remainders(term, left)).await?;
+        }
+    }
+
+    /// Waits until every lease has its deadline, shortly after this member became leader.
+    ///
+    /// # Errors
+    /// [`Error::NoLeader`] when this member does not lead, or stops leading during the call;
+    /// [`Error::Timeout`], [`Error::Stopped`].
+    pub(crate) async fn taken_over(&self, proposer: &Proposer) -> Result<(), Error> {
+        let mut waiting = self.waiting(proposer);
+        while !self.deadlines.lock().complete {
+            self.wait(&mut waiting).await?;
+        }
+        Ok(())
+    }
+
+    /// Subscribes to changes, for at most the duration of a request.
+    fn waiting(&self, proposer: &Proposer) -> Waiting {
+        let until = tokio::time::Instant::now() + proposer.request_timeout();
+        Waiting { changed: self.changed.subscribe(), until }
+    }
+
+    /// Waits for a change after the subscription, while this member leads.
+    async fn wait(&self, waiting: &mut Waiting) -> Result<(), Error> {
+        let mut role = self.published.role.subscribe();
+        let mut stopped = self.published.stopped.subscribe();
+        tokio::select! {
+            biased;
+            seen = waiting.changed.changed() => seen.map_err(|_| Error::Stopped),
+            _ = role.wait_for(|role| !role.is_leader) => Err(Error::NoLeader),
+            _ = stopped.wait_for(|stopped| *stopped) => Err(Error::Stopped),
+            () = tokio::time::sleep_until(waiting.until) => Err(Error::Timeout),
+        }
+    }
+}
+
+/// A subscription to changes of the deadlines.
+struct Waiting {
+    changed: watch::Receiver<()>,
+    until: tokio::time::Instant,
+}
+
+/// The command that records the remaining seconds of leases, as known to the leader of `term`.
+fn remainders(term: u64, left: Vec<(i64, i64)>) -> Request {
+    let checkpoints =
+        left.into_iter().map(|(id, remaining_ttl)| LeaseCheckpoint { id, remaining_ttl });
+    Request::LeaseRemainders(LeaseRemainders { term, checkpoints: checkpoints.collect() })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,594 @@
+//! The thread that owns the raft node.
+//!
+//! It takes the messages from its mailbox, passes them to the node, and carries out the effects:
+//! messages go to other members, appends to the log thread, committed entries to the apply thread.
+//! In a cluster it never waits for any of them, so ticks and elections do not depend on the disk or the
+//! network.
+//!
+//! ```text
+//!   engine ──Propose, ReadIndex──▶┐             ┌──▶ outbox ─▶ other members
+//!   peers ───Message, Forwarded──▶│             │
+//!   log ─────Persisted───────────▶├─ mailbox ─▶ raft ──▶ log thread ──Persisted──┐
+//!   apply ───Applied─────────────▶│             │                                │
+//!                                 │             └──▶ apply thread ─Applied───────┤
+//!                                 └◀─────────────────────────────────────────────┘
+//! ```
+//!
+//! **A member that is alone** has no elections and no messages that a slow disk could delay. So this
+//! thread writes the log itself, which saves two wake-ups per write. The proposals that arrive meanwhile
+//! form the next write. It begins to do so when reads no longer need this thread.
+//!
+//! Mailboxes are unbounded channels. Other limits bound their content:
+//! [`Waiters`](super::waiters::Waiters) limits proposals; proposals limit appends, entries and
+//! their reports; the listeners' request limit bounds reads; and the senders' in-flight limits
+//! bound messages.
+//!
+//! **A blocked disk** in a cluster does not stop the ticks, so a leader would keep leading although it then
+//! needs one more follower for a majority. When its oldest write has waited for an election timeout, the leader
+//! transfers leadership. If no member takes over within another election timeout, it stops sending
+//! messages, and the others elect a new leader. A leader whose disk is only slow transfers leadership
+//! too: see `slow_disk`.
+
+pub(crate) mod reads;
+mod replay;
+mod slow_disk;
+mod traces;
+
+use std::collections::VecDeque;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::time::{Duration, Instant};
+
+use self::reads::Reads;
+pub(crate) use self::replay::Replay;
+use self::slow_disk::SlowDisk;
+use self::traces::Traces;
+use super::log_writer::SharedLogWriter;
+use super::messages::{
+    ApplyTask, CheckpointTask, Flow, Install, LogTask, Proposal, RaftInput, Traced,
+};
+use super::shared::Shared;
+use crate::error::Error;
+use crate::log::LogError;
+use crate::pb::kvorumpb::Refusal;
+use crate::peer::snapshot::Arrived;
+use crate::raft::{
+    self, Append, Effects, Kind, Malformed, Node, Outgoing, RaftError, Refused, Role,
+};
+
+/// Maximum number of mailbox messages handled in one turn, so that a flood of proposals cannot
+/// delay effects and ticks.
+const INPUTS_PER_TURN: usize = 4096;
+/// After a pause (a stopped process, a stalled machine) the node does not catch up on every missed
+/// tick. Otherwise it would start an election although the leader is healthy.
+const CATCH_UP_TICKS_MAX: u32 = 2;
+
+/// How the raft thread reaches other members. No method blocks.
+pub(crate) trait Outbox: Send {
+    /// Sends a message; returns `false` when it is dropped.
+    fn send(&mut self, message: Outgoing) -> bool;
+
+    /// Prepares a snapshot for a member that ends at or after `first_index`.
+    /// [`RaftInput::SnapshotMade`] follows. Raft repeats the request until then.
+    fn make_snapshot(&mut self, to: u64, first_index: u64);
+}
+
+/// Everything the raft thread works with.
+pub(crate) struct RaftParts {
+    /// The new node.
+    pub node: Node,
+    /// The entries to apply before the node runs.
+    pub replay: Replay,
+    /// The thread's mailbox.
+    pub mailbox: Receiver<RaftInput>,
+    /// Sends messages to other members.
+    pub outbox: Box<dyn Outbox>,
+    /// Receives appends.
+    pub log: Sender<LogTask>,
+    /// The log, for appends while this member is alone.
+    pub writer: SharedLogWriter,
+    /// Receives committed entries.
+    pub apply: Sender<ApplyTask>,
+    /// Installs received snapshots.
+    pub checkpoint: Sender<CheckpointTask>,
+    /// The member's shared data.
+    pub shared: Shared,
+    /// One tick of raft's clock: `--heartbeat-interval`.
+    pub tick: Duration,
+    /// `--election-timeout`: a leader whose disk blocks for longer transfers leadership.
+    pub election_timeout: Duration,
+}
+
+/// When dropped, tells the other threads that this thread has ended, even if the raft crate panics,
+/// as it does when it finds an inconsistency. Otherwise they would wait forever, and reads would
+/// continue as if this member were still the leader.
+struct End {
+    log: Sender<LogTask>,
+    apply: Sender<ApplyTask>,
+    shared: Shared,
+}
+
+impl Drop for End {
+    fn drop(&mut self) {
+        self.shared.published.set_stopped();
+        let _ = self.log.send(LogTask::Stop);
+        // Callers without an answer get one from the apply thread when it ends, or here if it has
+        // ended already.
+        if self.apply.send(ApplyTask::Stop).is_err() {
+            self.shared.waiters.fail_all(&Error::Stopped);
+        }
+    }
+}
+
+/// The raft thread. The simulator runs it turn by turn instead.
+pub(crate) struct RaftThread {
+    parts: RaftParts,
+    reads: Reads,
+    next_tick: Instant,
+    /// Writes that are not durable yet, with the time at which each began.
+    unsynced: VecDeque<(u64, Instant)>,
+    /// Whether this leader has tried to transfer leadership because of a blocked disk.
+    resigns: bool,
+    /// Whether no member took over, so that this leader sends nothing to the others.
+    is_silent: bool,
+    /// The received snapshot whose message raft is processing.
+    arrived: Option<Arrived>,
+    slow_disk: SlowDisk,
+    traces: Traces,
+}
+
+/// Why the raft thread ended by itself.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RaftFailure {
+    #[error(transparent)]
+    Raft(#[from] RaftError),
+    #[error(transparent)]
+    Peer(#[from] Malformed),
+    #[error(transparent)]
+    Log(#[from] LogError),
+}
+
+impl RaftThread {
+    /// A thread that has not run yet; its clock starts at `now`.
+    pub(crate) fn new(parts: RaftParts, now: Instant) -> RaftThread {
+        let next_tick = now + parts.tick;
+        let reads = Reads::new(
+            parts.shared.identity.member_id,
+            parts.shared.waiters.boot(),
+            parts.election_timeout,
+        );
+        RaftThread {
+            parts,
+            reads,
+            next_tick,
+            unsynced: VecDeque::new(),
+            resigns: false,
+            is_silent: false,
+            arrived: None,
+            slow_disk: SlowDisk::default(),
+            traces: Traces::default(),
+        }
+    }
+
+    /// Runs until told to stop. If this member is the only voter, it campaigns at once.
+    pub(crate) fn run(self) {
+        // Variables are dropped in reverse order: first the thread with its mailbox, then `_end`,
+        // which notifies the other threads once no new requests can arrive.
+        let _end = End {
+            log: self.parts.log.clone(),
+            apply: self.parts.apply.clone(),
+            shared: self.parts.shared.clone(),
+        };
+        let mut thread = self;
+        if let Err(error) = thread.run_until_stopped() {
+            thread.parts.shared.fatal.raise("raft", error);
+        }
+    }
+
+    fn run_until_stopped(&mut self) -> Result<(), RaftFailure> {
+        if self.replay()? == Flow::Stop {
+            return Ok(());
+        }
+        self.begin(Instant::now())?;
+        loop {
+            let patience = self.next_tick.saturating_duration_since(Instant::now());
+            let first = match self.parts.mailbox.recv_timeout(patience) {
+                Ok(input) => Some(input),
+                Err(RecvTimeoutError::Timeout) => None,
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            };
+            if self.take_turn(first, Instant::now())? == Flow::Stop {
+                return Ok(());
+            }
+        }
+    }
+
+    /// See [`Node::configuration`].
+    #[cfg(test)]
+    pub(crate) fn configuration(&self) -> Option<(u64, raft::Configuration)> {
+        self.parts.node.configuration()
+    }
+
+    /// The node's state, for the report of a failed simulation.
+    #[cfg(test)]
+    pub(crate) fn describe(&self) -> String {
+        self.parts.node.describe()
+    }
+
+    /// The first turn.
+    pub(crate) fn begin(&mut self, now: Instant) -> Result<(), RaftFailure> {
+        if self.parts.node.is_only_voter() {
+            self.parts.node.campaign()?;
+        }
+        self.carry_out(now)
+    }
+
+    /// Handles the waiting messages, advances the clock to `now`, and carries out the effects.
+    pub(crate) fn take_turn(
+        &mut self,
+        first: Option<RaftInput>,
+        now: Instant,
+    ) -> Result<Flow, RaftFailure> {
+        let mut next = first;
+        for _ in 0..INPUTS_PER_TURN {
+            let Some(input) = next.take().or_else(|| self.parts.mailbox.try_recv().ok()) else {
+                break;
+            };
+            if let RaftInput::Stop = input {
+                return Ok(Flow::Stop);
+            }
+            self.take(input, now)?;
+        }
+        self.pass_time(now);
+        let RaftParts { node, shared, .. } = &mut self.parts;
+        if self.reads.ask(node, now, shared.published.boot_clock()) {
+            self.parts.shared.metrics.server_slow_read_indexes_total.inc();
+        }
+        self.carry_out(now)?;
+        Ok(Flow::GoOn)
+    }
+
+    fn pass_time(&mut self, now: Instant) {
+        if self.next_tick > now {
+            return;
+        }
+        let hangs_for = self
+            .unsynced
+            .front()
+            .map_or(Duration::ZERO, |(_, since)| now.saturating_duration_since(*since));
+        // Heartbeats are sent with ticks. As in etcd, a heartbeat that is a whole interval late is
+        // counted.
+        let leads =
+            self.parts.shared.published.role.borrow().is_leader && !self.parts.node.is_only_voter();
+        if leads && now.saturating_duration_since(self.next_tick) > self.parts.tick {
+            self.parts.shared.metrics.server_heartbeat_send_failures_total.inc();
+            tracing::warn!(
+                late = ?now.saturating_duration_since(self.next_tick),
+                "leader failed to send out heartbeat on time; took too long, leader is overloaded"
+            );
+        }
+        let RaftParts { node, tick, .. } = &mut self.parts;
+        if !leads {
+            self.slow_disk = SlowDisk::default();
+        } else if self.slow_disk.is_too_slow(now, *tick, node.committed(), node.logged())
+            && node.resign()
+        {
+            tracing::warn!(
+                "the raft log's disk is slower than those of the other members, transferring \
+                 leadership; check the disk of --data-dir or --wal-dir"
+            );
+        }
+        let mut ticks = 0;
+        while self.next_tick <= now && ticks < CATCH_UP_TICKS_MAX {
+            if self.is_fit_to_lead(hangs_for) {
+                self.parts.node.tick();
+            }
+            self.next_tick += self.parts.tick;
+            ticks += 1;
+        }
+        if self.next_tick <= now {
+            self.next_tick = now + self.parts.tick;
+        }
+        self.parts.shared.published.progress.send_replace(self.parts.node.progress());
+    }
+
+    /// Whether to tick a leader whose oldest write has waited for this long.
+    fn is_fit_to_lead(&mut self, hangs_for: Duration) -> bool {
+        let RaftParts { node, election_timeout, shared, .. } = &mut self.parts;
+        let leads = shared.published.role.borrow().is_leader && !node.is_only_voter();
+        if !leads || hangs_for < *election_timeout {
+            self.resigns = false;
+            self.is_silent = false;
+            return true;
+        }
+        if !self.resigns {
+            self.resigns = true;
+            tracing::warn!(
+                ?hangs_for,
+                "the raft log's disk is blocked, transferring leadership; check the disk of \
+                 --data-dir or --wal-dir"
+            );
+            node.resign();
+        }
+        self.is_silent = hangs_for >= 2 * *election_timeout;
+        !self.is_silent
+    }
+
+    fn take(&mut self, input: RaftInput, now: Instant) -> Result<(), RaftFailure> {
+        let node = &mut self.parts.node;
+        match input {
+            RaftInput::Propose { proposal, term } => {
+                let sequence = proposal.sequence;
+                if let Err(refused) = self.propose(proposal, term) {
+                    self.parts.shared.waiters.refuse(sequence, refused);
+                }
+            }
+            RaftInput::Forwarded { proposal, term, refusals } => {
+                let sequence = proposal.sequence;
+                if let Err(refused) = self.propose(proposal, term) {
+                    // The connection may be closed.
+                    let _ = refusals.send(Refusal { sequence, reason: refused.into() });
+                }
+            }
+            RaftInput::Message(bytes) => ignore_malformed(node.step(&bytes), ())?,
+            RaftInput::Snapshot(arrived) => self.receive_snapshot(arrived, now)?,
+            RaftInput::SnapshotMade { to, mark, configuration } => {
+                node.offer_snapshot(to, mark, &configuration);
+            }
+            RaftInput::SnapshotSent { to, index, is_in_force } => {
+                node.report_snapshot(to, index, is_in_force);
+            }
+            RaftInput::Connected(id) => node.peer_connected(id)?,
+            RaftInput::Unreachable { id, is_broken: true } => node.peer_disconnected(id),
+            RaftInput::Unreachable { id, is_broken: false } => node.report_unreachable(id),
+            RaftInput::ReadIndex(reply) => self.reads.queue.push(reply),
+            RaftInput::Persisted(number) => {
+                node.persisted(number);
+                while self.unsynced.front().is_some_and(|(written, _)| *written <= number) {
+                    self.unsynced.pop_front();
+                }
+            }
+            RaftInput::Changed { index, is_accepted } => {
+                node.change_applied(index, is_accepted)?;
+                // Must happen before a newly added member receives any message.
+                self.leads_alone(index.saturating_sub(1));
+            }
+            RaftInput::Applied(index) => {
+                node.applied(index);
+                self.leads_alone(index);
+            }
+            RaftInput::Transfer(to) => node.transfer_leader(to),
+            RaftInput::Resign => {
+                node.resign();
+            }
+            RaftInput::Wait { gate, arrived } => {
+                // The test that pauses the member may have given up.
+                let _ = arrived.send(());
+                gate.wait();
+            }
+            RaftInput::Stop => {}
+        }
+        Ok(())
+    }
+
+    fn propose(&mut self, proposal: Proposal, term: u64) -> Result<(), Refused> {
+        let node = &mut self.parts.node;
+        if node.term() != term {
+            return Err(Refused::NotLeader);
+        }
+        match proposal.change {
+            None => node.propose(proposal.command),
+            Some(change) => node.propose_change(change, proposal.command),
+        }?;
+        if let Some(Traced { trace, .. }) = &proposal.traced {
+            self.traces.appended(node.last_index(), trace);
+        }
+        Ok(())
+    }
+
+    /// Raft decides at once whether to install the snapshot. An installation must not be delayed,
+    /// because the message of a later snapshot would replace it. While another snapshot is being
+    /// installed, the decision would come too late, so the sender has to retry (etcd #18055 was
+    /// caused by two snapshots in a short time).
+    fn receive_snapshot(&mut self, arrived: Arrived, now: Instant) -> Result<(), RaftFailure> {
+        let message = arrived.begin.message.clone();
+        let seen = self.parts.node.step_snapshot(&message);
+        if !ignore_malformed(seen, false)? {
+            // Dropping `arrived` tells the sender to retry.
+            return Ok(());
+        }
+        self.arrived = Some(arrived);
+        self.carry_out(now)?;
+        // If raft does not need the snapshot because this member is ahead of it, report success.
+        // Otherwise the sender has to retry.
+        if let Some(unused) = self.arrived.take()
+            && self.parts.node.committed() >= unused.begin.index
+        {
+            // The connection may be closed.
+            let _ = unused.done.send(());
+        }
+        Ok(())
+    }
+
+    fn install(&mut self, install: raft::Install) {
+        let raft::Install { mark, number, hard_state } = install;
+        self.parts.shared.published.set_committed(mark.index);
+        // Raft only restores the snapshot that it was just given.
+        if let Some(Arrived { received_snapshot, done, .. }) = self.arrived.take() {
+            let install = Install { received_snapshot, mark, hard_state, number, done };
+            let _ = self.parts.checkpoint.send(CheckpointTask::Install(Box::new(install)));
+        }
+    }
+
+    fn send(&mut self, message: Outgoing) {
+        let RaftParts { node, outbox, .. } = &mut self.parts;
+        let Outgoing { to, kind, .. } = message;
+        // Read and append messages would prevent the others from electing a leader, as heartbeats
+        // do.
+        let is_kept_back = self.is_silent;
+        if is_kept_back || !outbox.send(message) {
+            if let Kind::Snapshot(mark) = kind {
+                // Raft sends nothing else to that member until it learns the result of the
+                // snapshot.
+                node.report_snapshot(to, mark.index, false);
+            }
+            if !is_kept_back {
+                node.report_unreachable(to);
+            }
+        }
+    }
+
+    /// Carries out effects until there are none. The other threads end after this one, so a message
+    /// to them is lost only if they failed. In that case the error is already reported.
+    fn carry_out(&mut self, now: Instant) -> Result<(), RaftFailure> {
+        while let Some(effects) = self.parts.node.effects()? {
+            let Effects { role, messages, snapshots_wanted, install, mut append, committed, reads } =
+                effects;
+            if let Some(role) = role {
+                self.publish_role(role);
+                self.reads.term_index = None;
+                self.reads.start_over();
+                self.traces.lost();
+            }
+            for message in messages {
+                self.send(message);
+            }
+            for to in snapshots_wanted {
+                self.parts.outbox.make_snapshot(to, self.parts.node.log_start());
+            }
+            if let Some(install) = install {
+                self.install(install);
+            }
+            // Appends that the log thread still has must reach the log first.
+            let writes_here =
+                self.parts.shared.published.is_lone_leader() && self.unsynced.is_empty();
+            if let Some(append) = append.take_if(|_| !writes_here) {
+                self.unsynced.push_back((append.number, now));
+                let traced = self.traces.take_writing();
+                let _ = self.parts.log.send(LogTask::Append(append, traced));
+            }
+            self.parts.shared.published.set_logged(self.parts.node.logged());
+            if let Some(last) = committed.last() {
+                let (index, term) = (last.index, last.term);
+                self.traces.committed(index);
+                self.parts.shared.published.set_committed(index);
+                self.parts.shared.metrics.server_proposals_committed_total.set(index as i64);
+                let _ = self.parts.apply.send(ApplyTask::Entries(committed));
+                let role = *self.parts.shared.published.role.borrow();
+                // A leader knows that all its earlier entries are committed only when an entry of
+                // its own term is committed (raft paper, 5.4.2).
+                if role.is_leader && term == role.term {
+                    self.reads.term_index.get_or_insert(index);
+                }
+            }
+            for read in reads {
+                if let Some(asked_at) = self.reads.confirm(read.context, read.index, now) {
+                    self.parts.shared.published.set_confirmed(Some(asked_at));
+                }
+            }
+            // Comes last, so that the other effects do not wait for the disk.
+            if let Some(append) = append {
+                self.write(&append, now);
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes an append durable on this thread. Blocks.
+    fn write(&mut self, append: &Append, now: Instant) {
+        let _traced = self.traces.take_writing();
+        let mut writer = self.parts.writer.lock();
+        let is_log_thread_idle = writer.is_proven();
+        let is_durable = writer.append(append).and_then(|()| writer.sync()).is_ok();
+        drop(writer);
+        if is_durable {
+            self.parts.node.persisted(append.number);
+        } else {
+            // It never becomes durable, so later appends go to the log thread, which refuses them.
+            self.unsynced.push_back((append.number, now));
+        }
+        if is_log_thread_idle || !is_durable {
+            let _ = self.parts.log.send(LogTask::Written);
+        }
+    }
+
+    /// Everything up to `applied` is applied. A leader that is the only member can read without
+    /// asking others once it has applied everything committed before its term, and everything that
+    /// others heard of before they were removed. A learner does not vote, but it applies the
+    /// entries it receives, perhaps before the leader does, and answers its clients.
+    fn leads_alone(&mut self, applied: u64) {
+        let RaftParts { node, shared: Shared { published, .. }, .. } = &self.parts;
+        let leads = published.role.borrow().is_leader;
+        let has_applied = |index: Option<u64>| index.is_some_and(|index| index <= applied);
+        let is_certain = leads && node.is_only_voter() && has_applied(self.reads.term_index);
+        if leads && node.is_only_member() {
+            self.reads.alone_index.get_or_insert(node.committed());
+        } else {
+            self.reads.alone_index = None;
+        }
+        let is_alone = is_certain && has_applied(self.reads.alone_index);
+        if published.is_lone_leader() != is_alone {
+            published.set_lone_leader(is_alone);
+        }
+        if is_certain {
+            published.set_confirmed(Some(published.boot_clock().now()));
+        }
+    }
+
+    fn publish_role(&self, role: Role) {
+        let Shared { published, metrics, .. } = &self.parts.shared;
+        published.set_lone_leader(false);
+        published.set_confirmed(None);
+        let before = published.role.send_replace(role);
+        metrics.server_has_leader.set(i64::from(role.leader != 0));
+        metrics.server_is_leader.set(i64::from(role.is_leader));
+        if before.leader != role.leader && role.leader != 0 {
+            metrics.server_leader_changes_seen_total.inc();
+        }
+        if before.leader != role.leader || before.is_leader != role.is_leader {
+            let member = format!("{:x}", self.parts.shared.identity.member_id);
+            let leader = format!("{:x}", role.leader);
+            if role.is_leader {
+                tracing::info!(
+                    member,
+                    term = role.term,
+                    "{member} became leader at term {}",
+                    role.term
+                );
+            } else if role.leader == 0 {
+                let leader = format!("{:x}", before.leader);
+                tracing::warn!(
+                    member,
+                    term = role.term,
+                    leader,
+                    "lost leader, electing another: if this repeats, check the leader's machine and \
+                     the network"
+                );
+            } else {
+                tracing::info!(member, term = role.term, leader, "following leader");
+            }
+            if role.leader != 0 {
+                // etcd's text, which scripts look for.
+                tracing::info!("raft.node: {member} elected leader {leader} at term {}", role.term);
+            }
+        }
+    }
+}
+
+/// Ignores an invalid message, unless this member cannot continue after it.
+fn ignore_malformed<T>(seen: Result<T, Malformed>, instead: T) -> Result<T, RaftFailure> {
+    match seen {
+        Err(malformed) if malformed.is_fatal() => Err(malformed.into()),
+        Err(malformed) => {
+            tracing::warn!(
+                %malformed,
+                "ignored invalid message from another member; check that all members run \
+                 compatible versions"
+            );
+            Ok(instead)
+        }
+        Ok(seen) => Ok(seen),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,684 @@
+//! The watch hub: one task that serves all watch streams of this member.
+//!
+//! ```text
+//!   apply thread ── Feed::publish ──> feed queue ─┐
+//!                                                 ├─> hub task ──> queue of a stream ──> Responses
+//!   Requests::send ──> queue of a stream ─────────┘      │
+//!                                                        └── History: missed events
+//! ```
+//!
+//! The pure [`Watchers`] decide the effect of each request and change. This module adds the queues
+//! and these rules for waiting:
+//!
+//! * Only a client with a request waits for the hub. The feed queue accepts what fits and drops the
+//!   rest. Every message names the revision that it follows, so the hub sees a gap and reads the
+//!   history instead. A dropped message costs time, but no event is lost.
+//! * The hub does not wait for clients. A stream whose queue is full gets nothing more until its
+//!   reader has emptied half of it, which wakes the hub; the stream's watchers then read the
+//!   history. The hub handles a stream's requests only while its queue has space, so there is
+//!   always space for an answer, after the events that were sent before it.
+//! * There is no polling. The hub sleeps until it has work, or until the next periodic progress
+//!   notification.
+//!
+//! The hub works in turns of limited size: some requests, some feed messages, and one read of the
+//! history for streams that are behind. So no kind of work delays the others for longer than a
+//! turn.
+//!
+//! Watches are served from this member's own state, like serializable reads: a member that is
+//! behind sends its events later.
+
+// etcd #20067 (the watcher count is decremented twice when a cancel and a close coincide) cannot
+// occur here: the count is the size of the registry.
+// etcd #13541 (a lock is released too early: segmentation fault) cannot occur here: `src/lib.rs`
+// forbids unsafe code, and one task owns the watchers.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeSet, HashMap};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, timeout_at};
+use tokio_stream::Stream;
+
+use crate::mvcc::Change;
+use crate::mvcc::watch::{History, Outbox, StreamId, Watchers, change_bytes};
+use crate::pb::etcdserverpb::watch_request::RequestUnion;
+use crate::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::random::Rng;
+
+/// Maximum messages from the apply thread in the feed queue. A message only references records that
+/// the store holds too.
+pub(crate) const FEED_MESSAGES: usize = 1024;
+
+/// Maximum feed changes that the hub delivers in one turn. A single message may exceed it.
+pub(crate) const TURN_CHANGES: usize = 512;
+
+/// Maximum bytes of feed records that the hub delivers in one turn. A single message may exceed it.
+pub(crate) const TURN_BYTES: usize = 1 << 20;
+
+/// Maximum streams that the hub handles in one turn.
+pub(crate) const TURN_STREAMS: usize = 256;
+
+/// Maximum requests of one stream that the hub handles in one turn.
+pub(crate) const TURN_REQUESTS: usize = 64;
+
+/// Maximum queued requests per stream.
+pub(crate) const STREAM_REQUESTS: usize = 16;
+
+/// Maximum queued responses per stream. When it is reached, the stream's watchers fall behind.
+pub(crate) const STREAM_RESPONSES: usize = 4096;
+
+/// Maximum bytes of queued responses per stream. When it is reached, the stream's watchers fall
+/// behind. The last response may exceed it.
+pub(crate) const STREAM_BYTES: usize = 2 << 20;
+
+/// For a remote client, the queue also counts as full when responses of so many revisions were added
+/// since the last read. Filling the rest for a client that has stopped reading would only cost memory and
+/// time. etcd queues 128 responses.
+pub(crate) const UNREAD_REVISIONS: usize = 128;
+
+/// Approximate size of a queued response in addition to its events, in bytes.
+const RESPONSE_OVERHEAD_BYTES: usize = 256;
+
+/// A response is split when it exceeds the largest request by more than this, in bytes, if the
+/// client allows that; as in etcd.
+const FRAGMENT_OVERHEAD_BYTES: usize = 512 << 10;
+
+/// Minimum interval of periodic progress notifications; as in etcd.
+pub(crate) const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Creates the response header for a revision, with the cluster, member and term. Called once per
+/// response, so it must be fast and must not block.
+pub(crate) type HeaderSource = Arc<dyn Fn(i64) -> ResponseHeader + Send + Sync>;
+
+/// Decides whether a client may create a watch. Returns the reason if not.
+pub(crate) type Check = Box<dyn Fn(&WatchCreateRequest) -> Result<(), String> + Send + Sync>;
+
+/// Settings of the hub.
+#[derive(Debug, Clone)]
+pub(crate) struct WatchConfig {
+    /// Interval of progress notifications for idle watchers with `progress_notify`. It varies by
+    /// 10% in both directions, so that streams opened together do not stay in step. At least
+    /// [`MIN_PROGRESS_INTERVAL`].
+    pub progress_interval: Duration,
+    /// The largest request that a client may send, in bytes. Responses that exceed it by more than
+    /// 512 KiB are split, if the client allows that.
+    pub max_request_bytes: usize,
+    /// Seed for the variation of the intervals.
+    pub seed: u64,
+}
+
+/// Counts for metrics. The gauges are updated after every turn of the hub.
+#[derive(Debug, Default)]
+pub(crate) struct WatchStats {
+    /// Current number of watchers.
+    pub watchers: AtomicUsize,
+    /// Current number of open streams.
+    pub streams: AtomicUsize,
+    /// Current number of watchers that are behind and have to read the history.
+    pub slow_watchers: AtomicUsize,
+    /// Current number of events queued for the streams' readers.
+    pub pending_events: AtomicUsize,
+    /// Total events sent; an event counts once per watcher that received it.
+    pub events_total: AtomicU64,
+    /// Total feed messages dropped because the feed queue was full.
+    pub feed_dropped_total: AtomicU64,
+}
+
+/// A message from the apply thread to the hub.
+struct Published {
+    previous: i64,
+    revision: i64,
+    changes: Arc<[Change]>,
+}
+
+/// Limits for the responses queued per stream.
+#[derive(Debug, Clone, Copy)]
+struct Limits {
+    responses: usize,
+    bytes: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Limits { responses: STREAM_RESPONSES, bytes: STREAM_BYTES }
+    }
+}
+
+/// Data shared by the hub, its handles and its streams.
+#[derive(Debug, Default)]
+struct Shared {
+    limits: Limits,
+    /// Wakes the hub when it has work.
+    wake: Notify,
+    closed: AtomicBool,
+    /// The latest published revision, even if its feed message was dropped.
+    latest: AtomicI64,
+    next_stream: AtomicU64,
+    stats: WatchStats,
+}
+
+impl Shared {
+    fn close(&self) {
+        self.closed.store(true, Ordering::SeqCst);
+        self.wake.notify_one();
+    }
+}
+
+/// The apply thread's handle to the hub. Dropping it closes the hub.
+#[derive(Debug)]
+pub(crate) struct Feed {
+    queue: mpsc::Sender<Published>,
+    shared: Arc<Shared>,
+}
+
+impl Feed {
+    /// Publishes `changes`, which led from revision `previous` to `revision`.
+    ///
+    /// The store that the hub's [`History`] reads must already show `revision`. To publish that the
+    /// whole store was replaced, pass the new revision twice and no changes: the hub then reads the
+    /// missed events from the history.
+    ///
+    /// Never blocks and never fails. If the queue is full the message is dropped, and the hub reads
+    /// the changes from the history.
+    pub(crate) fn publish(&self, previous: i64, revision: i64, changes: Arc<[Change]>) {
+        if self.queue.try_send(Published { previous, revision, changes }).is_err() {
+            self.shared.stats.feed_dropped_total.fetch_add(1, Ordering::Relaxed);
+        }
+        // Set after queueing the message: a revision that is published but not in the queue was
+        // dropped.
+        self.shared.latest.fetch_max(revision, Ordering::SeqCst);
+        self.shared.wake.notify_one();
+    }
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        self.shared.close();
+    }
+}
+
+/// Opens streams on the hub, and closes it. Clones refer to the same hub.
+#[derive(Debug, Clone)]
+pub(crate) struct HubHandle {
+    control: mpsc::UnboundedSender<Control>,
+    shared: Arc<Shared>,
+}
+
+impl HubHandle {
+    /// Opens a stream without watchers. On a closed hub, the stream has already ended. Without a
+    /// `check`, every watch is allowed.
+    pub(crate) fn open_stream(&self, check: Option<Check>) -> WatchStream {
+        let (stream, hub_end) = self.new_stream(check);
+        // Fails when the hub has ended. Then the stream finds its channels closed.
+        let _ = self.control.send(Control::Open(hub_end));
+        self.shared.wake.notify_one();
+        stream
+    }
+
+    fn new_stream(&self, check: Option<Check>) -> (WatchStream, HubEnd) {
+        let gate = Arc::new(Gate {
+            stream: StreamId(self.shared.next_stream.fetch_add(1, Ordering::Relaxed)),
+            responses: AtomicUsize::new(0),
+            bytes: AtomicUsize::new(0),
+            revision: AtomicI64::new(0),
+            unread: AtomicUsize::new(0),
+            unread_max: AtomicUsize::new(usize::MAX),
+            blocked: AtomicBool::new(false),
+            attention: AtomicBool::new(false),
+            control: self.control.clone(),
+            shared: Arc::clone(&self.shared),
+        });
+        let (request_sender, requests) = mpsc::channel(STREAM_REQUESTS);
+        // Unbounded, because the gate limits it.
+        let (responses, response_receiver) = mpsc::unbounded_channel();
+        let stream = WatchStream {
+            requests: Requests { queue: request_sender, gate: Arc::clone(&gate) },
+            responses: Responses { queue: response_receiver, gate: Arc::clone(&gate) },
+        };
+        (stream, HubEnd { gate, requests, responses, check })
+    }
+
+    /// Stops the hub and ends all streams. Queued responses can still be read.
+    pub(crate) fn close(&self) {
+        self.shared.close();
+    }
+
+    /// The hub's counts.
+    pub(crate) fn stats(&self) -> &WatchStats {
+        &self.shared.stats
+    }
+}
+
+/// The watches of one client stream.
+#[derive(Debug)]
+pub struct WatchStream {
+    /// Sends the client's requests. If it is dropped before `responses`, the watches continue.
+    pub requests: Requests,
+    /// Receives the responses. Dropping it ends the stream.
+    pub responses: Responses,
+}
+
+/// Sends a stream's requests to the hub.
+#[derive(Debug, Clone)]
+pub struct Requests {
+    queue: mpsc::Sender<WatchRequest>,
+    gate: Arc<Gate>,
+}
+
+/// The stream has ended: the hub was closed, or the responses were dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the watch stream has ended")]
+pub struct StreamEnded;
+
+impl Requests {
+    /// Sends a request. Waits while the queue is full because the client does not read its
+    /// responses.
+    ///
+    /// Cancel-safe: if the future is dropped, the request was not sent.
+    pub async fn send(&self, request: WatchRequest) -> Result<(), StreamEnded> {
+        self.queue.send(request).await.map_err(|_| StreamEnded)?;
+        self.gate.ask_for_attention();
+        Ok(())
+    }
+}
+
+/// The responses of a stream, each with its header complete.
+#[derive(Debug)]
+pub struct Responses {
+    queue: mpsc::UnboundedReceiver<Queued>,
+    gate: Arc<Gate>,
+}
+
+impl Responses {
+    /// Applies [`UNREAD_REVISIONS`]. A remote client also has the buffers of its connection.
+    pub(crate) fn set_remote(&self) {
+        self.gate.unread_max.store(UNREAD_REVISIONS, Ordering::SeqCst);
+    }
+
+    /// The next response; `None` when the hub was closed. Cancel-safe.
+    pub async fn recv(&mut self) -> Option<WatchResponse> {
+        std::future::poll_fn(|context| self.poll_recv(context)).await
+    }
+
+    /// The next response, if one is queued.
+    pub fn try_recv(&mut self) -> Option<WatchResponse> {
+        self.queue.try_recv().ok().map(|queued| self.gate.passed(queued))
+    }
+
+    /// Polls for the next response.
+    pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchResponse>> {
+        let queued = std::task::ready!(self.queue.poll_recv(context));
+        Poll::Ready(queued.map(|queued| self.gate.passed(queued)))
+    }
+}
+
+impl Stream for Responses {
+    type Item = WatchResponse;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.poll_recv(context)
+    }
+}
+
+impl Drop for Responses {
+    fn drop(&mut self) {
+        self.queue.close();
+        while self.try_recv().is_some() {}
+        let _ = self.gate.control.send(Control::Close(self.gate.stream));
+        self.gate.shared.wake.notify_one();
+    }
+}
+
+/// A response queued for the reader.
+#[derive(Debug)]
+struct Queued {
+    response: WatchResponse,
+    /// Its approximate size, in bytes.
+    bytes: usize,
+}
+
+/// Counts the responses queued for a stream's reader, and wakes the hub when there is space again.
+#[derive(Debug)]
+struct Gate {
+    stream: StreamId,
+    responses: AtomicUsize,
+    bytes: AtomicUsize,
+    /// The revision of the last response.
+    revision: AtomicI64,
+    /// How often that has changed since the reader last took a response.
+    unread: AtomicUsize,
+    unread_max: AtomicUsize,
+    /// The hub found the queue full and waits for space.
+    blocked: AtomicBool,
+    /// The hub was notified about the stream, but has not handled it yet.
+    attention: AtomicBool,
+    control: mpsc::UnboundedSender<Control>,
+    shared: Arc<Shared>,
+}
+
+impl Gate {
+    /// Whether less than one `part`th of the limits is in use.
+    fn is_below(&self, part: usize) -> bool {
+        let Limits { responses, bytes } = self.shared.limits;
+        self.responses.load(Ordering::SeqCst) < responses.div_ceil(part)
+            && self.bytes.load(Ordering::SeqCst) < bytes.div_ceil(part)
+            && self.unread.load(Ordering::SeqCst) < self.unread_max.load(Ordering::SeqCst)
+    }
+
+    /// Whether enough space is free to make a turn of the hub worthwhile.
+    fn is_half_empty(&self) -> bool {
+        self.is_below(2)
+    }
+
+    /// Tells the hub to handle the stream: its requests, and its free queue space.
+    fn ask_for_attention(&self) {
+        if !self.attention.swap(true, Ordering::SeqCst) {
+            let _ = self.control.send(Control::Attend(self.stream));
+            self.shared.wake.notify_one();
+        }
+    }
+
+    /// Updates the counts after the reader took a response.
+    fn passed(&self, queued: Queued) -> WatchResponse {
+        let events = queued.response.events.len();
+        self.shared.stats.pending_events.fetch_sub(events, Ordering::Relaxed);
+        self.responses.fetch_sub(1, Ordering::SeqCst);
+        self.bytes.fetch_sub(queued.bytes, Ordering::SeqCst);
+        self.unread.store(0, Ordering::SeqCst);
+        // The hub sets `blocked` and then reads the counts. This side updates the counts and then
+        // reads `blocked`. So at least one of them sees the other's change.
+        if self.blocked.load(Ordering::SeqCst)
+            && self.is_half_empty()
+            && self.blocked.swap(false, Ordering::SeqCst)
+        {
+            self.ask_for_attention();
+        }
+        queued.response
+    }
+}
+
+/// The hub's sender for a stream's responses.
+#[derive(Clone)]
+struct Lane {
+    queue: mpsc::UnboundedSender<Queued>,
+    gate: Arc<Gate>,
+    header: HeaderSource,
+}
+
+impl Outbox for Lane {
+    fn has_room(&self) -> bool {
+        if self.gate.is_below(1) {
+            return true;
+        }
+        self.gate.blocked.store(true, Ordering::SeqCst);
+        self.gate.is_half_empty()
+    }
+
+    fn push(&self, mut response: WatchResponse) {
+        let revision = response.header.map_or(0, |header| header.revision);
+        response.header = Some((self.header)(revision));
+        let events = response.events.len();
+        let event_bytes: usize = response.events.iter().map(|event| event.len()).sum();
+        let bytes = RESPONSE_OVERHEAD_BYTES + event_bytes;
+        let gate = &self.gate;
+        gate.shared.stats.pending_events.fetch_add(events, Ordering::Relaxed);
+        gate.responses.fetch_add(1, Ordering::SeqCst);
+        gate.bytes.fetch_add(bytes, Ordering::SeqCst);
+        // Counted before it is sent, so that the read of this response resets the count.
+        if gate.revision.swap(revision, Ordering::Relaxed) != revision {
+            gate.unread.fetch_add(1, Ordering::SeqCst);
+        }
+        if let Err(unsent) = self.queue.send(Queued { response, bytes }) {
+            // The reader is gone, and the message that closes the stream is on its way to the hub.
+            gate.passed(unsent.0);
+        }
+    }
+}
+
+/// The hub's side of a new stream.
+struct HubEnd {
+    gate: Arc<Gate>,
+    requests: mpsc::Receiver<WatchRequest>,
+    responses: mpsc::UnboundedSender<Queued>,
+    check: Option<Check>,
+}
+
+/// Messages from the streams to the hub. A stream has at most one message of each kind in the
+/// queue, so the number of streams limits the queue.
+enum Control {
+    Open(HubEnd),
+    Attend(StreamId),
+    Close(StreamId),
+}
+
+/// The hub's data for one stream.
+struct HubStream {
+    lane: Lane,
+    requests: mpsc::Receiver<WatchRequest>,
+    check: Option<Check>,
+    /// Whether the stream has an entry in `ticks`.
+    ticking: bool,
+}
+
+/// The hub. [`WatchHub::run`] is its task.
+pub(crate) struct WatchHub<H> {
+    history: H,
+    header: HeaderSource,
+    config: WatchConfig,
+    random: Rng,
+    shared: Arc<Shared>,
+    feed: mpsc::Receiver<Published>,
+    control: mpsc::UnboundedReceiver<Control>,
+    watchers: Watchers<Lane>,
+    streams: HashMap<StreamId, HubStream>,
+    /// The time of each stream's next progress notifications.
+    ticks: BTreeSet<(Instant, StreamId)>,
+}
+
+impl<H: History + Send> WatchHub<H> {
+    /// Creates a hub that starts at the latest revision of `history`, with its handle and feed.
+    pub(crate) fn new(
+        history: H,
+        header: HeaderSource,
+        config: WatchConfig,
+    ) -> (Self, HubHandle, Feed) {
+        Self::with_limits(history, header, config, Limits::default())
+    }
+
+    fn with_limits(
+        history: H,
+        header: HeaderSource,
+        config: WatchConfig,
+        limits: Limits,
+    ) -> (Self, HubHandle, Feed) {
+        let (feed_sender, feed) = mpsc::channel(FEED_MESSAGES);
+        let (control_sender, control) = mpsc::unbounded_channel();
+        let shared = Arc::new(Shared { limits, ..Shared::default() });
+        let fragment_bytes = config.max_request_bytes.saturating_add(FRAGMENT_OVERHEAD_BYTES);
+        let hub = WatchHub {
+            watchers: Watchers::new(history.revision(), fragment_bytes),
+            random: Rng::new(config.seed),
+            history,
+            header,
+            config,
+            shared: Arc::clone(&shared),
+            feed,
+            control,
+            streams: HashMap::new(),
+            ticks: BTreeSet::new(),
+        };
+        let handle = HubHandle { control: control_sender, shared: Arc::clone(&shared) };
+        (hub, handle, Feed { queue: feed_sender, shared })
+    }
+
+    /// Runs until the hub is closed or the [`Feed`] is dropped, then ends all streams.
+    pub(crate) async fn run(mut self) {
+        while !self.shared.closed.load(Ordering::SeqCst) {
+            if self.turn() {
+                tokio::task::yield_now().await;
+                continue;
+            }
+            let woken = self.shared.wake.notified();
+            match self.ticks.first() {
+                Some(&(at, _)) => {
+                    // After a timeout or a wake-up, the next turn finds the work.
+                    let _ = timeout_at(at, woken).await;
+                }
+                None => woken.await,
+            }
+        }
+    }
+
+    /// Does a limited amount of the waiting work. Returns whether there may be more.
+    fn turn(&mut self) -> bool {
+        let mut more = self.attend();
+        more |= self.drain_feed();
+        // A watcher that a read did not advance waits for the next wake-up, because the history is
+        // not available yet.
+        more |= self.watchers.catch_up(&self.history) && self.watchers.has_turns();
+        self.tick();
+        let stats = &self.shared.stats;
+        stats.watchers.store(self.watchers.watcher_count(), Ordering::Relaxed);
+        stats.streams.store(self.watchers.stream_count(), Ordering::Relaxed);
+        stats.slow_watchers.store(self.watchers.behind, Ordering::Relaxed);
+        stats.events_total.store(self.watchers.events, Ordering::Relaxed);
+        more
+    }
+
+    /// Opens and closes streams, and serves those that have requests or free space.
+    fn attend(&mut self) -> bool {
+        for _ in 0..TURN_STREAMS {
+            match self.control.try_recv() {
+                Ok(Control::Open(HubEnd { gate, requests, responses, check })) => {
+                    let (stream, header) = (gate.stream, Arc::clone(&self.header));
+                    let lane = Lane { queue: responses, gate, header };
+                    self.watchers.open(stream, lane.clone());
+                    let stream_end = HubStream { lane, requests, check, ticking: false };
+                    self.streams.insert(stream, stream_end);
+                }
+                Ok(Control::Attend(stream)) => self.serve(stream),
+                Ok(Control::Close(stream)) => {
+                    self.watchers.close(stream);
+                    self.streams.remove(&stream);
+                    // Its entry in `ticks`, if any, is skipped later.
+                }
+                Err(_) => return false,
+            }
+        }
+        true
+    }
+
+    /// Handles a stream's requests while there is space for the answers.
+    fn serve(&mut self, id: StreamId) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        // Clear this first, so that later requests notify the hub again.
+        stream.lane.gate.attention.store(false, Ordering::SeqCst);
+        self.watchers.room(id);
+        for _ in 0..TURN_REQUESTS {
+            if !stream.lane.has_room() {
+                return;
+            }
+            let Ok(request) = stream.requests.try_recv() else { return };
+            match request.request_union {
+                Some(RequestUnion::CreateRequest(create)) => {
+                    // As in etcd, an invalid revision is reported first.
+                    if create.start_revision >= 0
+                        && let Some(check) = &stream.check
+                        && let Err(reason) = check(&create)
+                    {
+                        self.watchers.refuse(id, reason, self.history.revision());
+                        continue;
+                    }
+                    if create.progress_notify && !stream.ticking {
+                        stream.ticking = true;
+                        let at = Instant::now() + interval(&self.config, &mut self.random);
+                        self.ticks.insert((at, id));
+                    }
+                    let history = &self.history;
+                    let (revision, compacted) = (history.revision(), history.compact_revision());
+                    self.watchers.create(id, create, revision, compacted);
+                }
+                Some(RequestUnion::CancelRequest(cancel)) => {
+                    self.watchers.cancel(id, cancel.watch_id, self.history.revision());
+                }
+                Some(RequestUnion::ProgressRequest(_)) => {
+                    self.watchers.progress(id, self.history.revision());
+                }
+                // A request type from a later protocol version.
+                None => {}
+            }
+        }
+        stream.lane.gate.ask_for_attention();
+    }
+
+    /// Delivers the changes published by the apply thread, and reads missing ones from the history.
+    fn drain_feed(&mut self) -> bool {
+        let mut batch: Vec<Published> = Vec::new();
+        let (mut changes, mut bytes) = (0, 0);
+        let mut through = self.watchers.position();
+        let drained = loop {
+            if changes >= TURN_CHANGES || bytes >= TURN_BYTES {
+                break false;
+            }
+            let Ok(message) = self.feed.try_recv() else { break true };
+            // A message after a gap is not usable: the hub reads its changes from the history,
+            // together with the missing ones.
+            if message.previous <= through && message.revision > through {
+                through = message.revision;
+                changes += message.changes.len();
+                bytes += message.changes.iter().map(change_bytes).sum::<usize>();
+                batch.push(self.loaded(message));
+            }
+        };
+        if !batch.is_empty() {
+            let changes = batch.iter().flat_map(|message| message.changes.iter());
+            self.watchers.deliver(changes, through);
+        }
+        if !drained {
+            return true;
+        }
+        let latest = self.shared.latest.load(Ordering::SeqCst);
+        self.watchers.position() < latest && self.watchers.advance(&self.history)
+    }
+
+    /// Reads replaced versions into memory, if a watcher may want them. Watchers that do not get them
+    /// here read the history.
+    fn loaded(&self, message: Published) -> Published {
+        let is_on_disk =
+            |change: &Change| change.prev.as_ref().is_some_and(|prev| prev.in_memory().is_none());
+        if !self.watchers.want_prev() || !message.changes.iter().any(is_on_disk) {
+            return message;
+        }
+        let mut changes = message.changes.to_vec();
+        self.watchers.load_for_live(&mut changes, &self.history);
+        Published { changes: changes.into(), ..message }
+    }
+
+    /// Sends the due periodic progress notifications.
+    fn tick(&mut self) {
+        let now = Instant::now();
+        while let Some(&(at, id)) = self.ticks.first()
+            && at <= now
+        {
+            self.ticks.pop_first();
+            let Some(stream) = self.streams.get_mut(&id) else { continue };
+            stream.ticking = self.watchers.tick(id);
+            if stream.ticking {
+                self.ticks.insert((now + interval(&self.config, &mut self.random), id));
+            }
+        }
+    }
+}
+
+/// The time until the next progress notifications.
+fn interval(config: &WatchConfig, random: &mut Rng) -> Duration {
+    let per_mille = 900 + u32::try_from(random.next() % 201).unwrap_or(0);
+    config.progress_interval.max(MIN_PROGRESS_INTERVAL) / 1000 * per_mille
+}

@@ -1,0 +1,326 @@
+//! Builds a member: opens its data, starts its threads and tasks, and connects the queues between
+//! them.
+//!
+//! Threads start from the last pipeline stage to the first, so that each finds the receiver of its
+//! output. A member has no sockets; the server owns them.
+
+mod data;
+mod ready;
+mod settings;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, watch};
+
+use self::settings::{limits, place, random, retention, settings, tell_settings, tracing_settings};
+use super::first_start::PeerListeners;
+use super::peer_service::{PULLS_MAX, PeerService};
+use super::repair;
+use super::sockets::peer_connector;
+use super::stop::{Stop, Threads, end_on_fatal, spawn};
+use super::{Hooks, StartError};
+use crate::auth::passwords::Passwords;
+use crate::auth::tokens::Tokens;
+use crate::config::{Config, Gate, MetricsLevel, parse_duration};
+use crate::engine::{Audit, Engine, Parts, SAVES_MAX, Versions};
+use crate::log::LogWithFaults;
+use crate::metrics::Metrics;
+use crate::os::boot_clock::BootClock;
+use crate::peer::snapshot::Incoming;
+use crate::peer::{Events, PeerEvent, Peers};
+use crate::runtime::assemble::{Durable, Network, assemble};
+use crate::runtime::auto_compact;
+use crate::runtime::fatal::FatalCell;
+use crate::runtime::file_watch::FileWatch;
+use crate::runtime::forwarder::PeerForwarder;
+use crate::runtime::gauges::Gauges;
+use crate::runtime::membership_watch::MembershipWatch;
+use crate::runtime::messages::RaftInput;
+use crate::runtime::outbox::PeerOutbox;
+use crate::runtime::published::Published;
+use crate::runtime::raft_thread::RaftThread;
+use crate::runtime::shared::Shared;
+use crate::runtime::space;
+use crate::runtime::space_watch;
+use crate::snapshot::transfer::OutgoingSnapshots;
+use crate::startup::force;
+use crate::startup::recover::{Place, Recovery};
+use crate::trace::{Export, Tracer};
+use crate::values::ReadCache;
+use crate::version::{ETCD_STORAGE_VERSION, ETCD_VERSION};
+
+/// A member without its sockets.
+pub(super) struct Member {
+    pub(super) engine: Engine,
+    /// Answers the calls of peers.
+    pub(super) peer_service: Arc<PeerService>,
+    published: Arc<Published>,
+    /// The commit index that was on disk before the start.
+    recovered_commit: u64,
+    pub(super) fatal: FatalCell,
+    pub(super) stop: Stop,
+}
+
+impl Member {
+    /// Recovers or creates the member, and starts its threads and tasks. From then on the member
+    /// calls its peers. Peers can reach it once `peer_service` is served. Only tests have `hooks`.
+    pub(super) async fn start(
+        config: &Config,
+        listeners: &mut PeerListeners<'_>,
+        hooks: Option<Hooks>,
+    ) -> Result<Member, StartError> {
+        let place = place(config);
+        let found = data::look(&place).await?;
+        let (faults, wire) = hooks.map(|Hooks { faults, wire }| (faults, wire)).unzip();
+        let connector = peer_connector(config, found.is_new, wire)?;
+        let build = match config.metrics {
+            MetricsLevel::Extensive => Metrics::extensive,
+            MetricsLevel::Basic => Metrics::new,
+        };
+        let metrics = repair::blocking(build).await??;
+        let limits = limits(config);
+        let recovery =
+            data::open(config, place.clone(), found, &limits, &connector, listeners).await?;
+        let Recovery { state, start, log, storage, generations, .. } = recovery;
+        let recovered_commit = start.hard_state.commit;
+        let segments = log.open_segments();
+        let log = match faults {
+            None => log,
+            Some(faults) => Box::new(LogWithFaults::new(log, faults)),
+        };
+        tell_settings(&metrics, config, &limits);
+        metrics.identify(ETCD_VERSION, state.cluster_version(), state.member_id());
+        let shared = Shared::new(state, random()?, BootClock::System, metrics);
+        let (to_raft, mailbox) = mpsc::channel();
+
+        let peers = {
+            // Without pre-vote, an early campaign would disturb a cluster that has a leader.
+            let is_hasty = config.initial_election_tick_advance && config.pre_vote;
+            let events = peer_events(to_raft.clone(), &shared, place.member_dir(), is_hasty);
+            let metrics = Arc::clone(&shared.metrics);
+            Peers::new(shared.identity, connector, events, metrics)
+        };
+        let membership = MembershipWatch {
+            shared: shared.clone(),
+            peers: peers.clone(),
+            election_timeout: limits.election_timeout,
+        };
+        membership.connect();
+        let snapshots =
+            Arc::new(OutgoingSnapshots::new(Arc::clone(&shared.state), Arc::clone(&shared.pins)));
+        let network = Network {
+            outbox: Box::new(PeerOutbox::new(
+                peers.clone(),
+                Arc::clone(&snapshots),
+                to_raft.clone(),
+                config.snapshot_send_bytes_per_sec,
+            )),
+            forwarder: Arc::new(PeerForwarder {
+                peers: peers.clone(),
+                waiters: Arc::clone(&shared.waiters),
+            }),
+            has_peers: {
+                let peers = peers.clone();
+                Box::new(move || !peers.is_empty())
+            },
+            to_raft: to_raft.clone(),
+            mailbox,
+        };
+        let durable = Durable { start, log, storage, generations };
+        let settings = settings(config, &limits, &place)?;
+        tracing::info!(value_cache_bytes = settings.resident_bytes * 2, "created the value cache");
+        let read_cache = Arc::new(ReadCache::new(settings.resident_bytes));
+        let assembled = assemble(shared.clone(), durable, network, settings)?;
+
+        let signal = watch::Sender::new(false);
+        let hub = assembled.hub_handle;
+        let (tracer, export) = tracer(config).unzip();
+        let engine = Engine::new(Parts {
+            shared: shared.clone(),
+            proposer: Arc::clone(&assembled.proposer),
+            saves: Arc::new(Semaphore::new(SAVES_MAX)),
+            peers,
+            hub: hub.clone(),
+            hashes: assembled.hashes,
+            checkpoint: assembled.to_checkpoint.clone(),
+            read_cache: Arc::clone(&read_cache),
+            gauges: Gauges {
+                shared: shared.clone(),
+                hub: hub.clone(),
+                read_cache,
+                seen: Mutex::default(),
+            },
+            tokens: Tokens::load(
+                &config.auth_token,
+                Duration::from_secs(config.auth_token_ttl),
+                parse_duration,
+            )?,
+            passwords: Passwords::new(config.bcrypt_cost),
+            client_cert_auth: config.client_cert_auth,
+            audit: Audit::default(),
+            tracer,
+            stopping: signal.subscribe(),
+            limits: limits.clone(),
+            versions: Versions { server: ETCD_VERSION, storage: ETCD_STORAGE_VERSION },
+        });
+        let peer_service = Arc::new(PeerService {
+            engine: engine.clone(),
+            raft: to_raft.clone(),
+            incoming: incoming(&place, &to_raft)?,
+            snapshots,
+            bytes_per_sec: config.snapshot_send_bytes_per_sec,
+            pulls: Arc::new(Semaphore::new(PULLS_MAX)),
+        });
+
+        let (checkpoint, log) = (assembled.checkpoint, assembled.log);
+        let (apply, raft) = (assembled.apply, RaftThread::new(assembled.raft, Instant::now()));
+        let file_watch = place
+            .member_dir()
+            .map(|dir| FileWatch::new(&dir, segments, shared.clone(), to_raft.clone()));
+        // The channel is disconnected when these three threads have ended.
+        let (runs, running) = mpsc::channel();
+        let spawn_front = |name, run: Box<dyn FnOnce() + Send>| {
+            let runs = runs.clone();
+            spawn(name, &shared.fatal, move || {
+                let _runs = runs;
+                run();
+            })
+        };
+        let is_dropped = Arc::<AtomicBool>::default();
+        let threads = Threads {
+            raft: to_raft.clone(),
+            checkpoint: assembled.to_checkpoint,
+            waiters: Arc::clone(&shared.waiters),
+            checkpointer: spawn("checkpoint", &shared.fatal, move || checkpoint.run())?,
+            front: [
+                spawn_front("log", Box::new(move || log.run()))?,
+                spawn_front("apply", Box::new(move || apply.run()))?,
+                spawn_front("raft", Box::new(move || raft.run()))?,
+            ],
+            is_dropped: Arc::clone(&is_dropped),
+            file_watch: file_watch
+                .map(|watch| {
+                    spawn("files", &shared.fatal, move || watch.run(&running, &is_dropped))
+                })
+                .transpose()?,
+        };
+
+        let mut tasks = vec![
+            tokio::spawn(assembled.hub.run()),
+            tokio::spawn(assembled.leases.run()),
+            tokio::spawn(assembled.hasher),
+            tokio::spawn(membership.follow()),
+            tokio::spawn(engine.clone().compare_states()),
+            tokio::spawn(engine.clone().follow_versions()),
+        ];
+        if !config.downgrade_check_time.is_zero() {
+            let check = engine.clone().end_downgrades(config.downgrade_check_time);
+            tasks.push(tokio::spawn(check));
+        }
+        if !config.corrupt_check_time.is_zero() {
+            let check = engine.clone().check_periodically(config.corrupt_check_time);
+            tasks.push(tokio::spawn(check));
+        }
+        if config.feature_gates.enabled(Gate::CompactHashCheck) {
+            let check = engine.clone().check_compactions(config.compact_hash_check_time);
+            tasks.push(tokio::spawn(check));
+        }
+        if let Some(retention) = retention(config) {
+            let compaction = auto_compact::run(shared.clone(), assembled.proposer, retention);
+            tasks.push(tokio::spawn(compaction));
+        }
+        if let Place::Disk { data_dir, wal_dir, .. } = place {
+            let directories = std::iter::once(data_dir).chain(wal_dir).collect();
+            tasks.push(tokio::spawn(space_watch::run(directories, shared.clone())));
+        }
+        let stop = Stop { signal, hub: hub.clone(), tasks, threads: Some(threads), export };
+        tokio::spawn(end_on_fatal(shared.clone(), hub, to_raft, stop.signal.clone()));
+        let Shared { published, fatal, .. } = shared;
+        Ok(Member { engine, peer_service, published, recovered_commit, fatal, stop })
+    }
+}
+
+/// Starts distributed tracing, if it is enabled. As in etcd, a collector that cannot be reached does
+/// not prevent the start.
+fn tracer(config: &Config) -> Option<(Tracer, Export)> {
+    let settings = tracing_settings(config)?;
+    let crate::trace::Settings { address, service_name, samples_per_million, .. } = &settings;
+    match Tracer::start(&settings) {
+        Ok(started) => {
+            tracing::info!(
+                address,
+                service_name,
+                samples_per_million,
+                "distributed tracing enabled"
+            );
+            Some(started)
+        }
+        Err(error) => {
+            tracing::warn!(
+                address,
+                %error,
+                "distributed tracing is off, because the collector's address is invalid: set \
+                 --distributed-tracing-address to host:port"
+            );
+            None
+        }
+    }
+}
+
+/// Reports connection events of peers to raft, and refused proposals to the callers that wait for
+/// them. `is_hasty`: the first election need not wait for the election timeout.
+fn peer_events(
+    raft: mpsc::Sender<RaftInput>,
+    shared: &Shared,
+    member_dir: Option<PathBuf>,
+    is_hasty: bool,
+) -> Events {
+    let (waiters, fatal) = (Arc::clone(&shared.waiters), shared.fatal.clone());
+    Arc::new(move |event| {
+        let (id, is_broken) = match event {
+            PeerEvent::Connected(id) => {
+                if is_hasty {
+                    // An error means that the raft thread has stopped.
+                    let _ = raft.send(RaftInput::Connected(id));
+                }
+                return;
+            }
+            PeerEvent::Broken(id) => {
+                waiters.connection_broke();
+                (id, true)
+            }
+            PeerEvent::Unreachable(id) => (id, false),
+            PeerEvent::Refused { sequence, reason } => {
+                return waiters.refuse(sequence, reason);
+            }
+            PeerEvent::Removed => {
+                // Blocks on the disk, but only briefly, and the member stops after it.
+                member_dir.iter().for_each(|dir| force::note_removal(dir));
+                return fatal.raise_removal();
+            }
+        };
+        // An error means that the raft thread has stopped.
+        let _ = raft.send(RaftInput::Unreachable { id, is_broken });
+    })
+}
+
+/// Receives snapshots from other members and passes them to the raft thread.
+fn incoming(place: &Place, raft: &mpsc::Sender<RaftInput>) -> Result<Incoming, StartError> {
+    let directory = place.member_dir().map(|dir| dir.join("snap"));
+    let raft = raft.clone();
+    let deliver = move |arrived| {
+        // If the raft thread has stopped, the sender of the snapshot gets an error.
+        let _ = raft.send(RaftInput::Snapshot(arrived));
+    };
+    let has_room = {
+        let directory = directory.clone();
+        move |bytes| directory.as_deref().is_none_or(|at| space::has_room_for_snapshot(at, bytes))
+    };
+    Incoming::open(directory.as_deref(), Arc::new(has_room), Arc::new(deliver))
+        .map_err(StartError::Snapshots)
+}

@@ -1,0 +1,458 @@
+//! Starts and stops a complete server: the member, its listeners and its client handles.
+//!
+//! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let server = kvorum::Server::start(kvorum::Config::in_memory()).await?;
+//! let urls = server.client_urls(); // any etcd client can connect there
+//! server.client().put("key", "value").await?; // or call it directly
+//! server.shutdown().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! The server uses no process-global state and never exits or panics the process. A fatal error
+//! stops only that server, and [`Server::wait_for_failure`] returns the reason.
+//!
+//! Shutdown order:
+//! 1. The member transfers leadership.
+//! 2. The client listeners stop accepting connections, streams end, and calls in progress get a
+//!    short time to finish. Peers can still reach the member meanwhile.
+//! 3. The peer listeners stop.
+//! 4. The raft thread stops, then the log thread (after an fsync), the apply thread and the
+//!    checkpoint thread.
+
+#[cfg(test)]
+mod corruption_tests;
+#[doc(hidden)]
+pub mod discover;
+mod discovery;
+mod events;
+mod first_start;
+mod hooks;
+mod member;
+mod open_sockets;
+#[doc(hidden)]
+pub mod own_urls;
+#[doc(hidden)]
+pub mod peer_port;
+mod peer_service;
+#[doc(hidden)]
+pub mod repair;
+mod sockets;
+mod stop;
+#[cfg(test)]
+mod version_tests;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+#[cfg(feature = "discovery")]
+#[doc(hidden)]
+pub use self::discovery::srv::client_urls;
+use self::first_start::{PeerListeners, Traces};
+pub(crate) use self::hooks::Hooks;
+use self::member::Member;
+use self::peer_service::PeerService;
+use self::sockets::{Bound, advertised, grpc_serve_options, peer_serve_options, serve_options};
+use self::stop::Stop;
+use crate::api;
+use crate::api::http::{self, AccessControl, HealthSource};
+use crate::client::Client;
+use crate::config::{Config, ConfigErrors, Gate};
+use crate::engine::{Engine, Inconsistent};
+use crate::error::Error;
+use crate::runtime::fatal::FatalCell;
+use crate::startup::error::OpenError;
+use crate::transport::in_process::in_process_channel;
+use crate::transport::listener::{self, Listener, ServeOptions};
+
+#[doc(inline)]
+pub use self::discover::NobodyAnswered;
+pub use self::open_sockets::OpenSockets;
+#[doc(inline)]
+pub use self::own_urls::NotAdvertised;
+#[doc(inline)]
+pub use self::repair::NotHealed;
+#[doc(inline)]
+pub use crate::auth::tokens::TokenOptionError;
+#[doc(inline)]
+pub use crate::runtime::fatal::Fatal;
+#[doc(inline)]
+pub use crate::tls::TlsError;
+/// An older name of this module, which programs may use.
+#[doc(hidden)]
+pub use repair as heal;
+
+/// Why a server does not start. Each text names what to change.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The configuration is invalid. The error lists every mistake.
+    #[error(transparent)]
+    Config(#[from] ConfigErrors),
+    /// The data cannot be opened. The text says what to do; the variants of the error may change.
+    #[error("{0}{advice}", advice = .0.advice())]
+    Open(#[from] OpenError),
+    /// A certificate or key cannot be used.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// A new member advertises other peer URLs than `--initial-cluster` has for it, or DNS or the
+    /// discovery service does not name it and the other members.
+    #[error(transparent)]
+    NotAdvertised(#[from] NotAdvertised),
+    /// No peer told a joining member who the cluster's members are.
+    #[error(transparent)]
+    Discover(#[from] NobodyAnswered),
+    /// The checkpoint is damaged, and no peer sent a usable copy of its state.
+    #[error("{0}. {advice}", advice = crate::advice::RESCUE)]
+    NotHealed(#[from] NotHealed),
+    /// The snapshot directory cannot be used.
+    #[error("cannot use the snapshot directory member/snap in --data-dir: {0}")]
+    Snapshots(std::io::Error),
+    /// The initial corruption check found a difference.
+    #[error(transparent)]
+    Inconsistent(#[from] Inconsistent),
+    /// `--auth-token` cannot be used.
+    #[error(transparent)]
+    Tokens(#[from] TokenOptionError),
+    /// The server cannot listen on a URL.
+    #[error(transparent)]
+    Listen(std::io::Error),
+    /// A thread cannot be started.
+    #[error("cannot start a thread: {0}; check the limits on processes and memory")]
+    Thread(std::io::Error),
+    /// The metrics cannot be registered.
+    #[error("cannot register the metrics: {0}; please report this bug")]
+    Metrics(#[from] prometheus::Error),
+    /// The descriptors of the JSON gateway are invalid.
+    #[error("cannot read the descriptors of the JSON gateway: {0}; please report this bug")]
+    #[cfg(feature = "gateway")]
+    Gateway(#[from] prost_reflect::DescriptorError),
+    /// The operating system returned no random numbers.
+    #[error("cannot get random numbers from the operating system: {0}")]
+    Random(#[from] getrandom::Error),
+    /// A fatal error occurred while the member started.
+    #[error(transparent)]
+    Fatal(#[from] Fatal),
+    /// The member started but could not publish its name and client URLs to the cluster.
+    #[error("cannot publish the member's name and client URLs to the cluster: {0}")]
+    Publish(Error),
+}
+
+/// A running server. Dropping it also stops it, but does not wait. [`Server::shutdown`] stops it
+/// and waits.
+pub struct Server {
+    engine: Engine,
+    client_urls: Vec<url::Url>,
+    metrics_urls: Vec<url::Url>,
+    http_urls: Vec<url::Url>,
+    peer_urls: Vec<url::Url>,
+    router: axum::Router,
+    fatal: FatalCell,
+    stop: Stop,
+    listeners: Vec<JoinHandle<()>>,
+    /// Stops the peer listeners. They stop after the client listeners, because client calls in
+    /// progress still need the peers.
+    peers_stop: watch::Sender<bool>,
+    peer_listeners: Vec<JoinHandle<()>>,
+    closing: events::Closing,
+}
+
+impl Server {
+    /// Starts a server and waits until it is ready: it has loaded its data, has a leader and
+    /// accepts connections.
+    ///
+    /// Call this within a tokio runtime with I/O and time enabled. The server's tasks run in that
+    /// runtime. Dropping the future during startup stops everything that was already started.
+    ///
+    /// # Errors
+    /// Returns a [`StartError`]; nothing is left running. If a first start fails because of the
+    /// configuration, a certificate or a listener, it leaves nothing in the data directory.
+    pub async fn start(config: Config) -> Result<Server, StartError> {
+        Server::start_with(config, OpenSockets::default(), None).await
+    }
+
+    /// Like [`Server::start`], on sockets that already listen. Clients that connect before the server
+    /// is ready wait instead of being refused.
+    ///
+    /// # Errors
+    /// The same as [`Server::start`].
+    pub async fn start_on(sockets: OpenSockets, config: Config) -> Result<Server, StartError> {
+        Server::start_with(config, sockets, None).await
+    }
+
+    /// Starts a server, and lets a test cluster cause faults in it. With `hooks`, the server accepts
+    /// connections before it has a leader, and this method does not wait for one.
+    pub(crate) async fn start_with(
+        config: Config,
+        sockets: OpenSockets,
+        hooks: Option<Hooks>,
+    ) -> Result<Server, StartError> {
+        let began = Instant::now();
+        for notice in config.validate()? {
+            notice.log();
+        }
+        events::starting(&config);
+        let traces = Traces::begin(&config);
+        let Bound { clients, http_only, metrics, client_urls, metrics_urls, http_urls } =
+            Bound::bind(&config, sockets.clients)?;
+        let mut peers = PeerListeners::new(&config).on(sockets.peers);
+        let gate = hooks.as_ref().map(|hooks| hooks.faults.gate.clone());
+        let member = Member::start(&config, &mut peers, hooks).await?;
+        traces.keep();
+        let engine = member.engine.clone();
+        if config.feature_gates.enabled(Gate::InitialCorruptCheck)
+            && let Err(error) = peers.during_check(&engine, member.check()).await
+        {
+            member.stop.finish().await;
+            return Err(error);
+        }
+        let peers = match peers.take() {
+            Ok(peers) => peers,
+            Err(error) => {
+                member.stop.finish().await;
+                return Err(error);
+            }
+        };
+        let peers_stop = watch::Sender::new(false);
+        let peer_urls = peers.iter().map(|listener| listener.local_url().clone()).collect();
+        let mut peer_listeners = Vec::new();
+        let router = peer_router(&engine, Arc::clone(&member.peer_service), peers_stop.subscribe());
+        for listener in peers {
+            events::serving_peers(&listener);
+            let mut stop = peers_stop.subscribe();
+            let stopped = async move {
+                // An error means that the sender was dropped, which also means stop.
+                let _ = stop.wait_for(|stop| *stop).await;
+            };
+            let (router, options) = (router.clone(), peer_serve_options(&config));
+            peer_listeners.push(listener::serve(listener, router, options, stopped));
+        }
+        let mut listeners = Vec::new();
+        let mut serve = |served: Vec<Listener>, routes: listener::Routes, options: ServeOptions| {
+            for listener in served {
+                let options = ServeOptions { gate: gate.clone(), ..options.clone() };
+                listeners.push(listener::serve(
+                    listener,
+                    routes.clone(),
+                    options,
+                    member.stop.stopped(),
+                ));
+            }
+        };
+        // Serve the metrics before there is a leader: they help to find out why there is none.
+        metrics.iter().for_each(events::serving_metrics);
+        serve(metrics, monitoring_router(&engine).into(), serve_options(&config));
+        let advertised = advertised(&config, &client_urls);
+        events::listening(&config, &engine, &advertised);
+        let closing = events::Closing::new(&config, advertised.clone());
+        let mut waiting = None;
+        let ready = if gate.is_none() {
+            member.ready(&config, advertised).await
+        } else {
+            let (readiness, config) = (member.readiness(), config.clone());
+            // An error is a fatal one, which the test cluster sees too.
+            let reached = async move { drop(readiness.reached(&config, advertised).await) };
+            waiting = Some(tokio::spawn(reached));
+            Ok(())
+        };
+        let routers = match ready {
+            Ok(()) => {
+                let (engine, config) = (engine.clone(), config.clone());
+                let routers = repair::blocking(move || Routers::new(&engine, &config)).await;
+                routers.unwrap_or_else(|fatal| Err(fatal.into()))
+            }
+            Err(error) => Err(error),
+        };
+        let routers = match routers {
+            Ok(routers) => routers,
+            Err(error) => {
+                member.stop.finish().await;
+                return Err(error);
+            }
+        };
+        peer_service::warn_if_unverified(&config, &engine);
+        let Routers { all, grpc, http } = routers;
+        let router = if http_only.is_empty() { all.clone() } else { grpc.router };
+        let traffic = if http_only.is_empty() { "grpc+http" } else { "grpc" };
+        clients.iter().for_each(|listener| events::serving_clients(listener, traffic));
+        http_only.iter().for_each(|listener| events::serving_clients(listener, "http"));
+        serve(clients, listener::Routes { router, ..grpc }, grpc_serve_options(&config));
+        serve(http_only, http.into(), serve_options(&config));
+        tracing::info!(took = ?began.elapsed(), "ready to serve client requests");
+        let Member { fatal, mut stop, .. } = member;
+        stop.tasks.extend(waiting);
+        Ok(Server {
+            engine,
+            client_urls,
+            metrics_urls,
+            http_urls,
+            peer_urls,
+            router: all,
+            fatal,
+            stop,
+            listeners,
+            peers_stop,
+            peer_listeners,
+            closing,
+        })
+    }
+
+    /// The handle for etcd's request messages. It needs no socket.
+    pub fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
+    /// A client for Rust programs, with typed calls and decoded responses. It needs no socket.
+    pub fn client(&self) -> Client {
+        Client::new(self.engine.clone())
+    }
+
+    /// The client URLs that the server listens on. Port 0 is replaced by the actual port.
+    pub fn client_urls(&self) -> &[url::Url] {
+        &self.client_urls
+    }
+
+    /// The URLs of `--listen-metrics-urls` that the server listens on. Port 0 is replaced by the
+    /// actual port.
+    pub fn metrics_urls(&self) -> &[url::Url] {
+        &self.metrics_urls
+    }
+
+    /// The URLs of `--listen-client-http-urls` that the server listens on, in the same way.
+    pub fn client_http_urls(&self) -> &[url::Url] {
+        &self.http_urls
+    }
+
+    /// The URLs of `--listen-peer-urls` that the server listens on, in the same way.
+    pub fn peer_urls(&self) -> &[url::Url] {
+        &self.peer_urls
+    }
+
+    /// A gRPC channel to this server that uses no socket, for any etcd client crate built on tonic.
+    /// It connects on the first call, which must run in a tokio runtime. After the server has
+    /// stopped, streams end and calls return `Unavailable`.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// use kvorum::pb::etcdserverpb::{RangeRequest, kv_client::KvClient};
+    ///
+    /// # let server = kvorum::Server::start(kvorum::Config::in_memory()).await?;
+    /// let mut kv = KvClient::new(server.channel());
+    /// let range = RangeRequest { key: "k".into(), ..Default::default() };
+    /// assert_eq!(kv.range(range).await?.into_inner().count, 0);
+    /// # server.shutdown().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn channel(&self) -> tonic::transport::Channel {
+        in_process_channel(self.router.clone())
+    }
+
+    /// Waits for a fatal error. The server then serves no more requests, but the caller must still
+    /// call [`Server::shutdown`]. Dropping the future has no effect.
+    pub async fn wait_for_failure(&self) -> Fatal {
+        self.fatal.wait().await
+    }
+
+    /// Stops the server. When this returns, all acknowledged writes are on disk.
+    ///
+    /// # Errors
+    /// Returns the fatal error that had stopped the server before, if any.
+    pub async fn shutdown(mut self) -> Result<(), Fatal> {
+        self.closing.log("closing etcd server");
+        self.engine.resign().await;
+        self.stop.begin();
+        for listener in self.listeners.drain(..) {
+            // An error means that the listener's task panicked, so it has ended too.
+            let _ = listener.await;
+        }
+        // Client calls in progress needed the peers until now.
+        self.peers_stop.send_replace(true);
+        for listener in self.peer_listeners.drain(..) {
+            let _ = listener.await;
+        }
+        self.stop.finish().await;
+        self.engine.disconnect();
+        self.closing.log("closed etcd server");
+        match self.fatal.get() {
+            Some(fatal) => Err(fatal),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The routes of the peer listeners.
+fn peer_router(
+    engine: &Engine,
+    peer_service: Arc<PeerService>,
+    stopping: watch::Receiver<bool>,
+) -> axum::Router {
+    let versions = {
+        let engine = engine.clone();
+        move || HealthSource::versions(&engine)
+    };
+    let metrics = Arc::clone(engine.metrics());
+    peer_port::peer_router(peer_service, metrics, versions, stopping)
+}
+
+/// The routes of the `--listen-metrics-urls` listeners.
+fn monitoring_router(engine: &Engine) -> axum::Router {
+    let (source, metrics) = (Arc::new(engine.clone()), Arc::clone(engine.metrics()));
+    http::metrics_router(source, metrics, engine.request_timeout())
+}
+
+/// The routes of the client listeners.
+struct Routers {
+    /// gRPC and HTTP on one port.
+    all: axum::Router,
+    grpc: listener::Routes,
+    http: axum::Router,
+}
+
+impl Routers {
+    fn new(engine: &Engine, config: &Config) -> Result<Routers, StartError> {
+        let metrics = engine.metrics();
+        let source = Arc::new(engine.clone());
+        let timeout = engine.request_timeout();
+        let access = AccessControl {
+            cors: config.cors.iter().cloned().collect(),
+            host_whitelist: config.host_whitelist.iter().cloned().collect(),
+        };
+        let routes = api::grpc_routes(engine.clone(), Arc::clone(metrics));
+        let grpc = routes.router;
+        let http = http::client_router(source, Arc::clone(metrics), timeout);
+        #[cfg(feature = "gateway")]
+        let http = match config.enable_grpc_gateway {
+            true => http.merge(json_gateway(engine, config, grpc.clone())?),
+            false => http,
+        };
+        Ok(Routers {
+            all: http::one_port(grpc.clone(), http.clone(), access.clone()),
+            grpc: listener::Routes { router: http::grpc_only(grpc), ..routes },
+            http: http::guarded(http, access),
+        })
+    }
+}
+
+/// The routes of the JSON gateway, which calls `grpc`.
+#[cfg(feature = "gateway")]
+fn json_gateway(
+    engine: &Engine,
+    config: &Config,
+    grpc: axum::Router,
+) -> Result<axum::Router, StartError> {
+    use crate::api::gateway::{router, without_certificates};
+
+    let max_message_bytes = api::max_message_bytes(engine.limits());
+    let gateway = router(grpc, max_message_bytes)?;
+    if !config.client_cert_auth {
+        return Ok(gateway);
+    }
+    let engine = engine.clone();
+    Ok(without_certificates(gateway, move || engine.auth_status().enabled))
+}

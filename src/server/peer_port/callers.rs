@@ -1,0 +1,122 @@
+//! Checks who calls the peer port, and logs the calls that are refused.
+//!
+//! A call is refused if the caller belongs to another cluster, was removed, addresses another member
+//! ([`crate::peer::identity`]), or is not admitted ([`Receiver::admit`]). The error says what to change,
+//! because it appears in the log of the member that cannot join. The log lines about IDs have etcd's
+//! texts and fields, because scripts wait for them.
+
+use std::sync::Arc;
+
+use tonic::{Request, Status};
+
+use crate::engine::Audit;
+use crate::peer::identity::{self, Named};
+use crate::peer::{Call, Receiver, refusal};
+use crate::transport::listener::Connection;
+
+/// See the module documentation.
+pub(super) struct Callers {
+    receiver: Arc<dyn Receiver>,
+    /// Limits all log lines here, because anybody can cause them.
+    audit: Audit,
+}
+
+impl Callers {
+    pub(super) fn new(receiver: Arc<dyn Receiver>) -> Callers {
+        Callers { receiver, audit: Audit::default() }
+    }
+
+    /// Returns the caller and its message, or an error if its calls are not accepted.
+    pub(super) async fn admit<T>(
+        &self,
+        method: &'static str,
+        request: Request<T>,
+    ) -> Result<(Call, T), Status> {
+        let (metadata, extensions, message) = request.into_parts();
+        let connection = extensions.get::<Arc<Connection>>();
+        let remote = connection.and_then(|connection| connection.remote);
+        let Some((named, client)) = Named::read(&metadata).zip(identity::client(&metadata).ok())
+        else {
+            let status = Status::invalid_argument(
+                "kvorum: the call does not say who calls whom: this port is for the members of \
+                 the cluster, clients use --listen-client-urls",
+            );
+            self.audit.note_denied_peer(method, remote, None, status.message());
+            return Err(status);
+        };
+        let certificate = connection.and_then(|connection| connection.peer_common_name.clone());
+        let call = Call { named, client, certificate, remote, method };
+        self.check_ids(&call)?;
+        self.admit_again(&call).await?;
+        Ok((call, message))
+    }
+
+    /// The checks whose result can change while a stream is open.
+    pub(super) async fn admit_again(&self, call: &Call) -> Result<(), Status> {
+        self.receiver.admit(call).await.map_err(|status| self.denied(call, status))
+    }
+
+    /// Writes the audit line for a refused call.
+    pub(super) fn denied(&self, call: &Call, status: Status) -> Status {
+        self.audit.note_denied_peer(call.method, call.remote, Some(call), status.message());
+        status
+    }
+
+    fn check_ids(&self, call: &Call) -> Result<(), Status> {
+        let (own, Named { cluster_id, from, to, .. }) = (self.receiver.identity(), call.named);
+        let hex = |id: u64| format!("{id:x}");
+        if cluster_id != own.cluster_id {
+            if self.audit.has_room() {
+                tracing::warn!(
+                    "local-member-id" = hex(own.member_id),
+                    "local-member-cluster-id" = hex(own.cluster_id),
+                    "remote-peer-server-name" = hex(from),
+                    "remote-peer-cluster-id" = hex(cluster_id),
+                    "request cluster ID mismatch"
+                );
+            }
+            return Err(Status::failed_precondition(format!(
+                "kvorum: cluster ID mismatch: member {:x} belongs to cluster {:x}, the caller \
+                 {from:x} to {cluster_id:x}: check that --initial-cluster-token and \
+                 --initial-cluster are the same on all members, and that --data-dir is not of \
+                 another cluster",
+                own.member_id, own.cluster_id
+            )));
+        }
+        if self.receiver.is_removed(from) {
+            if self.audit.has_room() {
+                tracing::warn!(
+                    "local-member-id" = hex(own.member_id),
+                    "remote-peer-id-stream-handler" = hex(own.member_id),
+                    "remote-peer-id-from" = hex(from),
+                    "rejected stream from remote peer because it was removed"
+                );
+            }
+            return Err(refusal::removed());
+        }
+        if to != own.member_id {
+            if self.audit.has_room() {
+                tracing::warn!(
+                    "local-member-id" = hex(own.member_id),
+                    "remote-peer-id-stream-handler" = hex(own.member_id),
+                    "remote-peer-id-header" = hex(to),
+                    "remote-peer-id-from" = hex(from),
+                    "cluster-id" = hex(own.cluster_id),
+                    "ignored streaming request; ID mismatch"
+                );
+            }
+            return Err(Status::failed_precondition(format!(
+                "kvorum: member ID mismatch: this is member {:x}, the caller {from:x} means {to:x}: \
+                 check the peer URLs of the members (etcdctl member list) and, if the data of a \
+                 member is lost, remove it and add it anew",
+                own.member_id
+            )));
+        }
+        if from == own.member_id {
+            let text = "kvorum: the caller has the ID of this member: this port is for the other \
+                        members of the cluster, clients use --listen-client-urls";
+            return Err(self.denied(call, Status::permission_denied(text)));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,330 @@
+//! Deterministic simulation of a cluster: one thread, no real clock, no files, and many faults.
+//!
+//! It runs the same raft, log, apply, checkpoint, lease and watch code as a server, turn by turn.
+//! One number, the seed, determines the order and the times:
+//!
+//! ```text
+//!             ┌─ raft turn ─ log turn ─ apply turn ─ checkpoint turn ─ tasks ─┐
+//!   queue ──▶ │                     one member of 3 or 5                       │ ──▶ judge
+//!  of events  └────────────────────────────────────────────────────────────────┘
+//!      ▲   messages (lost, late, twice, out of order) · turns · clients · faults      │
+//!      └──────────────────────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! * [`member`] is one run of a member, from start to crash: the threads' work without threads.
+//! * [`disk`] survives a crash, except for data that was not synced. It has a real version file, with
+//!   compression and an index, from which most members read most values.
+//! * [`world`] has the event queue, the network, the faults and the clients.
+//! * [`judge`] checks the rules that must always hold. [`roll`] records the cluster's members.
+//!
+//! First there is a phase with faults, in which some seeds also change the members. Then all faults
+//! end, and the cluster has to reach a final state: a write succeeds through each member, all
+//! members have the same state, and every watcher has received all events.
+//!
+//! A failed seed is printed and can be replayed exactly: `KVORUM_SIM_SEEDS=17..18 cargo test
+//! --release --lib simulation`. For a longer campaign use a wider range, or
+//! `KVORUM_SIM_SECONDS=3600`. Deliberate bugs ([`Planted`]) show that the judge finds what it
+//! should.
+
+mod disk;
+mod judge;
+mod member;
+mod random;
+mod roll;
+mod world;
+
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::{Duration, Instant};
+
+use self::judge::Counts;
+use self::world::World;
+use crate::mvcc::watch::PROGRESS_AT_ONCE;
+use crate::runtime::lease_duty::EXPIRES_UNASKED;
+use crate::runtime::raft_thread::reads::REUSES_CONTEXTS;
+use crate::runtime::shared::REUSES_BOOT;
+use crate::runtime::space::{FLOOR_BYTES, REWRITE_FLOOR_BYTES};
+use crate::snapshot::records::HEAD_APART;
+use crate::state::TRUSTS_STALE_LEADERS;
+use crate::storage::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS, FORGETS_READERS};
+
+/// The default for `KVORUM_SIM_SEEDS`.
+const SEEDS: Range<u64> = 0..120;
+
+/// In every other seed, a checkpoint can be rewritten when it is larger than this: a few records.
+const SMALL_FLOOR_BYTES: u64 = 1 << 10;
+
+/// Seeds that found a bug once. They may not find it again: any change to the code that draws
+/// random numbers changes what happens in a seed.
+const FAILED_ONCE: [u64; 12] =
+    [55, 600, 3578, 4408, 4552, 12_409, 22_099, 24_840, 31_911, 34_329, 55_110, 55_913];
+
+/// A deliberate bug that the simulator has to find.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Planted {
+    Nothing,
+    SendsBeforeFsync,
+    ReusesReadContexts,
+    ProgressAheadOfEvents,
+    AppliedIndexApart,
+    LeasesOfStaleLeaders,
+    VersionsWithoutBatch,
+    VersionsAfterLeftovers,
+    TwoOwnersOfAFile,
+    LearnersVote,
+    RefusedChangesCount,
+    CommandsOfEarlierRuns,
+}
+
+/// Why a member's run, or the whole simulation, ends.
+#[derive(Debug)]
+enum Failure {
+    /// A planned disk failure occurred: the member is down until it starts again.
+    Crash,
+    /// A rule was violated.
+    Violation(String),
+}
+
+impl Failure {
+    fn of_disk(may_fail: bool, error: &dyn std::fmt::Display) -> Failure {
+        if may_fail { Failure::Crash } else { Failure::Violation(format!("disk failed: {error}")) }
+    }
+}
+
+/// The result of a seed.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+struct Summary {
+    /// A hash of all events.
+    trace: u64,
+    events: u64,
+    entries: u64,
+    terms: u64,
+    crashes: u64,
+    /// Number of stores that were reopened after their disk was full.
+    reopened: u64,
+    checked: Counts,
+}
+
+/// Runs a seed.
+fn live(seed: u64, planted: Planted) -> Result<Summary, String> {
+    let is_small = seed % 2 == 1;
+    live_with(if is_small { SMALL_FLOOR_BYTES } else { REWRITE_FLOOR_BYTES }, seed, planted)
+}
+
+/// Runs a seed; checkpoints can be rewritten when they are larger than `floor_bytes`.
+fn live_with(floor_bytes: u64, seed: u64, planted: Planted) -> Result<Summary, String> {
+    FLOOR_BYTES.set(floor_bytes);
+    let plant = |mistake| planted == mistake;
+    REUSES_BOOT.set(plant(Planted::CommandsOfEarlierRuns));
+    REUSES_CONTEXTS.set(plant(Planted::ReusesReadContexts));
+    PROGRESS_AT_ONCE.set(plant(Planted::ProgressAheadOfEvents));
+    HEAD_APART.set(plant(Planted::AppliedIndexApart));
+    TRUSTS_STALE_LEADERS.set(plant(Planted::LeasesOfStaleLeaders));
+    EXPIRES_UNASKED.set(plant(Planted::LeasesOfStaleLeaders));
+    COUNTS_LEFTOVERS.set(plant(Planted::VersionsWithoutBatch));
+    APPENDS_TO_LEFTOVERS.set(plant(Planted::VersionsAfterLeftovers));
+    FORGETS_READERS.set(plant(Planted::TwoOwnersOfAFile));
+    let lived = catch_unwind(AssertUnwindSafe(|| World::new(seed, planted).live()));
+    match lived {
+        Ok(Ok(summary)) => Ok(summary),
+        Ok(Err(violation)) => Err(violation),
+        Err(panic) => {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+            Err(format!("panicked: {}", text.unwrap_or("no message")))
+        }
+    }
+}
+
+/// The seeds to run and the time limit: `KVORUM_SIM_SEEDS` and `KVORUM_SIM_SECONDS`. Panics on
+/// invalid values, because a default would turn a campaign of hours into one of seconds.
+fn campaign() -> (Range<u64>, Option<Duration>) {
+    let read = |name: &str| match std::env::var(name) {
+        Ok(text) => Some(text),
+        Err(std::env::VarError::NotPresent) => None,
+        Err(error) => panic!("{name}: {error}"),
+    };
+    campaign_of(read("KVORUM_SIM_SEEDS"), read("KVORUM_SIM_SECONDS"))
+}
+
+fn campaign_of(seeds: Option<String>, seconds: Option<String>) -> (Range<u64>, Option<Duration>) {
+    let seconds = seconds.map(|text| {
+        let seconds = text.trim().parse().ok();
+        seconds.unwrap_or_else(|| panic!("KVORUM_SIM_SECONDS is {text:?}, not a number like 3600"))
+    });
+    let seeds = seeds.map(|text| {
+        let range = text
+            .split_once("..")
+            .and_then(|(from, to)| Some(from.trim().parse().ok()?..to.trim().parse().ok()?));
+        let range = range.filter(|range| !range.is_empty());
+        range.unwrap_or_else(|| panic!("KVORUM_SIM_SEEDS is {text:?}, not a range like 0..100000"))
+    });
+    let endless = if seconds.is_some() { 0..u64::MAX } else { SEEDS };
+    (seeds.unwrap_or(endless), seconds.map(Duration::from_secs))
+}
+
+#[test]
+fn a_campaign_that_cannot_be_read_is_none() {
+    let text = |text: &str| Some(text.to_owned());
+    assert_eq!(campaign_of(None, None), (SEEDS, None));
+    assert_eq!(campaign_of(text("7..9"), None), (7..9, None));
+    assert_eq!(campaign_of(None, text("60")), (0..u64::MAX, Some(Duration::from_secs(60))));
+    for (seeds, seconds) in [
+        (text("7"), None),
+        (text("0-100"), None),
+        (text("0..many"), None),
+        (text("9..7"), None),
+        (text(""), None),
+        (None, text("an hour")),
+    ] {
+        let told = catch_unwind(|| campaign_of(seeds.clone(), seconds.clone())).expect_err("read");
+        let told = told.downcast_ref::<String>().expect("a text");
+        assert!(told.contains("KVORUM_SIM_SE") && told.contains(" like "), "{told}");
+    }
+}
+
+// etcd #12762: a new leader drops the ReadIndex request, and the read hangs.
+// etcd #9566: a read waits until its timeout when the leader changes.
+// etcd-io/raft#159 (a question): a membership change is on two of four members, and each half
+// refuses to vote for the other.
+// tikv/raft-rs#83: votes of an earlier election round count in the next; fixed in 0.3.1.
+#[test]
+fn no_seed_violates_what_must_be_true() {
+    let (seeds, limit) = campaign();
+    let began = Instant::now();
+    let mut all = Summary::default();
+    let mut lived = 0;
+    let mut failures = Vec::new();
+    for seed in seeds {
+        if limit.is_some_and(|limit| began.elapsed() >= limit) {
+            break;
+        }
+        match live(seed, Planted::Nothing) {
+            Ok(summary) => {
+                all.events += summary.events;
+                all.entries += summary.entries;
+                all.terms += summary.terms;
+                all.crashes += summary.crashes;
+                all.reopened += summary.reopened;
+                all.checked.add(&summary.checked);
+            }
+            Err(violation) => {
+                eprintln!("seed {seed}: {violation}");
+                failures.push(seed);
+            }
+        }
+        lived += 1;
+        if failures.len() >= 20 {
+            break;
+        }
+    }
+    eprintln!("{lived} seeds in {:?}: {all:?}", began.elapsed());
+    assert!(failures.is_empty(), "replay with KVORUM_SIM_SEEDS=<seed>..<seed + 1>: {failures:?}");
+    // A single seed may lack some kinds of operations.
+    let least = if lived < 50 { 0 } else { lived / 2 };
+    assert!(lived < 50 || all.checked.all_above(least), "too few operations were checked: {all:?}");
+    assert!(lived < 100 || all.reopened > 0, "no full disk was simulated: {all:?}");
+}
+
+#[test]
+fn seeds_that_failed_once_do_not_fail_again() {
+    for seed in FAILED_ONCE {
+        for floor_bytes in [SMALL_FLOOR_BYTES, REWRITE_FLOOR_BYTES] {
+            let lived = live_with(floor_bytes, seed, Planted::Nothing);
+            assert_eq!(lived.err(), None, "seed {seed}, {floor_bytes}");
+        }
+    }
+}
+
+#[test]
+fn small_checkpoints_are_written_anew() {
+    let is_told_by = |seed| {
+        let live = |floor_bytes| live_with(floor_bytes, seed, Planted::Nothing);
+        live(SMALL_FLOOR_BYTES) != live(REWRITE_FLOOR_BYTES)
+    };
+    assert!((0..100).any(is_told_by), "the floor makes no difference");
+}
+
+#[test]
+fn a_seed_replays_exactly() {
+    for seed in 0..8 {
+        let first = live(seed, Planted::Nothing);
+        assert_eq!(first, live(seed, Planted::Nothing), "seed {seed}");
+    }
+}
+
+/// Finds a seed that fails with the bug, and checks that it passes without it. The search begins at
+/// `likely`, which only saves time.
+fn finds(planted: Planted, likely: u64) {
+    const SEEDS_MAX: u64 = 2000;
+    for seed in (likely..SEEDS_MAX).chain(0..likely) {
+        let Err(violation) = live(seed, planted) else { continue };
+        eprintln!("{planted:?}: seed {seed}: {violation}");
+        assert!(live(seed, Planted::Nothing).is_ok(), "seed {seed} also fails without the bug");
+        return;
+    }
+    panic!("{planted:?} is not found within {SEEDS_MAX} seeds");
+}
+
+#[test]
+fn finds_promises_that_are_sent_before_they_are_on_disk() {
+    finds(Planted::SendsBeforeFsync, 0);
+}
+
+// etcd #20418: stale reads after a process was stopped and resumed.
+// etcd #21378, etcd #21399: a ReadIndex answer from before a leader change is accepted.
+#[test]
+fn finds_read_indexes_that_are_accepted_across_a_change_of_term() {
+    finds(Planted::ReusesReadContexts, 150);
+}
+
+// etcd #15220: a progress notification overtakes events on the same stream.
+#[test]
+fn finds_progress_that_is_ahead_of_events() {
+    finds(Planted::ProgressAheadOfEvents, 0);
+}
+
+// etcd #13514: members have different data after a rollback and an upgrade.
+// etcd #13766: a crash between writing the index and its data skips entries; the check at the start
+// then passed although no peer had answered.
+// etcd #13922: another way to lose the applied index, found while fixing that.
+#[test]
+fn finds_an_applied_index_outside_its_batch() {
+    finds(Planted::AppliedIndexApart, 0);
+}
+
+// etcd #15247: a leader that was paused and replaced revokes leases when it resumes.
+#[test]
+fn finds_leases_that_are_ended_by_stale_leaders() {
+    finds(Planted::LeasesOfStaleLeaders, 0);
+}
+
+#[test]
+fn finds_version_records_that_count_although_their_batch_was_lost() {
+    finds(Planted::VersionsWithoutBatch, 0);
+}
+
+#[test]
+fn finds_version_records_that_are_put_behind_what_does_not_count() {
+    finds(Planted::VersionsAfterLeftovers, 0);
+}
+
+#[test]
+fn finds_a_file_that_is_emptied_while_it_is_read() {
+    finds(Planted::TwoOwnersOfAFile, 20);
+}
+
+#[test]
+fn finds_learners_that_vote() {
+    finds(Planted::LearnersVote, 0);
+}
+
+#[test]
+fn finds_changes_that_raft_makes_though_the_state_has_refused_them() {
+    finds(Planted::RefusedChangesCount, 0);
+}
+
+#[test]
+fn finds_commands_of_earlier_runs_that_are_taken_for_new_ones() {
+    finds(Planted::CommandsOfEarlierRuns, 25);
+}

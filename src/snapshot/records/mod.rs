@@ -1,0 +1,503 @@
+//! The record format of the checkpoint store: writing and reading checkpoints.
+//!
+//! | table  | key                                  | value                                    |
+//! |--------|--------------------------------------|------------------------------------------|
+//! | Head   | `head`                               | `kvorumpb.CheckpointHead`                |
+//! | Mvcc   | main, 8 bytes; sub, 8 bytes          | 1 byte (1 for a tombstone), `KeyValue`   |
+//! | Lease  | id, 8 bytes                          | `leasepb.Lease`                          |
+//! | Member | id, 8 bytes                          | `kvorumpb.MemberRecord`                  |
+//! | Auth, User, Role | as in etcd's buckets       | as in etcd's buckets                     |
+//!
+//! Numbers are big-endian, so records are in revision order.
+
+mod load;
+
+use std::collections::VecDeque;
+use std::fs;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes};
+use parking_lot::RwLock;
+use prost::Message;
+
+use super::pins::{Pin, Pins};
+use crate::log::Identity;
+use crate::mvcc::{Record, Restore, Revision, RevisionWalk, key_of, read_records, record_bytes};
+use crate::os::time_slice::TimeSlice;
+use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
+use crate::pb::leasepb::Lease;
+use crate::state::{AuthRow, AuthStore, AuthTable, Delta, Restored, StateMachine};
+use crate::storage::{Batch, SledStorage, Storage, StorageError, Table};
+use crate::values::{Place, ReadError, block};
+
+/// Maximum keys or changes that [`Records`] looks up per hold of the state's lock.
+const LOOKUPS_PER_STEP: usize = 256;
+/// Maximum changes that [`kept_bytes`] adds up per hold of the state's lock.
+const RECORDS_PER_STEP: usize = 4096;
+/// A step ends after this many bytes of records, because references to them keep compacted data in
+/// memory.
+const STEP_BYTES: usize = 1 << 20;
+
+/// A version that the checkpoint has, and that is still in memory.
+#[derive(Debug)]
+pub struct Written {
+    /// The revision of the version.
+    pub revision: Revision,
+    /// The encoded version.
+    pub kv: Bytes,
+    /// Where it is on disk.
+    pub place: Place,
+}
+
+/// The key of the one record in the table Head.
+pub const HEAD: &[u8] = b"head";
+
+/// Why a checkpoint could not be read back.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoverError {
+    /// The store failed.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// A record does not match its table's format, although its checksum is correct.
+    #[error("invalid record in the checkpoint's table {table:?}: {reason}")]
+    Record {
+        /// The table.
+        table: Table,
+        /// What is wrong with the record.
+        reason: String,
+    },
+}
+
+/// The key of an MVCC record.
+pub fn key(revision: Revision) -> Bytes {
+    let mut key = Vec::with_capacity(16);
+    key.extend_from_slice(&revision.main.to_be_bytes());
+    key.extend_from_slice(&revision.sub.to_be_bytes());
+    Bytes::from(key)
+}
+
+/// The revision in the key of an MVCC record.
+pub(crate) fn revision(key: &[u8]) -> Option<Revision> {
+    let (main, sub) = key.split_at_checked(8)?;
+    let main = i64::from_be_bytes(main.try_into().ok()?);
+    let sub = i64::from_be_bytes(sub.try_into().ok()?);
+    Some(Revision { main, sub })
+}
+
+/// The value of an MVCC record.
+pub fn value(tombstone: bool, kv: &[u8]) -> Vec<u8> {
+    let mut value = Vec::with_capacity(1 + kv.len());
+    value.push(u8::from(tombstone));
+    value.extend_from_slice(kv);
+    value
+}
+
+/// The checkpoint table for this kind of auth row.
+pub fn auth_table(of: AuthTable) -> Table {
+    match of {
+        AuthTable::Auth => Table::Auth,
+        AuthTable::User => Table::User,
+        AuthTable::Role => Table::Role,
+    }
+}
+
+/// Writes a delta and makes it durable. Returns the versions that can be read from disk from now on.
+/// Repeating it after a failure is safe. Versions removed by
+/// compaction stay until the checkpoint is rewritten, and each start compacts them again.
+///
+/// Records up to `held`, the revision of the checkpoint's head, are skipped: the checkpoint already
+/// has those that are needed. A rewritten checkpoint is ahead of the delta's first records and
+/// lacks those that compaction removed in the meantime. Writing them again would be wrong: a crash
+/// between such a version and its tombstone would bring a deleted key back.
+///
+/// Leases and head are written together in one batch, whatever its size. Otherwise the log could be
+/// replayed on a state whose leases are already gone, and their keys would remain.
+///
+/// # Errors
+/// The store fails. The checkpoint is then either the old one or the new one.
+pub fn write(
+    storage: &mut dyn Storage,
+    delta: &Delta,
+    held: i64,
+) -> Result<Vec<Written>, StorageError> {
+    #[cfg(test)]
+    if HEAD_APART.get() {
+        let mut batch = Batch::new();
+        batch.put(Table::Head, HEAD, delta.head.encode_to_vec());
+        storage.write(batch)?;
+    }
+    // A failed attempt may have written its data nevertheless.
+    let last_version = storage.last_version().and_then(|key| revision(&key));
+    let new = || new_records(delta, held).filter(|(revision, ..)| Some(*revision) > last_version);
+    let mut records =
+        new().map(|(revision, tombstone, kv)| (key(*revision), value(*tombstone, kv)));
+    let (mut unplaced, mut written) = (new(), Vec::new());
+    storage.append_versions_at(&mut records, &mut |place| {
+        if let Some((revision, false, kv)) = unplaced.next() {
+            written.push(Written { revision: *revision, kv: kv.clone(), place });
+        }
+    })?;
+    write_rest(storage, delta, false)?;
+    Ok(written)
+}
+
+/// The records of a delta that a checkpoint with revision `held` lacks.
+fn new_records(delta: &Delta, held: i64) -> impl Iterator<Item = &Record> {
+    delta.dirty.records.iter().filter(move |(revision, ..)| revision.main > held)
+}
+
+/// Size of the records that [`write()`] adds to a checkpoint with revision `held`.
+pub fn new_bytes(delta: &Delta, held: i64) -> u64 {
+    new_records(delta, held).map(|(.., kv)| record_bytes(kv.len())).sum()
+}
+
+/// Like [`new_bytes`], but compressed as in the version file. Takes as long as writing them.
+pub fn new_stored_bytes(delta: &Delta, held: i64) -> u64 {
+    let (mut bytes, mut content) = (0, Vec::new());
+    let mut records = new_records(delta, held).peekable();
+    while let Some((revision, tombstone, kv)) = records.next() {
+        content.extend_from_slice(&revision.record_key(*tombstone));
+        content.extend_from_slice(kv);
+        if records.peek().is_none_or(|(.., next)| content.len() + next.len() > block::CONTENT_BYTES)
+        {
+            bytes +=
+                block::encode(0, &content, true).map_or(content.len(), |(block, _)| block.len());
+            content.clear();
+        }
+    }
+    bytes as u64
+}
+
+/// Approximate size of the records in a rewritten checkpoint, without those that compaction has yet
+/// to remove. The result is not exact: the state changes during the count, and tombstones due for
+/// removal count as kept. So does everything not examined within `steps_max` steps of
+/// `RECORDS_PER_STEP` changes each.
+pub fn kept_bytes(state: &RwLock<StateMachine>, steps_max: usize) -> u64 {
+    let (mut kept_bytes, mut next) = (state.read().store().size_bytes(), Revision::default());
+    let mut slice = TimeSlice::begin();
+    for _ in 0..steps_max {
+        slice.yield_if_over();
+        let (bytes, after) = state.read().store().replaced_bytes(next, RECORDS_PER_STEP);
+        if after == next {
+            break;
+        }
+        (kept_bytes, next) = (kept_bytes.saturating_sub(bytes), after);
+    }
+    kept_bytes
+}
+
+/// Like [`write`], but into an empty checkpoint that is not in use yet, so the data can be split
+/// into batches of limited size.
+///
+/// # Errors
+/// The store fails.
+pub fn fill(storage: &mut dyn Storage, delta: &Delta) -> Result<(), StorageError> {
+    fill_with(storage, delta, &mut delta.dirty.records.iter().cloned())
+}
+
+/// Like [`fill`], but takes the records from `records` instead of the delta.
+///
+/// # Errors
+/// The store fails.
+pub fn fill_with(
+    storage: &mut dyn Storage,
+    delta: &Delta,
+    records: &mut dyn Iterator<Item = Record>,
+) -> Result<(), StorageError> {
+    append(storage, records)?;
+    write_rest(storage, delta, true)
+}
+
+/// Adds records to a checkpoint that is not in use yet. [`fill`] completes it.
+///
+/// # Errors
+/// The store fails.
+pub fn append(
+    storage: &mut dyn Storage,
+    records: &mut dyn Iterator<Item = Record>,
+) -> Result<(), StorageError> {
+    let mut records =
+        records.map(|(revision, tombstone, kv)| (key(revision), value(tombstone, &kv)));
+    storage.append_versions(&mut records)
+}
+
+#[cfg(test)]
+thread_local! {
+    /// A deliberate bug for the simulator to find: the applied index is written separately from the
+    /// data it refers to.
+    pub(crate) static HEAD_APART: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+/// Writes everything except the key versions, and syncs.
+fn write_rest(storage: &mut dyn Storage, delta: &Delta, is_new: bool) -> Result<(), StorageError> {
+    let mut batch = Batch::new();
+    for (id, lease) in &delta.dirty.leases {
+        let id = Bytes::copy_from_slice(&id.to_be_bytes());
+        match lease {
+            Some(lease) => batch.put(Table::Lease, id, lease.encode_to_vec()),
+            None => batch.delete(Table::Lease, id),
+        }
+        if is_new && batch.is_full() {
+            storage.write(std::mem::take(&mut batch))?;
+        }
+    }
+    for ((table, key), value) in &delta.dirty.auth {
+        match value {
+            Some(value) => batch.put(auth_table(*table), key.clone(), value.clone()),
+            None => batch.delete(auth_table(*table), key.clone()),
+        }
+        if is_new && batch.is_full() {
+            storage.write(std::mem::take(&mut batch))?;
+        }
+    }
+    for member in &delta.members {
+        let id = Bytes::copy_from_slice(&member.id.to_be_bytes());
+        batch.put(Table::Member, id, member.encode_to_vec());
+    }
+    // Most of them are deleted already. There are few, and this also covers deltas that were never
+    // written.
+    for id in &delta.head.removed_members {
+        batch.delete(Table::Member, Bytes::copy_from_slice(&id.to_be_bytes()));
+    }
+    batch.put(Table::Head, HEAD, delta.head.encode_to_vec());
+    storage.write(batch)?;
+    storage.sync()
+}
+
+/// The whole state for a new checkpoint: a delta without records, and the records.
+///
+/// Changes since the last delta are included here and in the next delta again; [`write()`] skips
+/// them then.
+pub fn snapshot(state: &Arc<RwLock<StateMachine>>, pins: &Arc<Pins>) -> (Delta, Records) {
+    let held = state.read();
+    let walk = held.store().walk();
+    let pin = pins.pin(walk.floor());
+    (
+        held.delta_without_records(),
+        Records {
+            state: Arc::clone(state),
+            walk,
+            pin,
+            read: VecDeque::new(),
+            slice: TimeSlice::begin(),
+            yields: false,
+            error: None,
+        },
+    )
+}
+
+/// The records of a state as of one revision, in revision order. They are read in steps. The state
+/// may change between steps, but it must not be replaced. Check `error` at the end.
+pub struct Records {
+    state: Arc<RwLock<StateMachine>>,
+    walk: RevisionWalk,
+    pin: Pin,
+    /// Records that were read, in order.
+    read: VecDeque<Record>,
+    slice: TimeSlice,
+    /// Whether the reader lets other threads run: see [`TimeSlice`].
+    pub(crate) yields: bool,
+    /// A record could not be read, so the records are not complete.
+    pub error: Option<ReadError>,
+}
+
+impl Records {
+    /// The records that a compaction to this revision removes are left out.
+    pub fn compact_revision(&self) -> i64 {
+        self.walk.floor()
+    }
+
+    /// How long the reader has let other threads run.
+    pub(crate) fn yielded(&self) -> Duration {
+        self.slice.yielded()
+    }
+
+    /// Continues with the records up to the current state, and returns the rest of that state.
+    pub fn catch_up(&mut self) -> Delta {
+        let state = self.state.read();
+        self.walk.extend(state.store());
+        state.delta_without_records()
+    }
+}
+
+impl Iterator for Records {
+    type Item = Record;
+
+    fn next(&mut self) -> Option<Record> {
+        while self.error.is_none() {
+            if self.yields {
+                self.slice.yield_if_over();
+            }
+            if let Some(record) = self.read.pop_front() {
+                return Some(record);
+            }
+            match read_records(self.walk.take_some()) {
+                Ok(records) => self.read.extend(records),
+                Err(error) => self.error = Some(error),
+            }
+            if !self.read.is_empty() {
+                continue;
+            }
+            if self.walk.is_done() {
+                break;
+            }
+            let state = self.state.read();
+            debug_assert!(!self.pin.is_lost(), "only the reader starts a replacement");
+            self.walk.step(state.store(), LOOKUPS_PER_STEP, STEP_BYTES);
+        }
+        None
+    }
+}
+
+/// Whether a checkpoint was completed at least once: its head is written last.
+///
+/// # Errors
+/// The store fails, or its head was lost.
+pub fn has_head(storage: &dyn Storage) -> Result<bool, StorageError> {
+    let mut is_there = false;
+    storage.scan(Table::Head, b"", b"", &mut |key, _| {
+        is_there |= key == HEAD;
+        ControlFlow::Continue(())
+    })?;
+    Ok(is_there)
+}
+
+/// Reads the state from the checkpoint. Damage in the values of compacted versions is no error.
+///
+/// # Errors
+/// The store fails, or does not hold a valid checkpoint.
+pub fn recover(storage: &dyn Storage) -> Result<Restored, RecoverError> {
+    recover_with(storage, |restore| load::alone(storage, restore))
+}
+
+/// Like [`recover`], with a second thread.
+pub(crate) fn recover_in_parallel(
+    storage: &(dyn Storage + Sync),
+) -> Result<Restored, RecoverError> {
+    recover_with(storage, |restore| load::in_parallel(storage, restore))
+}
+
+fn recover_with(
+    storage: &dyn Storage,
+    add_versions: impl FnOnce(&mut Restore) -> Result<(), RecoverError>,
+) -> Result<Restored, RecoverError> {
+    let head = storage.get(Table::Head, HEAD)?.ok_or_else(|| RecoverError::Record {
+        table: Table::Head,
+        reason: "the table is empty".to_owned(),
+    })?;
+    let head: CheckpointHead = decode(Table::Head, head)?;
+    let mut store = Restore::new(head.revision, head.compact_revision).map_err(load::invalid)?;
+    add_versions(&mut store)?;
+    let store = store.finish();
+    if let Some(dir) = storage.suspect() {
+        load::read_needed(&store).map_err(|error| StorageError::Damaged {
+            dir: dir.to_owned(),
+            detail: error.detail().to_owned(),
+        })?;
+    }
+    let members: Vec<MemberRecord> = decode_all(storage, Table::Member)?;
+    let leases: Vec<Lease> = decode_all(storage, Table::Lease)?;
+    let mut auth = Vec::new();
+    for table in [AuthTable::Auth, AuthTable::User, AuthTable::Role] {
+        for_each(storage, auth_table(table), |key, value| {
+            auth.push(AuthRow { table, key: Bytes::copy_from_slice(key), value });
+            Ok(())
+        })?;
+    }
+    let auth = AuthStore::from_rows(&auth, head.token_key.clone())
+        .map_err(|reason| RecoverError::Record { table: Table::Auth, reason })?;
+    Ok(Restored { head, members, leases, auth, store })
+}
+
+/// Decodes an MVCC record.
+pub(crate) fn version(key: &[u8], mut value: Bytes) -> Result<Record, &'static str> {
+    let revision = revision(key).ok_or("the key is not a revision")?;
+    let tombstone = value.try_get_u8().map_err(|_| "the value is empty")? == 1;
+    Ok((revision, tombstone, value))
+}
+
+/// Receives the key, revision and place of a version. `Break` ends the scan.
+pub type VisitPlace<'a> = dyn FnMut(&[u8], Revision, Place) -> ControlFlow<()> + 'a;
+
+/// Passes the key, revision and place of each version that can be read from disk to `visit`.
+///
+/// # Errors
+/// The store fails, or has an invalid record.
+pub fn places(storage: &dyn Storage, visit: &mut VisitPlace<'_>) -> Result<(), RecoverError> {
+    let mut found = Ok(());
+    storage.scan_versions(&mut |key, value, place| match version(key, value)
+        .map(|record| (record, place))
+    {
+        Ok(((revision, false, kv), Some(place))) => visit(key_of(&kv), revision, place),
+        Ok(_) => ControlFlow::Continue(()),
+        Err(reason) => {
+            found = Err(RecoverError::Record { table: Table::Mvcc, reason: reason.to_owned() });
+            ControlFlow::Break(())
+        }
+    })?;
+    found
+}
+
+/// The readable parts of a damaged checkpoint. Each part in here is intact.
+#[derive(Debug, Default)]
+pub struct Legible {
+    /// The head, with the checkpoint's index and revision.
+    pub head: Option<CheckpointHead>,
+    /// All members; empty if one of the records is unreadable.
+    pub members: Vec<MemberRecord>,
+}
+
+/// The cluster and member that the checkpoint belongs to.
+pub fn identity(head: &CheckpointHead) -> Identity {
+    Identity { cluster_id: head.cluster_id, member_id: head.member_id }
+}
+
+/// Reads the intact parts of a damaged checkpoint.
+pub fn legible(dir: &Path) -> Legible {
+    // Opening an empty directory would create a checkpoint there.
+    if !fs::read_dir(dir).is_ok_and(|mut names| names.next().is_some()) {
+        return Legible::default();
+    }
+    let Ok(storage) = SledStorage::open(dir) else { return Legible::default() };
+    let head = storage.get(Table::Head, HEAD).ok().flatten();
+    Legible {
+        head: head.and_then(|head| decode(Table::Head, head).ok()),
+        members: decode_all(&storage, Table::Member).unwrap_or_default(),
+    }
+}
+
+/// Calls `visit` for all records of a table, until it fails.
+fn for_each(
+    storage: &dyn Storage,
+    table: Table,
+    mut visit: impl FnMut(&[u8], Bytes) -> Result<(), RecoverError>,
+) -> Result<(), RecoverError> {
+    let mut visited = Ok(());
+    storage.scan(table, b"", b"", &mut |key, value| {
+        visited = visit(key, value);
+        if visited.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    visited
+}
+
+fn decode_all<M: Message + Default>(
+    storage: &dyn Storage,
+    table: Table,
+) -> Result<Vec<M>, RecoverError> {
+    let mut found = Vec::new();
+    for_each(storage, table, |_, value| {
+        found.push(decode(table, value)?);
+        Ok(())
+    })?;
+    Ok(found)
+}
+
+fn decode<M: Message + Default>(table: Table, value: Bytes) -> Result<M, RecoverError> {
+    M::decode(value).map_err(|error| RecoverError::Record { table, reason: error.to_string() })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,190 @@
+//! `--force-new-cluster`: one member of a cluster that lost its majority continues alone.
+//!
+//! As in etcd, this appends committed entries to the raft log that remove all other members. The
+//! member then starts normally, applies these entries, and is alone:
+//!
+//! ```text
+//! before   … applied │ committed │ tail            the commit index is before the end of the tail
+//! after    … applied │ committed │ tail │ promote this, remove x, remove y │ ◀─ commit index
+//! ```
+//!
+//! All entries are in one log record: it is written completely or not at all. Repeating the
+//! operation does no harm. The members are removed permanently; their ids are never used again.
+//!
+//! etcd discards the entries after the commit index. kvorum keeps and commits them. The log stores
+//! the commit index only with each append, so these entries may include acknowledged writes. For
+//! the others, no client was told the outcome.
+//!
+//! A member that was removed from the cluster must not continue. Its log shows the removal only if
+//! the member received that entry. Usually the other members tell it first, and later they may no
+//! longer exist to tell it again. So the member stores the removal in a file ([`note_removal`]).
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use prost::Message as _;
+
+use crate::log::{Entry, HardState, LogError, LogStore, Recovered};
+use crate::os::files;
+use crate::pb::kvorumpb::{Command, MemberChange, command::Request, member_change::Change};
+use crate::raft::{self, RaftError, change_entry, is_change};
+use crate::state::StateMachine;
+
+/// Why the member cannot continue alone.
+#[derive(Debug, thiserror::Error)]
+pub enum ForceError {
+    /// The member was removed from the cluster.
+    #[error(
+        "--force-new-cluster: member {0:x} was removed from its cluster, so its data may be \
+         old: use the data directory of another member, or restore a snapshot"
+    )]
+    Removed(u64),
+    /// The member never received any data.
+    #[error(
+        "--force-new-cluster: member {0:x} was about to join its cluster and has received no \
+         data yet: use the data directory of another member, or restore a snapshot"
+    )]
+    NoData(u64),
+    /// The log entries cannot be created.
+    #[error(transparent)]
+    Raft(#[from] RaftError),
+    /// Writing to the log failed.
+    #[error("cannot write to the raft log: {0}")]
+    Log(#[from] LogError),
+    /// The member's directory cannot be read.
+    #[error("cannot read {}: {error}", path.display())]
+    Directory {
+        /// The directory.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+}
+
+/// The file in the member directory that records the member's removal.
+const TOLD: &str = "removed";
+
+/// Records in the member directory that other members reported this member's removal. Logs a
+/// warning if the file cannot be written.
+pub(crate) fn note_removal(member_dir: &Path) {
+    let text = "Other members have told this one that it was removed from its cluster.\n";
+    let noted = File::create(member_dir.join(TOLD)).and_then(|mut file| {
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        files::sync_directory(member_dir)
+    });
+    if let Err(error) = noted {
+        let dir = member_dir.display();
+        tracing::warn!(
+            %error,
+            %dir,
+            "cannot record that this member was removed from its cluster; do not use its data again"
+        );
+    }
+}
+
+/// Refuses to continue if other members have reported this member's removal.
+///
+/// # Errors
+/// [`ForceError::Removed`] or [`ForceError::Directory`].
+pub(crate) fn refuse_if_told(member_dir: &Path, member_id: u64) -> Result<(), ForceError> {
+    match member_dir.join(TOLD).try_exists() {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(ForceError::Removed(member_id)),
+        Err(error) => Err(ForceError::Directory { path: member_dir.to_owned(), error }),
+    }
+}
+
+/// Removes all members but this one, durably. `state` and `recovered` are the recovered state and
+/// log, whose unread entries must be committed. The new log entries are also added to `recovered`.
+///
+/// # Errors
+/// [`ForceError`]. Nothing has changed, unless writing to the log failed.
+pub(crate) fn leave_alone(
+    state: &StateMachine,
+    log: &mut dyn LogStore,
+    recovered: &mut Recovered,
+) -> Result<(), ForceError> {
+    let this = state.member_id();
+    let applied = state.applied().index;
+    if applied == 0 {
+        return Err(ForceError::NoData(this));
+    }
+    let record = state.members().get(this).ok_or(ForceError::Removed(this))?;
+    let committed = recovered.hard_state.commit.max(applied);
+    let mut others: BTreeSet<u64> =
+        state.members().records().iter().map(|member| member.id).collect();
+    let mut logged = Vec::new();
+    for span in recovered.unread.iter().filter(|span| span.last.index > applied) {
+        logged.extend(log.read(span)?.iter().filter_map(member_change));
+    }
+    logged.extend(recovered.entries.iter().filter_map(member_change));
+    for (index, change) in logged.into_iter().filter(|(index, _)| *index > applied) {
+        match change {
+            Change::Add(member) => {
+                others.insert(member.id);
+            }
+            Change::Remove(id) if id == this => {
+                if index <= committed {
+                    return Err(ForceError::Removed(this));
+                }
+                // This removal may or may not have been committed. Drop it and everything after it.
+                recovered.entries.retain(|entry| entry.index < index);
+                break;
+            }
+            _ => {}
+        }
+    }
+    others.remove(&this);
+    // Raft needs a voter at all times, so promote this member first.
+    let promote = (Change::Promote(this), raft::Change::Vote(this));
+    let remove = |id: &u64| (Change::Remove(*id), raft::Change::Remove(*id));
+    let changes: Vec<(Change, raft::Change)> =
+        record.is_learner.then_some(promote).into_iter().chain(others.iter().map(remove)).collect();
+    if changes.is_empty() {
+        return Ok(());
+    }
+    let mut place = recovered.last();
+    place.term = place.term.max(recovered.hard_state.term);
+    let mut entries = Vec::with_capacity(changes.len());
+    for (change, of_raft) in changes {
+        place.index += 1;
+        let change = MemberChange { change: Some(change), ..MemberChange::default() };
+        // No member proposed this command, so it has no header and no waiting client.
+        let request = Some(Request::MemberChange(change));
+        let command = Command { request, header: None, identity: None };
+        entries.push(change_entry(place, of_raft, command.encode_to_vec())?);
+    }
+    let hard_state = HardState { term: place.term, commit: place.index, ..recovered.hard_state };
+    log.append(&entries, Some(hard_state))?;
+    log.sync()?;
+    recovered.entries.extend(entries);
+    recovered.hard_state = hard_state;
+    tracing::warn!(
+        local_member_id = format!("{this:x}"),
+        removed_members = ?others.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>(),
+        wal_commit_index = committed,
+        commit_index = hard_state.commit,
+        "forcing restart member: all others are removed from the cluster; \
+         start without --force-new-cluster from now on"
+    );
+    Ok(())
+}
+
+/// The index and the change of an entry that changes the members. It does not refer to the entry's memory.
+fn member_change(entry: &Entry) -> Option<(u64, Change)> {
+    Some((entry.index, change_of(&entry.context).filter(|_| is_change(entry))?))
+}
+
+/// The membership change in an entry; `None` if this version does not know it.
+fn change_of(command: &[u8]) -> Option<Change> {
+    match Command::decode(command).ok()?.request? {
+        Request::MemberChange(MemberChange { change, .. }) => change,
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,409 @@
+//! Opens this member from its data directory, or creates it.
+//!
+//! [`open`] decides what kind of member this is. The first row that matches applies:
+//!
+//! | condition                          | member    | source of its ID and the member list |
+//! |------------------------------------|-----------|--------------------------------------|
+//! | `member/CURRENT` exists            | returning | the checkpoint                       |
+//! | `--initial-cluster-state=existing` | joining   | a running peer ([`super::join`])     |
+//! | otherwise                          | new       | the `--initial-*` flags              |
+//!
+//! - A **returning** member loads the checkpoint, which has the state as of its applied index. Then
+//!   raft applies the later entries from the log. The `--initial-*` flags are ignored.
+//! - A **joining** member has an empty log and an empty raft configuration until it receives a
+//!   snapshot.
+//! - A **new** member founds a cluster with the other members in `--initial-cluster`. Its log
+//!   starts at [`BOOTSTRAP`](crate::log::BOOTSTRAP).
+//!
+//! Before this decision, `open` completes an interrupted restore ([`super::stage`]) and imports the
+//! data of an etcd ([`super::import`]). Both result in a returning member.
+//!
+//! # Missing or wrong files
+//!
+//! `open` refuses these cases before it changes anything:
+//!
+//! | found                                          | reason                                    |
+//! |------------------------------------------------|-------------------------------------------|
+//! | `CURRENT`, but no log                          | the log had acknowledged entries          |
+//! | a log with entries or a vote, but no `CURRENT` | the checkpoint may have earlier entries   |
+//! | a checkpoint, but neither `CURRENT` nor a log  | the log had acknowledged entries          |
+//! | a log of another member or cluster             | the log or the checkpoint is misplaced    |
+//! | a log that ends before the applied index       | the missing entries were acknowledged     |
+//! | a log that starts after the applied index      | the checkpoint is an old copy             |
+//! | no data, but peers know that this member ran   | it may have acknowledged the lost entries |
+//!
+//! One case is valid: the log may end before the applied index if the checkpoint was installed from
+//! another member's snapshot. A crash then prevented the reset of the log, and `open` completes it. A
+//! checkpoint with committed entries that this member's slow disk had yet to log is marked the same way.
+//!
+//! Some damage can be repaired:
+//!
+//! - [`super::current`] replaces a lost or damaged `CURRENT` of a cluster with one member, if the
+//!   checkpoint is intact.
+//! - [`super::repair`] replaces a damaged or missing checkpoint if at least its name is left.
+//! - A damaged log is never repaired.
+
+mod create;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::claim::Claim;
+use super::current;
+use super::directories::OnDisk;
+use super::error::{Lost, OpenError};
+use super::force;
+use super::import;
+use super::stage;
+use crate::etcd_files::marker;
+use crate::log::{self, HardState, Identity, Log, LogError, LogStore, Mark, Recovered};
+use crate::pb::kvorumpb::MembersResponse;
+use crate::raft::{APPLIED_BYTES_MAX_ALONE, Configuration, Start};
+use crate::runtime::file_watch;
+use crate::snapshot::records;
+use crate::state::StateMachine;
+use crate::storage::{DiskGenerations, Generations, Storage};
+use crate::version::Minor;
+
+pub(crate) use self::create::first_state;
+
+/// The flags and the peer's answer that decide how [`open`] opens or creates a member.
+#[derive(Debug, Clone, Default)]
+pub struct Bootstrap {
+    /// `--initial-cluster`: every member's name and peer URLs.
+    pub initial_cluster: Vec<(String, Vec<String>)>,
+    /// Whether the other members use other names in `initial_cluster`, as with `--discovery-srv`.
+    /// Then a new cluster starts with members without names, so that all members have the same
+    /// state. Each member publishes its name when it starts.
+    pub unnamed: bool,
+    /// `--initial-cluster-token`.
+    pub cluster_token: String,
+    /// `--name`: the name of this member in `initial_cluster`.
+    pub name: String,
+    /// The peer URLs of a new member that is alone, if they are known only since it listens. IDs are
+    /// computed from those in `initial_cluster`. Empty: they are the same.
+    pub own_peer_urls: Vec<String>,
+    /// The cluster version that a new member starts with, `X.Y.Z`.
+    pub cluster_version: String,
+    /// `--initial-cluster-state=existing`: a new member joins a running cluster.
+    pub joins: bool,
+    /// The member list from a peer; `None` if no peer answered. That is usual while a new cluster
+    /// starts, but a joining member needs the list.
+    pub running: Option<MembersResponse>,
+    /// `--max-learners`.
+    pub max_learners: u64,
+    /// `--force-new-cluster`: a returning member continues without the other members.
+    pub force_new_cluster: bool,
+}
+
+impl Bootstrap {
+    /// The peer URLs of all other members, in etcd's order. The caller requests
+    /// [`Bootstrap::running`] from them.
+    pub fn other_peer_urls(&self) -> Vec<String> {
+        let others = self.initial_cluster.iter().filter(|(name, _)| *name != self.name);
+        let mut urls: Vec<String> = others.flat_map(|(_, urls)| urls.iter().cloned()).collect();
+        urls.sort_unstable();
+        urls
+    }
+}
+
+/// Where a member keeps its data.
+#[derive(Debug, Clone)]
+pub enum Place {
+    /// In memory. The data is lost when the server stops.
+    Memory,
+    /// On disk.
+    Disk {
+        /// `--data-dir`.
+        data_dir: PathBuf,
+        /// `--wal-dir`; inside the data directory when not set.
+        wal_dir: Option<PathBuf>,
+        /// Whether to sync the log; false with `--unsafe-no-fsync`.
+        fsync: bool,
+    },
+}
+
+impl Place {
+    /// The directory with the member's checkpoints and its other files.
+    pub fn member_dir(&self) -> Option<PathBuf> {
+        match self {
+            Place::Memory => None,
+            Place::Disk { data_dir, .. } => Some(data_dir.join("member")),
+        }
+    }
+}
+
+/// A member that was opened or created.
+pub struct Recovery {
+    /// The state as of its applied index.
+    pub state: StateMachine,
+    /// The input for the raft node. The caller sets the timing.
+    pub start: Start,
+    /// The log, open for appending.
+    pub log: Box<dyn LogStore>,
+    /// The current checkpoint.
+    pub storage: Box<dyn Storage>,
+    /// Creates the next checkpoint.
+    pub generations: Box<dyn Generations>,
+    /// The IDs of this member and its cluster.
+    pub identity: Identity,
+    /// Whether this start created the member.
+    pub is_new: bool,
+}
+
+/// Whether [`open`] creates a member, or refuses because files of an earlier member are missing. In
+/// both cases the caller should request [`Bootstrap::running`] from the peers. Changes nothing.
+///
+/// # Errors
+/// An I/O error.
+pub fn is_new(place: &Place) -> Result<bool, OpenError> {
+    match place {
+        Place::Memory => Ok(true),
+        Place::Disk { data_dir, wal_dir, .. } => {
+            check_directory(data_dir)?;
+            // Only a complete staging directory counts. A restore that still runs may remove an
+            // incomplete one before `open` claims the data directory.
+            let is_made = stage::is_complete(data_dir).and_then(|is_complete| {
+                Ok(is_complete || import::is_etcds(data_dir, wal_dir.as_deref())?)
+            });
+            Ok(!is_made.map_err(|error| unusable(data_dir, error))?
+                && DiskGenerations::is_new(&data_dir.join("member"))?)
+        }
+    }
+}
+
+/// Whether kvorum has not started on this data directory before. Then [`open`] creates a member,
+/// imports etcd's data or completes a restore. Changes nothing.
+///
+/// # Errors
+/// An I/O error.
+pub fn is_first_start(place: &Place) -> Result<bool, OpenError> {
+    match place.member_dir() {
+        None => Ok(true),
+        Some(member_dir) => Ok(DiskGenerations::is_new(&member_dir)?),
+    }
+}
+
+/// Checks that the data directory is a directory or does not exist yet.
+fn check_directory(data_dir: &Path) -> Result<(), OpenError> {
+    if data_dir.exists() && !data_dir.is_dir() {
+        let error = io::Error::from(io::ErrorKind::NotADirectory);
+        return Err(unusable(data_dir, error));
+    }
+    Ok(())
+}
+
+fn unusable(data_dir: &Path, error: io::Error) -> OpenError {
+    OpenError::Directory { path: data_dir.to_owned(), flag: "data-dir", error }
+}
+
+/// Completes an interrupted restore or import, or refuses it. Imports the data of an etcd.
+fn adopt(
+    claim: &Claim,
+    wal_dir: Option<&Path>,
+    fsync: bool,
+    is_forced: bool,
+) -> Result<(), OpenError> {
+    let data_dir = claim.data_dir();
+    let failed = |error| unusable(data_dir, error);
+    let is_cut_short = stage::complete(data_dir).map_err(failed)?;
+    if import::is_etcds(data_dir, wal_dir).map_err(failed)? {
+        if !DiskGenerations::is_new(&data_dir.join("member"))? {
+            return Err(OpenError::MixedWithEtcd(data_dir.to_owned()));
+        }
+        import::import(claim, wal_dir, fsync, is_forced)?;
+    } else if is_cut_short {
+        return Err(OpenError::RestoreCutShort(stage::directory(data_dir)));
+    }
+    if let Some(path) = import::left_without_data(data_dir, wal_dir) {
+        let path = path.display();
+        tracing::warn!(
+            %path,
+            "replacing an empty etcd database: an etcd failed to start here, or was started here \
+             by mistake. Check that no etcd uses this --data-dir"
+        );
+    }
+    Ok(())
+}
+
+/// Opens the member, or creates it. Blocks on disk operations, and on DNS lookups if it must
+/// compare URLs with host names.
+///
+/// # Errors
+/// [`OpenError`]. Nothing was changed, except that a new member may be incomplete. The next attempt
+/// completes it.
+pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
+    match place {
+        Place::Memory => create::in_memory(bootstrap),
+        Place::Disk { data_dir, wal_dir, fsync } => {
+            let disk = OnDisk::of(data_dir, wal_dir.as_deref(), *fsync);
+            check_directory(data_dir)?;
+            let claim = Claim::of(data_dir, *fsync).map_err(|error| unusable(data_dir, error))?;
+            let claim = claim.ok_or_else(|| OpenError::InUse(data_dir.clone()))?;
+            adopt(&claim, wal_dir.as_deref(), *fsync, bootstrap.force_new_cluster)?;
+            let opened = if DiskGenerations::is_new(&disk.member_dir)? {
+                refuse_if_saved(data_dir, &disk.member_dir)?;
+                disk.begin(wal_dir.is_some(), bootstrap)
+            } else {
+                disk.recover(bootstrap)
+            };
+            let recovery = match opened {
+                Err(error) if error.is_of_current() && current::repair(&disk)? => {
+                    disk.recover(bootstrap)?
+                }
+                opened => opened?,
+            };
+            if wal_dir.is_some() {
+                // Stops an etcd that is started by mistake with only this --data-dir.
+                Log::guard(&disk.member_dir.join("wal"));
+            }
+            marker::put(&disk.member_dir);
+            Ok(recovery)
+        }
+    }
+}
+
+/// Keeps a member that has lost all its files from starting again without data.
+fn refuse_if_saved(data_dir: &Path, member_dir: &Path) -> Result<(), OpenError> {
+    match file_watch::saved_in(data_dir) {
+        Some(file) if DiskGenerations::any(member_dir)?.is_none() => Err(OpenError::Saved(file)),
+        _ => Ok(()),
+    }
+}
+
+impl OnDisk<'_> {
+    /// Opens a returning member.
+    fn recover(&self, bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
+        tracing::info!(
+            data_dir = %self.data_dir.display(),
+            dir_type = "member",
+            "server has already been initialized; the flags --initial-* are ignored"
+        );
+        let (mut generations, storage) = DiskGenerations::open(&self.member_dir)?;
+        let restored = records::recover_in_parallel(&storage)?;
+        let installed = restored.head.installed;
+        let state = StateMachine::restore(restored);
+        check_cluster_version(&state, &bootstrap.cluster_version)?;
+        // Opening the checkpoint again frees the memory in which sled cached what was read.
+        let kv_file = storage.kv_file();
+        drop(storage);
+        let mut storage = generations.reopen()?;
+        storage.keep_kv_file(kv_file);
+        let applied = state.applied().index;
+        if !Log::exists(&self.log_dir)? {
+            let problem = format!(
+                "the raft log in {} is missing, although the checkpoint contains entries up to {applied}: \
+                 check --wal-dir",
+                self.log_dir.display()
+            );
+            return Err(OpenError::PutBack { lost: Lost::Log, problem });
+        }
+        let identity = identity(&state);
+        // The log never had the entries of an installed snapshot.
+        let reaches = if installed { 0 } else { applied };
+        let (mut log, mut recovered) = Log::open_unread(self.log_options(identity, reaches))?;
+        let checkpoint = generations.counting().unwrap_or_else(|| self.member_dir.clone());
+        self.check_fit(&recovered, &checkpoint, identity, applied)?;
+        if installed {
+            complete_install(&mut log, &mut recovered, state.applied())?;
+        }
+        read_end(&log, &mut recovered, applied)?;
+        if bootstrap.force_new_cluster {
+            force::refuse_if_told(&self.member_dir, state.member_id())?;
+            force::leave_alone(&state, &mut log, &mut recovered)?;
+        }
+        generations.discard();
+        // In this order, so that an earlier version refuses the format and does not miss the log.
+        generations.raise_format()?;
+        log.rename_old_segments()?;
+        Ok(Recovery {
+            start: start(&state, recovered),
+            state,
+            log: Box::new(log),
+            storage,
+            generations: Box::new(generations),
+            identity,
+            is_new: false,
+        })
+    }
+}
+
+/// Reads the entries that every member keeps in memory: those that may not be committed, and the last
+/// few. The others stay on disk until they are needed.
+fn read_end(log: &Log, recovered: &mut Recovered, applied: u64) -> Result<(), LogError> {
+    let committed = recovered.hard_state.commit.max(applied);
+    let mut bytes = 0;
+    log::read_last(log, &mut recovered.unread, &mut recovered.entries, |span| {
+        bytes += span.weight();
+        span.last.index > committed || bytes <= APPLIED_BYTES_MAX_ALONE
+    })
+}
+
+/// Refuses the data of a cluster with a later version than this member's, `own`. That version may
+/// have written what this one does not understand.
+fn check_cluster_version(state: &StateMachine, own: &str) -> Result<(), OpenError> {
+    let (cluster, version) = (Minor::parse(state.cluster_version()), Minor::parse(own));
+    if version.is_none() || cluster <= version {
+        return Ok(());
+    }
+    Err(OpenError::Later { cluster: state.cluster_version().to_owned(), own: own.to_owned() })
+}
+
+/// Makes the log start at `applied`, the last entry of a snapshot from another member, unless the
+/// log already has that entry. This completes an installation after a crash between the switch to
+/// the new checkpoint and the reset of the log. The entries in the log end before `applied` or
+/// belong to another history.
+pub(crate) fn complete_install(
+    log: &mut dyn LogStore,
+    recovered: &mut Recovered,
+    applied: Mark,
+) -> Result<(), LogError> {
+    if recovered.term(applied.index) == Some(applied.term) {
+        return Ok(());
+    }
+    let HardState { term, vote, .. } = recovered.hard_state;
+    let hard_state = HardState {
+        term: term.max(applied.term),
+        // A vote is valid only in its term.
+        vote: if term >= applied.term { vote } else { 0 },
+        commit: applied.index,
+    };
+    log.install(applied, hard_state)?;
+    tracing::info!(
+        index = applied.index,
+        term = applied.term,
+        "completed the interrupted installation of a snapshot, or of a checkpoint ahead of the log"
+    );
+    recovered.start = applied;
+    recovered.hard_state = hard_state;
+    recovered.unread.clear();
+    recovered.entries.clear();
+    Ok(())
+}
+
+pub(crate) fn identity(state: &StateMachine) -> Identity {
+    Identity { cluster_id: state.members().cluster_id(), member_id: state.member_id() }
+}
+
+pub(crate) fn start(state: &StateMachine, recovered: Recovered) -> Start {
+    // Empty for a joining member that has not received the state yet. With other members in its
+    // configuration, it might vote or campaign although it does not know the current members.
+    let (voters, learners) = state.configuration_members();
+    Start {
+        id: recovered.identity.member_id,
+        election_ticks: 0,
+        catch_up_entries: 0,
+        resume_ticks: 0,
+        pre_vote: true,
+        seed: 0,
+        hard_state: recovered.hard_state,
+        start: recovered.start,
+        unread: recovered.unread,
+        entries: recovered.entries,
+        applied: state.applied().index,
+        configuration: Configuration { voters, learners },
+    }
+}
+
+#[cfg(test)]
+mod tests;

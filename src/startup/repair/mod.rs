@@ -1,0 +1,349 @@
+//! Replaces the damaged checkpoint of a member without breaking what raft requires of the member.
+//!
+//! ```text
+//! 1  read the log: its member, start and entries            changes nothing
+//! 2  fetch a peer's snapshot that the log can continue      member/snap
+//! 3  fill a checkpoint with it, read it back, sync it       member/healing
+//! 4  rename the damaged checkpoint                          member/damaged-ckpt-3
+//! 5  rename the new checkpoint, write its name to CURRENT   member/ckpt-4
+//! 6  open the member as after an installed snapshot         (`recover`)
+//! ```
+//!
+//! A crash or an error before step 4 leaves everything as it was, except that sled may change
+//! damaged files when it tries to open them. After a crash between steps 4 and 5, `CURRENT` names a
+//! missing checkpoint, or is still missing next to `member/healing`. The next start detects this as
+//! damage too, and begins with step 1. Nothing is deleted.
+//!
+//! # Why this is safe
+//!
+//! A raft member must not forget two things: *its votes* (the hard state) and *the entries that it
+//! acknowledged*, because majorities count on them. Both are in the log, which is kept. The
+//! checkpoint only has the state after some committed entry, which follows from the log up to that
+//! entry (raft paper, §7). Every member has the same state after the same committed entry (State
+//! Machine Safety, §5.4.3). So any member of this cluster can provide it, not only the leader.
+//!
+//! Let *(i, t)* be the index and term of the snapshot's last entry. This entry is committed,
+//! because the peer has applied it. The log of this member has the entries *start + 1 … last*. The
+//! cases:
+//!
+//! - *i < start*: The snapshot is refused, because the entries between *i* and *start* are missing.
+//! - The log has *(i, t)* or starts there: The log is kept. Its entries up to *i* are the same as
+//!   the peer's (Log Matching), and its later entries are still there.
+//! - The log has another term at *i*: The log is reset to start at *i*. Its entries from *i* on
+//!   differ from the committed entry at *i*, so they were never committed. They never will be,
+//!   because no member without *(i, t)* can become leader.
+//! - *last < i*: The log is reset to start at *i*. Each of its entries is either committed, and
+//!   then the snapshot includes it, or can never be committed, as in the previous case.
+//!
+//! The last two cases are the rule for InstallSnapshot (§7, steps 6 and 7). `recover` applies it to
+//! every checkpoint that is marked as installed.
+//!
+//! In all cases, the log or the snapshot has every committed entry that the member had
+//! acknowledged. The member's last entry is *(i, t)* or the same as before, so the member still
+//! rejects candidates with an older log (§5.4.1). It keeps its term and vote. If *t* is later than
+//! its term, it cannot have voted in *t*, and continues in *t* without a vote. As after every
+//! restart, its commit index may be lower than before, and it applies entries again. Until then,
+//! serializable reads may return an older state. Linearizable reads ask the leader anyway.
+//!
+//! This would not be safe with a log that has lost its end unnoticed. If the last write looks torn,
+//! only the checkpoint can tell whether it was acknowledged. If the checkpoint's head is readable,
+//! it is used for that. Otherwise, a log with a torn end is refused ([`REACHES_UNKNOWN`]). If
+//! `CURRENT` names no checkpoint, the log must reach as far as every checkpoint of this member on
+//! the disk. A damaged log is never repaired: a member that does not know its votes must not return
+//! with the same ID.
+//!
+//! A snapshot is also refused if it belongs to another cluster, if its member list does not have
+//! this member, or if it contradicts an entry that this member knows to be committed.
+//!
+//! # A member without peers
+//!
+//! The log alone is enough to rebuild the state if it was never truncated, so that it has all
+//! entries since the cluster was created. Otherwise, the operator needs a saved snapshot, and the
+//! error says so. If only `CURRENT` is damaged and the checkpoint is intact, see
+//! [`super::current`].
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::directories::OnDisk;
+use super::error::{Lost, OpenError};
+use super::force;
+use super::recover::{Bootstrap, Place, first_state, identity};
+use crate::log::{BOOTSTRAP, Identity, Log, LogError, Mark, REACHES_UNKNOWN, Recovered};
+use crate::pb::kvorumpb::CheckpointHead;
+use crate::peer::pull::Pulled;
+use crate::peer::snapshot::HasRoom;
+use crate::runtime::space;
+use crate::snapshot::records::{self, Legible};
+use crate::snapshot::transfer::{self, FillError};
+use crate::state::StateMachine;
+use crate::storage::DiskGenerations;
+use crate::storage::received_snapshot::ReceivedSnapshots;
+
+/// A member with a damaged checkpoint and an intact log. Holds the lock on the member directory.
+#[derive(Debug)]
+pub(crate) struct Damage {
+    what: String,
+    data_dir: PathBuf,
+    member_dir: PathBuf,
+    log: Recovered,
+    peer_urls: Vec<String>,
+    generations: DiskGenerations,
+    /// The error that `examine` got, if `CURRENT` names no checkpoint but one may be intact.
+    /// [`Damage::rebuild`] returns it if the log is not enough either.
+    unnamed: Option<OpenError>,
+}
+
+/// Why a peer's snapshot could not replace the damaged checkpoint.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReplaceError {
+    /// The snapshot cannot be used. One from another peer may work.
+    #[error(transparent)]
+    Fill(#[from] FillError),
+    /// The snapshot ends before the log starts, or not at the entry that the peer announced.
+    #[error(
+        "the snapshot ends at index {}, term {}, but the peer announced index {}, term {}, and \
+         this member needs index {least} or later. Start all members, so that another one can \
+         send its state", .found.index, .found.term, .announced.index, .announced.term
+    )]
+    OtherIndex {
+        /// The snapshot's last entry.
+        found: Mark,
+        /// The last entry that the peer announced.
+        announced: Mark,
+        /// The index at which the log starts.
+        least: u64,
+    },
+    /// This member is not in the snapshot's member list.
+    #[error(
+        "the peer's member list does not have this member, {0:x}: wait until the peer is up to \
+         date. If this member was removed, add it again (`etcdctl member add`), and start it with \
+         an empty --data-dir and --initial-cluster-state=existing"
+    )]
+    NotAMember(u64),
+    /// The snapshot contradicts an entry that this member knows to be committed.
+    #[error(
+        "the peer's entry {} has term {}, but this member has a different committed entry there: \
+         only one of the two was restored from a snapshot. Restore all members from the same \
+         snapshot",
+        .0.index, .0.term
+    )]
+    OtherHistory(Mark),
+    /// The disk failed while the checkpoint was being replaced.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+}
+
+impl Damage {
+    /// Examines a member that could not be opened because of `error`. Changes nothing. Blocks on
+    /// disk operations.
+    ///
+    /// # Errors
+    /// `error` itself if the checkpoint is not damaged; another error if the log cannot be used.
+    pub(crate) fn examine(
+        place: &Place,
+        bootstrap: &Bootstrap,
+        error: OpenError,
+    ) -> Result<Damage, OpenError> {
+        let Place::Disk { data_dir, wal_dir, fsync } = place else { return Err(error) };
+        // A member with --force-new-cluster continues without peers, so it cannot ask them.
+        if !error.is_damaged_checkpoint() || bootstrap.force_new_cluster {
+            return Err(error);
+        }
+        let disk = OnDisk::of(data_dir, wal_dir.as_deref(), *fsync);
+        let what = error.to_string();
+        let generations = DiskGenerations::of_damaged(&disk.member_dir)?;
+        let counting = generations.counting();
+        // Without a name in `CURRENT`, any checkpoint may know the log's end and the peers.
+        let known_of: Vec<Legible> = match &counting {
+            Some(dir) => vec![records::legible(dir)],
+            None => generations.all()?.iter().rev().map(|(_, dir)| records::legible(dir)).collect(),
+        };
+        let named = counting.and_then(|_| known_of.first()?.head.as_ref());
+        let both = |log: LogError, member| {
+            let problem = format!(
+                "{what}. The raft log is damaged too: {log}. It has the member's votes, without which the \
+                 member must not continue"
+            );
+            OpenError::ReAdd { member, problem }
+        };
+        let known = named.map_or(Identity::default(), records::identity);
+        let is_unnamed = matches!(error, OpenError::Choose(_)) || error.lacks(Lost::Current);
+        if !Log::exists(&disk.log_dir)? {
+            if is_unnamed {
+                return Err(error);
+            }
+            let missing = LogError::Missing { dir: disk.log_dir.clone(), sequence: 1 };
+            return Err(both(missing, known.member_id));
+        }
+        let reaches = match named {
+            // An old checkpoint does not know the log's end. The log never had an installed
+            // snapshot.
+            _ if error.lacks(Lost::NewCheckpoint) => REACHES_UNKNOWN,
+            Some(head) if head.installed => 0,
+            Some(head) => head.applied_index,
+            None => REACHES_UNKNOWN,
+        };
+        let open_log = |identity: Identity, reaches| {
+            let opened = Log::open_unread(disk.log_options(identity, reaches));
+            opened.map(|(_, log)| log).map_err(|error| match error {
+                LogError::Damaged { .. } | LogError::Missing { .. } => {
+                    both(error, identity.member_id)
+                }
+                other => OpenError::Log(other),
+            })
+        };
+        let mut log = open_log(known, reaches)?;
+        if named.is_some() && log.identity != known {
+            return Err(disk.other_member(log.identity, known));
+        }
+        let is_own = |head: &CheckpointHead| records::identity(head) == log.identity;
+        let own = known_of.iter().filter(|legible| legible.head.as_ref().is_none_or(is_own));
+        let own: Vec<&Legible> = own.collect();
+        if named.is_none() {
+            let heads = own.iter().filter_map(|legible| legible.head.as_ref());
+            let written = heads.filter(|head| !head.installed);
+            let reaches = written.map(|head| head.applied_index).max().unwrap_or(0);
+            if log.last_index() < reaches {
+                log = open_log(log.identity, reaches)?;
+            }
+        }
+        // The list may have members that were removed since, but one current member is enough.
+        let mut members = own.iter().map(|legible| legible.members.as_slice());
+        let members = members.find(|members| !members.is_empty()).unwrap_or_default();
+        let others = members.iter().filter(|member| member.id != log.identity.member_id);
+        let mut peer_urls: Vec<String> = others.flat_map(|other| other.peer_urls.clone()).collect();
+        if members.is_empty() {
+            peer_urls = bootstrap.other_peer_urls();
+        }
+        peer_urls.sort_unstable();
+        peer_urls.dedup();
+        Ok(Damage {
+            what,
+            data_dir: data_dir.clone(),
+            member_dir: disk.member_dir,
+            log,
+            peer_urls,
+            generations,
+            unnamed: is_unnamed.then_some(error),
+        })
+    }
+
+    /// Describes the damage.
+    pub(crate) fn what(&self) -> &str {
+        &self.what
+    }
+
+    /// The IDs of this member and its cluster.
+    pub(crate) fn identity(&self) -> Identity {
+        self.log.identity
+    }
+
+    /// The lowest index at which a peer's snapshot may end.
+    pub(crate) fn at_least(&self) -> u64 {
+        self.log.start.index
+    }
+
+    /// The last known peer URLs of the other members; empty for a single member.
+    pub(crate) fn peer_urls(&self) -> &[String] {
+        &self.peer_urls
+    }
+
+    /// The directory for received snapshots.
+    ///
+    /// # Errors
+    /// An I/O error.
+    pub(crate) fn received_snapshots(&self) -> io::Result<ReceivedSnapshots> {
+        ReceivedSnapshots::open(Some(&self.member_dir.join("snap")))
+    }
+
+    /// Checks whether the disk has room for a received snapshot and for the checkpoint made from
+    /// it.
+    pub(crate) fn has_room(&self) -> HasRoom {
+        let at = self.member_dir.clone();
+        Arc::new(move |bytes| space::has_room_for_snapshot(&at, bytes))
+    }
+
+    /// Records that this member was removed, so that it cannot continue with `--force-new-cluster`.
+    pub(crate) fn note_removal(&self) {
+        force::note_removal(&self.member_dir);
+    }
+
+    /// Replaces the damaged checkpoint with a received snapshot. Blocks on disk operations; a large
+    /// snapshot takes longer.
+    ///
+    /// # Errors
+    /// [`ReplaceError`]. Nothing was changed, unless it is [`ReplaceError::Open`].
+    pub(crate) fn replace(&mut self, pulled: Pulled) -> Result<(), ReplaceError> {
+        let Pulled { mut received_snapshot, index, term } = pulled;
+        let announced = Mark { index, term };
+        let Identity { cluster_id, member_id } = self.log.identity;
+        let mut storage = self.generations.begin_beside().map_err(FillError::from)?;
+        let restored =
+            transfer::fill(&mut received_snapshot, &mut storage, cluster_id, member_id, &|| false)?;
+        drop((storage, received_snapshot));
+        let state = StateMachine::restore(restored);
+        let (found, least) = (state.applied(), self.at_least());
+        if found != announced || found.index < least {
+            return Err(ReplaceError::OtherIndex { found, announced, least });
+        }
+        if !state.members().records().iter().any(|member| member.id == member_id) {
+            return Err(ReplaceError::NotAMember(member_id));
+        }
+        if found.index <= self.log.hard_state.commit && self.log.term(found.index) != Some(term) {
+            return Err(ReplaceError::OtherHistory(found));
+        }
+        Ok(self.put_in_place()?)
+    }
+
+    /// Rebuilds the state of a member without peers from its log.
+    ///
+    /// # Errors
+    /// [`OpenError::Restore`] if the log does not have all entries since the cluster was
+    /// created; an I/O error.
+    pub(crate) fn rebuild(&mut self, bootstrap: &Bootstrap) -> Result<(), OpenError> {
+        let first = first_state(bootstrap, &self.data_dir);
+        let first = first.ok().filter(|state| {
+            self.log.start == BOOTSTRAP
+                && state.applied() == BOOTSTRAP
+                && identity(state) == self.log.identity
+        });
+        let Some(mut state) = first else {
+            if let Some(unnamed) = self.unnamed.take() {
+                return Err(unnamed);
+            }
+            let start = self.log.start.index;
+            return Err(OpenError::Restore(format!(
+                "{}. This member has no peers to get the state from, and its raft log has only the \
+                 entries {} to {}: older keys and leases in {} may be lost",
+                self.what,
+                start + 1,
+                self.log.last_index(),
+                self.data_dir.display()
+            )));
+        };
+        let mut storage = self.generations.begin_beside()?;
+        records::fill(&mut storage, &state.take_delta())?;
+        drop(storage);
+        self.put_in_place()
+    }
+
+    fn put_in_place(&mut self) -> Result<(), OpenError> {
+        let aside = self.generations.replace_damaged()?;
+        if aside.is_empty() {
+            tracing::warn!("the damaged checkpoint had no files left to keep. Check the disk");
+        }
+        for path in aside {
+            tracing::warn!(
+                path = %path.display(),
+                "the damaged checkpoint was moved aside. It is no longer used, and you can remove \
+                 it. Check the disk"
+            );
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

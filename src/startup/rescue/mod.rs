@@ -1,0 +1,204 @@
+//! Writes a snapshot file from a data directory that may be damaged: `kvorum snapshot rescue`.
+//!
+//! The data directory is only read. The result is the first of these that lacks nothing, or else the
+//! one that reaches the highest revision:
+//!
+//! 1. The checkpoint, and the entries of the raft log that follow it.
+//! 2. The raft log alone, if it was never truncated.
+//! 3. All versions in the checkpoint, also those that its damaged head does not count.
+//!
+//! An entry is applied only if its effect does not depend on data that is lost.
+
+mod checkpoint;
+mod missing;
+mod replay;
+mod write;
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+
+use self::checkpoint::Checkpoint;
+pub use self::missing::Missing;
+use self::replay::Candidate;
+use crate::etcd_files::marker;
+use crate::log::{BOOTSTRAP, LogError, salvage};
+use crate::os::files;
+use crate::snapshot::records;
+use crate::storage::StorageError;
+
+/// Why no snapshot file was written.
+#[derive(Debug, thiserror::Error)]
+pub enum RescueError {
+    /// The path has no data of kvorum.
+    #[error(
+        "{} has no checkpoint and no complete raft log of kvorum: give the member's --data-dir, and \
+         its --wal-dir if it has one", .0.display()
+    )]
+    NoData(PathBuf),
+    /// The file could be a backup.
+    #[error("{} exists: give the data directory, and then the name of a new file", .0.display())]
+    Exists(PathBuf),
+    /// `--wal-dir` may be mistyped.
+    #[error("--wal-dir {} is not a directory: correct it, or leave it out if the raft log is lost", .0.display())]
+    NoLogDirectory(PathBuf),
+    /// A server runs.
+    #[error(
+        "{} is in use by a server: stop it first, or run `kvorum snapshot save`", .0.display()
+    )]
+    InUse(PathBuf),
+    /// The log is that of another member.
+    #[error("the raft log in {} belongs to another member: correct --wal-dir", .0.display())]
+    OtherLog(PathBuf),
+    /// A file cannot be read or written.
+    #[error("cannot {action} {}: {error}", path.display())]
+    Io {
+        /// What was tried.
+        action: &'static str,
+        /// The file or directory.
+        path: PathBuf,
+        /// What the operating system reported.
+        error: io::Error,
+    },
+    /// As the checkpoint's error says.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// As the log's error says.
+    #[error(transparent)]
+    Log(#[from] LogError),
+}
+
+fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RescueError {
+    let path = path.to_owned();
+    move |error| RescueError::Io { action, path, error }
+}
+
+/// What the snapshot file has, and what it lacks.
+#[derive(Debug)]
+pub struct Rescued {
+    /// The store's revision.
+    pub revision: i64,
+    /// The number of keys at that revision.
+    pub keys: u64,
+    /// Whether the member is known to be the only one. Others may have later writes.
+    pub is_alone: bool,
+    /// Empty if the file has all data of the member.
+    pub missing: Vec<Missing>,
+}
+
+/// The directory `member` of kvorum, if `path` is that, its data directory or its `snap/db`.
+pub fn member_dir(path: &Path) -> Option<PathBuf> {
+    let path = path.canonicalize().ok()?;
+    let is_ours = |dir: &PathBuf| {
+        marker::is_marker(&marker::path(dir)).unwrap_or(false) || !checkpoint::all(dir).is_empty()
+    };
+    let above = path.ancestors().nth(2).filter(|dir| marker::path(dir) == path);
+    // A `member/snap/db` beside kvorum's files can be the database of an etcd.
+    let above = above.filter(|_| marker::is_marker(&path).unwrap_or(false)).map(Path::to_owned);
+    [path.join("member"), path].into_iter().chain(above).find(is_ours)
+}
+
+/// Writes `file` from the data directory at `path`. `wal_dir` is the member's `--wal-dir`. Blocks.
+///
+/// # Errors
+/// [`RescueError`]. No file is created then.
+pub fn rescue(path: &Path, wal_dir: Option<&Path>, file: &Path) -> Result<Rescued, RescueError> {
+    fs::metadata(path).map_err(failed("read", path))?;
+    if let Some(dir) = wal_dir.filter(|dir| !dir.is_dir()) {
+        return Err(RescueError::NoLogDirectory(dir.to_owned()));
+    }
+    if file.symlink_metadata().is_ok() {
+        return Err(RescueError::Exists(file.to_owned()));
+    }
+    let member_dir = member_dir(path).unwrap_or_else(|| path.join("member"));
+    files::entries(&member_dir).map_err(failed("read", &member_dir))?;
+    let _lock = lock(&member_dir)?;
+    let log_dir = wal_dir.map_or_else(|| member_dir.join("wal"), Path::to_owned);
+    let mut lost_value = [0; 32];
+    getrandom::fill(&mut lost_value)
+        .map_err(|error| failed("get random numbers for", file)(error.into()))?;
+    let candidate = choose(&member_dir, &log_dir, &Bytes::copy_from_slice(&lost_value))?;
+    write::write(candidate.ok_or_else(|| RescueError::NoData(path.to_owned()))?, file)
+}
+
+/// Keeps servers from using the directory. Does not create the lock file.
+fn lock(member_dir: &Path) -> Result<Option<File>, RescueError> {
+    let path = member_dir.join("LOCK");
+    let Ok(file) = File::open(&path) else { return Ok(None) };
+    match flock(&file, FlockOperation::NonBlockingLockShared) {
+        Err(Errno::WOULDBLOCK) => Err(RescueError::InUse(member_dir.to_owned())),
+        // No server runs on a file system without locks.
+        Ok(()) | Err(_) => Ok(Some(file)),
+    }
+}
+
+/// See the module documentation. `lost_value` stands for the values that are lost.
+fn choose(
+    member_dir: &Path,
+    log_dir: &Path,
+    lost_value: &Bytes,
+) -> Result<Option<Candidate>, RescueError> {
+    let checkpoint = Checkpoint::find(member_dir)?;
+    let head = checkpoint.as_ref().and_then(Checkpoint::head);
+    let log = salvage::read(log_dir, head.as_ref().map_or(0, |head| head.applied_index))?;
+    if let Some((of_log, head)) = log.as_ref().and_then(|log| log.identity).zip(head.as_ref())
+        && of_log != records::identity(head)
+    {
+        return Err(RescueError::OtherLog(log_dir.to_owned()));
+    }
+    let mut candidates = Vec::new();
+    if let Some((checkpoint, head)) = checkpoint.as_ref().zip(head.clone()) {
+        let mut candidate = checkpoint.load(head, lost_value)?;
+        candidate.replay(log.as_ref(), log_dir);
+        if candidate.is_complete() {
+            return Ok(Some(candidate));
+        }
+        candidates.push(candidate);
+    }
+    if log.is_some_and(|log| log.first_index == Some(BOOTSTRAP.index + 1)) {
+        let mut candidate = Candidate::empty(lost_value);
+        candidate.replay(salvage::read(log_dir, 0)?.as_ref(), log_dir);
+        candidates.insert(0, candidate);
+    }
+    if let Some(checkpoint) = checkpoint.filter(|checkpoint| !checkpoint.has_latest_head()) {
+        candidates.push(checkpoint.load_all(head, lost_value)?);
+    }
+    // Leases and users do not raise the revision. Of equal candidates, the first is chosen.
+    let rank = |one: &Candidate| (one.revision(), one.is_complete(), one.state.applied().index);
+    Ok(candidates.into_iter().rev().max_by_key(rank))
+}
+
+/// A directory for temporary files that only its owner can read. Dropping it removes it.
+#[derive(Debug)]
+pub struct TemporaryDirectory(PathBuf);
+
+impl TemporaryDirectory {
+    /// Creates it below `TMPDIR`.
+    ///
+    /// # Errors
+    /// [`RescueError::Io`].
+    pub fn new() -> Result<TemporaryDirectory, RescueError> {
+        let parent = std::env::temp_dir();
+        let create = || {
+            let path = parent.join(format!("kvorum-rescue-{:016x}", getrandom::u64()?));
+            files::create_directory(&path).map(|()| TemporaryDirectory(path))
+        };
+        create().map_err(failed("create a directory in TMPDIR,", &parent))
+    }
+
+    /// Its path.
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for TemporaryDirectory {
+    fn drop(&mut self) {
+        // The operating system removes what is left in its directory for temporary files.
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}

@@ -1,0 +1,251 @@
+//! Creates a member from etcd's database in a staging directory, and renames that directory at the
+//! end.
+//!
+//! ```text
+//! <data-dir>/member.new/   write and sync the checkpoint ─▶ create the raft log ─▶ write CURRENT
+//!        │ rename
+//!        ▼
+//! <data-dir>/member/       a normal member
+//! ```
+//!
+//! The staging directory is inside the data directory, because the data directory may be a separate
+//! file system and a rename must stay within one. If the process is killed, `member.new` remains.
+//! Without `CURRENT` it is incomplete, and a start refuses it: the operator wants this data, not an
+//! empty member. With `CURRENT` it is complete, and the next start renames it ([`complete`]). A new
+//! attempt to create the member first removes the remains of the last one. The data directory is
+//! locked meanwhile ([`Claim`]), so a `member.new` that is found is never still in use.
+//!
+//! The database is read twice. The first pass writes nothing and finds all errors in the database
+//! ([`Source::open`]).
+
+mod fill;
+mod source;
+
+use std::collections::HashSet;
+use std::ffi::OsString;
+use std::fs;
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use super::claim::Claim;
+use crate::etcd_files::file::FileError;
+use crate::log::LogError;
+use crate::os::files;
+use crate::storage::{DiskGenerations, StorageError};
+use crate::version::ETCD_STORAGE_VERSION;
+
+pub use self::fill::NewMember;
+pub use self::source::Source;
+
+/// The staging directory, within the data directory.
+const STAGING: &str = "member.new";
+/// The final name of the staging directory.
+const MEMBER: &str = "member";
+
+/// Why the member was not created. Everything that was written is removed again.
+#[derive(Debug, thiserror::Error)]
+pub enum StageError {
+    /// The snapshot file or database is invalid.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// A newer etcd wrote the database.
+    #[error(
+        "{} has storage version {found}, but this kvorum supports versions up to \
+         {ETCD_STORAGE_VERSION}: downgrade it with `etcdutl migrate`, or use a newer kvorum",
+        path.display()
+    )]
+    Newer {
+        /// The file.
+        path: PathBuf,
+        /// Its version.
+        found: String,
+    },
+    /// `--bump-revision` is too large.
+    #[error("--bump-revision={0} is too large: the revision would exceed its maximum")]
+    Bump(u64),
+    /// The file changed between the two passes.
+    #[error("{} changed while it was read: use a copy that no process writes to", .0.display())]
+    Changed(PathBuf),
+    /// Another process is creating or opening a member in this data directory.
+    #[error(
+        "data-dir {} is in use by a starting server or another restore. Stop that server or wait \
+         for the restore and run this again, or use another --data-dir", .0.display()
+    )]
+    InUse(PathBuf),
+    /// A directory cannot be used.
+    #[error("cannot {action} {}: {error}", path.display())]
+    Directory {
+        /// The operation that failed.
+        action: &'static str,
+        /// Which directory.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+    /// The log directory holds the log of a member that has run.
+    #[error("{} already has a kvorum raft log: set --wal-dir to an empty directory", .0.display())]
+    LogInUse(PathBuf),
+    /// The disk is full or returned an error. The texts of `StorageError` and `LogError` are
+    /// for a running member and would be wrong here.
+    #[error(
+        "cannot {action} {}: {error}. Free space on the disk or repair it, and run this again; \
+         this attempt left no files behind", path.display()
+    )]
+    Disk {
+        /// The operation that failed.
+        action: String,
+        /// The file or directory.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+    /// The checkpoint cannot be written.
+    #[error(transparent)]
+    Storage(StorageError),
+    /// The log cannot be created.
+    #[error(transparent)]
+    Log(LogError),
+}
+
+impl From<StorageError> for StageError {
+    fn from(error: StorageError) -> StageError {
+        match error {
+            StorageError::Io { dir: path, action, source: error } => {
+                StageError::Disk { action: format!("{action} in"), path, error }
+            }
+            error => StageError::Storage(error),
+        }
+    }
+}
+
+impl From<LogError> for StageError {
+    fn from(error: LogError) -> StageError {
+        match error {
+            LogError::NoSpace { file: path } => {
+                let error = rustix::io::Errno::NOSPC.into();
+                StageError::Disk { action: "write".to_owned(), path, error }
+            }
+            LogError::Io { action, path, source } => {
+                let error = io::Error::new(source.kind(), source);
+                StageError::Disk { action: action.to_owned(), path, error }
+            }
+            error => StageError::Log(error),
+        }
+    }
+}
+
+/// The staging directory in a data directory.
+pub fn directory(data_dir: &Path) -> PathBuf {
+    data_dir.join(STAGING)
+}
+
+/// Whether the staging directory is complete.
+///
+/// # Errors
+/// The error of the operating system.
+pub fn is_complete(data_dir: &Path) -> io::Result<bool> {
+    DiskGenerations::current(&data_dir.join(STAGING)).try_exists()
+}
+
+/// Renames a complete staging directory that remained after the process ended. Returns whether an
+/// incomplete one remains.
+///
+/// # Errors
+/// The error of the operating system.
+pub fn complete(data_dir: &Path) -> io::Result<bool> {
+    let staging = data_dir.join(STAGING);
+    if !staging.try_exists()? {
+        return Ok(false);
+    }
+    if !is_complete(data_dir)? || data_dir.join(MEMBER).try_exists()? {
+        return Ok(true);
+    }
+    name(data_dir)?;
+    Ok(false)
+}
+
+fn name(data_dir: &Path) -> io::Result<()> {
+    fs::rename(data_dir.join(STAGING), data_dir.join(MEMBER))?;
+    files::sync_directory(data_dir)
+}
+
+/// A staging directory. Dropping it removes it and everything else that was created for it.
+pub struct StagingDirectory {
+    data_dir: PathBuf,
+    dir: PathBuf,
+    /// Directories to remove, last first, unless the member is completed.
+    made: Vec<PathBuf>,
+    /// The log directory and its entries, if it existed before but held no log. New entries are
+    /// removed unless the member is completed.
+    found: Option<(PathBuf, HashSet<OsString>)>,
+}
+
+impl StagingDirectory {
+    /// Creates the staging directory in a data directory. Removes the remains of an earlier
+    /// attempt.
+    ///
+    /// # Errors
+    /// [`StageError::Directory`].
+    pub fn begin(claim: &Claim) -> Result<StagingDirectory, StageError> {
+        let data_dir = claim.data_dir();
+        let dir = data_dir.join(STAGING);
+        let failed = |action| {
+            let path = dir.clone();
+            move |error| StageError::Directory { action, path, error }
+        };
+        if dir.try_exists().map_err(failed("look for"))? {
+            fs::remove_dir_all(&dir)
+                .map_err(failed("remove the remains of an earlier attempt in"))?;
+        }
+        fs::DirBuilder::new().mode(0o700).create(&dir).map_err(failed("create"))?;
+        Ok(StagingDirectory {
+            data_dir: data_dir.to_owned(),
+            made: vec![dir.clone()],
+            found: None,
+            dir,
+        })
+    }
+
+    /// Keeps the staging directory even if a later step fails. The next start then renames it.
+    pub fn keep(&mut self) {
+        self.made.clear();
+        self.found = None;
+    }
+
+    /// Renames the staging directory to `member`. The rename is durable on return.
+    ///
+    /// # Errors
+    /// [`StageError::Directory`]. The next start completes the rename if necessary.
+    pub fn finish(mut self) -> Result<(), StageError> {
+        self.keep();
+        name(&self.data_dir).map_err(|error| StageError::Directory {
+            action: "rename",
+            path: self.dir.clone(),
+            error,
+        })?;
+        // A parent directory that cannot be read cannot be synced.
+        let _ = files::sync_parent(&self.data_dir);
+        Ok(())
+    }
+}
+
+impl Drop for StagingDirectory {
+    fn drop(&mut self) {
+        for path in self.made.drain(..).rev() {
+            // A directory that cannot be removed is incomplete. A start refuses it, and the next
+            // attempt removes it.
+            let _ = fs::remove_dir_all(&path);
+        }
+        let Some((dir, before)) = self.found.take() else { return };
+        for name in names(&dir).unwrap_or_default().difference(&before) {
+            // The log creates no directories here.
+            let _ = fs::remove_file(dir.join(name));
+        }
+    }
+}
+
+/// The names of a directory's entries.
+fn names(dir: &Path) -> io::Result<HashSet<OsString>> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect()
+}

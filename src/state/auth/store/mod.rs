@@ -1,0 +1,339 @@
+//! Users and roles, and how requests change them. Results and errors are etcd's.
+//!
+//! Every change increments the auth revision, except enabling authentication. A request of a client
+//! that proved its identity at an older revision is refused, and the client authenticates again.
+
+mod encoding;
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+
+use super::permissions::{Permissions, is_valid_range};
+use super::rows::{self, AuthRow, AuthTable};
+use crate::error::Error;
+use crate::pb::authpb::{Permission, Role, User, UserAddOptions, permission::Type};
+use crate::pb::etcdserverpb::AuthRoleGrantPermissionRequest;
+use crate::pb::kvorumpb::auth_change::Change;
+
+/// The name of the user and of the role that may do everything.
+pub(crate) const ROOT: &str = "root";
+
+/// A row that changed: its new content, or `None` for the value if it was removed.
+pub(crate) type ChangedRow = ((AuthTable, Bytes), Option<Bytes>);
+
+/// See the module documentation.
+#[derive(Debug, Clone, PartialEq)]
+pub struct AuthStore {
+    enabled: bool,
+    revision: u64,
+    users: BTreeMap<String, User>,
+    roles: BTreeMap<String, Role>,
+    /// What each user's roles allow.
+    permissions: BTreeMap<String, Permissions>,
+    token_key: Bytes,
+}
+
+impl Default for AuthStore {
+    fn default() -> AuthStore {
+        AuthStore {
+            enabled: false,
+            revision: 1,
+            users: BTreeMap::new(),
+            roles: BTreeMap::new(),
+            permissions: BTreeMap::new(),
+            token_key: Bytes::new(),
+        }
+    }
+}
+
+impl AuthStore {
+    /// Restores a store. A revision of 0 means that none was stored yet.
+    ///
+    /// etcd also accepts names that are not UTF-8. Requests find them as they are listed: with
+    /// replacement characters.
+    fn restore(
+        enabled: bool,
+        revision: u64,
+        users: Vec<User>,
+        roles: Vec<Role>,
+        token_key: Bytes,
+    ) -> AuthStore {
+        let name = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
+        let mut store = AuthStore {
+            enabled,
+            revision: revision.max(1),
+            users: users.into_iter().map(|user| (name(&user.name), user)).collect(),
+            roles: roles.into_iter().map(|role| (name(&role.name), role)).collect(),
+            permissions: BTreeMap::new(),
+            token_key,
+        };
+        let names: Vec<String> = store.users.keys().cloned().collect();
+        names.iter().for_each(|name| store.refresh(name));
+        store
+    }
+
+    /// Whether authentication is enabled.
+    pub fn is_enabled(&self) -> bool {
+        self.enabled
+    }
+
+    /// The auth revision.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The key that signs simple tokens. Empty until [`Change::TokenKey`] was applied.
+    pub fn token_key(&self) -> &Bytes {
+        &self.token_key
+    }
+
+    /// The secret that signs a user's simple tokens. It changes with the user's password. `None` if
+    /// there is no such user, or no token was issued yet.
+    pub fn token_secret(&self, user: &str) -> Option<Vec<u8>> {
+        let user = self.users.get(user).filter(|_| !self.token_key.is_empty())?;
+        Some([self.token_key.as_ref(), &user.password].concat())
+    }
+
+    /// All users by name.
+    pub fn users(&self) -> impl Iterator<Item = &User> {
+        self.users.values()
+    }
+
+    /// All roles by name.
+    pub fn roles(&self) -> impl Iterator<Item = &Role> {
+        self.roles.values()
+    }
+
+    /// A user.
+    ///
+    /// # Errors
+    /// [`Error::UserNotFound`].
+    pub fn user(&self, name: &str) -> Result<&User, Error> {
+        self.users.get(name).ok_or(Error::UserNotFound)
+    }
+
+    /// The permissions of a role. Those of `root` are all keys, whatever was granted to it.
+    ///
+    /// # Errors
+    /// [`Error::RoleNotFound`].
+    pub fn permissions_of_role(&self, name: &str) -> Result<Vec<Permission>, Error> {
+        let role = self.role(name)?;
+        if name == ROOT {
+            let (key, range_end) = (Bytes::new(), Bytes::from_static(b"\0"));
+            return Ok(vec![Permission { perm_type: Type::Readwrite.into(), key, range_end }]);
+        }
+        Ok(role.key_permission.clone())
+    }
+
+    /// What a user's roles allow. `None` if the user does not exist.
+    pub(super) fn permissions(&self, user: &str) -> Option<&Permissions> {
+        self.permissions.get(user)
+    }
+
+    fn role(&self, name: &str) -> Result<&Role, Error> {
+        self.roles.get(name).ok_or(Error::RoleNotFound)
+    }
+
+    /// Applies a change. Returns the rows that it changed; none if there was nothing to do.
+    ///
+    /// # Errors
+    /// etcd's errors for users and roles. Then nothing was changed.
+    pub fn apply(&mut self, change: Change) -> Result<Vec<ChangedRow>, Error> {
+        let mut changed = Vec::new();
+        match change {
+            Change::Enable(_) => {
+                if self.enabled {
+                    return Ok(changed);
+                }
+                let root = self.users.get(ROOT).ok_or(Error::RootUserNotExist)?;
+                if !has_role(root, ROOT) {
+                    return Err(Error::RootRoleNotExist);
+                }
+                self.enabled = true;
+                return Ok(self.settings().collect());
+            }
+            Change::Disable(_) => {
+                if !self.enabled {
+                    return Ok(changed);
+                }
+                self.enabled = false;
+                // All simple tokens become invalid.
+                self.token_key = Bytes::new();
+            }
+            Change::TokenKey(key) => {
+                if self.token_key.is_empty() {
+                    self.token_key = Bytes::copy_from_slice(&key);
+                }
+                return Ok(changed);
+            }
+            Change::UserAdd(request) => {
+                if request.name.is_empty() {
+                    return Err(Error::UserEmpty);
+                }
+                if self.users.contains_key(&request.name) {
+                    return Err(Error::UserAlreadyExists);
+                }
+                let options = request.options.unwrap_or(UserAddOptions { no_password: false });
+                let password = password(options.no_password, &request.hashed_password)?;
+                let (name, roles) = (Bytes::from(request.name), Vec::new());
+                changed.push(self.put_user(User { name, password, roles, options: Some(options) }));
+            }
+            Change::UserDelete(request) => {
+                if self.enabled && request.name == ROOT {
+                    return Err(Error::InvalidAuthManagement);
+                }
+                let user = self.users.remove(&request.name).ok_or(Error::UserNotFound)?;
+                self.permissions.remove(&request.name);
+                changed.push(((AuthTable::User, user.name), None));
+            }
+            Change::UserChangePassword(request) => {
+                let mut user = self.user(&request.name)?.clone();
+                let has_none = user.options.is_some_and(|options| options.no_password);
+                user.password = password(has_none, &request.hashed_password)?;
+                changed.push(self.put_user(user));
+            }
+            Change::UserGrantRole(request) => {
+                let mut user = self.user(&request.user)?.clone();
+                if request.role != ROOT {
+                    self.role(&request.role)?;
+                }
+                match user.roles.binary_search(&request.role) {
+                    Ok(_) => return Ok(changed),
+                    Err(at) => user.roles.insert(at, request.role),
+                }
+                changed.push(self.put_user(user));
+            }
+            Change::UserRevokeRole(request) => {
+                if self.enabled && request.name == ROOT && request.role == ROOT {
+                    return Err(Error::InvalidAuthManagement);
+                }
+                let mut user = self.user(&request.name)?.clone();
+                if !has_role(&user, &request.role) {
+                    return Err(Error::RoleNotGranted);
+                }
+                user.roles.retain(|role| *role != request.role);
+                changed.push(self.put_user(user));
+            }
+            Change::RoleAdd(request) => {
+                if request.name.is_empty() {
+                    return Err(Error::RoleEmpty);
+                }
+                if self.roles.contains_key(&request.name) {
+                    return Err(Error::RoleAlreadyExists);
+                }
+                let (name, key_permission) = (Bytes::from(request.name), Vec::new());
+                self.put_role(Role { name, key_permission }, &mut changed);
+            }
+            Change::RoleDelete(request) => {
+                if self.enabled && request.role == ROOT {
+                    return Err(Error::InvalidAuthManagement);
+                }
+                let role = self.roles.remove(&request.role).ok_or(Error::RoleNotFound)?;
+                changed.push(((AuthTable::Role, role.name), None));
+                for mut user in self.users_with(&request.role) {
+                    user.roles.retain(|role| *role != request.role);
+                    changed.push(self.put_user(user));
+                }
+            }
+            Change::RoleGrantPermission(request) => self.grant(request, &mut changed)?,
+            Change::RoleRevokePermission(request) => {
+                let mut role = self.role(&request.role)?.clone();
+                let before = role.key_permission.len();
+                role.key_permission
+                    .retain(|one| one.key != request.key || one.range_end != request.range_end);
+                if role.key_permission.len() == before {
+                    return Err(Error::PermissionNotGranted);
+                }
+                self.put_role(role, &mut changed);
+            }
+        }
+        self.revision += 1;
+        changed.extend(self.settings());
+        Ok(changed)
+    }
+
+    /// Grants a permission, or changes the type of one with the same range.
+    ///
+    /// etcd looks only at the first permission with the same key. If there are several, it adds a
+    /// second one with the same range, and a permission that was to be reduced to reading remains.
+    fn grant(
+        &mut self,
+        request: AuthRoleGrantPermissionRequest,
+        changed: &mut Vec<ChangedRow>,
+    ) -> Result<(), Error> {
+        let permission = request.perm.ok_or(Error::PermissionNotGiven)?;
+        if !is_valid_range(&permission.key, &permission.range_end) {
+            return Err(Error::InvalidAuthManagement);
+        }
+        let mut role = self.role(&request.name)?.clone();
+        let granted = &mut role.key_permission;
+        let same = |one: &&mut Permission| {
+            (&one.key, &one.range_end) == (&permission.key, &permission.range_end)
+        };
+        match granted.iter_mut().find(same) {
+            Some(one) => one.perm_type = permission.perm_type,
+            None => {
+                let at = granted.partition_point(|one| one.key <= permission.key);
+                granted.insert(at, permission);
+            }
+        }
+        self.put_role(role, changed);
+        Ok(())
+    }
+
+    fn settings(&self) -> impl Iterator<Item = ChangedRow> + use<> {
+        rows::settings(self.enabled, self.revision).into_iter().map(put)
+    }
+
+    fn put_user(&mut self, user: User) -> ChangedRow {
+        let row = put(rows::user(&user));
+        let name = String::from_utf8_lossy(&user.name).into_owned();
+        self.users.insert(name.clone(), user);
+        self.refresh(&name);
+        row
+    }
+
+    fn put_role(&mut self, role: Role, changed: &mut Vec<ChangedRow>) {
+        changed.push(put(rows::role(&role)));
+        let name = String::from_utf8_lossy(&role.name).into_owned();
+        self.roles.insert(name.clone(), role);
+        for user in self.users_with(&name) {
+            self.refresh(&String::from_utf8_lossy(&user.name));
+        }
+    }
+
+    fn users_with(&self, role: &str) -> Vec<User> {
+        self.users.values().filter(|user| has_role(user, role)).cloned().collect()
+    }
+
+    /// Computes the permissions of a user again.
+    fn refresh(&mut self, name: &str) {
+        let Some(user) = self.users.get(name) else { return };
+        let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
+        let permissions = Permissions::new(roles.flat_map(|role| &role.key_permission));
+        self.permissions.insert(name.to_owned(), permissions);
+    }
+}
+
+/// Whether a user has a role. Roles are sorted.
+pub(super) fn has_role(user: &User, role: &str) -> bool {
+    user.roles.binary_search_by(|one| one.as_str().cmp(role)).is_ok()
+}
+
+fn put(row: AuthRow) -> ChangedRow {
+    ((row.table, row.key), Some(row.value))
+}
+
+/// The stored form of a password: its bcrypt hash, which requests contain in base64.
+fn password(has_none: bool, hashed: &str) -> Result<Bytes, Error> {
+    if has_none {
+        return Ok(Bytes::new());
+    }
+    STANDARD.decode(hashed).map(Bytes::from).map_err(|_| Error::NoPasswordUser)
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

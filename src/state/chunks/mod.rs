@@ -1,0 +1,112 @@
+//! Splits a streamed range into messages like etcd 3.7.
+//!
+//! ```text
+//! 10 keys │ 20 keys │ 40 keys │ … │ the last keys, with header, `more` and `count`
+//! ```
+//!
+//! The first message has 10 keys. The next one has twice as many if the message was smaller than
+//! half of `--max-request-bytes`, and half as many if it was larger than twice that value. A
+//! message has fewer keys if the request's limit is reached.
+//!
+//! The last message always contains the last keys. kube-apiserver stops reading when it has as many
+//! keys as it requested, and needs the header by then. So a message is sent only after one more key
+//! was found, or after the end of the range was reached.
+//!
+//! The merged messages equal the response of a unary range.
+
+use prost::Message as _;
+use prost::encoding::encoded_len_varint;
+
+use super::answer::RangeAnswer;
+use super::txn::{RangeScan, Reads, Step};
+use crate::pb::etcdserverpb::{RangeRequest, RangeResponse};
+
+/// Number of keys in the first message; etcd's value.
+const FIRST_KEYS: usize = 10;
+
+/// A streamed range in progress.
+#[derive(Debug)]
+pub(crate) struct Chunks {
+    scan: RangeScan,
+    /// Number of keys in the next message, unless the range or its limit ends earlier.
+    keys: usize,
+    target_bytes: usize,
+}
+
+/// The result of a step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ready {
+    /// No message is ready: take another step.
+    Nothing,
+    /// A message is ready and more will follow: call [`Chunks::take`].
+    Message,
+    /// The last message is ready: call [`Chunks::finish`].
+    Last,
+}
+
+impl Chunks {
+    /// Starts a range that passed [`super::check::check_range_stream`]. `max_request_bytes` is the
+    /// target size of a message.
+    ///
+    /// # Errors
+    /// `Compacted` or `FutureRevision`.
+    pub(crate) fn new(
+        request: RangeRequest,
+        store: &impl Reads,
+        max_request_bytes: usize,
+    ) -> Result<Chunks, crate::error::Error> {
+        // A negative limit means no limit. etcd then sends everything in one message.
+        let keys = if request.limit < 0 { usize::MAX } else { FIRST_KEYS };
+        let scan = RangeScan::new(request, store.revision(), store.compact_revision())?;
+        Ok(Chunks { scan, keys, target_bytes: max_request_bytes })
+    }
+
+    /// The revision that is read. It must not be compacted before the last step.
+    pub(crate) fn at(&self) -> i64 {
+        self.scan.at()
+    }
+
+    /// Processes at most `max_keys` more keys, live or deleted.
+    pub(crate) fn step(&mut self, store: &impl Reads, max_keys: usize) -> Ready {
+        let missing = self.keys.saturating_add(1).saturating_sub(self.scan.ready());
+        let step = self.scan.step_to(store, missing, max_keys);
+        if self.scan.ready() > self.keys {
+            Ready::Message
+        } else if step == Step::Done {
+            Ready::Last
+        } else {
+            Ready::Nothing
+        }
+    }
+
+    /// Returns the message that is ready.
+    pub(crate) fn take(&mut self) -> RangeAnswer {
+        let kvs = self.scan.take_kvs(self.keys);
+        // Like etcd, use the size that the message would have with all its fields.
+        let header = super::header(self.scan.header_revision);
+        let count = i64::try_from(kvs.len()).unwrap_or(i64::MAX).saturating_add(1);
+        let rest = RangeResponse { header, kvs: Vec::new(), more: true, count };
+        let field_len = |len: usize| 1 + encoded_len_varint(len as u64) + len;
+        let kvs_bytes: usize = kvs.iter().map(|kv| field_len(kv.len())).sum();
+        self.keys = next_keys(self.keys, rest.encoded_len() + kvs_bytes, self.target_bytes);
+        RangeAnswer { kvs, ..RangeAnswer::default() }
+    }
+
+    /// Returns the last message.
+    pub(crate) fn finish(self) -> RangeAnswer {
+        self.scan.finish()
+    }
+}
+
+fn next_keys(keys: usize, bytes: usize, target_bytes: usize) -> usize {
+    if bytes < target_bytes / 2 {
+        keys.saturating_mul(2)
+    } else if bytes > target_bytes.saturating_mul(2) {
+        (keys / 2).max(1)
+    } else {
+        keys
+    }
+}
+
+#[cfg(test)]
+mod tests;

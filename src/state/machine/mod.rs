@@ -1,0 +1,422 @@
+//! The state machine: the whole state of a member, and the only way to change it.
+//!
+//! [`StateMachine::apply`] takes a committed command and returns its result. The result depends
+//! only on the state and the entry. So all members that applied the same log are equal, and
+//! applying an entry again after a crash leads to the same state. An entry makes either all of its
+//! changes or none: everything that can fail is checked before the first change.
+//!
+//! The state machine also records its changes for the next checkpoint. The apply thread takes them
+//! with [`StateMachine::take_delta`].
+
+mod checkpoint;
+mod hash;
+mod leases;
+mod versions;
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+pub use self::checkpoint::{Delta, Dirty, Restored};
+use self::leases::attach_lease;
+use self::versions::Versions;
+use super::auth::{Access, AuthStore, AuthTable, access};
+use super::members::Members;
+use super::response::{Effects, Outcome, Response};
+use super::rolling::RollingHash;
+use super::{header, reconfig, txn};
+use crate::error::Error;
+use crate::lease::Lessor;
+use crate::log::{BOOTSTRAP, Mark};
+use crate::mvcc::{Change, Revision, Store};
+use crate::pb::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse,
+    LeaseRevokeResponse, alarm_request::AlarmAction,
+};
+use crate::pb::kvorumpb::{AuthChange, Command, Identity, MemberRecord, command::Request};
+use crate::values::Place;
+
+#[cfg(test)]
+thread_local! {
+    /// Injects a bug for the simulator to find: decisions of leaders of earlier terms are applied.
+    pub(crate) static TRUSTS_STALE_LEADERS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+/// See the module documentation.
+pub struct StateMachine {
+    store: Store,
+    lessor: Lessor,
+    members: Members,
+    member_id: u64,
+    versions: Versions,
+    alarms: BTreeSet<(u64, i32)>,
+    auth: AuthStore,
+    applied: Mark,
+    rolling: RollingHash,
+    dirty: Dirty,
+}
+
+impl StateMachine {
+    /// Creates the state of a new cluster with these members, at the start of its log. `member_id`
+    /// is the member that has this state.
+    pub fn bootstrap(member_id: u64, members: Members, cluster_version: String) -> StateMachine {
+        StateMachine {
+            store: Store::new(),
+            lessor: Lessor::default(),
+            members,
+            member_id,
+            versions: Versions { cluster: cluster_version, ..Versions::default() },
+            alarms: BTreeSet::new(),
+            auth: AuthStore::default(),
+            applied: BOOTSTRAP,
+            rolling: RollingHash::default(),
+            dirty: Dirty { rest: true, ..Dirty::default() },
+        }
+    }
+
+    /// Creates the state of a new single-member cluster.
+    #[cfg(test)]
+    pub(crate) fn of_new_member() -> StateMachine {
+        let urls = vec!["http://localhost:2380".to_owned()];
+        let members = Members::bootstrap(&[("default".to_owned(), urls)], "etcd-cluster");
+        StateMachine::bootstrap(members.list()[0].id, members, "3.7.0".to_owned())
+    }
+
+    /// Creates the state of a member that joins a cluster and has none of the cluster's log yet. A
+    /// snapshot from the leader will replace it. The member needs the member list to reach the
+    /// others and to know the cluster id, but no member counts as voter or learner yet
+    /// ([`StateMachine::configuration_members`]).
+    pub fn joining(
+        member_id: u64,
+        cluster_id: u64,
+        members: Vec<MemberRecord>,
+        cluster_version: String,
+    ) -> StateMachine {
+        let members = Members::restore(cluster_id, members, Vec::new());
+        let bootstrapped = StateMachine::bootstrap(member_id, members, cluster_version);
+        StateMachine { applied: Mark::default(), ..bootstrapped }
+    }
+
+    /// The keys.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// The keys, for tests that modify them directly.
+    #[cfg(test)]
+    pub(crate) fn store_mut(&mut self) -> &mut Store {
+        &mut self.store
+    }
+
+    /// The leases.
+    pub fn lessor(&self) -> &Lessor {
+        &self.lessor
+    }
+
+    /// The members.
+    pub fn members(&self) -> &Members {
+        &self.members
+    }
+
+    /// The voters and learners at the applied index: raft's configuration. Empty until an entry or
+    /// snapshot has been applied, because the membership may have changed since the joining member
+    /// got its member list.
+    pub fn configuration_members(&self) -> (Vec<u64>, Vec<u64>) {
+        if self.applied.index == 0 {
+            return (Vec::new(), Vec::new());
+        }
+        self.members.voters_and_learners()
+    }
+
+    /// The id of the member that has this state.
+    pub fn member_id(&self) -> u64 {
+        self.member_id
+    }
+
+    /// Whether this member is a learner.
+    pub fn is_learner(&self) -> bool {
+        self.members.get(self.member_id).is_some_and(|member| member.is_learner)
+    }
+
+    /// The last applied entry.
+    pub fn applied(&self) -> Mark {
+        self.applied
+    }
+
+    /// The rolling hash up to the last applied entry. Compare it with that of other members at the
+    /// same index.
+    pub fn rolling_hash(&self) -> u64 {
+        self.rolling.0
+    }
+
+    /// Users, roles and permissions.
+    pub fn auth(&self) -> &AuthStore {
+        &self.auth
+    }
+
+    /// Checks that a client may do something: see [`access::authorize`].
+    ///
+    /// # Errors
+    /// Those of [`access::authorize`].
+    pub fn authorize(&self, identity: Option<&Identity>, access: Access<'_>) -> Result<(), Error> {
+        access::authorize(&self.auth, &self.lessor, identity, access)
+    }
+
+    /// Checks that a client may have a command applied.
+    ///
+    /// # Errors
+    /// Those of [`access::authorize`].
+    pub fn authorize_command(
+        &self,
+        identity: Option<&Identity>,
+        request: &Request,
+    ) -> Result<(), Error> {
+        self.authorize(identity, access::required(request))
+    }
+
+    /// Active alarms of the given type, or all alarms for `NONE`, by member.
+    pub fn alarms(&self, of: AlarmType) -> Vec<AlarmMember> {
+        self.alarms
+            .iter()
+            .filter(|(_, alarm)| of == AlarmType::None || *alarm == of as i32)
+            .map(|&(member_id, alarm)| AlarmMember { member_id, alarm })
+            .collect()
+    }
+
+    /// Whether an alarm of this type is active on any member.
+    pub fn has_alarm(&self, of: AlarmType) -> bool {
+        self.alarms.iter().any(|(_, alarm)| *alarm == of as i32)
+    }
+
+    /// Applies an entry without a command: the first entry of a leader's term.
+    pub fn apply_empty(&mut self, entry: Mark) {
+        self.applied = entry;
+        self.rolling.entry(entry);
+    }
+
+    /// Applies a committed command. If it returns an error, nothing was changed. All members get
+    /// the same result, except [`Error::Unreadable`]: then the entry does not count as applied, so that
+    /// no checkpoint or snapshot claims to have it.
+    pub fn apply(&mut self, entry: Mark, command: Command, effects: &mut Effects) -> Outcome {
+        let (before, level) = ((self.applied, self.rolling.0), self.level());
+        self.apply_empty(entry);
+        let outcome = self.execute(entry, command, effects);
+        if matches!(outcome, Err(Error::Unreadable(_))) {
+            (self.applied, self.rolling.0) = before;
+        }
+        effects.members_changed |= self.level() != level;
+        outcome
+    }
+
+    fn execute(&mut self, entry: Mark, command: Command, effects: &mut Effects) -> Outcome {
+        let Some(request) = command.request else { return Ok(Response::Done) };
+        if self.has_alarm(AlarmType::Corrupt) && is_refused_when_corrupt(&request) {
+            return Err(Error::Corrupt);
+        }
+        if self.has_alarm(AlarmType::Nospace) && takes_space(&request) {
+            return Err(Error::NoSpace);
+        }
+        self.authorize_command(command.identity.as_ref(), &request)?;
+        match request {
+            Request::Put(request) => {
+                let mut write = self.store.write();
+                let lease_exists = |id| self.lessor.exists(id);
+                let response = txn::apply_put(&mut write, &request, &lease_exists)?;
+                let (_, changes) = write.commit();
+                self.note(changes, effects);
+                Ok(Response::Put(response))
+            }
+            Request::DeleteRange(request) => {
+                let mut write = self.store.write();
+                let response = txn::apply_delete_range(&mut write, &request);
+                let (_, changes) = write.commit();
+                self.note(changes, effects);
+                Ok(Response::DeleteRange(response))
+            }
+            Request::Txn(request) => {
+                let mut write = self.store.write();
+                let lease_exists = |id| self.lessor.exists(id);
+                let response = txn::apply_txn(&mut write, &request, &lease_exists)?;
+                let (_, changes) = write.commit();
+                self.note(changes, effects);
+                Ok(Response::Txn(response))
+            }
+            Request::Compaction(CompactionRequest { revision, .. }) => {
+                self.compact(revision, effects)
+            }
+            Request::AutoCompact(request) if request.term == entry.term => {
+                self.compact(request.revision, effects)
+            }
+            Request::LeaseGrant(request) => self.grant(request, effects),
+            Request::LeaseRevoke(request) => {
+                self.revoke(request.id, effects)?;
+                let response = LeaseRevokeResponse { header: header(self.store.revision()) };
+                Ok(Response::LeaseRevoke(response))
+            }
+            Request::LeaseExpire(request) if is_decided_in(request.term, entry) => {
+                for id in request.ids {
+                    // A client may have revoked the lease in the meantime. That is not an error.
+                    let _ = self.revoke(id, effects);
+                }
+                Ok(Response::Done)
+            }
+            Request::LeaseCheckpoint(request) => {
+                self.set_remaining(request.checkpoints);
+                Ok(Response::Done)
+            }
+            Request::LeaseRemainders(request) if request.term == entry.term => {
+                self.set_remaining(request.checkpoints);
+                Ok(Response::Done)
+            }
+            // These were decided by the leader of an earlier term, and are no longer valid.
+            Request::AutoCompact(_) | Request::LeaseExpire(_) | Request::LeaseRemainders(_) => {
+                Ok(Response::Done)
+            }
+            Request::Alarm(request) => Ok(Response::Alarm(self.alarm(request))),
+            Request::MemberChange(request) => {
+                let Some(change) = request.change else { return Ok(Response::Done) };
+                if let Some(max_learners) = request.max_learners {
+                    self.members.check(&change)?;
+                    reconfig::check_learner_limit(&self.members, max_learners)?;
+                }
+                let id = super::members::changed(&change);
+                self.members.change(change)?;
+                self.note_member(id, effects);
+                Ok(Response::Members(self.members.list()))
+            }
+            Request::Auth(AuthChange { change }) => {
+                let changed = change.map_or_else(|| Ok(Vec::new()), |one| self.auth.apply(one))?;
+                for ((table, key), value) in changed {
+                    self.rolling.auth_row(table as u64, &key, value.as_deref());
+                    self.dirty.auth.insert((table, key), value);
+                }
+                // No row is empty, so this cannot be mistaken for one.
+                self.rolling.auth_row(AuthTable::Auth as u64, b"", Some(self.auth.token_key()));
+                self.dirty.rest = true;
+                Ok(Response::Auth(header(self.store.revision())))
+            }
+            Request::MemberPublish(request) => {
+                self.members.publish(request.id, request.name, request.client_urls);
+                self.note_member(request.id, effects);
+                Ok(Response::Done)
+            }
+            Request::ClusterVersionSet(request) | Request::DowngradeInfoSet(request) => {
+                Ok(self.set_versions(entry.index, request))
+            }
+        }
+    }
+
+    /// Removes compacted data. It processes at most `budget` changes and keeps everything that a
+    /// reader at `floor` or later needs. Returns whether all is done.
+    ///
+    /// Clients cannot see when this happens.
+    pub fn compact_step(&mut self, floor: i64, budget: usize) -> bool {
+        let step = self.store.compact_step(floor, budget);
+        self.dirty.removed += step.removed;
+        step.done
+    }
+
+    /// Frees the memory of versions that are on disk. Clients cannot see when this happens.
+    pub fn move_to<'a>(&mut self, versions: impl Iterator<Item = (&'a [u8], Revision, Place)>) {
+        versions.for_each(|(key, revision, place)| self.store.move_to(key, revision, place));
+    }
+
+    /// Sets the new place of a version, if it is on disk. If it is in memory, returns its bytes.
+    pub fn relocate(&mut self, key: &[u8], revision: Revision, place: &Place) -> Option<Bytes> {
+        self.store.relocate(key, revision, place)
+    }
+
+    fn compact(&mut self, revision: i64, effects: &mut Effects) -> Outcome {
+        let hash = self.store.compaction_hash_begin(revision);
+        self.store.compact(revision)?;
+        effects.compactions.push(hash);
+        self.rolling.compaction(revision);
+        self.dirty.rest = true;
+        let response = CompactionResponse { header: header(self.store.revision()) };
+        Ok(Response::Compact(response))
+    }
+
+    fn note_member(&mut self, id: u64, effects: &mut Effects) {
+        self.rolling.member(id, self.members.get(id));
+        self.dirty.rest = true;
+        effects.members_changed = true;
+    }
+
+    fn alarm(&mut self, request: AlarmRequest) -> AlarmResponse {
+        let member = AlarmMember { member_id: request.member_id, alarm: request.alarm };
+        let record = (member.member_id, member.alarm);
+        let alarms = match AlarmAction::try_from(request.action) {
+            Ok(AlarmAction::Get) => match AlarmType::try_from(request.alarm) {
+                Ok(of) => self.alarms(of),
+                Err(_) => Vec::new(),
+            },
+            Ok(AlarmAction::Activate) if request.alarm != AlarmType::None as i32 => {
+                self.alarms.insert(record);
+                self.rolling.alarm(record.0, record.1, true);
+                vec![member]
+            }
+            Ok(AlarmAction::Deactivate) if self.alarms.remove(&record) => {
+                self.rolling.alarm(record.0, record.1, false);
+                vec![member]
+            }
+            _ => Vec::new(),
+        };
+        self.dirty.rest = true;
+        AlarmResponse { header: header(self.store.revision()), alarms }
+    }
+
+    /// Records changed keys for their leases, for the checkpoint and for watchers.
+    fn note(&mut self, changes: Vec<Change>, effects: &mut Effects) {
+        for change in &changes {
+            if change.deleted {
+                self.lessor.detach(&change.key);
+            } else {
+                attach_lease(&mut self.lessor, &change.key, change.lease);
+            }
+            let record = change.record();
+            debug_assert!(record.in_memory().is_some(), "a new record is in memory");
+            let Some(record) = record.in_memory().cloned() else { continue };
+            self.rolling.record(change.revision, change.deleted, &record);
+            self.dirty.records_bytes += record.len();
+            self.dirty.records.push((change.revision, change.deleted, record));
+        }
+        effects.changes.extend(changes);
+    }
+}
+
+/// Whether `term`, in which a leader made the decision, is the term of the entry.
+fn is_decided_in(term: u64, entry: Mark) -> bool {
+    #[cfg(test)]
+    if TRUSTS_STALE_LEADERS.get() {
+        return true;
+    }
+    term == entry.term
+}
+
+/// Like etcd's capped applier: these requests are refused until the NOSPACE alarm is disarmed.
+fn takes_space(request: &Request) -> bool {
+    match request {
+        Request::Put(_) | Request::LeaseGrant(_) => true,
+        Request::Txn(request) => super::check::txn_has_put(request),
+        _ => false,
+    }
+}
+
+/// Like etcd's corrupt applier: while the CORRUPT alarm is active, requests that depend on the
+/// state are refused.
+fn is_refused_when_corrupt(request: &Request) -> bool {
+    !matches!(
+        request,
+        Request::LeaseCheckpoint(_)
+            | Request::LeaseRemainders(_)
+            | Request::Alarm(_)
+            | Request::Auth(_)
+            | Request::MemberPublish(_)
+            | Request::MemberChange(_)
+            | Request::ClusterVersionSet(_)
+            | Request::DowngradeInfoSet(_)
+    )
+}
+
+#[cfg(test)]
+mod tests;

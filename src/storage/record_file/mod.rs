@@ -1,0 +1,275 @@
+//! An append-only file of records in key order. The version file and its index have this format.
+//!
+//! ```text
+//! file      magic | format u32 | block | block | …
+//! block     records, with a checksum and perhaps compressed: see `crate::values::block`
+//! record    length of the key u16 | length of the value u32 | key | value
+//! ```
+//!
+//! Numbers are little-endian. Format 1 has no compressed blocks. The owner stores the length of the
+//! file elsewhere, and data beyond it does not count.
+//!
+//! The framing differs from that of [`super::snapshot_stream`]: a reopened file must be extended
+//! without reading its last block, so a checksum cannot continue the previous one, and all records
+//! belong to one table.
+
+pub(super) mod salvage;
+
+use std::fmt::Display;
+use std::fs::OpenOptions;
+use std::io;
+use std::ops::{ControlFlow, Range};
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::failpoint::{self, Operation};
+use crate::os::files;
+use crate::os::large_file::ShortSteps;
+use crate::values::{DataFile, Location, block};
+
+const MAGIC: &[u8; 12] = b"kvorumfrozen";
+const FORMAT_PLAIN: u32 = 1;
+const FORMAT_COMPRESSED: u32 = 2;
+/// The offset of the first block.
+pub(super) const FILE_HEADER_BYTES: u64 = 16;
+const RECORD_HEADER_BYTES: usize = 6;
+/// Maximum size of the content of a block with more than one record, in bytes.
+const BLOCK_BYTES: usize = block::CONTENT_BYTES;
+
+/// Where record files are: on disk, or on the simulated disk of a test.
+pub(super) trait Directory {
+    fn path(&self) -> &Path;
+    /// Creates an empty file. An existing one is truncated.
+    fn create(&self, name: &'static str) -> io::Result<Arc<dyn DataFile>>;
+    /// Opens a file for reading and writing.
+    fn open(&self, name: &'static str) -> io::Result<Arc<dyn DataFile>>;
+}
+
+impl Directory for Path {
+    fn path(&self) -> &Path {
+        self
+    }
+
+    fn create(&self, name: &'static str) -> io::Result<Arc<dyn DataFile>> {
+        failpoint::reach(Operation::Open)?;
+        Ok(Arc::new(files::create(&self.join(name))?))
+    }
+
+    fn open(&self, name: &'static str) -> io::Result<Arc<dyn DataFile>> {
+        failpoint::reach(Operation::Open)?;
+        Ok(Arc::new(OpenOptions::new().read(true).write(true).open(self.join(name))?))
+    }
+}
+
+/// The open file.
+#[derive(Debug)]
+pub(super) struct RecordFile {
+    pub(super) file: Arc<dyn DataFile>,
+    name: &'static str,
+    pub(super) len: u64,
+    synced: u64,
+    pub(super) steps: ShortSteps,
+    compresses: bool,
+    /// The records of the next block.
+    pending: Vec<u8>,
+}
+
+/// A block that was written or read.
+pub(super) struct Block {
+    offset: u64,
+    stored_bytes: u32,
+    is_compressed: bool,
+    pub(super) content: Bytes,
+}
+
+/// Receives the key of a record, its block, and where its value is in the content of the block.
+pub(super) type VisitRecord<'a> =
+    dyn FnMut(&[u8], &Block, Range<usize>) -> io::Result<ControlFlow<()>> + 'a;
+
+/// The error for data that is not what was written. The operating system does not use its kind.
+pub(super) fn damaged(name: &str, what: impl Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("version file {name:?}: {what}"))
+}
+
+impl RecordFile {
+    /// Creates the file without records. The directory entry is not durable yet.
+    pub(super) fn create(
+        dir: &(impl Directory + ?Sized),
+        name: &'static str,
+        compresses: bool,
+    ) -> io::Result<RecordFile> {
+        let file = dir.create(name)?;
+        let format = if compresses { FORMAT_COMPRESSED } else { FORMAT_PLAIN };
+        file.write_all_at(&[&MAGIC[..], &format.to_le_bytes()].concat(), 0)?;
+        let len = FILE_HEADER_BYTES;
+        let steps = ShortSteps::default();
+        Ok(RecordFile { file, name, len, synced: 0, steps, compresses, pending: Vec::new() })
+    }
+
+    /// Opens a file of which `len` bytes count. Reads only its header.
+    pub(super) fn open(
+        dir: &(impl Directory + ?Sized),
+        name: &'static str,
+        len: u64,
+    ) -> io::Result<RecordFile> {
+        let opened = dir.open(name);
+        let file = files::if_there(opened)?.ok_or_else(|| damaged(name, "the file is missing"))?;
+        let found = file.size_bytes()?;
+        if found < len {
+            return Err(damaged(name, format_args!("it has {found} bytes instead of {len}")));
+        }
+        let mut header = [0; FILE_HEADER_BYTES as usize];
+        file.read_exact_at(&mut header, 0)?;
+        let format = header.strip_prefix(MAGIC).and_then(|format| format.try_into().ok());
+        let compresses = match format.map(u32::from_le_bytes) {
+            Some(FORMAT_PLAIN) => false,
+            Some(FORMAT_COMPRESSED) => true,
+            _ => return Err(damaged(name, "wrong file header")),
+        };
+        let steps = ShortSteps::default();
+        Ok(RecordFile { file, name, len, synced: len, steps, compresses, pending: Vec::new() })
+    }
+
+    /// Removes what a failed attempt has left beyond the length.
+    pub(super) fn cut_leftovers(&self) -> io::Result<()> {
+        self.file.set_len(self.len)
+    }
+
+    /// Adds a record whose value has these parts. If it does not fit into the current block, writes
+    /// that block first and returns it.
+    pub(super) fn push(&mut self, key: &[u8], value: &[&[u8]]) -> io::Result<Option<Block>> {
+        let value_len: usize = value.iter().map(|part| part.len()).sum();
+        let record_len = RECORD_HEADER_BYTES + key.len() + value_len;
+        let written =
+            if self.pending.len() + record_len > BLOCK_BYTES { self.flush()? } else { None };
+        if self.pending.is_empty() {
+            self.pending.reserve(record_len.max(BLOCK_BYTES));
+        }
+        let too_long = |_| io::Error::other("a key or value is too long for the version file");
+        self.pending.extend_from_slice(&u16::try_from(key.len()).map_err(too_long)?.to_le_bytes());
+        self.pending.extend_from_slice(&u32::try_from(value_len).map_err(too_long)?.to_le_bytes());
+        self.pending.extend_from_slice(key);
+        value.iter().for_each(|part| self.pending.extend_from_slice(part));
+        Ok(written)
+    }
+
+    /// Writes the current block and returns it, unless it is empty.
+    pub(super) fn flush(&mut self) -> io::Result<Option<Block>> {
+        if self.pending.is_empty() {
+            return Ok(None);
+        }
+        let (offset, content) = (self.len, Bytes::from(std::mem::take(&mut self.pending)));
+        let (stored, is_compressed) = block::encode(offset, &content, self.compresses)?;
+        failpoint::reach(Operation::Write)?;
+        self.file.write_all_at(&stored, offset)?;
+        self.len += stored.len() as u64;
+        if self.len - self.synced >= self.steps.write_bytes() {
+            self.sync()?;
+        }
+        let stored_bytes = u32::try_from(stored.len()).map_err(io::Error::other)?;
+        Ok(Some(Block { offset, stored_bytes, is_compressed, content }))
+    }
+
+    /// Makes the written blocks durable.
+    pub(super) fn sync(&mut self) -> io::Result<()> {
+        failpoint::reach(Operation::Sync)?;
+        self.steps.sync(|| self.file.sync_data())?;
+        self.synced = self.len;
+        Ok(())
+    }
+
+    /// Reads and checks the block at this offset.
+    pub(super) fn block(&self, offset: u64) -> io::Result<Block> {
+        let stored = self.stored(offset)?;
+        let content = block::decode(offset, &stored).ok_or_else(|| self.invalid_block(offset))?;
+        let stored_bytes = u32::try_from(stored.len()).map_err(io::Error::other)?;
+        Ok(Block { offset, stored_bytes, is_compressed: block::is_compressed(&stored), content })
+    }
+
+    /// Checks the block at this offset without decompressing it. Returns the offset of the next one.
+    pub(super) fn verify(&self, offset: u64) -> io::Result<u64> {
+        let stored = self.stored(offset)?;
+        block::payload(offset, &stored).ok_or_else(|| self.invalid_block(offset))?;
+        Ok(offset + stored.len() as u64)
+    }
+
+    fn stored(&self, offset: u64) -> io::Result<Bytes> {
+        block::read(&*self.file, offset, self.len)?.ok_or_else(|| self.invalid_block(offset))
+    }
+
+    fn invalid_block(&self, offset: u64) -> io::Error {
+        damaged(self.name, format_args!("invalid block at byte {offset}"))
+    }
+
+    /// Visits all records, of which there must be `count`.
+    pub(super) fn scan(
+        &self,
+        count: u64,
+        visit: &mut VisitRecord<'_>,
+    ) -> io::Result<ControlFlow<()>> {
+        let (mut at, mut seen) = (FILE_HEADER_BYTES, 0);
+        let mut last = Vec::new();
+        while at < self.len {
+            let block = self.block(at)?;
+            let bad = || damaged(self.name, format_args!("invalid record in block at byte {at}"));
+            let mut end = 0;
+            for (key, value) in block.records() {
+                if seen > 0 && key <= &last[..] {
+                    return Err(bad());
+                }
+                (seen, end) = (seen + 1, value.end);
+                key.clone_into(&mut last);
+                if visit(key, &block, value)?.is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+            }
+            if end != block.content.len() {
+                return Err(bad());
+            }
+            at = block.end();
+        }
+        if seen != count {
+            return Err(damaged(
+                self.name,
+                format_args!("found {seen} records instead of {count}"),
+            ));
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}
+
+impl Block {
+    /// The offset of the next block.
+    pub(super) fn end(&self) -> u64 {
+        self.offset + u64::from(self.stored_bytes)
+    }
+
+    /// The key of each record, and where its value is in the content. Ends at an invalid record.
+    pub(super) fn records(&self) -> impl Iterator<Item = (&[u8], Range<usize>)> {
+        let mut rest = &self.content[..];
+        std::iter::from_fn(move || {
+            let (key_len, after) = rest.split_first_chunk()?;
+            let (value_len, after) = after.split_first_chunk()?;
+            let (key, after) = after.split_at_checked(u16::from_le_bytes(*key_len).into())?;
+            rest = after.get(usize::try_from(u32::from_le_bytes(*value_len)).ok()?..)?;
+            Some((key, self.content.len() - after.len()..self.content.len() - rest.len()))
+        })
+    }
+
+    /// Where this part of the content is in the file; `None` if a location cannot express that.
+    pub(super) fn locate(&self, part: Range<usize>) -> Option<Location> {
+        let bytes = self.content.get(part.clone())?;
+        Some(if self.is_compressed {
+            Location::compressed(self.offset, self.stored_bytes, part.start.try_into().ok()?, bytes)
+        } else {
+            Location::plain(self.offset + (block::HEADER_BYTES + part.start) as u64, bytes)
+        })
+    }
+
+    /// The space that compression saves.
+    pub(super) fn saved_bytes(&self) -> u64 {
+        ((block::HEADER_BYTES + self.content.len()) as u64).saturating_sub(self.stored_bytes.into())
+    }
+}

@@ -1,0 +1,266 @@
+//! Connects to peer URLs.
+//!
+//! ```text
+//! http://host:port ── TCP ──────────┐
+//! https://host:port ─ TCP ── TLS ───┼── HTTP/2 with pings ──▶ a tonic channel
+//! unix://path ─────── socket file ──┘
+//! ```
+//!
+//! This is the client side of [`listener`](super::listener). [`crate::peer`] uses it and does not
+//! know how connections are made. Broken connections are detected by [`CONNECT_TIMEOUT`] while
+//! connecting, and later by pings and by the kernel's timeout for unacknowledged data.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use hyper_util::rt::TokioIo;
+#[cfg(target_os = "linux")]
+use socket2::SockRef;
+use tokio::net::{TcpSocket, TcpStream, UnixStream};
+use tonic::transport::{Channel, Endpoint, Uri};
+use url::{Host, Url};
+
+use super::listener::{Io, unix_path};
+use crate::os::{dns, localhost};
+use crate::peer::{BadUrl, Connector};
+use crate::tls::client::ClientTls;
+
+/// Time limit for setting up a connection: name resolution, TCP and TLS.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time between two pings on a connection to a peer, also if it is idle.
+pub const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// The ping interval for gRPC clients such as `kvorum snapshot save`. Servers close connections
+/// that ping more often than `--grpc-keepalive-min-time` (5 s). etcd's clients use the same value.
+pub const CLIENT_PING_INTERVAL: Duration = Duration::from_secs(10);
+/// Time to wait for the response to a ping before the connection is closed.
+pub const PING_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The host name that the certificate of a Unix socket's server must contain.
+const LOCALHOST: &str = "localhost";
+
+/// A connection that is being set up.
+pub type Connecting = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Send>>;
+
+/// Takes the URL of a peer and a new connection to it, and returns the connection to use. A test can
+/// thus break, delay or hold connections between members.
+pub type Wire = Arc<dyn Fn(&str, Connecting) -> Connecting + Send + Sync>;
+
+/// The target of a peer URL.
+#[derive(Clone)]
+struct Target {
+    place: Place,
+    /// The host name that the certificate must contain.
+    host: String,
+    tls: Option<ClientTls>,
+}
+
+#[derive(Clone)]
+enum Place {
+    Tcp { host: String, port: u16 },
+    Unix(PathBuf),
+}
+
+/// Settings for outgoing connections.
+#[derive(Debug, Clone, Copy)]
+pub struct Dial {
+    /// The local address for outgoing connections; `None` lets the system choose.
+    pub from: Option<IpAddr>,
+    /// Time limit for setting up a connection.
+    pub timeout: Duration,
+    /// Time between two pings.
+    pub ping_interval: Duration,
+    /// Time to wait for the response to a ping before the connection is closed.
+    pub ping_timeout: Duration,
+}
+
+impl Default for Dial {
+    fn default() -> Dial {
+        Dial {
+            from: None,
+            timeout: CONNECT_TIMEOUT,
+            ping_interval: PING_INTERVAL,
+            ping_timeout: PING_TIMEOUT,
+        }
+    }
+}
+
+/// Returns a connector with the default settings.
+#[cfg(test)]
+pub(crate) fn connector(tls: Option<ClientTls>) -> Connector {
+    connector_with(Dial::default(), tls)
+}
+
+/// Returns a function that creates channels to peer URLs. `https` and `unixs` need `tls`. Create
+/// channels within a tokio runtime, which runs their tasks.
+pub fn connector_with(dial: Dial, tls: Option<ClientTls>) -> Connector {
+    Arc::new(move |url| channel_to(url, dial, None, || tls.clone()))
+}
+
+/// Like [`connector_with`], but `tls` is called only when the first URL needs it. Use it if no flag
+/// configures TLS. Connections pass through `wire`, if there is one.
+pub fn lazy_connector(
+    dial: Dial,
+    wire: Option<Wire>,
+    tls: impl Fn() -> Option<ClientTls> + Send + Sync + 'static,
+) -> Connector {
+    let made = OnceLock::new();
+    Arc::new(move |url| channel_to(url, dial, wire.clone(), || made.get_or_init(&tls).clone()))
+}
+
+fn channel_to(
+    url: &str,
+    dial: Dial,
+    wire: Option<Wire>,
+    tls: impl FnOnce() -> Option<ClientTls>,
+) -> Result<Channel, BadUrl> {
+    let target = target(url, tls)
+        .map_err(|reason| BadUrl { url: url.to_owned(), reason: reason.to_owned() })?;
+    Ok(channel(target, dial, wire.map(|wire| (wire, url.to_owned()))))
+}
+
+/// `tls` is called only if the URL needs it.
+fn target(url: &str, tls: impl FnOnce() -> Option<ClientTls>) -> Result<Target, &'static str> {
+    let url = Url::parse(url).map_err(|_| "it is not a URL")?;
+    let secure = match url.scheme() {
+        "http" | "unix" => false,
+        "https" | "unixs" => true,
+        _ => return Err("the scheme must be http, https, unix or unixs"),
+    };
+    let tls = if secure { Some(tls().ok_or("there are no valid settings for TLS")?) } else { None };
+    if url.scheme().starts_with("unix") {
+        let path = unix_path(&url).ok_or("the socket path is missing")?;
+        return Ok(Target { place: Place::Unix(path), host: LOCALHOST.to_owned(), tls });
+    }
+    // An IPv6 address without brackets, as name resolution and certificates need it.
+    let host = match url.host().ok_or("the host is missing")? {
+        Host::Ipv6(address) => address.to_string(),
+        host => host.to_string(),
+    };
+    let port = url.port_or_known_default().ok_or("the port is missing")?;
+    Ok(Target { place: Place::Tcp { host: host.clone(), port }, host, tls })
+}
+
+/// `wire` comes with the URL of the target.
+fn channel(target: Target, dial: Dial, wire: Option<(Wire, String)>) -> Channel {
+    let connect = tower::service_fn(move |_: Uri| {
+        let target = target.clone();
+        let wire = wire.clone();
+        async move {
+            let connected = match wire {
+                None => target.connect(dial).await,
+                Some((wire, url)) => {
+                    wire(&url, Box::pin(async move { target.connect(dial).await })).await
+                }
+            };
+            connected.map(TokioIo::new)
+        }
+    });
+    // This name is never resolved, because the connector ignores it.
+    Endpoint::from_static("http://peer.kvorum.invalid")
+        .connect_timeout(dial.timeout)
+        .http2_keep_alive_interval(dial.ping_interval)
+        .keep_alive_timeout(dial.ping_timeout)
+        .keep_alive_while_idle(true)
+        .connect_with_connector_lazy(connect)
+}
+
+impl Target {
+    async fn connect(&self, dial: Dial) -> io::Result<Box<dyn Io>> {
+        let stream: Box<dyn Io> = match &self.place {
+            Place::Tcp { host, port } => Box::new(connect_tcp(dial, host, *port).await?),
+            Place::Unix(path) => Box::new(UnixStream::connect(path).await?),
+        };
+        match &self.tls {
+            None => Ok(stream),
+            Some(tls) => Ok(Box::new(tls.connect(&self.host, stream).await?)),
+        }
+    }
+}
+
+async fn connect_tcp(dial: Dial, host: &str, port: u16) -> io::Result<TcpStream> {
+    let address = localhost::address(host).map(|address| address.to_string());
+    let host = address.as_deref().unwrap_or(host);
+    let stream = match dial.from {
+        None => TcpStream::connect(dns::addresses(host, port).await?.as_slice()).await?,
+        Some(from) => connect_from(from, host, port).await?,
+    };
+    stream.set_nodelay(true)?;
+    // The kernel must not give up a connection that the pings would still keep.
+    #[cfg(target_os = "linux")]
+    SockRef::from(&stream).set_tcp_user_timeout(Some(dial.ping_interval + dial.ping_timeout))?;
+    Ok(stream)
+}
+
+/// Connects from the local address `from` to the first reachable address of a host.
+async fn connect_from(from: IpAddr, host: &str, port: u16) -> io::Result<TcpStream> {
+    let mut failed = io::Error::new(
+        io::ErrorKind::AddrNotAvailable,
+        format!("{host} has no address of the same IP version as the local address {from}"),
+    );
+    for to in dns::addresses(host, port).await? {
+        let socket = match (from, to) {
+            (IpAddr::V4(_), SocketAddr::V4(_)) => TcpSocket::new_v4()?,
+            (IpAddr::V6(_), SocketAddr::V6(_)) => TcpSocket::new_v6()?,
+            _ => continue,
+        };
+        socket.bind(SocketAddr::new(from, 0))?;
+        match socket.connect(to).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => failed = error,
+        }
+    }
+    Err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn peers_are_reached_from_the_address_that_is_given() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let from = IpAddr::from([127, 0, 0, 5]);
+        let stream = connect_from(from, "127.0.0.1", port).await.unwrap();
+        assert_eq!(stream.local_addr().unwrap().ip(), from);
+        let error = connect_from(from, "::1", port).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::AddrNotAvailable);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn the_kernel_waits_as_long_as_the_pings() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let client = Dial {
+            ping_interval: CLIENT_PING_INTERVAL,
+            ping_timeout: Duration::from_secs(6),
+            ..Dial::default()
+        };
+        for (dial, secs) in [(Dial::default(), 4), (client, 16)] {
+            let stream = connect_tcp(dial, "127.0.0.1", port).await.unwrap();
+            let timeout = SockRef::from(&stream).tcp_user_timeout().unwrap();
+            assert_eq!(timeout, Some(Duration::from_secs(secs)));
+        }
+    }
+
+    #[test]
+    fn urls_lead_to_sockets() {
+        let place = |url: &str| match target(url, || None).map(|target| target.place) {
+            Ok(Place::Tcp { host, port }) => format!("{host} {port}"),
+            Ok(Place::Unix(path)) => path.display().to_string(),
+            Err(reason) => reason.to_owned(),
+        };
+        assert_eq!(place("http://10.0.0.1:2380"), "10.0.0.1 2380");
+        assert_eq!(place("http://[::1]:2380"), "::1 2380");
+        assert_eq!(place("http://member.example:80"), "member.example 80");
+        assert_eq!(place("unix:///run/peer.sock"), "/run/peer.sock");
+        assert!(place("https://10.0.0.1:2380").contains("settings for TLS"));
+        assert!(place("ftp://10.0.0.1:2380").contains("scheme"));
+        assert!(place("10.0.0.1").contains("not a URL"));
+    }
+}

@@ -1,0 +1,209 @@
+//! Supports HTTP/1.1 clients that close their sending side after the request, as `nc -N` does.
+//!
+//! The HTTP library interprets the end of the received data as a disconnect and drops the request.
+//! If this check is disabled, the library does not detect disconnected clients, and their watches
+//! and locks would remain. This module therefore hides the end of the data from the library while a
+//! request is being answered, but for at most [`HALF_CLOSED_MAX`] after the last write, because it
+//! cannot know whether the client still reads.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+use axum::body::Body;
+use http_body_util::BodyExt as _;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
+
+/// Time limit for a response after the client has closed its sending side. After that, the client
+/// counts as disconnected and its request is dropped.
+/// etcd tells its handlers at once, and they may give up.
+const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);
+
+/// Counts the requests of a connection that are being answered.
+#[derive(Clone, Default)]
+pub(super) struct Answering(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    requests: usize,
+    /// The last response may not be written yet. Until then, the library would treat the end of the
+    /// data as an error.
+    is_unsent: bool,
+    /// The task to wake when all requests are answered.
+    reader: Option<Waker>,
+}
+
+impl Answering {
+    /// Registers a request. It counts as answered when the returned value is dropped.
+    pub(super) fn begin(&self) -> Request {
+        self.0.lock().requests += 1;
+        Request(self.clone())
+    }
+
+    /// Records that the library has written all its data.
+    fn flushed(&self) {
+        let mut state = self.0.lock();
+        if state.requests == 0 {
+            state.is_unsent = false;
+            if let Some(reader) = state.reader.take() {
+                reader.wake();
+            }
+        }
+    }
+
+    /// Whether there are unanswered requests. If so, `cx` is woken when all are answered.
+    fn poll_is_busy(&self, cx: &Context<'_>) -> bool {
+        let mut state = self.0.lock();
+        let is_busy = state.requests > 0 || state.is_unsent;
+        state.reader = is_busy.then(|| cx.waker().clone());
+        is_busy
+    }
+}
+
+/// A request that is being answered.
+pub(super) struct Request(Answering);
+
+impl Request {
+    /// Keeps the request registered until the body of its response is sent or dropped.
+    pub(super) fn until_sent(self, body: Body) -> Body {
+        // The closure owns the request, so both are dropped with the body.
+        Body::new(body.map_err(move |error| {
+            let _request = &self;
+            error
+        }))
+    }
+}
+
+impl Drop for Request {
+    fn drop(&mut self) {
+        let mut state = self.0.0.lock();
+        state.requests -= 1;
+        state.is_unsent = true;
+    }
+}
+
+/// A connection that hides the end of the received data while requests are being answered.
+pub(super) struct HalfClosed<S> {
+    stream: S,
+    answering: Answering,
+    /// The client has closed its sending side.
+    is_closed: bool,
+    timeout: Option<Pin<Box<Sleep>>>,
+}
+
+impl<S> HalfClosed<S> {
+    pub(super) fn new(stream: S, answering: Answering) -> HalfClosed<S> {
+        HalfClosed { stream, answering, is_closed: false, timeout: None }
+    }
+
+    /// Restarts the timeout after a write, because the client may still read.
+    fn postpone(&mut self) {
+        if let Some(timeout) = &mut self.timeout {
+            timeout.as_mut().reset(tokio::time::Instant::now() + HALF_CLOSED_MAX);
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for HalfClosed<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = &mut *self;
+        if !this.is_closed {
+            let before = buf.filled().len();
+            ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?;
+            this.is_closed = buf.filled().len() == before && buf.remaining() > 0;
+        }
+        if this.is_closed && this.answering.poll_is_busy(cx) {
+            let timeout = this.timeout.get_or_insert_with(|| Box::pin(sleep(HALF_CLOSED_MAX)));
+            ready!(timeout.as_mut().poll(cx));
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClosed<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = ready!(Pin::new(&mut self.stream).poll_write(cx, buf));
+        self.postpone();
+        Poll::Ready(written)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, bufs));
+        self.postpone();
+        Poll::Ready(written)
+    }
+
+    // Without this method, the HTTP library copies every response.
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        self.answering.flushed();
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_end_is_reported_after_the_answer_is_sent() {
+        let (near, mut far) = tokio::io::duplex(64);
+        far.write_all(b"ask").await.unwrap();
+        far.shutdown().await.unwrap();
+        let answering = Answering::default();
+        let stream = HalfClosed::new(near, answering.clone());
+        let (mut reading, mut writing) = tokio::io::split(stream);
+        let request = answering.begin();
+        assert_eq!(reading.read(&mut [0; 8]).await.unwrap(), 3);
+        let began = Instant::now();
+        tokio::spawn(async move {
+            sleep(HALF_CLOSED_MAX / 4).await;
+            drop(request.until_sent(Body::empty()));
+            sleep(HALF_CLOSED_MAX / 4).await;
+            writing.flush().await.unwrap();
+        });
+        assert_eq!(reading.read(&mut [0; 8]).await.unwrap(), 0);
+        assert_eq!(began.elapsed(), HALF_CLOSED_MAX / 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_is_gone_is_not_waited_for() {
+        let (near, far) = tokio::io::duplex(64);
+        drop(far);
+        let answering = Answering::default();
+        let mut stream = HalfClosed::new(near, answering.clone());
+        let began = Instant::now();
+        assert_eq!(stream.read(&mut [0; 8]).await.unwrap(), 0);
+        assert_eq!(began.elapsed(), Duration::ZERO, "nothing was asked");
+        let _request = answering.begin();
+        assert_eq!(stream.read(&mut [0; 8]).await.unwrap(), 0);
+        assert_eq!(began.elapsed(), HALF_CLOSED_MAX);
+    }
+}

@@ -1,0 +1,6 @@
+//! Makes the HTTP/2 library behave as grpc-go does, by inspecting the frames that it reads.
+
+mod authority;
+pub(super) mod frames;
+mod hpack;
+pub(super) mod pings;

@@ -1,0 +1,54 @@
+//! What a listener serves.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::response::Response;
+use http::header::CONTENT_TYPE;
+use http::{Request, Version};
+use hyper::body::Incoming;
+use tonic::codegen::BoxFuture;
+use tower::Service as _;
+
+use super::unread::ReadToEnd;
+
+/// Answers gRPC calls.
+pub type Grpc = Arc<dyn Fn(Request<Body>) -> BoxFuture<Response, Infallible> + Send + Sync>;
+
+/// What a listener serves.
+#[derive(Clone)]
+pub struct Routes {
+    /// Answers all other requests.
+    pub router: Router,
+    /// If set, gets the gRPC calls. Each router that a call passes matches its path again, and wraps the
+    /// call and its bodies in new allocations.
+    pub grpc: Option<Grpc>,
+}
+
+impl From<Router> for Routes {
+    fn from(router: Router) -> Routes {
+        Routes { router, grpc: None }
+    }
+}
+
+impl Routes {
+    pub(super) fn call(&self, request: Request<Incoming>) -> BoxFuture<Response, Infallible> {
+        match &self.grpc {
+            Some(grpc) if is_grpc(&request) => grpc(request.map(Body::new)),
+            // A router is always ready.
+            _ if request.version() == Version::HTTP_2 && !is_grpc(&request) => {
+                Box::pin(self.router.clone().call(request.map(ReadToEnd::new)))
+            }
+            _ => Box::pin(self.router.clone().call(request)),
+        }
+    }
+}
+
+/// Whether a request is a gRPC call.
+pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
+    let kind = request.headers().get(CONTENT_TYPE);
+    request.version() == Version::HTTP_2
+        && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}

@@ -1,0 +1,11 @@
+//! Connections: listeners, connectors, and adjustments of HTTP for etcd's clients.
+//!
+//! This module moves bytes and requests. It knows neither etcd's services nor the engine.
+
+pub mod connector;
+mod gather;
+mod half_closed;
+mod http2;
+pub(crate) mod in_process;
+pub mod listener;
+mod writes_pass;

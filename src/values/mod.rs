@@ -1,0 +1,136 @@
+//! Encoded versions of keys, in memory or in a file.
+//!
+//! The store keeps recent versions in memory. Of the others, it keeps only the [`Place`] in the
+//! checkpoint's version file, and they are read when they are needed. The page cache of the operating
+//! system makes repeated reads fast.
+//!
+//! ```text
+//! put ──▶ Kv::Memory ── in the checkpoint, and memory is needed ──▶ Kv::Disk ── read ──▶ Bytes
+//! ```
+//!
+//! A [`KvFile`] stays open as long as one of its places exists, even if the file was removed from its
+//! directory.
+
+pub(crate) mod block;
+mod cache;
+mod data_file;
+mod file;
+mod gather;
+mod place;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+
+pub use self::cache::ReadCache;
+pub use self::data_file::DataFile;
+pub use self::file::{KvFile, ReadError};
+pub use self::gather::read_into;
+pub use self::place::{Location, Place};
+
+/// Maximum versions on disk that an async thread reads itself, if they are in the page cache.
+/// A separate thread reads more than that.
+const READS_AT_ONCE: usize = 32;
+/// Their maximum size, in bytes.
+const READ_AT_ONCE_BYTES: usize = 256 << 10;
+
+/// Whether an async thread may read so many versions of this total size from the page cache.
+pub fn is_short_read(count: usize, bytes: usize) -> bool {
+    count <= READS_AT_ONCE && bytes <= READ_AT_ONCE_BYTES
+}
+
+/// An encoded `mvccpb.KeyValue`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Kv {
+    /// It is in memory.
+    Memory(Bytes),
+    /// It must be read from a file.
+    Disk(Place),
+}
+
+impl From<Bytes> for Kv {
+    fn from(kv: Bytes) -> Kv {
+        Kv::Memory(kv)
+    }
+}
+
+impl Kv {
+    /// The length in bytes.
+    pub fn len(&self) -> usize {
+        match self {
+            Kv::Memory(kv) => kv.len(),
+            Kv::Disk(place) => place.len(),
+        }
+    }
+
+    /// Whether it has no bytes.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The bytes, if they are in memory.
+    pub fn in_memory(&self) -> Option<&Bytes> {
+        match self {
+            Kv::Memory(kv) => Some(kv),
+            Kv::Disk(_) => None,
+        }
+    }
+
+    /// Returns the bytes. Blocks if they are on disk.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is damaged.
+    pub fn read(&self) -> Result<Bytes, ReadError> {
+        match self {
+            Kv::Memory(kv) => Ok(kv.clone()),
+            Kv::Disk(place) => place.read(),
+        }
+    }
+
+    /// Returns the bytes like [`Kv::read`].
+    ///
+    /// # Errors
+    /// The file cannot be read, or is damaged.
+    pub fn into_bytes(self) -> Result<Bytes, ReadError> {
+        match self {
+            Kv::Memory(kv) => Ok(kv),
+            Kv::Disk(place) => place.read(),
+        }
+    }
+
+    /// Reads the bytes into memory, if that is possible without waiting for the disk. Returns whether
+    /// they are in memory now.
+    pub fn load_now(&mut self) -> bool {
+        if let Kv::Disk(place) = self {
+            let Some(kv) = place.read_now() else { return false };
+            *self = Kv::Memory(kv);
+        }
+        true
+    }
+}
+
+/// Returns the bytes of all versions, in the same order. Blocks if some are on disk. Reads neighbours in a
+/// file at once, so the results may be slices of a larger buffer: do not keep them.
+///
+/// # Errors
+/// A file cannot be read, or is damaged.
+pub fn read_all(kvs: Vec<Kv>) -> Result<Vec<Bytes>, ReadError> {
+    if kvs.iter().all(|kv| kv.in_memory().is_some()) {
+        return kvs.into_iter().map(Kv::into_bytes).collect();
+    }
+    let mut found = vec![Bytes::new(); kvs.len()];
+    let mut places = Vec::new();
+    for (position, (kv, found)) in kvs.into_iter().zip(&mut found).enumerate() {
+        match kv {
+            Kv::Memory(kv) => *found = kv,
+            Kv::Disk(place) => places.push((position, place)),
+        }
+    }
+    place::read_many(places, &mut found)?;
+    Ok(found)
+}
+
+/// Reads versions into the page cache. Blocks. The read that needs a version reports its error.
+pub fn prefetch(kvs: &[Kv]) {
+    kvs.iter().for_each(|kv| drop(kv.read()));
+}

@@ -1,0 +1,318 @@
+//! Who may call what on the peer port: a table of all routes, with the result for each kind of caller. An
+//! RPC without an entry fails the test.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use kvorum::pb::etcdserverpb::*;
+use kvorum::pb::kvorumpb::peer_client::PeerClient;
+use kvorum::pb::kvorumpb::{Command, Identity, Proposal, PullImageRequest, RaftMessages, command};
+use kvorum::peer::identity::{Caller as Metadata, Identity as Ids, Secret};
+use kvorum::server::peer_port::confirming_router;
+use prost::Message as _;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::service::Interceptor as _;
+use tonic::{Code, Request, Status};
+
+use self::Who::*;
+use crate::auth::rig::{Caller, WIRE, put, range};
+use crate::auth::stand_in::{StandIn, Voter};
+use crate::auth::users::CHEAP;
+use crate::common::cluster::{Ask as _, Cluster};
+use crate::common::grpc::RawCodec;
+use crate::common::http;
+use crate::common::process::messages;
+use crate::common::wait::{soon, until};
+
+const LEASE: i64 = 1;
+const WARNING: &str = "peers are not verified";
+
+/// Who calls.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Who {
+    /// Names no member, and has root's token.
+    Client,
+    /// Names the member that it calls.
+    Itself,
+    /// Names a member that does not exist.
+    Unknown,
+    /// Names a member that was removed.
+    Removed,
+    /// Names a member that does not run.
+    Down,
+    /// Names a running member, without a proof.
+    NoProof,
+    /// Names a running member, with a proof of another key.
+    WrongProof,
+    /// A member of a kvorum without authentication.
+    TooOld,
+    /// A member of a kvorum with authentication and without proofs.
+    Earlier,
+    /// A member.
+    Member,
+    /// A member on behalf of this user.
+    For(&'static str),
+}
+
+/// Those that are refused come both before and after the member has confirmed its proof.
+const CALLERS: &[Who] = &[
+    NoProof,
+    Member,
+    Client,
+    Itself,
+    Unknown,
+    Removed,
+    Down,
+    NoProof,
+    WrongProof,
+    TooOld,
+    Earlier,
+    For(""),
+    For("plain"),
+    For("root"),
+];
+
+/// A method, a request, and who may send it.
+type Case = (&'static str, Vec<u8>, fn(Who) -> bool);
+
+fn cases() -> Vec<Case> {
+    let anyone = |_| true;
+    let members = |who| matches!(who, Earlier | Member | For(_));
+    let proved = |who| matches!(who, Member | For(_));
+    let users = |who| matches!(who, Earlier | Member | For("plain" | "root"));
+    let root = |who| matches!(who, Earlier | Member | For("root"));
+    let time_to_live = |keys| LeaseTimeToLiveRequest { id: LEASE, keys }.encode_to_vec();
+    vec![
+        ("Messages", RaftMessages { probe: 1, ..Default::default() }.encode_to_vec(), members),
+        ("Snapshot", Vec::new(), members),
+        ("PullImage", Vec::new(), proved),
+        ("LeaseKeepAlive", LeaseKeepAliveRequest { id: LEASE }.encode_to_vec(), root),
+        ("LeaseTimeToLive", time_to_live(false), users),
+        ("LeaseTimeToLive", time_to_live(true), root),
+        ("MemberPromote", MemberPromoteRequest { id: 1 }.encode_to_vec(), root),
+        ("HashKV", Vec::new(), members),
+        ("RollingHashes", Vec::new(), members),
+        ("Members", Vec::new(), anyone),
+        ("Confirm", Vec::new(), anyone),
+    ]
+}
+
+/// Whether a call was refused because of its caller. Other errors are about the request.
+fn is_refusal(status: &Status) -> bool {
+    assert!(![Code::Unimplemented, Code::Unavailable].contains(&status.code()), "{status}");
+    let texts = ["who calls whom", "permanently removed", "earlier kvorum", "user name is empty"];
+    status.code() == Code::PermissionDenied
+        || texts.iter().any(|text| status.message().contains(text))
+}
+
+async fn enable_auth(anyone: &Caller) -> Caller {
+    anyone.add_user("root", "root's", &[]).await;
+    anyone.add_user("plain", "plain's", &[]).await;
+    anyone.put_leased(LEASE, "root/leased").await;
+    anyone.done("Auth/AuthEnable", AuthEnableRequest {}).await;
+    anyone.login("root", "root's").await
+}
+
+/// A request of a member that has this key.
+fn proved<T>(
+    voter: &Voter,
+    from: u64,
+    secret: &Secret,
+    user: Option<&str>,
+    message: T,
+) -> Request<T> {
+    let ids = Ids { cluster_id: voter.cluster_id, member_id: from };
+    let client = user.map(|user| Identity { user: user.to_owned(), auth_revision: 1 });
+    let mut metadata = Metadata::new(ids, secret, voter.id).for_client(client.as_ref());
+    metadata.call(Request::new(())).unwrap().map(|()| message)
+}
+
+struct Rig {
+    voter: Voter,
+    root: Caller,
+    secret: Secret,
+    /// Those of [`Member`], [`Earlier`], [`TooOld`], [`Down`] and [`Removed`].
+    others: Vec<StandIn>,
+}
+
+impl Rig {
+    async fn start(is_encrypted: bool) -> Rig {
+        let voter = Voter::start(is_encrypted).await;
+        let mut others = Vec::new();
+        for _ in 0..5 {
+            others.push(voter.add().await);
+        }
+        voter.anyone.done("Cluster/MemberRemove", MemberRemoveRequest { id: others[4].id }).await;
+        let (root, secret) = (enable_auth(&voter.anyone).await, Secret::random());
+        others[0].serve(confirming_router(secret.clone())).await;
+        others[1].serve_earlier(true).await;
+        others[2].serve_earlier(false).await;
+        Rig { voter, root, secret, others }
+    }
+
+    fn request<T>(&self, who: Who, message: T) -> Request<T> {
+        let (voter, member) = (&self.voter, self.others[0].id);
+        match who {
+            Client => crate::auth::users::with(self.root.token(), message),
+            Itself => voter.named(voter.id, message),
+            Unknown => voter.named(1, message),
+            Earlier => voter.named(self.others[1].id, message),
+            TooOld => voter.named(self.others[2].id, message),
+            Down => voter.named(self.others[3].id, message),
+            Removed => voter.named(self.others[4].id, message),
+            NoProof => voter.named(member, message),
+            WrongProof => proved(voter, member, &Secret::random(), None, message),
+            Member => proved(voter, member, &self.secret, None, message),
+            For(user) => proved(voter, member, &self.secret, Some(user), message),
+        }
+    }
+
+    async fn is_allowed(&self, who: Who, (method, message, _): &Case) -> bool {
+        let request = self.request(who, tokio_stream::once(Bytes::from(message.clone())));
+        let path = format!("/kvorumpb.Peer/{method}").parse().unwrap();
+        let mut grpc = tonic::client::Grpc::new(self.voter.peer_port());
+        let answer = async {
+            grpc.ready().await.unwrap();
+            grpc.streaming(request, path, RawCodec).await?.into_inner().message().await
+        };
+        !soon(method, answer).await.is_err_and(|status| is_refusal(&status))
+    }
+}
+
+#[test]
+fn every_rpc_of_the_peer_port_has_an_entry() {
+    let service = WIRE.method("kvorumpb.Peer/Members").unwrap().parent_service().clone();
+    let all: BTreeSet<String> = service.methods().map(|method| method.name().to_owned()).collect();
+    assert_eq!(all, cases().into_iter().map(|case| case.0.to_owned()).collect());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_peer_port_allows_each_caller_what_the_table_says() {
+    let (mut rig, cases) = (Rig::start(false).await, cases());
+    for &who in CALLERS {
+        let allowed = join_all(cases.iter().map(|case| rig.is_allowed(who, case))).await;
+        for ((method, _, may), is_allowed) in cases.iter().zip(allowed) {
+            assert_eq!(is_allowed, may(who), "{who:?} calls {method}");
+        }
+    }
+    let address = format!("127.0.0.1:{}", rig.voter.cluster[0].peer_port);
+    for (path, status) in [
+        ("/version", 200),
+        ("/members", 200),
+        ("/downgrade/enabled", 200),
+        ("/metrics", 404),
+        ("/v3/kv/range", 404),
+        ("/etcdserverpb.KV/Range", 404),
+    ] {
+        assert_eq!(http::get(&address, path).unwrap().status, status, "{path}");
+    }
+
+    let member = format!("{:x}", rig.others[0].id);
+    for (text, method) in [
+        ("denied request", "/kvorumpb.Peer/PullImage".into()),
+        ("sending a snapshot to a member that requested it", serde_json::Value::Null),
+    ] {
+        let is_it = |line: &serde_json::Value| {
+            line["msg"] == text
+                && line["method"] == method
+                && line["logger"] == "kvorum::audit"
+                && line["member"] == *member
+                && line["remote"].is_string()
+        };
+        let has_it = |log: String| messages(log.rsplit_once('\n').unwrap().0).iter().any(is_it);
+        until(text, || async { has_it(rig.voter.cluster[0].log()).then_some(()) }).await;
+    }
+
+    // After its update, nobody can call in the name of a member without a proof.
+    let (secret, id) = (Secret::random(), rig.others[1].id);
+    rig.others[1].serve(confirming_router(secret.clone())).await;
+    let mut peer = PeerClient::new(rig.voter.peer_port());
+    peer.hash_kv(proved(&rig.voter, id, &secret, None, HashKvRequest::default())).await.unwrap();
+    assert!(is_refusal(
+        &peer.hash_kv(rig.request(Earlier, HashKvRequest::default())).await.unwrap_err()
+    ));
+
+    assert!(!rig.voter.cluster[0].log().contains(WARNING));
+    rig.voter.cluster[0].restart();
+    rig.voter.cluster[0].wait_for_log(WARNING);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_verified_certificate_replaces_the_proof_and_not_the_user() {
+    let mut rig = Rig::start(true).await;
+    for case in &cases() {
+        assert!(rig.is_allowed(NoProof, case).await, "{}", case.0);
+        for who in [Client, Itself, Removed, For(""), For("plain")] {
+            assert_eq!(rig.is_allowed(who, case).await, case.2(who), "{who:?} calls {}", case.0);
+        }
+    }
+    rig.voter.cluster[0].restart();
+    assert!(rig.voter.cluster[0].terminate().success());
+    assert!(!rig.voter.cluster[0].log().contains(WARNING));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_is_alone_sends_its_store_to_nobody() {
+    let voter = Voter::start(false).await;
+    for from in [voter.id, 1] {
+        let request = voter.named(from, PullImageRequest::default());
+        let refused = PeerClient::new(voter.peer_port()).pull_image(request).await.unwrap_err();
+        assert!([Code::PermissionDenied, Code::FailedPrecondition].contains(&refused.code()));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_open_stream_needs_a_proof_as_soon_as_authentication_is_enabled() {
+    let (voter, secret) = (Voter::start(false).await, Secret::random());
+    let mut member = voter.add().await;
+    let term = voter.cluster[0].status().await.unwrap().raft_term;
+    let mut streams = Vec::new();
+    for (key, secret) in [("stranger", &Secret::random()), ("member", &secret)] {
+        let (batches, stream) = mpsc::channel(1);
+        let request = proved(&voter, member.id, secret, None, ReceiverStream::new(stream));
+        let replies = PeerClient::new(voter.peer_port()).messages(request).await.unwrap();
+        streams.push((key, batches, replies.into_inner()));
+    }
+    member.serve(confirming_router(secret)).await;
+    let root = enable_auth(&voter.anyone).await;
+    for (key, batches, replies) in &mut streams {
+        let command =
+            Command { request: Some(command::Request::Put(put(key))), ..Default::default() };
+        let proposal =
+            Proposal { command: command.encode_to_vec().into(), term, ..Default::default() };
+        let batch = RaftMessages { probe: 1, proposals: vec![proposal], ..Default::default() };
+        batches.send(batch).await.unwrap();
+        let reply = soon("the reply", replies.message()).await.map_err(|status| status.code());
+        assert_eq!(reply.err(), (*key == "stranger").then_some(Code::PermissionDenied));
+    }
+    let count =
+        async |key| root.call::<RangeResponse>("KV/Range", range(key, "")).await.unwrap().count;
+    until("the member's put", || async { (count("member").await == 1).then_some(()) }).await;
+    assert_eq!(count("stranger").await, 0);
+}
+
+/// It calls its peers for both before it serves them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_repairs_and_checks_its_data_while_authentication_is_enabled() {
+    let mut cluster = Cluster::start(&[CHEAP]).await;
+    let root = enable_auth(&Caller::new(cluster[0].channel())).await;
+    cluster[2].kill();
+    let directory = cluster[2].data_dir().join("member");
+    let current = std::fs::read_to_string(directory.join("CURRENT")).unwrap();
+    std::fs::remove_dir_all(directory.join(current.lines().next().unwrap())).unwrap();
+    cluster[2].spawn_with(&["--feature-gates=InitialCorruptCheck=true"]);
+    cluster[2].wait_until_healthy();
+    cluster[2].wait_for_log("ready to serve client requests");
+    let log = cluster[2].log();
+    assert!(log.contains("repaired the checkpoint from a peer"), "{log}");
+    assert!(log.contains("initial corruption check"), "{log}");
+    assert!(!log.contains("cannot fetch hash from remote peer\""), "{log}");
+    for member in &cluster.members {
+        let root = Caller::new(member.channel()).with_token(Some(root.token().to_owned()));
+        root.done("KV/Put", put("k")).await;
+        root.done("Lease/LeaseKeepAlive", LeaseKeepAliveRequest { id: LEASE }).await;
+        root.done("Lease/LeaseTimeToLive", LeaseTimeToLiveRequest { id: LEASE, keys: true }).await;
+    }
+}

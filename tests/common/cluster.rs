@@ -1,0 +1,376 @@
+//! Members of a cluster as processes, and the operations that tests need.
+//!
+//! [`three`] starts them with `kvorum::testing`. A test uses [`Cluster`] if it needs what that lacks:
+//! TLS, etcdctl, the files, log or exit status of a member, or a start with other flags or by another
+//! program. It starts kvorum and etcd with the same flags, so that their answers can be compared.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use kvorum::pb::etcdserverpb as pb;
+use kvorum::pb::etcdserverpb::cluster_client::ClusterClient;
+use kvorum::pb::etcdserverpb::kv_client::KvClient;
+use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
+use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use kvorum::pb::mvccpb::KeyValue;
+use kvorum::{Config, testing};
+use prost::Message as _;
+use tonic::Status;
+use tonic::transport::Channel;
+
+use super::ca::Ca;
+use super::ports::free_port;
+use super::server::{self, TestServer};
+use super::wait::{PATIENCE, POLL, until};
+use super::{http, judge};
+
+/// What etcdctl said.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Said {
+    pub(crate) out: String,
+    pub(crate) err: String,
+    pub(crate) code: Option<i32>,
+}
+
+impl Said {
+    /// The text of the error without the time and place that etcdctl's logger puts before it.
+    pub(crate) fn error(&self) -> String {
+        let lines = self.err.lines().filter(|line| line.starts_with("Error: "));
+        lines.collect::<Vec<_>>().join("\n")
+    }
+}
+
+impl TestServer {
+    /// `GET path`: status and body; `None` when nobody answers.
+    pub(crate) async fn get(&self, path: &str) -> Option<(u16, String)> {
+        let (address, path) = (self.client_address(), path.to_owned());
+        let answer = tokio::task::spawn_blocking(move || http::get(&address, &path)).await.unwrap();
+        answer.ok().map(|answer| (answer.status, answer.text()))
+    }
+}
+
+impl Ask for TestServer {
+    fn channel(&self) -> Channel {
+        TestServer::channel(self)
+    }
+}
+
+impl Ask for Channel {
+    fn channel(&self) -> Channel {
+        self.clone()
+    }
+}
+
+/// What tests of a cluster ask a member.
+pub(crate) trait Ask {
+    fn channel(&self) -> Channel;
+
+    fn kv(&self) -> KvClient<Channel> {
+        KvClient::new(self.channel())
+    }
+
+    fn leases(&self) -> LeaseClient<Channel> {
+        LeaseClient::new(self.channel())
+    }
+
+    fn members(&self) -> ClusterClient<Channel> {
+        ClusterClient::new(self.channel())
+    }
+
+    fn maintenance(&self) -> MaintenanceClient<Channel> {
+        MaintenanceClient::new(self.channel())
+    }
+
+    /// What it says of itself; `None` if it does not answer.
+    async fn status(&self) -> Option<pb::StatusResponse> {
+        let mut client = self.maintenance();
+        let answer = client.status(pb::StatusRequest {});
+        let answer = tokio::time::timeout(Duration::from_secs(5), answer).await;
+        Some(answer.ok()?.ok()?.into_inner())
+    }
+
+    /// Its id.
+    async fn id(&self) -> u64 {
+        let status = until("its status", || self.status()).await;
+        status.header.unwrap().member_id
+    }
+
+    /// Puts and returns the revision.
+    async fn put(&self, key: &str, value: &str) -> Result<i64, Status> {
+        let answer = self.kv().put(put(key, value)).await?;
+        Ok(answer.into_inner().header.unwrap().revision)
+    }
+
+    /// A linearizable read.
+    async fn read(&self, key: &str) -> Result<Option<KeyValue>, Status> {
+        let answer = self.kv().range(get(key)).await?.into_inner();
+        Ok(answer.kvs.first().map(|kv| KeyValue::decode(kv.clone()).unwrap()))
+    }
+
+    /// Its hash of everything, with the revision it is of.
+    async fn hash(&self) -> Option<(i64, u32, i64)> {
+        let mut client = self.maintenance();
+        let answer = client.hash_kv(pb::HashKvRequest { revision: 0 }).await.ok()?.into_inner();
+        Some((answer.header?.revision, answer.hash, answer.compact_revision))
+    }
+}
+
+pub(crate) fn put(key: &str, value: &str) -> pb::PutRequest {
+    pb::PutRequest {
+        key: key.to_owned().into(),
+        value: value.to_owned().into(),
+        ..pb::PutRequest::default()
+    }
+}
+
+pub(crate) fn get(key: &str) -> pb::RangeRequest {
+    pb::RangeRequest { key: key.to_owned().into(), ..pb::RangeRequest::default() }
+}
+
+/// Waits until these members have the same data.
+pub(crate) async fn equal(members: &[Channel]) {
+    let began = Instant::now();
+    loop {
+        let mut hashes = Vec::new();
+        for member in members {
+            hashes.push(member.hash().await);
+        }
+        if hashes.iter().all(|hash| hash.is_some() && *hash == hashes[0]) {
+            return;
+        }
+        assert!(began.elapsed() < PATIENCE, "the members differ: {hashes:?}");
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Starts three processes of kvorum with etcd's timeouts. Returns them, and a channel to each.
+pub(crate) async fn three() -> (testing::Cluster, Vec<Channel>) {
+    three_with(|_| {}).await
+}
+
+/// As [`three`], with a changed configuration.
+pub(crate) async fn three_with(change: fn(&mut Config)) -> (testing::Cluster, Vec<Channel>) {
+    let builder = testing::Cluster::builder().program(server::kvorum()).config(move |config| {
+        let usual = Config::default();
+        config.heartbeat_interval = usual.heartbeat_interval;
+        config.election_timeout = usual.election_timeout;
+        config.unsafe_no_fsync = usual.unsafe_no_fsync;
+        change(config);
+    });
+    let cluster = builder.start().await.unwrap();
+    let members = (0..3).map(|member| cluster.channel(member)).collect();
+    (cluster, members)
+}
+
+/// Some members, in a directory that goes away with them.
+pub(crate) struct Cluster {
+    pub(crate) members: Vec<TestServer>,
+    program: PathBuf,
+    flags: Vec<String>,
+    is_encrypted: bool,
+    pub(crate) directory: tempfile::TempDir,
+}
+
+impl std::ops::Index<usize> for Cluster {
+    type Output = TestServer;
+
+    fn index(&self, index: usize) -> &TestServer {
+        &self.members[index]
+    }
+}
+
+impl std::ops::IndexMut<usize> for Cluster {
+    fn index_mut(&mut self, index: usize) -> &mut TestServer {
+        &mut self.members[index]
+    }
+}
+
+impl Cluster {
+    /// Three members of kvorum that serve.
+    pub(crate) async fn start(flags: &[&str]) -> Cluster {
+        Cluster::of(&server::kvorum(), flags).await
+    }
+
+    /// Three members of `program` that serve.
+    pub(crate) async fn of(program: &Path, flags: &[&str]) -> Cluster {
+        let mut cluster = Cluster::new(program, 3, flags, false);
+        cluster.start_all().await;
+        cluster
+    }
+
+    /// Three members where every connection needs a certificate.
+    pub(crate) async fn encrypted(program: &Path, flags: &[&str]) -> Cluster {
+        let mut cluster = Cluster::new(program, 3, flags, true);
+        cluster.start_all().await;
+        cluster
+    }
+
+    /// `size` members that are not started yet.
+    pub(crate) fn new(program: &Path, size: usize, flags: &[&str], is_encrypted: bool) -> Cluster {
+        let directory = tempfile::Builder::new().prefix("kvorum-cluster-").tempdir().unwrap();
+        let mut flags: Vec<String> = flags.iter().map(|&flag| flag.to_owned()).collect();
+        if is_encrypted {
+            let ca = Ca::new("cluster");
+            let write = |name: &str, content: &str| {
+                std::fs::write(directory.path().join(name), content).unwrap();
+            };
+            write("ca.pem", &ca.pem);
+            for name in ["server", "peer", "client"] {
+                let (certificate, key) = ca.issue(name);
+                write(&format!("{name}.pem"), &certificate);
+                write(&format!("{name}.key"), &key);
+            }
+            for (prefix, name) in [("", "server"), ("peer-", "peer")] {
+                flags.push(format!("--{prefix}cert-file={name}.pem"));
+                flags.push(format!("--{prefix}key-file={name}.key"));
+                flags.push(format!("--{prefix}trusted-ca-file=ca.pem"));
+                flags.push(format!("--{prefix}client-cert-auth"));
+            }
+        }
+        let members = Vec::new();
+        let program = program.to_owned();
+        let mut cluster = Cluster { members, program, flags, is_encrypted, directory };
+        for index in 1..=size {
+            cluster.members.push(cluster.member(&format!("m{index}")));
+        }
+        let initial = cluster.initial();
+        for member in &mut cluster.members {
+            member.flags.push(format!("--initial-cluster={initial}"));
+        }
+        cluster
+    }
+
+    /// A member that does not belong to the cluster yet.
+    fn member(&self, name: &str) -> TestServer {
+        let mut member = TestServer::new(&self.program, self.directory.path(), name, &[]);
+        member.name = name.to_owned();
+        member.peer_port = free_port();
+        member.plain_port = self.is_encrypted.then(free_port);
+        member.flags = self.flags.clone();
+        member
+    }
+
+    /// `--initial-cluster` of all members.
+    pub(crate) fn initial(&self) -> String {
+        let members = self.members.iter();
+        let members = members.map(|member| format!("{}={}", member.name, member.peer_url()));
+        members.collect::<Vec<_>>().join(",")
+    }
+
+    /// A member that joins when it is started; `member add` is the caller's. Its index.
+    pub(crate) fn join(&mut self, name: &str) -> usize {
+        let member = self.member(name);
+        self.members.push(member);
+        let initial = self.initial();
+        let last = self.members.len() - 1;
+        let flags = &mut self.members[last].flags;
+        flags.push(format!("--initial-cluster={initial}"));
+        flags.push("--initial-cluster-state=existing".to_owned());
+        last
+    }
+
+    /// Starts those that do not run and waits until all are healthy.
+    pub(crate) async fn start_all(&mut self) {
+        for member in &mut self.members {
+            if !member.is_running() {
+                member.kill();
+                member.spawn();
+            }
+        }
+        for member in &mut self.members {
+            member.wait_until_healthy();
+        }
+        self.leader().await;
+    }
+
+    /// The index of the leader, once all who run agree that it is one of them.
+    pub(crate) async fn leader(&mut self) -> usize {
+        let began = Instant::now();
+        loop {
+            if let Some(leader) = self.agreed_leader().await {
+                return leader;
+            }
+            assert!(began.elapsed() < PATIENCE, "no leader that all agree on");
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    async fn agreed_leader(&mut self) -> Option<usize> {
+        let (mut leaders, mut ids) = (Vec::new(), Vec::new());
+        for index in 0..self.members.len() {
+            if self.members[index].is_running() {
+                let status = self.members[index].status().await?;
+                leaders.push((status.leader, status.raft_term));
+                ids.push((status.header?.member_id, index));
+            }
+        }
+        leaders.dedup();
+        let [(leader, _)] = leaders[..] else { return None };
+        ids.iter().find(|(id, _)| *id == leader).map(|(_, index)| *index)
+    }
+
+    /// The index of one that runs and does not lead.
+    pub(crate) async fn follower(&mut self) -> usize {
+        let leader = self.leader().await;
+        let running: Vec<bool> =
+            self.members.iter_mut().map(|member| member.is_running()).collect();
+        (0..running.len()).find(|index| *index != leader && running[*index]).unwrap()
+    }
+
+    /// Waits until all who run have the same data.
+    pub(crate) async fn equal(&mut self) {
+        let running = self
+            .members
+            .iter_mut()
+            .filter_map(|member| member.is_running().then(|| member.channel()));
+        equal(&running.collect::<Vec<_>>()).await;
+    }
+
+    /// Runs etcdctl against the member `at`. An argument with a space in it stays one.
+    pub(crate) async fn etcdctl(&self, at: usize, arguments: &[&str]) -> Said {
+        self.etcdctl_at(&self[at].client_url(), arguments).await
+    }
+
+    /// Runs etcdctl against these endpoints.
+    pub(crate) async fn etcdctl_at(&self, endpoints: &str, arguments: &[&str]) -> Said {
+        let etcdctl = judge::find("tests of a cluster").map(|judges| judges.etcdctl);
+        let mut command = Command::new(etcdctl.expect("who needs it has asked for it"));
+        command.args(["--endpoints", endpoints, "--command-timeout=20s"]).args(arguments);
+        if self.is_encrypted {
+            command.args(["--cacert=ca.pem", "--cert=client.pem", "--key=client.key"]);
+        }
+        command.current_dir(self.directory.path()).env("ETCDCTL_API", "3");
+        let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
+        let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
+        Said { out: text(output.stdout), err: text(output.stderr), code: output.status.code() }
+    }
+
+    /// Runs etcdctl until it succeeds.
+    pub(crate) async fn etcdctl_until(&self, at: usize, arguments: &[&str]) -> Said {
+        let began = Instant::now();
+        loop {
+            let said = self.etcdctl(at, arguments).await;
+            if said.code == Some(0) {
+                return said;
+            }
+            assert!(began.elapsed() < PATIENCE, "{arguments:?}: {said:?}");
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Adds a member through member `at`, as soon as the cluster is willing.
+    pub(crate) async fn add(
+        &self,
+        at: usize,
+        peer_url: String,
+        is_learner: bool,
+    ) -> pb::MemberAddResponse {
+        let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url], is_learner };
+        until("the cluster to add a member", || async {
+            let mut client = self[at].members();
+            client.member_add(request.clone()).await.ok().map(tonic::Response::into_inner)
+        })
+        .await
+    }
+}

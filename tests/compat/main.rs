@@ -1,0 +1,16 @@
+//! kvorum in the place of etcd: the same answers, the same files, and other people's programs.
+
+#![allow(clippy::indexing_slicing, clippy::string_slice, reason = "this is test code")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is test code")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "this is test code")]
+#![allow(clippy::panic, clippy::unreachable, reason = "this is test code")]
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod chaos;
+mod differential;
+mod examples;
+mod replace;
+mod snapshot_files;
+mod third_party;

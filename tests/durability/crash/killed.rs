@@ -1,0 +1,82 @@
+//! `kill -9` at random times, repeatedly on the same directory.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvorum::random::Rng;
+
+use crate::common::server::{TestServer, kvorum};
+use crate::crash::history::History;
+use crate::crash::load::{Load, Mix};
+use crate::crash::{seeded, setting, watcher};
+
+/// Kills under load in an ordinary run.
+const ROUNDS: u64 = 12;
+
+/// Flags that decide when checkpoints are made and the log is cut; another set in each
+/// life.
+pub(crate) fn arguments(rng: &mut Rng) -> Vec<String> {
+    let count = rng.pick(&[20, 50, 200, 10_000]);
+    let kept = rng.pick(&[1, 10, 100, 5_000]);
+    vec![
+        format!("--snapshot-count={count}"),
+        format!("--snapshot-catchup-entries={kept}"),
+        "--compaction-sleep-interval=1ms".to_owned(),
+        format!("--compaction-batch-limit={}", rng.pick(&[5, 50, 1000])),
+        // With a small cache, values are read from the checkpoint.
+        format!("--value-cache-bytes={}", rng.pick(&[0, 1, 20_000])),
+    ]
+}
+
+/// Removes the index of each checkpoint. The next start then rewrites the checkpoint in the background,
+/// as it does with one of an earlier format.
+fn remove_indexes(data_dir: &Path) {
+    for entry in fs::read_dir(data_dir.join("member")).unwrap() {
+        let index = entry.unwrap().path().join("index");
+        if index.exists() {
+            fs::remove_file(index).unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_acknowledged_is_lost() {
+    let rounds = setting("KVORUM_CRASH_ROUNDS", ROUNDS);
+    let mut rng = seeded("killed");
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = TestServer::new(&kvorum(), directory.path(), "data", &[]);
+    let history = Arc::new(History::new());
+    let follower = tokio::spawn(watcher::follow(node.channel(), Arc::clone(&history)));
+    for round in 0..rounds {
+        while rng.chance(if round == 0 { 70 } else { 25 }) {
+            // Killed while it comes up, perhaps several times in a row.
+            node.flags = arguments(&mut rng);
+            node.spawn();
+            tokio::time::sleep(Duration::from_micros(rng.next() % 150_000)).await;
+            node.kill();
+        }
+        node.flags = arguments(&mut rng);
+        node.serve();
+        history.verify(node.channel(), &mut rng).await;
+        let load = Load::start(&node.channel(), &history, Mix::Everything, &mut rng);
+        tokio::time::sleep(Duration::from_millis(rng.next() % 900)).await;
+        node.kill();
+        load.stop().await;
+        println!("round {round}: {} acknowledged, at {}", history.acknowledged(), history.seen());
+        assert!(!node.log().contains("panicked"), "{}", node.log_tail());
+        assert!(!follower.is_finished(), "the watcher has failed");
+        if rng.chance(30) {
+            remove_indexes(&directory.path().join("data"));
+        }
+    }
+    node.serve();
+    history.verify(node.channel(), &mut rng).await;
+    let status = node.terminate();
+    assert!(status.success(), "{status}");
+    node.serve();
+    history.verify(node.channel(), &mut rng).await;
+    follower.abort();
+    assert!(history.acknowledged() as u64 > rounds * 10, "hardly any load");
+}

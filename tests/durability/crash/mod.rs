@@ -1,0 +1,58 @@
+//! Crashes of the real binary with real sockets and real disks. Afterwards all acknowledged writes
+//! are there, and a watcher continues without a gap.
+//!
+//! `cargo test --test durability crash` runs a few rounds of each. Variables change that:
+//!
+//! ```text
+//! KVORUM_CRASH_ROUNDS=200              rounds of kill -9
+//! KVORUM_CRASH_ROUNDS_SPACE=100        during compactions and checkpoints
+//! KVORUM_CRASH_ROUNDS_SNAPSHOT=100     during saves and restores
+//! KVORUM_CRASH_ROUNDS_POWER=50         power failures
+//! KVORUM_CRASH_DAMAGE_SEEDS=0..5000    damaged files
+//! KVORUM_CRASH_SEED=…                  the same random decisions again
+//! ```
+//!
+//! * [`killed`]: SIGKILL under load, during the start, and during checkpoints.
+//! * [`orderly`]: SIGTERM under load, and how long a start takes.
+//! * [`space`]: SIGKILL during compactions, checkpoints and defragmentations.
+//! * [`snapshot`]: SIGKILL during saves, restores and imports.
+//! * [`power_cut`]: only the current content of the block device remains.
+//! * [`damage`]: torn, changed, swapped and missing files.
+//! * [`every_file`]: a member that starts despite damage in any file also starts the next time.
+//! * [`full_disk`]: no space left, slowly or at once.
+//! * [`history`]: the answers and events that clients got, and the comparison with them.
+
+mod damage;
+mod disk;
+mod every_file;
+mod full_disk;
+mod history;
+mod killed;
+mod load;
+mod orderly;
+mod power_cut;
+mod snapshot;
+mod space;
+mod watcher;
+
+use std::str::FromStr;
+
+use kvorum::random::Rng;
+
+/// With this flag, a member reads almost all values from its checkpoint.
+const SMALL_CACHE: &str = "--value-cache-bytes=20000";
+
+/// A number from the environment, or the default.
+fn setting<T: FromStr>(name: &str, default: T) -> T {
+    match std::env::var(name) {
+        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name} is {text:?}, not a number")),
+        Err(_) => default,
+    }
+}
+
+/// Random numbers; says how to have them again.
+fn seeded(test: &str) -> Rng {
+    let seed = setting("KVORUM_CRASH_SEED", getrandom::u64().expect("random numbers"));
+    println!("{test}: KVORUM_CRASH_SEED={seed}");
+    Rng::new(seed)
+}

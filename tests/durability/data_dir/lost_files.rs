@@ -1,0 +1,204 @@
+//! Cleanup jobs find no file to delete. A member whose files are removed, replaced or truncated anyway
+//! stops, and no write that it has acknowledged is lost.
+
+use std::fs::{self, OpenOptions};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use kvorum::startup::restore::{Restore, restore};
+use kvorum::{Config, Server};
+use tempfile::TempDir;
+use tokio::task::JoinSet;
+
+use crate::common::wait::until;
+use crate::data_dir::rig::{checkpoint, config, copy_dir, files_below, put, soon};
+
+/// The beginnings and ends of names that cleanup jobs and backup tools match.
+const PREFIXES: &[&str] = &["core", "cache", "tmp", "temp", ".", "#"];
+const SUFFIXES: &[&str] = &[".log", ".tmp", ".temp", ".bak", ".old", ".orig", ".swp", "~", "cache"];
+
+/// The data directory of a stopped member whose checkpoint has versions, and whose log has two segments.
+async fn used() -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let server = soon("a start", Server::start(config(dir.path()))).await.expect("it starts");
+    put(&server, "large 1", &"x".repeat(900_000)).await;
+    put(&server, "large 2", &"x".repeat(200_000)).await;
+    server.engine().defragment().await.unwrap();
+    soon("a shutdown", server.shutdown()).await.unwrap();
+    assert_eq!(segments(dir.path()).len(), 2);
+    dir
+}
+
+/// Like [`used`], without the spare, which is large.
+async fn to_copy() -> TempDir {
+    let dir = used().await;
+    let is_spare = |path: &PathBuf| path.extension().is_some_and(|end| end == "spare");
+    files_below(dir.path()).into_iter().filter(is_spare).try_for_each(fs::remove_file).unwrap();
+    dir
+}
+
+fn segments(data_dir: &Path) -> Vec<PathBuf> {
+    let mut found = files_below(&data_dir.join("member/wal"));
+    found.retain(|path| path.extension().is_some_and(|end| end == "segment"));
+    found
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_name_in_a_used_directory_is_one_that_cleanup_jobs_match() {
+    let dir = used().await;
+    // A start adds files.
+    let server = soon("a start", Server::start(config(dir.path()))).await.unwrap();
+    soon("a shutdown", server.shutdown()).await.unwrap();
+    for path in files_below(dir.path()) {
+        for name in path.strip_prefix(dir.path()).unwrap() {
+            let name = name.to_str().unwrap().to_lowercase();
+            let is_matched = PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+                || SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
+            assert!(!is_matched, "{}", path.display());
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Harm {
+    Removed,
+    Replaced,
+    Truncated,
+}
+
+impl Harm {
+    fn strike(self, path: &Path) {
+        let other = path.with_file_name("other");
+        match self {
+            // In one step, so that the error is always about the directory.
+            Harm::Removed if path.is_dir() => {
+                fs::rename(path, &other).and_then(|()| fs::remove_dir_all(&other))
+            }
+            Harm::Removed => fs::remove_file(path),
+            Harm::Replaced if path.ends_with("CURRENT") => fs::write(path, "ckpt-1\n"),
+            Harm::Replaced => fs::copy(path, &other).and_then(|_| fs::rename(&other, path)),
+            Harm::Truncated => {
+                OpenOptions::new().write(true).open(path).and_then(|file| file.set_len(0))
+            }
+        }
+        .unwrap();
+    }
+}
+
+/// Harms the file or directory `name` in a copy of `used`. The member is being written to, or stops at
+/// once.
+async fn survives(used: PathBuf, name: &str, harm: Harm, stops: bool) {
+    let what = format!("{name} {harm:?}");
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = dir.path().join("data");
+    copy_dir(&used, &data_dir);
+    let server = soon(&what, Server::start(config(&data_dir))).await.unwrap();
+    let path = match name {
+        "sealed segment" => segments(&data_dir).remove(0),
+        "last segment" => segments(&data_dir).remove(1),
+        "data directory" => data_dir.clone(),
+        "member" => data_dir.join(name),
+        "checkpoint" => checkpoint(&data_dir),
+        "wal" | "CURRENT" => data_dir.join("member").join(name),
+        _ => checkpoint(&data_dir).join(name),
+    };
+    let mut last = put(&server, "counter", "").await;
+    harm.strike(&path);
+    let writes = async {
+        while let Ok(answer) = server.client().put("counter", "").await {
+            last = answer.revision;
+            if stops {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    soon(&what, writes).await;
+    let error = soon(&what, server.shutdown()).await.expect_err(&what).to_string();
+    assert!(error.contains(path.to_str().unwrap()), "{what}: {error}");
+    assert!(error.contains(&format!("was {harm:?}").to_lowercase()), "{what}: {error}");
+
+    let mut config = config(&data_dir);
+    if name.ends_with("segment") && harm == Harm::Removed {
+        assert!(error.contains("start the member again"), "{what}: {error}");
+    } else {
+        if name == "member" {
+            let refused = Server::start(config.clone()).await.map(drop).unwrap_err().to_string();
+            assert!(refused.contains("has saved its data in"), "{refused}");
+        }
+        let file = error.split("snapshot file ").nth(1).and_then(|rest| rest.split(". ").next());
+        config.data_dir = dir.path().join("restored");
+        let restored = Restore {
+            file: file.unwrap_or_else(|| panic!("{what}: {error}")).into(),
+            data_dir: config.data_dir.clone(),
+            wal_dir: None,
+            name: "default".into(),
+            initial_cluster: vec![("default".into(), vec!["http://localhost:2380".into()])],
+            cluster_token: "restored".into(),
+            skip_hash_check: false,
+            bump_revision: 0,
+            disable_auth: false,
+        };
+        assert!(restored.file.starts_with(dir.path()), "{what}: {error}");
+        restore(&restored, &mut |_, _| {}).expect(&what);
+    }
+    let server = soon(&what, Server::start(config)).await.expect(&what);
+    let found = server.client().get_prefix("").await.unwrap();
+    assert!(found.revision >= last && found.kvs.len() == 3, "{what}");
+    soon(&what, server.shutdown()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_member_that_loses_a_file_stops_and_saves_what_it_has_acknowledged() {
+    let used = to_copy().await;
+    let mut cases = JoinSet::new();
+    let mut add = |names: &[&'static str], harm| {
+        for name in names {
+            cases.spawn(survives(used.path().into(), name, harm, false));
+        }
+    };
+    add(&["sealed segment", "last segment", "CURRENT", "db", "frozen", "conf"], Harm::Removed);
+    add(&["wal", "checkpoint", "member", "data directory"], Harm::Removed);
+    add(&["last segment", "CURRENT", "frozen", "synced"], Harm::Replaced);
+    add(&["sealed segment", "last segment", "db"], Harm::Truncated);
+    cases.join_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_loss_just_before_a_shutdown_is_found() {
+    let used = to_copy().await;
+    for name in ["last segment", "data directory"] {
+        survives(used.path().into(), name, Harm::Removed, true).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_values_are_lost_says_that_it_cannot_save_them() {
+    let dir = used().await;
+    let data_dir = dir.path().to_owned();
+    let server = soon("a start", Server::start(config(&data_dir))).await.unwrap();
+    Harm::Truncated.strike(&checkpoint(&data_dir).join("frozen"));
+    let error = soon("the error", server.wait_for_failure()).await.to_string();
+    assert!(error.contains("frozen was truncated"), "{error}");
+    assert!(error.contains("No snapshot file could be saved"), "{error}");
+    soon("a shutdown", server.shutdown()).await.unwrap_err();
+    assert_eq!(fs::read_dir(&data_dir).unwrap().count(), 1, "an incomplete file is left");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_members_own_changes_are_no_loss() {
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = dir.path().join("data");
+    let config = Config { snapshot_count: 2, snapshot_catchup_entries: 1, ..config(&data_dir) };
+    let server = soon("a start", Server::start(config)).await.unwrap();
+    let (began, first) = (Instant::now(), segments(&data_dir).remove(0));
+    // New segments, truncations and rewrites, during several checks.
+    until("a truncation", async || {
+        let revision = put(&server, "key", &"x".repeat(100_000)).await;
+        server.client().compact(revision).await.unwrap();
+        server.engine().defragment().await.unwrap();
+        (began.elapsed().as_secs() >= 3 && !first.exists()).then_some(())
+    })
+    .await;
+    soon("a shutdown", server.shutdown()).await.unwrap();
+}

@@ -1,0 +1,24 @@
+//! Starts a server on a data directory that has changed since it stopped: damaged, of another
+//! version, or with missing files.
+//!
+//! * [`repair`]: a member of a cluster whose checkpoint is damaged gets the state from a peer.
+//! * [`mutated`]: 200 random kinds of damage to the directory of a single member. Each is refused
+//!   with an error that names the file, or no data is lost. `KVORUM_MUTATION_SEEDS=7..8` repeats
+//!   one.
+//! * [`current`]: `CURRENT`, which names the checkpoint in use, is written again, or the start is
+//!   refused.
+//! * [`etcds`]: an etcd that is started there by mistake exits and changes nothing.
+//! * [`first_start`]: a failed first start changes nothing.
+//! * [`formats`]: opens directories of released versions, which are in this repository.
+//! * [`lost_files`]: other programs remove, replace or truncate the files of a running member.
+//! * [`long_log`]: a start applies a long log with little memory.
+
+mod current;
+mod etcds;
+mod first_start;
+mod formats;
+mod long_log;
+mod lost_files;
+mod mutated;
+mod repair;
+mod rig;

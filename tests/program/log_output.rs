@@ -1,0 +1,78 @@
+//! The server answers requests even if nobody reads its log output.
+
+use std::fs::{File, OpenOptions};
+use std::path::Path;
+use std::process::Command;
+
+use crate::common::http;
+use crate::common::server::{TestServer, kvorum};
+use crate::common::wait::until_blocking;
+
+/// Each is told that the server is not healthy, which is logged: more than the 64 KiB that a pipe takes.
+const HEALTH_CHECKS: usize = 1000;
+
+fn make_pipe(path: &Path) {
+    assert!(Command::new("mkfifo").arg(path).status().expect("mkfifo runs").success());
+}
+
+/// Makes the server log more than a pipe takes. All requests are answered.
+fn log_much(server: &TestServer) {
+    let address = server.client_address();
+    let alarm = br#"{"action":"ACTIVATE","alarm":"NOSPACE"}"#;
+    let raised = http::request(&address, "POST", "/v3/maintenance/alarm", &[], alarm).unwrap();
+    assert_eq!(raised.status, 200, "{}", raised.text());
+    for _ in 0..HEALTH_CHECKS {
+        assert_eq!(http::get(&address, "/health").expect("an answer").status, 503);
+    }
+    let range = br#"{"key":"aw=="}"#;
+    let read = http::request(&address, "POST", "/v3/kv/range", &[], range).unwrap();
+    assert_eq!(read.status, 200, "{}", read.text());
+}
+
+#[test]
+fn a_log_that_nobody_reads_stops_nothing() {
+    let mut pipe: Option<File> = None;
+    let mut server = TestServer::start_prepared(&kvorum(), &[], |server| {
+        // Where it puts standard output and standard error.
+        let path = server.data_dir().with_extension("log");
+        make_pipe(&path);
+        pipe = Some(OpenOptions::new().read(true).write(true).open(path).unwrap());
+    });
+    log_much(&server);
+    assert!(server.terminate().success(), "nor does it wait at its end");
+    drop(pipe);
+}
+
+#[test]
+fn an_output_that_is_stuck_does_not_silence_the_others() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("stuck");
+    // Nobody has opened it, which keeps a program waiting that opens it for writing only.
+    make_pipe(&path);
+    let outputs = format!("--log-outputs=stderr,{}", path.display());
+    let server = TestServer::start(&kvorum(), &[&outputs]);
+    log_much(&server);
+    until_blocking("all lines", || {
+        let logged = server.log().matches("/health is false").count();
+        (logged >= HEALTH_CHECKS).then_some(())
+    });
+}
+
+#[test]
+fn a_program_that_fails_says_why() {
+    let directory = tempfile::tempdir().unwrap();
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", taken.local_addr().unwrap());
+    let output = Command::new(kvorum())
+        .args(["--listen-peer-urls=http://127.0.0.1:0", "--data-dir"])
+        .arg(directory.path().join("data"))
+        .args(["--listen-client-urls", &url, "--advertise-client-urls", &url])
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(
+        said.lines().last().is_some_and(|line| line.contains("server stopped because of an error")),
+        "{said}"
+    );
+}

@@ -1,0 +1,18 @@
+//! The program `kvorum`: its flags, commands, log and signals.
+
+#![allow(clippy::indexing_slicing, clippy::string_slice, reason = "this is test code")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is test code")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "this is test code")]
+#![allow(clippy::panic, clippy::unreachable, reason = "this is test code")]
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod completion;
+mod config_cli;
+mod etcdctl;
+mod log_output;
+mod log_rotation;
+mod memory_lock;
+mod signals;
+mod test_cluster;

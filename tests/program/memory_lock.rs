@@ -1,0 +1,58 @@
+//! `--memory-mlock` on a process that may lock its memory, and on one that may not.
+
+#![cfg(target_os = "linux")]
+
+use std::fs;
+use std::process::Command;
+
+use rustix::process::{Resource, geteuid, getrlimit};
+use rustix::thread::{CapabilitySet, capabilities};
+
+use crate::common::server::{TestServer, kvorum};
+use crate::common::skip;
+
+/// What a line of `/proc/PID/status` says, in KiB.
+fn status_kib(pid: u32, name: &str) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let value = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+    value.trim_start_matches(':').trim().trim_end_matches(" kB").parse().unwrap()
+}
+
+#[test]
+fn all_memory_is_locked() {
+    let is_allowed = getrlimit(Resource::Memlock).maximum.is_none()
+        || capabilities(None).unwrap().effective.contains(CapabilitySet::IPC_LOCK);
+    if !is_allowed {
+        return skip("all_memory_is_locked", "this user may not lock memory");
+    }
+    let server = TestServer::start(&kvorum(), &["--memory-mlock"]);
+    let (locked, used) = (status_kib(server.pid(), "VmLck"), status_kib(server.pid(), "VmRSS"));
+    assert!(locked >= used && used > 0, "{locked} of {used} KiB");
+    let server = TestServer::start(&kvorum(), &[]);
+    assert_eq!(status_kib(server.pid(), "VmLck"), 0);
+}
+
+#[test]
+fn a_server_that_could_run_out_of_locked_memory_does_not_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let unprivileged = if geteuid().is_root() {
+        "setpriv --bounding-set=-ipc_lock --inh-caps=-ipc_lock"
+    } else {
+        "env"
+    };
+    let output = Command::new("sh")
+        .args(["-c", &format!("ulimit -l 64 && exec {unprivileged} \"$@\""), "sh"])
+        .arg(kvorum())
+        .args(["--memory-mlock", "--listen-client-urls=http://127.0.0.1:0"])
+        .args([
+            "--advertise-client-urls=http://127.0.0.1:0",
+            "--listen-peer-urls=http://127.0.0.1:0",
+        ])
+        .arg("--data-dir")
+        .arg(directory.path().join("data"))
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(said.contains("LimitMEMLOCK=infinity"), "{said}");
+}

@@ -1,0 +1,116 @@
+//! The package that `cargo publish` would upload, and what `cargo install --git` finds in the
+//! repository.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// A project that depends on the package in the directory `package`.
+const PROJECT: &str = r#"
+[package]
+name = "embedder"
+version = "0.1.0"
+edition = "2024"
+
+[dependencies]
+kvorum = { path = "package", default-features = false }
+tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
+
+[workspace]
+exclude = ["package"]
+
+[profile.dev]
+debug = false
+"#;
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// Runs a command to its end, and returns what it printed.
+fn output(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {}\n{errors}", output.status);
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn cargo(directory: &Path) -> Command {
+    let mut cargo = Command::new(env!("CARGO"));
+    // The packages that the tests need are already downloaded.
+    cargo.current_dir(directory).env("CARGO_NET_OFFLINE", "true");
+    cargo
+}
+
+/// The manifests that cargo reads in a Git repository: all, except in hidden directories and `target`.
+fn manifests(directory: &Path, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        let (path, name) = (entry.path(), entry.file_name());
+        if name == "Cargo.toml" {
+            found.push(path);
+        } else if entry.file_type().unwrap().is_dir()
+            && name != "target"
+            && !name.to_string_lossy().starts_with('.')
+        {
+            manifests(&path, found);
+        }
+    }
+}
+
+/// `cargo install --git URL` refuses a repository in which several packages have binaries.
+#[test]
+fn one_package_of_the_repository_has_binaries() {
+    let mut found = Vec::new();
+    manifests(root(), &mut found);
+    let with_binaries = found.iter().filter(|manifest| {
+        let directory = manifest.parent().unwrap();
+        let metadata =
+            output(cargo(directory).args(["metadata", "--no-deps", "--format-version=1"]));
+        let metadata: serde_json::Value = serde_json::from_str(&metadata).unwrap();
+        let packages = metadata["packages"].as_array().unwrap();
+        let is_own =
+            |package: &&serde_json::Value| package["manifest_path"].as_str() == manifest.to_str();
+        let package = packages.iter().find(is_own).unwrap();
+        let targets = package["targets"].as_array().unwrap();
+        targets.iter().any(|target| target["kind"][0] == "bin")
+    });
+    assert_eq!(with_binaries.collect::<Vec<_>>(), [&root().join("Cargo.toml")]);
+    assert!(found.len() > 1, "the benchmarks are a package too");
+}
+
+/// The text of the first block of Rust in a document.
+fn example(document: &str) -> &str {
+    let (_, code) = document.split_once("```rust\n").unwrap();
+    code.split_once("```").unwrap().0
+}
+
+#[test]
+#[ignore = "it compiles for minutes: `just release-test` runs it"]
+fn a_new_project_embeds_the_package_without_its_features() {
+    let project = Path::new(env!("CARGO_TARGET_TMPDIR")).join("embedder");
+    let package = project.join("package");
+    let _ = fs::remove_dir_all(&package);
+    fs::create_dir_all(project.join("src")).unwrap();
+
+    // Uncommitted changes are packaged too.
+    let mut pack = cargo(root());
+    pack.args(["package", "--package=kvorum", "--no-verify", "--allow-dirty", "--target-dir"]);
+    output(pack.arg(project.join("target")));
+    let archive = format!("kvorum-{}.crate", env!("CARGO_PKG_VERSION"));
+    let archive = project.join("target/package").join(archive);
+    output(Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(&project));
+    fs::rename(project.join(archive.file_stem().unwrap()), &package).unwrap();
+    for path in ["README.md", "LICENSE", "proto/etcdserverpb/rpc.proto"] {
+        assert!(package.join(path).is_file(), "the package lacks {path}");
+    }
+    assert!(!package.join("tests").exists(), "the package has tests");
+
+    let readme = fs::read_to_string(package.join("README.md")).unwrap();
+    fs::write(project.join("Cargo.toml"), PROJECT).unwrap();
+    fs::write(project.join("src/main.rs"), example(&readme)).unwrap();
+    // The versions that are already downloaded.
+    fs::copy(root().join("Cargo.lock"), project.join("Cargo.lock")).unwrap();
+    let mut run = cargo(&project);
+    run.args(["run", "--quiet", "--target-dir", "target"]);
+    assert_eq!(output(&mut run), "b\"hello\" at revision 2\n");
+}
