@@ -54,12 +54,20 @@ pub(super) async fn put(server: &Server, key: &str) -> Result<(), Error> {
 }
 
 /// Makes one member apply a command that was never committed.
-fn plant(server: &Server) {
+async fn plant(server: &Server) {
+    server.engine().linearizable_barrier().await.expect("it has a leader");
     let mut state = server.engine().state().write();
     let put = PutRequest { key: "planted".into(), ..PutRequest::default() };
     let command = Command { request: Some(Request::Put(put)), ..Command::default() };
     let applied = state.applied();
     state.apply(applied, command, &mut Effects::default()).expect("applied");
+}
+
+/// The next entry makes a planted difference visible to the others. If the members have written an
+/// entry of their own meanwhile, the alarm may refuse this write.
+async fn reveal(server: &Server) {
+    let written = put(server, "after").await;
+    assert!(matches!(written, Ok(()) | Err(Error::Corrupt)), "{written:?}");
 }
 
 /// Changes the value of the only key, "before", as if memory had been corrupted.
@@ -103,10 +111,9 @@ async fn one_of_three(pick: impl Fn(usize) -> usize) {
     let servers = start(&configs(3)).await;
     put(&servers[0], "before").await.unwrap();
     let bad = pick(leader(&servers));
-    plant(&servers[bad]);
-    // The next write makes the difference visible to the others.
+    plant(&servers[bad]).await;
     let good = (bad + 1) % 3;
-    put(&servers[good], "after").await.unwrap();
+    reveal(&servers[good]).await;
     let id = servers[bad].engine().member_id();
     for server in servers.iter().filter(|server| server.engine().member_id() != id) {
         wait_for_alarm(server, id).await;
@@ -182,15 +189,16 @@ async fn a_member_that_differs_on_disk_does_not_serve_again() {
     let (_directories, configs) = on_disk(3);
     let mut servers = start(&configs).await;
     put(&servers[0], "before").await.unwrap();
-    plant(&servers[2]);
+    plant(&servers[2]).await;
     servers[2].engine().defragment().await.expect("it is in the checkpoint");
-    put(&servers[0], "after").await.unwrap();
+    reveal(&servers[0]).await;
     let bad = servers.pop().unwrap();
     wait_for_alarm(&servers[0], bad.engine().member_id()).await;
     timeout(PATIENCE, bad.wait_for_failure()).await.expect("it stops");
     bad.shutdown().await.expect_err("it says why it stopped");
     for _ in 0..2 {
-        let started = timeout(PATIENCE, Server::start(configs[2].clone())).await;
+        // It does not wait for further answers, which would take 30 seconds.
+        let started = timeout(Duration::from_secs(25), Server::start(configs[2].clone())).await;
         let refused = started.expect("in time").err().expect("it does not serve").to_string();
         assert!(refused.starts_with("self-check: "), "{refused}");
     }
@@ -202,8 +210,8 @@ async fn a_member_that_differs_on_disk_does_not_serve_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn of_two_that_differ_none_is_named() {
     let servers = start(&configs(2)).await;
-    plant(&servers[1]);
-    put(&servers[0], "after").await.unwrap();
+    plant(&servers[1]).await;
+    reveal(&servers[0]).await;
     for server in &servers {
         wait_for_alarm(server, 0).await;
     }

@@ -172,7 +172,8 @@ impl Engine {
         let answer = async {
             // The rolling hash also covers leases and members, which HashKV does not.
             self.compare(&mut Rounds::default()).await;
-            while !self.answer_alarm().await && self.is_named_corrupt() {
+            let is_stopped = || self.parts.shared.fatal.get().is_some();
+            while !is_stopped() && !self.answer_alarm().await && self.is_named_corrupt() {
                 sleep(INTERVAL).await;
             }
         };
