@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
-# Runs the commands of README.md in a new clone of HEAD: installs kvorum, uses one member, then kills the
-# leader of three. `cargo test` runs the README's Rust example, and packaging/test.sh installs the packages.
+# Runs the commands of README.md: uses one member, then kills the leader of three. `cargo test` runs the
+# README's Rust example, and packaging/test.sh installs the packages.
 #
-#     tests/readme.sh
+#     tests/readme.sh            in a new clone of HEAD, where it also installs kvorum with cargo
+#     tests/readme.sh PROGRAM    with this program in the place of `cargo run --release`; builds nothing
 #
-# Needs root, because the servers run in a network of their own. CARGO_PROFILE_RELEASE_OPT_LEVEL=0 and
-# CARGO_PROFILE_RELEASE_LTO=off save most of the time.
+# Needs root, because the servers run in a network of their own.
 set -euo pipefail
+[ $# != 1 ] || [ "$1" = --isolated ] || README_PROGRAM=$(realpath -e "$1")
+export README_PROGRAM=${README_PROGRAM:-}
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 root=$PWD work=$PWD/target/readme
 export CARGO_TARGET_DIR=$work/build CARGO_INSTALL_ROOT=$work/installed
@@ -21,20 +23,25 @@ fail() {
 from_readme() { grep -o -- "$1" "$work/clone/README.md" || fail "README.md has no command like $1"; }
 
 if [ "${1:-}" != --isolated ]; then
-    [ $# = 0 ] || fail "unexpected argument $1"
+    [ $# -le 1 ] || fail "unexpected argument $2"
     [ "$(id -u)" = 0 ] || fail "not root: a network namespace needs it"
     rm -rf "$work/clone" "$CARGO_INSTALL_ROOT"
     git clone --quiet "$root" "$work/clone"
     cd "$work/clone"
-    from_git=$(from_readme 'cargo install [^`]*--git')
-    from_path=$(from_readme 'cargo install [^`]*--path \.')
-    for install in "$from_git file://$work/clone" "$from_path"; do
-        rm -rf "$CARGO_INSTALL_ROOT"
-        $install --quiet
-        "$CARGO_INSTALL_ROOT/bin/kvorum" --version | grep -q '^etcd Version' || fail "$install: kvorum does not run"
-    done
+    if [ -n "$README_PROGRAM" ]; then
+        mkdir -p "$CARGO_INSTALL_ROOT/bin"
+        ln -s "$README_PROGRAM" "$CARGO_INSTALL_ROOT/bin/kvorum"
+    else
+        from_git=$(from_readme 'cargo install [^`]*--git')
+        from_path=$(from_readme 'cargo install [^`]*--path \.')
+        for install in "$from_git file://$work/clone" "$from_path"; do
+            rm -rf "$CARGO_INSTALL_ROOT"
+            $install --quiet
+            "$CARGO_INSTALL_ROOT/bin/kvorum" --version | grep -q '^etcd Version' || fail "$install: kvorum does not run"
+        done
+        cargo build --quiet --release
+    fi
     ln -s kvorum "$CARGO_INSTALL_ROOT/bin/etcdctl"
-    cargo build --quiet --release
     # All servers end with the first process of the namespace.
     exec unshare --net --pid --fork --kill-child --mount-proc "$root/tests/readme.sh" --isolated
 fi
@@ -45,7 +52,10 @@ wait_until_healthy() {
     etcdctl --command-timeout=60s --endpoints="$1" endpoint health || fail "no healthy server: $(tail -5 "$work/log")"
 }
 
-single=$(from_readme '^cargo run --release  ')
+# runs PATTERN: the README's commands that start a server.
+runs() { from_readme "$1" | sed "${README_PROGRAM:+s/^cargo run --release\( --\)\?/kvorum/}"; }
+
+single=$(runs '^cargo run --release  ')
 $single >"$work/log" 2>&1 &
 wait_until_healthy 127.0.0.1:2379
 expected=$(sed -n '/^```console/,/^```$/p' README.md | grep -v '^```')
@@ -54,11 +64,16 @@ found=$(sed -n 's/^\$ //p' <<<"$expected" | while read -r command; do echo "\$ $
 kill $!
 wait $! || fail "the server failed after SIGTERM: $(tail -5 "$work/log")"
 
-members=$(from_readme '^cargo run --release -- .*')
+members=$(runs '^cargo run --release -- .*')
 while read -r member; do
     $member >>"$work/log" 2>&1 &
 done <<<"$members"
 wait_until_healthy 127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379
 kill_leader=$(from_readme '^config/kill-leader.sh.*')
 $kill_leader
+
+schedule=$(from_readme '^kvorum test-cluster --schedule .*')
+bash -ec "$schedule" || fail "failed: $schedule"
+script=$(sed -n '/^kvorum test-cluster --output/,/^kill/p' README.md)
+[ -n "$script" ] && bash -ec "$script; wait" || fail "the README's script with kvorum test-cluster failed"
 echo "the commands of README.md work"

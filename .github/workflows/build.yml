@@ -29,6 +29,8 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
+          # tests/readme.sh clones the checkout and lets cargo fetch from that clone.
+          fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/rust
         with:
@@ -56,6 +58,12 @@ jobs:
       - name: Test
         if: runner.os == 'Linux'
         run: sudo packaging/test.sh
+      - name: Test the installation with cargo, and a project that embeds the crate
+        if: matrix.target == 'x86_64-unknown-linux-musl'
+        run: |
+          cargo test --locked --test project package -- --ignored
+          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" tests/readme.sh
+          sudo chown -R "$USER" target "$HOME/.cargo"
       - name: Test the crate
         run: cargo publish --dry-run --locked --package kvorum
       - uses: actions/upload-artifact@v7

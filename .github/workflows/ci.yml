@@ -27,8 +27,6 @@ jobs:
           df -h .
       - uses: actions/checkout@v7
         with:
-          # tests/readme.sh clones the checkout and lets cargo fetch from that clone.
-          fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/rust
       - uses: actions/setup-go@v7
