@@ -10,7 +10,7 @@
 # The script needs Rust, a C compiler and Python 3.9. On Linux it also needs Go 1.25 for nfpm, which
 # writes the packages. It runs the new binary, so it does not build for another processor or system.
 #
-# Published binaries contain musl, which needs Rust's target for it and its C compiler (Debian:
+# A binary for a release contains musl, which needs Rust's target for it and its C compiler (Debian:
 # musl-tools). Without them, the binary contains the glibc of this machine.
 #
 # Two runs on one commit with the same tools write the same bytes, in any directory.
