@@ -41,7 +41,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     duration(
         "keepalive-time",
         "2s",
-        "Time between two pings to the server; at least 10s, as in etcdctl",
+        "Time between two pings to the server; less than 10s counts as 10s",
     ),
     duration("keepalive-timeout", "6s", "Time to wait for the response to a ping"),
     string("discovery-srv", "", "Domain whose SRV records name the endpoints; -d for short"),

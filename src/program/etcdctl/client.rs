@@ -183,6 +183,15 @@ impl Client {
     /// Not generic, because each pair of message types would add its own copy of tonic's client to the
     /// program.
     async fn send_encoded(&self, method: &'static str, request: Bytes) -> Result<Bytes, Failure> {
+        // tonic would only reset the stream, which looks like a lost connection.
+        if request.len() > self.request_bytes_max {
+            return Err(Failure::new(format!(
+                "rpc error: code = ResourceExhausted desc = trying to send message larger than max \
+                 ({} vs. {}): split the request, or raise --max-request-bytes of etcdctl",
+                request.len(),
+                self.request_bytes_max
+            )));
+        }
         let limit = Some(self.settings.command_timeout);
         self.attempt(method, limit, async |sender: &mut Sender| {
             let path = PathAndQuery::from_static(method);

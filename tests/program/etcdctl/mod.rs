@@ -544,6 +544,19 @@ fn old_etcdctl_sees_no_difference_in_users_and_roles() {
 }
 
 #[test]
+fn a_request_beyond_the_limit_of_the_client_is_refused_as_by_the_original() {
+    let Some(judges) = judge::find("the limit of etcdctl") else { return };
+    let server = TestServer::start(&server::kvorum(), &[]);
+    let [original, own] = [judges.original_etcdctl, judge::own_etcdctl()].map(|etcdctl| {
+        let put = ["--max-request-bytes=9", "put", "key", "value", "--endpoints"];
+        let output = Command::new(etcdctl).args(put).arg(server.client_url()).output().unwrap();
+        assert_eq!(output.status.code(), Some(1));
+        String::from_utf8(output.stderr).unwrap().lines().last().unwrap().to_owned()
+    });
+    assert!(original.contains("larger than max") && own.starts_with(&original), "{own}");
+}
+
+#[test]
 fn etcdctl_check_perf_passes() {
     if std::env::var_os("KVORUM_SLOW_TESTS").is_none() {
         eprintln!("skipped etcdctl check perf: it takes a minute; set KVORUM_SLOW_TESTS=1");
