@@ -6,7 +6,7 @@
 //! HTTP ─> http (health, version, metrics)
 //! ```
 //!
-//! Checks that apply to all calls are in `intercept`. [`status`] converts the engine's errors to gRPC
+//! Checks that apply to all calls are in `intercept`. `status` converts the engine's errors to gRPC
 //! statuses. The routes are an [`axum::Router`], which `transport` serves on a listener or without a
 //! network.
 

@@ -8,7 +8,7 @@
 //! | `members`         | id, hexadecimal                           | the member as JSON           |
 //! | `members_removed` | id, hexadecimal                           | `removed`                    |
 //! | `cluster`         | `clusterVersion`, `downgrade`             | text, JSON                   |
-//! | `meta`            | see [`meta`]                              | numbers, revisions, text, JSON |
+//! | `meta`            | see `meta`                              | numbers, revisions, text, JSON |
 //! | `auth`            | `authEnabled`, `authRevision`             | 1 byte; 8 bytes, big-endian  |
 //! | `authUsers`       | name                                      | `authpb.User`                |
 //! | `authRoles`       | name                                      | `authpb.Role`                |

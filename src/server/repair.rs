@@ -8,7 +8,7 @@
 //!        ─▶ no usable snapshot within REPAIR_FOR: refuse to start
 //! ```
 //!
-//! [`crate::startup::repair`] explains why this is safe. The repair runs before this member takes
+//! `crate::startup::repair` explains why this is safe. The repair runs before this member takes
 //! part in raft; its peer port only confirms that the requests are its own. Peers answer without a leader, so this also works while a
 //! whole cluster starts and no leader is elected yet. A peer's state may be too old until the
 //! cluster commits more entries, so the member tries more than once.

@@ -4,10 +4,10 @@
 //! |---|---|
 //! | [`records`] | the checkpoint on disk |
 //! | [`transfer`] | a snapshot for a follower that is far behind |
-//! | [`save`] | a snapshot file, as `etcdctl snapshot save` writes it |
-//! | [`hashes`] | `HashKV`, to compare members |
+//! | `save` | a snapshot file, as `etcdctl snapshot save` writes it |
+//! | `hashes` | `HashKV`, to compare members |
 //!
-//! [`pins`] keeps compaction from removing what such a read still needs, and [`held`] limits how
+//! [`pins`] keeps compaction from removing what such a read still needs, and `held` limits how
 //! much that is.
 
 pub(crate) mod hashes;

@@ -8,7 +8,7 @@
 //! must end. Ranges, transactions, hashes and the checkpoint rewrite do not wait for clients: they
 //! take as long as it takes to visit each key once or a few times. A read whose data is sent to a
 //! client or another member has no total deadline, but ends when the receiver takes nothing for a
-//! while, or when the pin [keeps too much](super::held). This applies to snapshot files, snapshots
+//! while, or when the pin keeps too much (see `held`). This applies to snapshot files, snapshots
 //! for other members, and streamed ranges.
 //!
 //! In that case a streamed range loses its pin but can continue ([`ClientPin`]), as long as no

@@ -6,13 +6,13 @@
 //! |--------------------|----------------------------------------|-----------------------|
 //! | data of a member   | load the checkpoint and the raft log   | [`recover`]           |
 //! | empty              | create a cluster or join a running one | [`recover`], [`join`] |
-//! | data of an etcd    | convert it                             | [`import`]            |
-//! | damaged `CURRENT`  | write it again                         | [`current`]           |
-//! | damaged checkpoint | replace it with the state of a peer    | [`repair`]            |
+//! | data of an etcd    | convert it                             | `import`            |
+//! | damaged `CURRENT`  | write it again                         | `current`           |
+//! | damaged checkpoint | replace it with the state of a peer    | `repair`            |
 //!
 //! [`rescue`] saves the data of a member that does not start.
 //!
-//! [`assemble`](crate::runtime::assemble) then creates the parts of the running member.
+//! `assemble` then creates the parts of the running member.
 
 pub mod claim;
 pub(crate) mod current;

@@ -1,18 +1,18 @@
 //! The state of a member, and how requests change it. This module is pure: it uses no clock,
 //! threads, randomness, files or sockets. Equal logs lead to equal states on all members.
 //!
-//! * [`machine`]: the state machine, and the only function that changes it.
-//! * [`response`]: what applying a command returns.
-//! * [`answer`]: responses whose records may still be on disk.
-//! * [`auth`]: users, roles and permissions.
-//! * [`check`]: validates requests before they are proposed, with etcd's errors.
-//! * [`txn`]: executes puts, deletes, ranges and transactions.
-//! * [`chunks`]: splits a streamed range into messages.
-//! * [`downgrade`]: the rules for the cluster version and for downgrades.
-//! * [`level`]: which members can apply a command.
+//! * `machine`: the state machine, and the only function that changes it.
+//! * `response`: what applying a command returns.
+//! * `answer`: responses whose records may still be on disk.
+//! * `auth`: users, roles and permissions.
+//! * `check`: validates requests before they are proposed, with etcd's errors.
+//! * `txn`: executes puts, deletes, ranges and transactions.
+//! * `chunks`: splits a streamed range into messages.
+//! * `downgrade`: the rules for the cluster version and for downgrades.
+//! * `level`: which members can apply a command.
 //! * [`members`]: the members of the cluster.
-//! * [`reconfig`]: checks whether a membership change is safe now.
-//! * [`rolling`]: a hash that differs between members that applied entries differently.
+//! * `reconfig`: checks whether a membership change is safe now.
+//! * `rolling`: a hash that differs between members that applied entries differently.
 
 pub(crate) mod allowance;
 pub(crate) mod answer;

@@ -15,7 +15,7 @@
 //! page of the bucket's own tree. All numbers are little-endian.
 //!
 //! * [`format`]: encodes and decodes pages, metas and elements.
-//! * [`read`]: reads rows from a file and checks the file.
+//! * `read`: reads rows from a file and checks the file.
 //! * [`write`]: writes a file from sorted rows, sequentially.
 //!
 //! The module `etcd_files` knows the contents of etcd's buckets.

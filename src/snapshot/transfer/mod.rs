@@ -15,7 +15,7 @@
 //! besides the leases, a source uses no more memory than a walk does ([`RevisionWalk`]), whatever
 //! the size of the state. It pins its revision: compaction continues, but keeps the versions that
 //! the source has yet to read. The transfer, including resumed attempts, is given up when the
-//! receiver is so slow that [too much](super::held) is kept.
+//! receiver is so slow that too much is kept (see `held`).
 //!
 //! **Resuming.** The state at the source's revision determines every byte of the snapshot. To go
 //! back, a source starts again and produces the same bytes up to the receiver's position. That

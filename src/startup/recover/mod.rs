@@ -16,7 +16,7 @@
 //!   starts at [`BOOTSTRAP`](crate::log::BOOTSTRAP).
 //!
 //! Before this decision, `open` completes an interrupted restore ([`super::stage`]) and imports the
-//! data of an etcd ([`super::import`]). Both result in a returning member.
+//! data of an etcd (`super::import`). Both result in a returning member.
 //!
 //! # Missing or wrong files
 //!
@@ -38,9 +38,9 @@
 //!
 //! Some damage can be repaired:
 //!
-//! - [`super::current`] replaces a lost or damaged `CURRENT` of a cluster with one member, if the
+//! - `super::current` replaces a lost or damaged `CURRENT` of a cluster with one member, if the
 //!   checkpoint is intact.
-//! - [`super::repair`] replaces a damaged or missing checkpoint if at least its name is left.
+//! - `super::repair` replaces a damaged or missing checkpoint if at least its name is left.
 //! - A damaged log is never repaired.
 
 mod create;

@@ -6,7 +6,7 @@
 //! added later, the current time replaces the token.
 //!
 //! Only committed entries change the membership, one change at a time. If a change is invalid, all
-//! members refuse it here in the same way ([`Members::check`]). [`super::reconfig`] has further
+//! members refuse it here in the same way ([`Members::check`]). `super::reconfig` has further
 //! checks before a change is proposed. Their result depends on the member that runs them.
 //!
 //! Invariants: each id and each peer URL belongs to only one member; a removed id is never used
