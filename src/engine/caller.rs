@@ -27,8 +27,6 @@ pub(crate) struct Credentials {
     pub remote: Option<SocketAddr>,
     /// The method that the client calls, for the log.
     pub method: Option<PathAndQuery>,
-    /// Whether the JSON gateway converts the response, which takes more memory.
-    pub wants_json: bool,
 }
 
 impl Engine {

@@ -58,7 +58,7 @@ impl Engine {
         A: Answer + Send + 'static,
         A::Response: Send + 'static,
     {
-        self.read_records_within(answer, self.allowance())
+        self.read_records_within(answer, Allowance::default())
     }
 
     /// Like [`Engine::read_records`], with memory that may be reserved already.

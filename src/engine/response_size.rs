@@ -21,18 +21,13 @@ use crate::state::txn::RangeScan;
 const SINGLE_KEYS_UNMEASURED: usize = 4;
 
 impl Engine {
-    /// An empty allowance for a response to this engine's client.
-    pub(super) fn allowance(&self) -> Allowance {
-        Allowance::new(self.client.as_ref().is_some_and(|client| client.wants_json))
-    }
-
     /// Reserves the memory for the response to a delete or a transaction.
     pub(super) async fn reserve_response(
         &self,
         identity: Option<&Identity>,
         request: &Request,
     ) -> Result<Allowance, Error> {
-        let mut allowance = self.allowance();
+        let mut allowance = Allowance::default();
         let deleted;
         // Which branch of a transaction runs is known only when it is applied.
         let branches: [&[RequestOp]; 2] = match request {
@@ -57,7 +52,7 @@ impl Engine {
             each_returned(operations, &mut |range| ranges.push(range.clone()));
             let mut bytes = 0;
             for range in ranges {
-                bytes += Box::pin(self.measure(range, &allowance)).await;
+                bytes += Box::pin(self.measure(range)).await;
             }
             largest = largest.max(bytes);
         }
@@ -66,12 +61,12 @@ impl Engine {
     }
 
     /// The memory that the records of a range need.
-    async fn measure(&self, range: RangeRequest, allowance: &Allowance) -> usize {
+    async fn measure(&self, range: RangeRequest) -> usize {
         let begin =
             |store: &Store| RangeScan::new(range, store.revision(), store.compact_revision());
         // The write itself reports errors, such as a compacted revision.
         let scanned = self.scanned(Access::User, begin, RangeScan::at, RangeScan::step).await;
-        scanned.map_or(0, |scan| scan.finish().cost(allowance))
+        scanned.map_or(0, |scan| scan.finish().cost())
     }
 
     /// Returns the response to a write that has happened.

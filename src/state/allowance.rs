@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::error::Error;
-use crate::os::memory::{JSON_COPIES, LARGE_BYTES, Reservation, TooLarge};
+use crate::os::memory::{LARGE_BYTES, Reservation, TooLarge};
 use crate::values::{Kv, ReadError, read_all, read_into};
 
 /// What a record of a response takes beside its bytes: the lists that refer to it.
@@ -12,8 +12,6 @@ const RECORD_OVERHEAD_BYTES: usize = 48;
 /// The memory of one response.
 #[derive(Debug, Default)]
 pub(crate) struct Allowance {
-    /// Whether the JSON gateway converts the response.
-    is_json: bool,
     /// What was reserved before the request changed anything.
     reserved: Reservation,
     /// Whether the response is known to be small enough, and is never refused.
@@ -23,15 +21,9 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
-    /// For a response of which nothing is reserved yet.
-    pub(crate) fn new(is_json: bool) -> Allowance {
-        Allowance { is_json, ..Allowance::default() }
-    }
-
-    /// The memory that a record needs in this response. gRPC sends one in memory without a copy.
-    pub(crate) fn cost(&self, kv: &Kv) -> usize {
+    /// The memory that a record needs in a response. One in memory is sent without a copy.
+    pub(crate) fn cost(kv: &Kv) -> usize {
         match kv {
-            _ if self.is_json => (kv.len() + RECORD_OVERHEAD_BYTES) * JSON_COPIES,
             Kv::Disk(_) => kv.len() + RECORD_OVERHEAD_BYTES,
             Kv::Memory(_) => 0,
         }
@@ -61,7 +53,7 @@ impl Allowance {
 
     /// Returns the bytes of the records, in the same order. Blocks if some are on disk.
     pub(super) fn read(&mut self, kvs: Vec<Kv>) -> Result<Vec<Bytes>, Error> {
-        let Some(reservation) = self.take(kvs.iter().map(|kv| self.cost(kv)).sum())? else {
+        let Some(reservation) = self.take(kvs.iter().map(Allowance::cost).sum())? else {
             return Ok(read_all(kvs)?);
         };
         let (mut parts, mut len) = (Vec::new(), 0);

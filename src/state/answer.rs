@@ -91,10 +91,10 @@ pub enum OpAnswer {
 
 impl RangeAnswer {
     /// The memory that the response needs, at most.
-    pub(crate) fn cost(&self, allowance: &Allowance) -> usize {
+    pub(crate) fn cost(&self) -> usize {
         match &self.by_value {
-            Some(order) => order.cost(allowance),
-            None => self.kvs.iter().map(|kv| allowance.cost(kv)).sum(),
+            Some(order) => order.cost(),
+            None => self.kvs.iter().map(Allowance::cost).sum(),
         }
     }
 }
@@ -111,7 +111,7 @@ impl Answer for RangeAnswer {
         let RangeAnswer { header, kvs, more, count, by_value } = self;
         let kvs = match by_value {
             Some(order) => {
-                let _values = allowance.take(order.cost(allowance))?;
+                let _values = allowance.take(order.cost())?;
                 order.sort(kvs)?
             }
             None => kvs,

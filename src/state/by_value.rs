@@ -23,8 +23,8 @@ pub struct ByValue {
 
 impl ByValue {
     /// The most memory that [`ByValue::sort`] needs for values.
-    pub(super) fn cost(&self, allowance: &Allowance) -> usize {
-        let mut costs: Vec<usize> = self.versions.iter().map(|kv| allowance.cost(kv)).collect();
+    pub(super) fn cost(&self) -> usize {
+        let mut costs: Vec<usize> = self.versions.iter().map(Allowance::cost).collect();
         costs.sort_unstable();
         costs.iter().rev().take(self.limit.saturating_mul(2).saturating_add(ROWS_PER_STEP)).sum()
     }

@@ -300,6 +300,25 @@ async fn calls_with_one_request_are_answered() {
 }
 
 #[tokio::test]
+async fn a_large_response_is_one_message() {
+    let server = TestServer::start(&kvorum(), &[]);
+    let value = "QUJD".repeat(100_000);
+    for key in ["YQ==", "Yg==", "Yw=="] {
+        post(&server, "/v3/kv/put", &json!({"key": key, "value": value}));
+    }
+    let all = json!({"key": "AA==", "range_end": "AA==", "start_revision": "1"});
+    let mut socket = Socket::open(&server, "/v3/kv/range", &[]).await;
+    socket.send(&all.to_string()).await;
+    assert!(socket.next().await.unwrap()["kvs"][2]["value"] == *value);
+    assert_eq!(socket.closed().await, Some(CloseCode::Normal));
+
+    let mut socket = Socket::open(&server, "/v3/watch", &[]).await;
+    socket.send(&json!({"create_request": all}).to_string()).await;
+    assert_eq!(socket.next().await.unwrap()["result"]["created"], true);
+    assert!(socket.next().await.unwrap()["result"]["events"][0]["kv"]["value"] == *value);
+}
+
+#[tokio::test]
 async fn a_message_that_is_too_long_ends_the_websocket() {
     let server = TestServer::start(&kvorum(), &[]);
     let mut socket = Socket::open(&server, "/v3/kv/put", &[]).await;

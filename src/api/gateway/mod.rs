@@ -16,11 +16,12 @@
 //! streaming call accepts any number of consecutive objects and processes them as they arrive.
 //!
 //! Limits: an object in a request can have twice `max_message_bytes`, because
-//! JSON is longer. Of a streaming response, one message at a time is in memory.
+//! JSON is longer. A large response is converted and sent in parts.
 //!
 //! Not supported: URL parameters.
 
 mod certificates;
+mod convert;
 mod integer;
 mod stream;
 #[cfg(test)]
@@ -31,7 +32,6 @@ mod websocket;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::future::Future as _;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -50,7 +50,6 @@ use http_body_util::BodyExt as _;
 use prost::Message as _;
 use prost_reflect::{
     DescriptorError, DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor,
-    SerializeOptions,
 };
 use serde::de::DeserializeSeed as _;
 use tonic::{Code, Status};
@@ -59,14 +58,12 @@ use tower::Service as _;
 use super::http::clean_path::redirect;
 use super::http::is_websocket;
 use super::intercept::grpc_timeout;
-use super::services::caller::WantsJson;
-use crate::os::memory::{JSON_COPIES, LARGE_BYTES, Reservation};
 use crate::transport::listener::Connection;
 pub use certificates::without_certificates;
-use stream::{Deframer, JsonObjects, Lines, Requests};
+use stream::{JsonObjects, Replies, Requests};
 use unique::Unique;
 
-/// Larger messages are converted from and to JSON on a blocking thread, so that they do not delay
+/// Larger requests are converted from JSON on a blocking thread, so that they do not delay
 /// other requests.
 const OFFLOAD_BYTES: usize = 256 * 1024;
 
@@ -230,26 +227,21 @@ impl Gateway {
         let exchange = async {
             let reply = self.call(request).await?;
             let headers = metadata(reply.headers());
-            let reply = reply.into_body().collect().await.map_err(broken)?;
-            if let Some(trailers) = reply.trailers() {
-                ended(trailers)?;
-            }
-            let mut reply = reply.aggregate();
-            // The engine has checked that this fits.
-            let reserved = Reservation::admitted(reply.remaining() * JSON_COPIES);
-            Ok((headers, Deframer::only(reply.copy_to_bytes(reply.remaining()))?, reserved))
+            let mut replies = Replies::new(reply.into_body(), Arc::clone(call), None);
+            let first = replies.next().await?;
+            let body = match first {
+                Some(part) if replies.is_within_message() => {
+                    replies.put_back(part);
+                    Body::new(replies)
+                }
+                Some(json) if replies.next().await?.is_none() => json.into(),
+                _ => return Err(broken("the reply is not one gRPC message")),
+            };
+            let mut response = json_response(StatusCode::OK, body);
+            response.headers_mut().extend(headers);
+            Ok(response)
         };
-        let (headers, message, _reserved) = within(deadline, exchange).await?;
-        let json = if message.len() <= OFFLOAD_BYTES {
-            to_json(&call.output, message)?
-        } else {
-            let call = Arc::clone(call);
-            let encoding = tokio::task::spawn_blocking(move || to_json(&call.output, message));
-            encoding.await.map_err(broken)??
-        };
-        let mut response = json_response(StatusCode::OK, json);
-        response.headers_mut().extend(headers);
-        Ok(response)
+        within(deadline, exchange).await
     }
 
     async fn stream(&self, call: &Arc<Call>, request: Request) -> Result<Response, Status> {
@@ -261,15 +253,15 @@ impl Gateway {
             Err(status) => return Ok(stream_failure(&status)),
         };
         let headers = metadata(reply.headers());
-        let mut lines = Lines::new(reply.into_body(), call.output.clone(), deadline);
+        let mut replies = Replies::new(reply.into_body(), Arc::clone(call), deadline);
         // Wait for the first line, because it determines the HTTP status: if the call fails before
         // it, the response is an HTTP error.
-        match std::future::poll_fn(|cx| lines.poll_line(cx)).await {
-            None => Ok(StatusCode::OK.into_response()),
-            Some(Err(status)) => Ok(stream_failure(&status)),
-            Some(Ok(line)) => {
-                lines.put_back(line);
-                let mut response = json_response(StatusCode::OK, Body::new(lines));
+        match replies.next().await {
+            Ok(None) => Ok(StatusCode::OK.into_response()),
+            Err(status) => Ok(stream_failure(&status)),
+            Ok(Some(first)) => {
+                replies.put_back(first);
+                let mut response = json_response(StatusCode::OK, Body::new(replies));
                 response.headers_mut().extend(headers);
                 Ok(response)
             }
@@ -290,7 +282,6 @@ impl Gateway {
         *request.method_mut() = Method::POST;
         *request.uri_mut() = call.path.parse().map_err(broken)?;
         *request.headers_mut() = forwarded(&parts.headers);
-        request.extensions_mut().insert(WantsJson);
         if let Some(connection) = parts.extensions.get::<Arc<Connection>>() {
             // The certificate identifies the HTTP client. The gateway authenticates
             // users only by token.
@@ -349,23 +340,6 @@ fn to_proto(input: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
         DynamicMessage::deserialize_with_options(input.clone(), &mut json, &options)
     };
     Ok(message.map_err(invalid)?.encode_to_vec().into())
-}
-
-fn to_json(output: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
-    let mut json = Vec::with_capacity(message.len());
-    write_json(output, message, &mut json)?;
-    Ok(json)
-}
-
-fn write_json(
-    output: &MessageDescriptor,
-    message: Bytes,
-    json: &mut Vec<u8>,
-) -> Result<(), Status> {
-    let options = SerializeOptions::new().use_proto_field_name(true);
-    let message = DynamicMessage::decode(output.clone(), message).map_err(broken)?;
-    let mut serializer = serde_json::Serializer::new(json);
-    message.serialize_with_options(&mut serializer, &options).map_err(broken)
 }
 
 /// Adds gRPC's prefix to a message: the flag for "not compressed", and the length.

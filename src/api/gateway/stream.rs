@@ -3,14 +3,14 @@
 //!
 //! ```text
 //! request: {"a":1}{"a" :2}… ─ JsonObjects ─▶ objects ─ Requests ─▶ frames ─▶ call
-//! reply:   frames ─ Deframer ─▶ messages ─ Lines ─▶ {"result":…}\n…
+//! reply:   frames ─ Replies ─▶ {"result":…}\n…
 //! ```
 //!
-//! Each direction has one message in memory and reads the next one on demand, so a slow receiver
+//! Each direction has at most one message in memory and reads the next one on demand, so a slow receiver
 //! slows the sender.
 
+use super::convert::{Converter, IN_PARTS_BYTES};
 use super::*;
-use crate::api::status::status;
 use http_body::Frame;
 
 /// Limit of bytes that are read and discarded after the first object of a body or after an error.
@@ -203,137 +203,137 @@ impl http_body::Body for Requests {
     }
 }
 
-/// Splits a gRPC response into messages. Reserves the memory to convert a large one.
-#[derive(Default)]
-pub(super) struct Deframer(BytesMut, Option<Reservation>);
-
-impl Deframer {
-    /// Returns the message of a response that contains exactly one.
-    pub(super) fn only(reply: Bytes) -> Result<Bytes, Status> {
-        let mut deframer = Deframer(reply.into(), None);
-        let message = deframer.next()?;
-        message
-            .filter(|_| deframer.0.is_empty())
-            .ok_or_else(|| Status::internal("the reply is not one gRPC message"))
-    }
-
-    fn push(&mut self, data: &[u8]) {
-        self.0.extend_from_slice(data);
-    }
-
-    fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        let Some((&[compressed, a, b, c, d], _)) = self.0.split_first_chunk::<PREFIX_BYTES>()
-        else {
-            return Ok(None);
-        };
-        if compressed != 0 {
-            return Err(Status::internal("the reply is compressed, which was not asked for"));
-        }
-        let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).map_err(broken)?;
-        if self.0.len() - PREFIX_BYTES < length {
-            if length >= LARGE_BYTES && self.1.is_none() {
-                let reserved = Reservation::new(length * JSON_COPIES);
-                self.1 = Some(reserved.map_err(|error| status(error.into()))?);
-            }
-            self.0.reserve(PREFIX_BYTES + length - self.0.len());
-            return Ok(None);
-        }
-        let _ = self.0.split_to(PREFIX_BYTES);
-        Ok(Some(self.0.split_to(length).freeze()))
-    }
-}
-
-/// The response to a streaming call, with one line of JSON per message.
-pub(super) struct Lines {
+/// The JSON of a gRPC response. That of a streaming call has one line per message. A frame has a whole
+/// message, or a part of a large one.
+pub(super) struct Replies {
     reply: Body,
-    deframer: Deframer,
-    output: MessageDescriptor,
+    input: BytesMut,
+    call: Arc<Call>,
+    /// The message that has begun.
+    converter: Option<Converter>,
+    /// JSON that is not returned yet.
+    json: Vec<u8>,
+    /// Whether a part of this message was returned.
+    is_within_message: bool,
     deadline: Option<Pin<Box<tokio::time::Sleep>>>,
     first: Option<Bytes>,
     ended: bool,
 }
 
-impl Lines {
+impl Replies {
     pub(super) fn new(
         reply: Body,
-        output: MessageDescriptor,
+        call: Arc<Call>,
         deadline: Option<Pin<Box<tokio::time::Sleep>>>,
-    ) -> Lines {
-        let deframer = Deframer::default();
-        Lines { reply, deframer, output, deadline, first: None, ended: false }
-    }
-
-    /// Returns a line that was read in advance, so that it is read again.
-    pub(super) fn put_back(&mut self, line: Bytes) {
-        self.first = Some(line);
-    }
-
-    /// Returns the next line, the error that ends the response, or `None` after a successful call.
-    pub(super) fn poll_line(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Bytes, Status>>> {
-        if let Some(line) = self.first.take() {
-            return Poll::Ready(Some(Ok(line)));
+    ) -> Replies {
+        Replies {
+            reply,
+            input: BytesMut::new(),
+            call,
+            converter: None,
+            json: Vec::new(),
+            is_within_message: false,
+            deadline,
+            first: None,
+            ended: false,
         }
-        if self.ended {
-            return Poll::Ready(None);
-        }
-        let result = std::task::ready!(self.poll_message(cx));
-        let line = result.and_then(|message| message.map(|message| self.line(message)).transpose());
-        self.ended = !matches!(line, Ok(Some(_)));
-        if self.deframer.1.take().is_some() {
-            // The rest would keep the buffer of the large message.
-            self.deframer.0 = BytesMut::from(&self.deframer.0[..]);
-        }
-        Poll::Ready(line.transpose())
     }
 
-    fn line(&self, message: Bytes) -> Result<Bytes, Status> {
-        let mut line = b"{\"result\":".to_vec();
-        write_json(&self.output, message, &mut line)?;
-        line.extend_from_slice(b"}\n");
-        Ok(line.into())
+    /// Returns a frame that was read in advance, so that it is read again.
+    pub(super) fn put_back(&mut self, frame: Bytes) {
+        self.first = Some(frame);
     }
 
-    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
-        if let Some(deadline) = &mut self.deadline
+    /// Whether the last frame was a part of a message, and not its end.
+    pub(super) fn is_within_message(&self) -> bool {
+        self.is_within_message
+    }
+
+    /// Returns the next frame, the error that ends the response, or `None` after a successful call.
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        std::future::poll_fn(|cx| self.poll_next(cx)).await
+    }
+
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        if self.first.is_some() || self.ended {
+            return Poll::Ready(Ok(self.first.take()));
+        }
+        let result = std::task::ready!(self.poll_reply(cx));
+        self.ended = !matches!(result, Ok(Some(_)));
+        Poll::Ready(result)
+    }
+
+    fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        if let Some(deadline) = self.deadline.as_mut().filter(|_| !self.is_within_message)
             && deadline.as_mut().poll(cx).is_ready()
         {
             return Poll::Ready(Err(deadline_exceeded()));
         }
         loop {
-            if let Some(message) = self.deframer.next()? {
-                return Poll::Ready(Ok(Some(message)));
+            if let Some(json) = self.convert()? {
+                return Poll::Ready(Ok(Some(json)));
             }
             match std::task::ready!(Pin::new(&mut self.reply).poll_frame(cx)) {
-                Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => self.deframer.push(&data),
-                    Err(frame) => {
-                        if let Ok(trailers) = frame.into_trailers() {
-                            return Poll::Ready(ended(&trailers).map(|()| None));
-                        }
-                    }
+                Some(frame) => match frame.map_err(broken)?.into_data() {
+                    Ok(data) => self.input.extend_from_slice(&data),
+                    Err(frame) => frame.trailers_ref().map_or(Ok(()), ended)?,
                 },
-                Some(Err(error)) => return Poll::Ready(Err(broken(error))),
-                None => return Poll::Ready(Ok(None)),
+                None if self.converter.is_none() && self.input.is_empty() => {
+                    return Poll::Ready(Ok(None));
+                }
+                None => return Poll::Ready(Err(broken("the reply ends within a message"))),
             }
         }
     }
+
+    /// Converts the input that has arrived. Returns a frame if there is enough for one.
+    fn convert(&mut self) -> Result<Option<Bytes>, Status> {
+        let is_line = self.call.server_streaming;
+        let converter = match &mut self.converter {
+            Some(converter) => converter,
+            None => {
+                let Some(&[compressed, a, b, c, d]) = self.input.first_chunk::<PREFIX_BYTES>()
+                else {
+                    return Ok(None);
+                };
+                if compressed != 0 {
+                    return Err(broken("the reply is compressed, which was not asked for"));
+                }
+                let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).map_err(broken)?;
+                self.input.advance(PREFIX_BYTES);
+                if is_line {
+                    self.json.extend_from_slice(b"{\"result\":");
+                }
+                self.converter.insert(Converter::new(self.call.output.clone(), length))
+            }
+        };
+        if converter.convert(&mut self.input, &mut self.json)? {
+            self.converter = None;
+            if is_line {
+                self.json.extend_from_slice(b"}\n");
+            }
+        } else if self.json.len() < IN_PARTS_BYTES {
+            return Ok(None);
+        }
+        self.is_within_message = self.converter.is_some();
+        Ok(Some(std::mem::take(&mut self.json).into()))
+    }
 }
 
-impl http_body::Body for Lines {
+impl http_body::Body for Replies {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = Status;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let line = std::task::ready!(self.poll_line(cx));
-        Poll::Ready(line.map(|line| {
-            let line = line.unwrap_or_else(|status| error_line(&status).into());
-            Ok(Frame::data(line))
-        }))
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let json = match std::task::ready!(self.poll_next(cx)) {
+            Err(status) if self.call.server_streaming && !self.is_within_message => {
+                Ok(Some(error_line(&status).into()))
+            }
+            other => other,
+        };
+        Poll::Ready(json.map(|json| json.map(Frame::data)).transpose())
     }
 }

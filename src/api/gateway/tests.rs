@@ -1,4 +1,5 @@
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 
 use axum::routing::post;
 use http_body::Frame;
@@ -375,7 +376,9 @@ fn key(text: &str) -> String {
     let kinds = DescriptorPool::decode(crate::pb::DESCRIPTORS).unwrap();
     let range = kinds.get_message_by_name("etcdserverpb.RangeRequest").unwrap();
     let request = pb::RangeRequest { key: text.to_owned().into(), ..Default::default() };
-    String::from_utf8(to_json(&range, request.encode_to_vec().into()).unwrap()).unwrap()
+    let mut json = Vec::new();
+    convert::write_json(&range, request.encode_to_vec().into(), &mut json).unwrap();
+    String::from_utf8(json).unwrap()
 }
 
 #[tokio::test]

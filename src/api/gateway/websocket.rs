@@ -19,6 +19,8 @@
 //! etcd ends a connection without closing the WebSocket, and never answers calls that take a single
 //! request, because it waits for the end of the request.
 
+use std::convert::Infallible;
+
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -33,7 +35,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 
@@ -147,14 +150,23 @@ async fn converse(gateway: Arc<Gateway>, request: Request, upgrade: OnUpgrade) {
     let respond = async {
         let body = Body::from_stream(ReceiverStream::new(body));
         let mut response = answer(&gateway, request.map(|_| body)).await.into_body();
-        // Each frame of the gateway's responses is a line.
-        while let Some(Ok(frame)) = response.frame().await {
-            let Ok(mut line) = frame.into_data() else { break };
-            line.truncate(line.trim_ascii_end().len());
-            let Ok(line) = Utf8Bytes::try_from(line) else { break };
-            if sink.send(Message::Text(line)).await.is_err() {
+        // Each frame of the gateway's responses is a line or a part of one. A line is one message.
+        let mut kind = Data::Text;
+        loop {
+            let (part, is_last) = match response.frame().await {
+                Some(Ok(frame)) => {
+                    (frame.into_data().unwrap_or_default(), response.is_end_stream())
+                }
+                None if kind == Data::Continue => (Bytes::new(), true),
+                _ => break,
+            };
+            let text = part.slice(..part.strip_suffix(b"\n").map_or(part.len(), <[u8]>::len));
+            let is_final = is_last || text.len() < part.len();
+            let frame = Frame::message(text, OpCode::Data(kind), is_final);
+            if sink.send(Message::Frame(frame)).await.is_err() {
                 break;
             }
+            kind = if is_final { Data::Text } else { Data::Continue };
         }
     };
     let code = tokio::select! {

@@ -15,10 +15,6 @@ const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 /// etcd's JSON gateway passes a client's `Accept` header in this key. It can be in front of this server.
 const GATEWAY_KEY: &str = "grpcgateway-accept";
 
-/// In the extensions of a request of this server's JSON gateway.
-#[derive(Clone, Copy)]
-pub(in crate::api) struct WantsJson;
-
 /// An engine that acts for the client that sent the request.
 pub(super) async fn acting_for<T>(engine: &Engine, request: &Request<T>) -> Engine {
     let (metadata, extensions) = (request.metadata(), request.extensions());
@@ -39,7 +35,6 @@ pub(super) async fn acting_for<T>(engine: &Engine, request: &Request<T>) -> Engi
             .filter(|name| !name.is_empty()),
         remote: connection.and_then(|connection| connection.remote),
         method: extensions.get::<PathAndQuery>().cloned(),
-        wants_json: extensions.get::<WantsJson>().is_some(),
     };
     // `intercept` adds the call's span. Looking for it takes time on every call.
     let trace = engine.tracer().and_then(|_| extensions.get::<Trace>().cloned());

@@ -4,4 +4,4 @@ mod limit;
 mod reservation;
 
 pub(crate) use self::limit::limit_bytes;
-pub(crate) use self::reservation::{JSON_COPIES, LARGE_BYTES, Reservation, TooLarge};
+pub(crate) use self::reservation::{LARGE_BYTES, Reservation, TooLarge};

@@ -11,8 +11,6 @@ use super::limit::{limit_bytes, used_bytes};
 
 /// Responses of this size or more need a reservation, in bytes.
 pub(crate) const LARGE_BYTES: usize = 1 << 20;
-/// The JSON gateway needs this many times the size of a gRPC response.
-pub(crate) const JSON_COPIES: usize = 3;
 /// A response needs this fraction of its size (a tenth) in addition, for its framing and for the
 /// buffers of its connection.
 const OVERHEAD_PART: u64 = 10;

@@ -116,10 +116,16 @@ async fn a_response_needs_its_size_and_is_refused_if_that_is_not_free() {
     assert_refused(kv.txn(TxnRequest { success, ..TxnRequest::default() }).await);
     let sort_target = SortTarget::Value as i32;
     assert_refused(kv.range(RangeRequest { sort_target, ..first(VALUES) }).await);
-    // JSON needs more.
-    let json = br#"{"key":"AA==","range_end":"AA==","limit":40}"#;
-    let answer = common::http::request(&server.client_address(), "POST", "/v3/kv/range", &[], json);
-    assert_eq!(answer.unwrap().status, 429);
+    // JSON needs no more than gRPC.
+    let json = |limit: usize| {
+        let body = format!(r#"{{"key":"AA==","range_end":"AA==","limit":{limit}}}"#);
+        let address = server.client_address();
+        common::http::request(&address, "POST", "/v3/kv/range", &[], body.as_bytes()).unwrap()
+    };
+    assert_eq!(json(VALUES).status, 429);
+    let answer: serde_json::Value = serde_json::from_slice(&json(FITTING).body).unwrap();
+    let values = answer["kvs"].as_array().unwrap().iter().map(|kv| kv["value"].as_str().unwrap());
+    assert!(values.map(str::len).eq([VALUE_BYTES.div_ceil(3) * 4; FITTING]));
 
     let range = kv.range(first(FITTING)).await.unwrap().into_inner();
     assert_eq!(range.header.unwrap().revision, 1 + VALUES as i64, "a refused request has written");
