@@ -398,8 +398,8 @@ impl Storage for FaultyStorage {
             .map_or(bytes, |version_file| version_file.uncompressed(bytes)))
     }
 
-    fn suspect(&self) -> Option<&Path> {
-        self.version_file.as_ref()?.is_suspect().then(dir)
+    fn suspect(&self, is_only_copy: bool) -> Option<&Path> {
+        self.version_file.as_ref()?.is_suspect(is_only_copy).then(dir)
     }
 
     fn is_outdated(&self) -> bool {

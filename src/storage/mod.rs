@@ -280,8 +280,8 @@ pub trait Storage: Send {
     }
 
     /// After a successful [`Storage::scan_versions`]: the directory, if the values of some versions may
-    /// be damaged nevertheless.
-    fn suspect(&self) -> Option<&Path> {
+    /// be damaged nevertheless. If no other member has them (`is_only_copy`), all are checked.
+    fn suspect(&self, _is_only_copy: bool) -> Option<&Path> {
         None
     }
 

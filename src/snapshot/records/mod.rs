@@ -392,13 +392,15 @@ fn recover_with(
     let mut store = Restore::new(head.revision, head.compact_revision).map_err(load::invalid)?;
     add_versions(&mut store)?;
     let store = store.finish();
-    if let Some(dir) = storage.suspect() {
+    let members: Vec<MemberRecord> = decode_all(storage, Table::Member)?;
+    if let Some(dir) =
+        storage.suspect(members.iter().filter(|member| !member.is_learner).count() <= 1)
+    {
         load::read_needed(&store).map_err(|error| StorageError::Damaged {
             dir: dir.to_owned(),
             detail: error.detail().to_owned(),
         })?;
     }
-    let members: Vec<MemberRecord> = decode_all(storage, Table::Member)?;
     let leases: Vec<Lease> = decode_all(storage, Table::Lease)?;
     let mut auth = Vec::new();
     for table in [AuthTable::Auth, AuthTable::User, AuthTable::Role] {

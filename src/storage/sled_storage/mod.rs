@@ -531,8 +531,8 @@ impl Storage for SledStorage {
         self.db.usable().is_ok()
     }
 
-    fn suspect(&self) -> Option<&Path> {
-        self.version_file.as_ref()?.is_suspect().then_some(&self.db.dir)
+    fn suspect(&self, is_only_copy: bool) -> Option<&Path> {
+        self.version_file.as_ref()?.is_suspect(is_only_copy).then_some(&self.db.dir)
     }
 
     fn is_outdated(&self) -> bool {

@@ -30,6 +30,7 @@ pub(super) mod salvage;
 use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
 use bytes::Bytes;
@@ -48,7 +49,8 @@ const MARKER: &str = "read-error";
 /// The number of the field `value` in `mvccpb.KeyValue`.
 const VALUE_FIELD: u32 = 5;
 /// The checksums of a version file up to this size, in bytes, are checked at the start. That takes some
-/// ten milliseconds, and lets the same start repair it.
+/// ten milliseconds, and lets the same start repair it. A member that is alone checks a file of any size:
+/// no other member can repair it, so it must not acknowledge writes and refuse the next start.
 const VERIFIED_AT_START_BYTES: u64 = 64 << 20;
 /// The part of the file that one [`VersionFile::verify_some`] checks, in bytes.
 const VERIFY_STEP_BYTES: u64 = 256 << 10;
@@ -65,6 +67,8 @@ pub(super) struct VersionFile {
     saved_bytes: u64,
     /// The blocks that existed when the file was opened, and that nothing has checked since.
     unverified: Range<u64>,
+    /// Whether [`VersionFile::is_suspect`] has made that check unnecessary.
+    is_verified: AtomicBool,
     /// The file of `data`, for reading values.
     reader: Arc<KvFile>,
 }
@@ -114,6 +118,7 @@ impl VersionFile {
             last: Bytes::new(),
             saved_bytes: 0,
             unverified: 0..0,
+            is_verified: AtomicBool::new(false),
             reader: Arc::new(reader),
         }
     }
@@ -289,9 +294,10 @@ impl VersionFile {
     }
 
     /// Whether some versions may be damaged although [`VersionFile::scan_places`] succeeds: a read has
-    /// failed, or the file is small and has a wrong checksum.
-    pub(super) fn is_suspect(&self) -> bool {
-        let is_checked = self.has_index() && self.is_small();
+    /// failed, or a checksum is wrong. The checksums of a large file are read only if it `is_only_copy`.
+    pub(super) fn is_suspect(&self, is_only_copy: bool) -> bool {
+        let is_checked = self.has_index() && (is_only_copy || self.is_small());
+        self.is_verified.fetch_or(is_checked, Ordering::Relaxed);
         self.reader.has_failed()
             || is_checked && self.verify(FILE_HEADER_BYTES..self.data.len).is_none()
     }
@@ -299,7 +305,9 @@ impl VersionFile {
     /// Checks some of the blocks that the start did not read. Returns whether more are left. Reports each
     /// failed read of the file once, and checks no more blocks after a damaged one.
     pub(super) fn verify_some(&mut self) -> Result<bool, ReadError> {
-        let Range { start, end } = self.unverified;
+        let Range { start, end } =
+            if *self.is_verified.get_mut() { 0..0 } else { self.unverified.clone() };
+        self.unverified.end = end;
         self.unverified.start =
             self.verify(start..end.min(start + VERIFY_STEP_BYTES)).unwrap_or(end);
         self.reader.take_failure().map_or(Ok(!self.unverified.is_empty()), Err)

@@ -75,7 +75,7 @@ fn values_of_any_size_are_read_from_compressed_and_plain_blocks() {
 }
 
 #[test]
-fn a_start_checks_no_values_of_a_large_file_until_damage_was_found() {
+fn a_start_checks_a_large_file_only_if_it_is_the_only_copy_or_damage_was_found() {
     let versions: Vec<_> = (0..20).map(|number| version(number, 1000)).collect();
     for is_found_by_a_read in [false, true] {
         let dir = TempDir::new().unwrap();
@@ -87,13 +87,16 @@ fn a_start_checks_no_values_of_a_large_file_until_damage_was_found() {
         let (found, places) = scan(&file).unwrap();
         let expected = versions.iter().map(|kv| KeyValue { value: Bytes::new(), ..kv.clone() });
         assert_eq!(found, expected.collect::<Vec<_>>());
-        assert!(!file.is_suspect());
-        assert!(!is_found_by_a_read || places[19].read().is_err() && file.is_suspect());
+        assert!(!file.is_suspect(false));
+        assert!(!is_found_by_a_read || places[19].read().is_err() && file.is_suspect(false));
         let error = file.verify_some().unwrap_err();
         assert!(error.to_string().contains("start the member again"), "{error}");
         assert_eq!(file.verify_some(), Ok(false), "it is reported once");
         let file = reopen(dir.path(), &file);
-        assert!(file.is_suspect() && scan(&file).is_ok(), "the index says what is damaged");
+        assert!(file.is_suspect(false) && scan(&file).is_ok(), "the index says what is damaged");
+        fs::remove_file(dir.path().join(MARKER)).unwrap();
+        assert!(!reopen(dir.path(), &file).is_suspect(false));
+        assert!(reopen(dir.path(), &file).is_suspect(true));
     }
 }
 
