@@ -20,6 +20,7 @@ mod program;
 mod proxy;
 mod sender;
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,6 +28,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::process::Signal;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -296,6 +299,8 @@ impl Member for Process {
                     maintenance.move_leader(MoveLeaderRequest { target_id }).await.map(drop)
                 }
                 Change::Add(peer_ur_ls) => {
+                    // If the member does not answer, the next call says why.
+                    let _ = wait_for_cluster_version(self.ports[1].peer.number).await;
                     let request = MemberAddRequest { peer_ur_ls, is_learner: false };
                     cluster.member_add(request).await.map(drop)
                 }
@@ -348,6 +353,21 @@ async fn observe(run: &Run, channel: Channel) {
     loop {
         if let Ok(Ok(status)) = timeout(STATUS_MAX, client.status(StatusRequest {})).await {
             *run.view.lock() = view_of(&status.into_inner());
+        }
+        sleep(STATUS_INTERVAL).await;
+    }
+}
+
+/// Waits until the member with this peer port knows the cluster's version. etcd's leader can set it seconds
+/// after its election, and a new member exits with "incompatible with current running cluster" before that.
+async fn wait_for_cluster_version(port: u16) -> std::io::Result<()> {
+    loop {
+        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+        stream.write_all(b"GET /version HTTP/1.0\r\n\r\n").await?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await?;
+        if !answer.contains("not_decided") {
+            return Ok(());
         }
         sleep(STATUS_INTERVAL).await;
     }
