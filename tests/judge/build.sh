@@ -18,7 +18,7 @@ out=$(cd "$out" && pwd)
 PATH=$PATH:/usr/local/go/bin
 
 # As etcd's own releases are built: static, without cgo.
-export CGO_ENABLED=0 GOFLAGS=-buildvcs=false
+export CGO_ENABLED=0 GOFLAGS="${GOFLAGS:-} -buildvcs=false"
 
 # etcd, etcdctl and etcdutl by the go.mod of the present directory, into $1.
 build() {

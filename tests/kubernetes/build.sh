@@ -32,7 +32,9 @@ storage() {
     cp testdata/test_server.go "$package/testserver/test_server.go"
     cp testdata/limits_test.go "$package/limits_test.go"
     # It has a go.mod and a go.sum of its own.
-    (cd "$package" && go test -c -o "$out/etcd3.test" . && go test -c -o "$out/factory.test" ../storagebackend/factory)
+    # Without -vet=off, go also analyses all dependencies, which takes longer than to build them.
+    (cd "$package" && go test -vet=off -c -o "$out/etcd3.test" . &&
+        go test -vet=off -c -o "$out/factory.test" ../storagebackend/factory)
     built go.sum testdata/*
 }
 

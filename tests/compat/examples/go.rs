@@ -26,6 +26,7 @@ pub(crate) fn test() -> Command {
     // Without -vet=off, go also analyses all dependencies, which takes longer than to build them.
     command.args(["test", "-vet=off", "-count=1", "-timeout=2m", "."]);
     // With the settings of tests/kubernetes/build.sh, go finds most packages in its cache.
-    command.env("CGO_ENABLED", "0").env("GOFLAGS", "-buildvcs=false -trimpath");
+    let flags = std::env::var("GOFLAGS").unwrap_or_default() + " -buildvcs=false -trimpath";
+    command.env("CGO_ENABLED", "0").env("GOFLAGS", flags);
     command
 }

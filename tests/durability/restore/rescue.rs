@@ -210,14 +210,13 @@ async fn after_any_damage_nothing_is_wrong_and_all_that_is_absent_is_reported() 
     let mut incomplete = 0;
     for path in files(&data) {
         let intact = fs::read(&path).unwrap();
-        let used = intact.chunks(4096).rposition(|page| page != &[0; 4096][..page.len()]);
-        let Some(used) = used.map(|page| intact.len().min((page + 1) * 4096)) else { continue };
+        let Some(last) = crate::common::last_used(&intact) else { continue };
+        let used = intact.len().min((last + 1).next_multiple_of(4096));
         let file = fs::File::options().write(true).open(&path).unwrap();
         for place in 0..PLACES_PER_FILE {
             let mut at = stage.rng.below(used);
             if place == 2 && path.extension().is_some_and(|end| end == "segment") {
                 // A log whose last records are zeros from their first byte on only seems shorter.
-                let last = intact[..used].iter().rposition(|byte| *byte != 0).unwrap();
                 at |= if at + 2 * SECTOR_BYTES > last { 4 } else { 0 };
                 at = at.min(used - 1);
             }
