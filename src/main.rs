@@ -23,6 +23,7 @@ use crate::program::memory;
 #[cfg(target_os = "linux")]
 use crate::program::memory_lock;
 use crate::program::ready_file::ReadyFile;
+use crate::program::test_cluster::single;
 use crate::program::{
     cli, etcdctl, logging, open_files, parent, signals, socket_activation, systemd,
 };
@@ -140,6 +141,9 @@ async fn serve(
     }
     let urls_file = config.listen_urls_file.as_deref().map(ReadyFile::prepare).transpose();
     let mut urls_file = urls_file.map_err(|error| format!("--listen-urls-file: {error}"))?;
+    if !config.listen_control_url.is_empty() {
+        return Ok(single::serve(config, &sockets, &mut signals, urls_file.as_mut()).await?);
+    }
     let server = tokio::select! {
         server = Server::start_on(sockets, config) => server?,
         name = signals.next() => {

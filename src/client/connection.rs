@@ -140,7 +140,7 @@ async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> R
 }
 
 /// The errors that a server returns to these calls, except for those with a text of their own.
-const ERRORS: &[Error] = &[
+pub(crate) const ERRORS: &[Error] = &[
     Error::EmptyKey,
     Error::KeyNotFound,
     Error::ValueProvided,

@@ -98,7 +98,7 @@ use bytes::Bytes;
 use tonic::transport::Channel;
 
 use self::connection::Connection;
-pub(crate) use self::connection::error_of;
+pub(crate) use self::connection::{ERRORS, error_of};
 pub use self::kv::{Delete, DeleteResponse, Get, GetPrefix, GetResponse, Put, PutResponse};
 pub use self::lease::{Lease, LeaseTimeToLive};
 pub use self::txn::{Compare, Comparison, Op, OpResponse, Txn, TxnResponse};

@@ -510,6 +510,9 @@ flags! {
         "listen-urls-file" listen_urls_file: Option<PathBuf> = None, Same, Works;
         /// Stop when the process that started the server ends, in whatever way.
         "exit-with-parent" exit_with_parent: bool = false, Same, Works;
+        /// For tests only: serve the HTTP API of `kvorum test-cluster` at this URL of 127.0.0.1. Every
+        /// local program can then cause faults in this server, without authentication.
+        "listen-control-url" listen_control_url: String = String::new(), Same, Works;
         /// Accepted, and not needed: the data directory of a stopped etcd is opened without it.
         "import-etcd-data" import_etcd_data: bool = false, Same,
             Nothing("the data directory of a stopped etcd is opened without it");

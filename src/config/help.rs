@@ -50,8 +50,8 @@ pub(super) const USAGE: &str = "Usage:
   kvorum etcdctl COMMAND [flags]
     Send requests to a server, like etcdctl. `kvorum etcdctl help` lists the commands.
 
-  kvorum test-cluster [--members 3] | ACTION
-    Start a cluster for tests, with faults on demand, or apply an action to it.
+  kvorum test-cluster [--members 3] | run -- COMMAND | ACTION
+    Start a cluster for tests, with faults on demand, run a command on it, or apply an action to it.
 
   kvorum version | --version
     Show the version of kvorum, and of etcd whose behaviour it implements.

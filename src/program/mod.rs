@@ -3,6 +3,7 @@
 
 pub(crate) mod cli;
 pub(crate) mod etcdctl;
+mod failure;
 pub(crate) mod logging;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub(crate) mod memory;

@@ -55,6 +55,8 @@ pub(crate) struct Settings {
     pub resident_bytes: usize,
     /// Pause before a checkpoint whose disk was full is tried again.
     pub full_retry: Duration,
+    /// See [`Faults::has_etcd_errors`](crate::faults::Faults::has_etcd_errors).
+    pub has_etcd_errors: bool,
 }
 
 /// The data read from disk, or created for a new member, except the state.
@@ -164,6 +166,7 @@ pub(crate) fn assemble(
         metrics: Arc::clone(&shared.metrics),
         max_request_bytes: settings.max_request_bytes,
         election_timeout: settings.election_timeout,
+        has_etcd_errors: settings.has_etcd_errors,
     });
     let busy = Arc::new(AtomicBool::new(false));
     let mut checkpointer = Checkpointer::new(

@@ -61,6 +61,8 @@ pub(crate) struct Proposer {
     /// Limits the size of a command in etcd's encoding.
     pub(super) max_request_bytes: usize,
     pub(super) election_timeout: Duration,
+    /// See [`Faults::has_etcd_errors`](crate::faults::Faults::has_etcd_errors).
+    pub(super) has_etcd_errors: bool,
 }
 
 impl Proposer {
@@ -158,7 +160,19 @@ impl Proposer {
             } else if self.mailbox.send(RaftInput::Propose { proposal, term: role.term }).is_err() {
                 return Err(Error::Stopped);
             }
-            match tokio::time::timeout_at(deadline, answer).await {
+            let mut answer = tokio::time::timeout_at(deadline, answer).await.map_err(drop);
+            if self.has_etcd_errors
+                && let Ok(Ok(Answer::Overtaken | Answer::Refused(Refused::NotLeader))) = answer
+            {
+                // etcd does not notice that a proposal is lost.
+                if self.wait_for(&self.published.role, |_| false, deadline).await
+                    == Err(Error::Stopped)
+                {
+                    return Err(Error::Stopped);
+                }
+                answer = Err(());
+            }
+            match answer {
                 Ok(Ok(Answer::Applied(outcome))) => {
                     if let Some(trace) = trace {
                         trace.event("Receive raft result");
@@ -175,7 +189,7 @@ impl Proposer {
                 Ok(Ok(Answer::Overtaken)) => {}
                 Ok(Ok(Answer::Lost(error))) => return Err(error),
                 Ok(Err(_)) => return Err(Error::Stopped),
-                Err(_) => {
+                Err(()) => {
                     self.metrics.server_proposals_failed_total.inc();
                     // As in etcd, the error names the lost leader only if a new one was elected
                     // since.
@@ -231,8 +245,17 @@ impl Proposer {
         }
         let deadline = Instant::now() + self.request_timeout();
         let (reply, confirmed) = oneshot::channel();
+        let before = self.has_etcd_errors.then(|| *self.published.role.borrow());
         self.mailbox.send(RaftInput::ReadIndex(reply)).map_err(|_| Error::Stopped)?;
-        let index = match tokio::time::timeout_at(deadline, confirmed).await {
+        let confirmed = tokio::time::timeout_at(deadline, confirmed).await;
+        if let Some(before) = before {
+            // etcd gives up the reads that wait when it learns of a new leader.
+            let now = *self.published.role.borrow();
+            if now.leader != 0 && (now.leader, now.term) != (before.leader, before.term) {
+                return Err(Error::LeaderChanged);
+            }
+        }
+        let index = match confirmed {
             Ok(index) => index.map_err(|_| Error::Stopped)?,
             Err(_) => {
                 self.metrics.server_read_indexes_failed_total.inc();

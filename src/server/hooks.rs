@@ -1,5 +1,7 @@
 //! What a [test cluster](crate::testing) does to a server that programs cannot do.
 
+use std::sync::Arc;
+
 use tokio::sync::oneshot;
 
 use super::Server;
@@ -8,6 +10,7 @@ use crate::runtime::fatal::FatalCell;
 use crate::runtime::messages::RaftInput;
 use crate::transport::connector::Wire;
 use crate::transport::in_process::Restartable;
+use crate::transport::listener::Grpc;
 
 /// How a test cluster reaches into a server that it starts.
 pub(crate) struct Hooks {
@@ -15,7 +18,12 @@ pub(crate) struct Hooks {
     pub(crate) faults: Faults,
     /// Faults of its connections to peers.
     pub(crate) wire: Wire,
+    /// Faults of the requests of its clients.
+    pub(crate) layer: Wrap,
 }
+
+/// Puts a layer in front of the gRPC services.
+pub(crate) type Wrap = Arc<dyn Fn(Grpc) -> Grpc + Send + Sync>;
 
 impl Server {
     /// Ends the server as the end of its process would: nothing is handed over, and connections

@@ -57,6 +57,7 @@ use self::first_start::{PeerListeners, Traces};
 pub(crate) use self::hooks::Hooks;
 use self::member::Member;
 use self::peer_service::PeerService;
+pub(crate) use self::sockets::tls_settings as client_tls_settings;
 use self::sockets::{Bound, advertised, grpc_serve_options, peer_serve_options, serve_options};
 use self::stop::Stop;
 use crate::api;
@@ -201,6 +202,7 @@ impl Server {
             Bound::bind(&config, sockets.clients)?;
         let mut peers = PeerListeners::new(&config).on(sockets.peers);
         let gate = hooks.as_ref().map(|hooks| hooks.faults.gate.clone());
+        let layer = hooks.as_ref().map(|hooks| Arc::clone(&hooks.layer));
         let member = Member::start(&config, &mut peers, hooks).await?;
         traces.keep();
         let engine = member.engine.clone();
@@ -262,7 +264,7 @@ impl Server {
         let routers = match ready {
             Ok(()) => {
                 let (engine, config) = (engine.clone(), config.clone());
-                let routers = repair::blocking(move || Routers::new(&engine, &config)).await;
+                let routers = repair::blocking(move || Routers::new(&engine, &config, layer)).await;
                 routers.unwrap_or_else(|fatal| Err(fatal.into()))
             }
             Err(error) => Err(error),
@@ -415,7 +417,11 @@ struct Routers {
 }
 
 impl Routers {
-    fn new(engine: &Engine, config: &Config) -> Result<Routers, StartError> {
+    fn new(
+        engine: &Engine,
+        config: &Config,
+        layer: Option<hooks::Wrap>,
+    ) -> Result<Routers, StartError> {
         let metrics = engine.metrics();
         let source = Arc::new(engine.clone());
         let timeout = engine.request_timeout();
@@ -423,7 +429,10 @@ impl Routers {
             cors: config.cors.iter().cloned().collect(),
             host_whitelist: config.host_whitelist.iter().cloned().collect(),
         };
-        let routes = api::grpc_routes(engine.clone(), Arc::clone(metrics));
+        let mut routes = api::grpc_routes(engine.clone(), Arc::clone(metrics));
+        if let Some((layer, services)) = layer.zip(routes.grpc.clone()) {
+            routes = listener::Routes::of_grpc(layer(services));
+        }
         let grpc = routes.router;
         let http = http::client_router(source, Arc::clone(metrics), timeout);
         #[cfg(feature = "gateway")]

@@ -128,7 +128,7 @@ fn cipher_suites(config: &Config) -> Vec<u16> {
     config.tls_cipher_suites().iter().map(|suite| suite.id).collect()
 }
 
-fn tls_settings(config: &Config) -> TlsSettings {
+pub(crate) fn tls_settings(config: &Config) -> TlsSettings {
     TlsSettings {
         side: Side::Client,
         cert_file: config.cert_file.clone(),

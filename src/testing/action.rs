@@ -7,11 +7,18 @@
 //!
 //! Case and extra spaces do not matter. Words may be separated by spaces, dashes or slashes, so
 //! `delay disk m1 200ms` and `delay-disk/m1/200ms` are the same.
+//!
+//! The options of a [`Selector`] follow as `prefix=/jobs/` or `--prefix /jobs/`. Keys keep their case. Write
+//! spaces, `%`, `,`, `;` and `#` in them as in a URL: `%20`.
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use bytes::Bytes;
+
+use super::selector::{Selector, escaped, unescaped, unknown};
+use crate::client::ERRORS;
 use crate::config::{closest, parse_duration};
 
 /// Which member an action is for.
@@ -82,6 +89,32 @@ pub enum Action {
     RemoveMember(Target),
     /// `advance-clock 30s`: [`Cluster::advance_clock`](super::Cluster::advance_clock).
     AdvanceClock(Duration),
+    /// `no-leader 3s`: [`Cluster::no_leader`](super::Cluster::no_leader).
+    NoLeader(Duration),
+    /// `add-client db1`: [`Cluster::add_client`](super::Cluster::add_client).
+    AddClient(String),
+    /// `isolate-client db1`: [`Cluster::isolate_client`](super::Cluster::isolate_client).
+    IsolateClient(String),
+    /// `delay-client db1 200ms`: [`Cluster::delay_client`](super::Cluster::delay_client).
+    DelayClient(String, Duration),
+    /// `drop-connections all`: [`Cluster::drop_connections`](super::Cluster::drop_connections).
+    DropConnections(String),
+    /// `lose-response prefix=/jobs/`: [`Cluster::lose_response`](super::Cluster::lose_response).
+    LoseResponse(Selector),
+    /// `fail-request leader-changed count=3`: [`Cluster::fail_request`](super::Cluster::fail_request).
+    FailRequest(crate::Error, Selector),
+    /// `delay-request 3s method=put`: [`Cluster::delay_request`](super::Cluster::delay_request).
+    DelayRequest(Duration, Selector),
+    /// `hold-watch client=db1`: [`Cluster::hold_watch`](super::Cluster::hold_watch).
+    HoldWatch(Selector),
+    /// `delay-watch 1s`: [`Cluster::delay_watch`](super::Cluster::delay_watch).
+    DelayWatch(Duration, Selector),
+    /// `cancel-watch`: [`Cluster::cancel_watch`](super::Cluster::cancel_watch).
+    CancelWatch(Selector),
+    /// `compact`: [`Cluster::compact`](super::Cluster::compact).
+    Compact,
+    /// `expire-lease /leader`: [`Cluster::expire_lease`](super::Cluster::expire_lease).
+    ExpireLease(Bytes),
 }
 
 /// Why a text is not an action.
@@ -89,33 +122,59 @@ pub enum Action {
 #[error("{0}")]
 pub struct InvalidAction(String);
 
-/// How each action is written. The first words name it.
+/// How each action is written, and what it does. The first word names it.
 const SYNTAX: &[(&str, &str)] = &[
-    ("kill", "kill MEMBER"),
-    ("stop", "stop MEMBER"),
-    ("restart", "restart MEMBER"),
-    ("pause", "pause MEMBER"),
-    ("resume", "resume MEMBER"),
-    ("cut", "cut FROM TO"),
-    ("isolate", "isolate MEMBER"),
-    ("partition", "partition MEMBER,MEMBER MEMBER"),
-    ("delay-network", "delay-network MEMBER DURATION"),
-    ("heal", "heal"),
-    ("delay-disk", "delay-disk MEMBER DURATION"),
-    ("fail-disk", "fail-disk MEMBER"),
-    ("fill-disk", "fill-disk MEMBER"),
-    ("free-disk", "free-disk MEMBER"),
-    ("move-leader", "move-leader MEMBER"),
-    ("add-member", "add-member"),
-    ("remove-member", "remove-member MEMBER"),
-    ("advance-clock", "advance-clock DURATION"),
+    ("kill MEMBER", "ends it at once, as SIGKILL does"),
+    ("stop MEMBER", "shuts it down gracefully"),
+    ("restart MEMBER", "starts it again; all: those that are down"),
+    ("pause MEMBER", "lets it hang with open connections, as SIGSTOP does"),
+    ("resume MEMBER", "ends a pause"),
+    ("cut FROM TO", "lets nothing pass from one member to another"),
+    ("isolate MEMBER", "cuts it off from the other members"),
+    ("partition MEMBER,MEMBER MEMBER", "cuts the network between groups of members"),
+    ("delay-network MEMBER DURATION", "delays what it sends to members and gets from them"),
+    ("no-leader DURATION", "keeps the cluster without a leader for so long"),
+    ("heal", "ends all faults, but restarts no member"),
+    ("delay-disk MEMBER DURATION", "delays each sync of its log"),
+    ("fail-disk MEMBER", "lets its next sync fail, so that it stops"),
+    ("fill-disk MEMBER", "lets it refuse writes, as with a full disk"),
+    ("free-disk MEMBER", "ends fill-disk"),
+    ("move-leader MEMBER", "transfers leadership to it"),
+    ("add-member", "adds a member and starts it"),
+    ("remove-member MEMBER", "removes it from the cluster"),
+    ("advance-clock DURATION", "lets leases expire as if so much time had passed"),
+    ("add-client NAME", "answers with endpoints for this client only"),
+    ("isolate-client NAME|all", "lets nothing pass between the client and the members"),
+    ("delay-client NAME|all DURATION", "delays what the client sends and gets"),
+    ("drop-connections NAME|all", "breaks the client's connections"),
+    ("lose-response [OPTIONS]", "applies a write, and answers that it timed out"),
+    (
+        "fail-request ERROR [OPTIONS]",
+        "refuses a request with words of an error of etcd, such as leader-changed",
+    ),
+    ("delay-request DURATION [OPTIONS]", "applies a write late, even if its client has given up"),
+    ("hold-watch [OPTIONS]", "lets watchers get no events until heal"),
+    ("delay-watch DURATION [OPTIONS]", "delays the events of watchers"),
+    ("cancel-watch [OPTIONS]", "ends the streams of watchers with an error"),
+    ("compact", "compacts up to now; held watchers lose their place"),
+    ("expire-lease ID|KEY|all", "ends a lease, and deletes its keys"),
 ];
 
 impl Action {
     /// How each action is written, for help texts: `kill MEMBER`, `cut FROM TO`, …
     pub fn syntax() -> impl Iterator<Item = &'static str> {
-        SYNTAX.iter().map(|(_, syntax)| *syntax)
+        SYNTAX.iter().map(|(syntax, _)| *syntax)
     }
+
+    /// [`Action::syntax`], with what each action does.
+    pub fn explanations() -> impl Iterator<Item = (&'static str, &'static str)> {
+        SYNTAX.iter().copied()
+    }
+}
+
+/// The names of the actions, each with its syntax.
+fn names() -> impl Iterator<Item = (&'static str, &'static str)> {
+    Action::syntax().map(|syntax| (syntax.split(' ').next().unwrap_or_default(), syntax))
 }
 
 impl FromStr for Action {
@@ -162,9 +221,83 @@ impl FromStr for Action {
                 [duration] => duration_of(duration).map(Action::AdvanceClock),
                 _ => Err(wrong()),
             },
-            _ => alone(Action::Heal),
+            "no-leader" => match arguments {
+                [duration] => duration_of(duration).map(Action::NoLeader),
+                _ => Err(wrong()),
+            },
+            "heal" => alone(Action::Heal),
+            "compact" => alone(Action::Compact),
+            _ => of_clients(name, after(name, text))?.ok_or_else(wrong),
         }
     }
+}
+
+/// The text that follows the name of an action and one separator, as it was written.
+fn after<'a>(name: &str, text: &'a str) -> &'a str {
+    let is_separator = |char: char| char.is_whitespace() || "\u{feff}\"'/-".contains(char);
+    let skip = |text: &'a str, word: &str| text.trim_start_matches(is_separator).get(word.len()..);
+    let rest = name.split('-').try_fold(text, skip).unwrap_or_default();
+    rest.strip_prefix(is_separator).unwrap_or(rest).trim()
+}
+
+/// Reads an action whose arguments are names, keys or options. `None` if their number is wrong.
+fn of_clients(name: &str, text: &str) -> Result<Option<Action>, InvalidAction> {
+    if name == "expire-lease" {
+        let lease = unescaped(text.strip_prefix("key=").unwrap_or(text));
+        return Ok((!lease.is_empty()).then_some(Action::ExpireLease(lease)));
+    }
+    let (mut selector, mut arguments) = (Selector::default(), Vec::new());
+    let mut words = text.split_whitespace();
+    while let Some(word) = words.next() {
+        let flag = word.strip_prefix("--");
+        let option = flag.unwrap_or(word).split_once('=');
+        match option.or_else(|| Some((flag?, words.next().unwrap_or_default()))) {
+            Some((name, value)) => {
+                selector = selector.with(&name.to_lowercase(), value).map_err(InvalidAction)?
+            }
+            None => arguments.extend(word.split(['/', '"', '\'']).filter(|part| !part.is_empty())),
+        }
+    }
+    selector.check_method().map_err(InvalidAction)?;
+    let has_options = selector != Selector::default();
+    let duration = |text: &str| duration_of(&text.to_lowercase());
+    Ok(Some(match (name, &arguments[..]) {
+        ("lose-response", []) => Action::LoseResponse(selector),
+        ("fail-request", [_, ..]) => Action::FailRequest(error_of(&arguments.join(" "))?, selector),
+        ("delay-request", [by]) => Action::DelayRequest(duration(by)?, selector),
+        ("hold-watch", []) => Action::HoldWatch(selector),
+        ("delay-watch", [by]) => Action::DelayWatch(duration(by)?, selector),
+        ("cancel-watch", []) => Action::CancelWatch(selector),
+        _ if has_options => return Ok(None),
+        ("add-client", [client]) => Action::AddClient(client.to_lowercase()),
+        ("isolate-client", [client]) => Action::IsolateClient(client.to_lowercase()),
+        ("delay-client", [client, by]) => Action::DelayClient(client.to_lowercase(), duration(by)?),
+        ("drop-connections", [client]) => Action::DropConnections(client.to_lowercase()),
+        _ => return Ok(None),
+    }))
+}
+
+/// The words of an error's text, with dashes between them: `leader-changed`.
+fn error_name(text: &str) -> String {
+    let text = text.to_lowercase();
+    let words = text.split(|char: char| !char.is_alphanumeric());
+    words.filter(|word| !["", "etcdserver", "mvcc"].contains(word)).collect::<Vec<_>>().join("-")
+}
+
+/// The error of etcd with this text, or the only one that has these words.
+fn error_of(text: &str) -> Result<crate::Error, InvalidAction> {
+    let written = error_name(text);
+    let all: Vec<_> = ERRORS.iter().map(|error| (error_name(&error.to_string()), error)).collect();
+    let mut found: Vec<_> = all.iter().filter(|(name, _)| name.contains(&written)).collect();
+    if found.iter().any(|(name, _)| *name == written) {
+        found.retain(|(name, _)| *name == written);
+    }
+    let names: Vec<&str> = match found[..] {
+        [(_, error)] => return Ok((*error).clone()),
+        [] => all.iter().map(|(name, _)| &**name).collect(),
+        _ => found.iter().map(|(name, _)| &**name).collect(),
+    };
+    Err(InvalidAction(unknown("error", text, &names)))
 }
 
 /// The action that separates these groups. Nobody can be in two of them.
@@ -199,7 +332,8 @@ fn words(text: &str) -> Vec<String> {
 
 /// The name of the action that begins with these words, its syntax, and the remaining words.
 fn named(words: &[String]) -> Result<(&'static str, &'static str, &[String]), InvalidAction> {
-    for &(name, syntax) in SYNTAX {
+    // From the end, so that `isolate-client` comes before `isolate`.
+    for (name, syntax) in names().collect::<Vec<_>>().into_iter().rev() {
         let count = name.split('-').count();
         if let Some((first, arguments)) = words.split_at_checked(count)
             && name.split('-').eq(first.iter().map(String::as_str))
@@ -207,13 +341,16 @@ fn named(words: &[String]) -> Result<(&'static str, &'static str, &[String]), In
             return Ok((name, syntax, arguments));
         }
     }
-    let names = || SYNTAX.iter().map(|(name, _)| *name);
+    let names = || names().map(|(name, _)| name);
     let Some(first) = words.first() else {
         let names = names().collect::<Vec<_>>().join(", ");
         return Err(InvalidAction(format!("the action is missing; use one of: {names}")));
     };
     let written = words.iter().take(2).map(String::as_str).collect::<Vec<_>>().join("-");
-    let meant = closest(&written, names()).or_else(|| closest(first, names()));
+    // `kil leader` is closer to `no-leader` than to `kill`.
+    let has_member = words.get(1).is_some_and(|word| word == "leader");
+    let [one, other] = if has_member { [first, &written] } else { [&written, first] };
+    let meant = closest(one, names()).or_else(|| closest(other, names()));
     Err(InvalidAction(match meant {
         Some(meant) => format!("there is no action {first:?}; did you mean {meant}?"),
         None => {
@@ -287,6 +424,21 @@ impl fmt::Display for Action {
             Action::AddMember => f.write_str("add-member"),
             Action::RemoveMember(member) => write!(f, "remove-member {member}"),
             Action::AdvanceClock(by) => write!(f, "advance-clock {}", Go(*by)),
+            Action::NoLeader(length) => write!(f, "no-leader {}", Go(*length)),
+            Action::AddClient(name) => write!(f, "add-client {name}"),
+            Action::IsolateClient(name) => write!(f, "isolate-client {name}"),
+            Action::DelayClient(name, by) => write!(f, "delay-client {name} {}", Go(*by)),
+            Action::DropConnections(name) => write!(f, "drop-connections {name}"),
+            Action::LoseResponse(which) => write!(f, "lose-response{which}"),
+            Action::FailRequest(error, which) => {
+                write!(f, "fail-request {}{which}", error_name(&error.to_string()))
+            }
+            Action::DelayRequest(by, which) => write!(f, "delay-request {}{which}", Go(*by)),
+            Action::HoldWatch(which) => write!(f, "hold-watch{which}"),
+            Action::DelayWatch(by, which) => write!(f, "delay-watch {}{which}", Go(*by)),
+            Action::CancelWatch(which) => write!(f, "cancel-watch{which}"),
+            Action::Compact => f.write_str("compact"),
+            Action::ExpireLease(lease) => write!(f, "expire-lease {}", escaped(lease)),
         }
     }
 }
@@ -340,11 +492,24 @@ mod tests {
             "add-member",
             "remove-member m3",
             "advance-clock 30s",
+            "no-leader 3s",
+            "add-client db-1",
+            "isolate-client all",
+            "delay-client db-1 200ms",
+            "drop-connections db-1",
+            "lose-response prefix=/Jobs/%20 client=a method=txn count=3 probability=0.25",
+            "fail-request request-timed-out",
+            "delay-request 3s method=read",
+            "hold-watch prefix=a",
+            "delay-watch 1s",
+            "cancel-watch client=a",
+            "compact",
+            "expire-lease /Service/leader",
         ] {
             assert_eq!(written(text), text);
         }
         let names: Vec<&str> = Action::syntax().collect();
-        assert_eq!(names.len(), 18);
+        assert_eq!(names.len(), 31);
     }
 
     #[test]
@@ -358,6 +523,17 @@ mod tests {
             ("\u{feff}\"restart 2\"", "restart m2"),
             ("partition M1, 2  m3", "partition m1,m2 m3"),
             ("add member", "add-member"),
+            ("/Delay-Client/DB-1/200MS/", "delay-client db-1 200ms"),
+            ("/expire-lease//a/B c", "expire-lease /a/B%20c"),
+            (
+                "lose response --prefix '/A/' --Probability=10%",
+                "lose-response prefix=/A/ probability=0.1",
+            ),
+            (
+                "fail-request \"etcdserver: no leader\" method=LeaseGrant",
+                "fail-request no-leader method=lease-grant",
+            ),
+            ("fail-request/space-exceeded", "fail-request database-space-exceeded"),
         ] {
             assert_eq!(written(text), meant, "{text}");
         }
@@ -379,6 +555,13 @@ mod tests {
             ("kill bob", "use m1, m2"),
             ("delay-disk m1 200", "write it like 200ms"),
             ("advance-clock -5s", "write it like 200ms"),
+            ("add-client", "use: add-client NAME"),
+            ("isolate-client a count=1", "use: isolate-client"),
+            ("lose-response prefx=a", "did you mean prefix?"),
+            ("lose-response method=watch", "use one of write, read"),
+            ("lose-response count=0", "from 1"),
+            ("lose-response probability=2", "such as 0.1"),
+            ("fail-request possibly", "previous-leader-failure"),
         ] {
             let error = written(text);
             assert!(error.starts_with("error: ") && error.contains(part), "{text}: {error}");

@@ -6,9 +6,10 @@ use super::Cluster;
 use super::action::{Action, Target};
 use super::error::Error;
 use super::member::{Member, State};
+use super::schedule::targets;
 
 impl Cluster {
-    /// Carries out an action.
+    /// Carries out an action, and records it for [`Cluster::report`].
     ///
     /// ```
     /// # #[tokio::main]
@@ -24,6 +25,31 @@ impl Cluster {
     /// Those of the method with the same name; [`Error::Nobody`] if the action names no member that
     /// fits; [`Error::NoMajority`] if it names the leader or a follower, and there can be no leader.
     pub async fn apply(&self, action: &Action) -> Result<(), Error> {
+        self.observer().look();
+        let meant = self.meant(action);
+        let begun =
+            self.journal.begin_action(&action.to_string(), meant.as_ref().map(|one| one.name()));
+        let result = self.carry_out(action).await;
+        begun.end(&result.as_ref().map_err(Error::to_string).copied());
+        self.observer().look();
+        result
+    }
+
+    /// The member that `leader` or `follower` means now. Without a leader, the action waits for one.
+    fn meant(&self, action: &Action) -> Option<Arc<dyn Member>> {
+        let leader = self.followed_leader()?;
+        match targets(action).as_slice() {
+            [Target::Leader] => self.member(leader).ok(),
+            [Target::Follower] => self.follower_of(leader),
+            _ => None,
+        }
+    }
+
+    fn follower_of(&self, leader: usize) -> Option<Arc<dyn Member>> {
+        self.all().into_iter().find(|one| one.index() != leader && one.state() == State::Running)
+    }
+
+    async fn carry_out(&self, action: &Action) -> Result<(), Error> {
         let is_up = |member: &dyn Member| matches!(member.state(), State::Running | State::Paused);
         let runs = |member: &dyn Member| member.state() == State::Running;
         let is_paused = |member: &dyn Member| member.state() == State::Paused;
@@ -69,6 +95,21 @@ impl Cluster {
             Action::AddMember => self.add_member().await.map(drop),
             Action::RemoveMember(who) => self.remove_member(self.one(*who).await?).await,
             Action::AdvanceClock(by) => self.advance_clock(*by).await,
+            Action::NoLeader(length) => self.no_leader(*length).await,
+            Action::AddClient(name) => self.add_client(name).await.map(drop),
+            Action::IsolateClient(name) => self.isolate_client(name).await,
+            Action::DelayClient(name, by) => self.delay_client(name, *by).await,
+            Action::DropConnections(name) => self.drop_connections(name).await,
+            Action::LoseResponse(which) => self.lose_response(which.clone()).await,
+            Action::FailRequest(error, which) => {
+                self.fail_request(error.clone(), which.clone()).await
+            }
+            Action::DelayRequest(by, which) => self.delay_request(*by, which.clone()).await,
+            Action::HoldWatch(which) => self.hold_watch(which.clone()).await,
+            Action::DelayWatch(by, which) => self.delay_watch(*by, which.clone()).await,
+            Action::CancelWatch(which) => self.cancel_watch(which.clone()).await,
+            Action::Compact => self.compact().await,
+            Action::ExpireLease(lease) => self.expire_lease(lease.clone()).await,
         }
     }
 
@@ -96,11 +137,7 @@ impl Cluster {
             Target::Member(index) => self.member(index).map(|member| member.index()),
             Target::Follower => {
                 let leader = self.possible_leader().await?;
-                let members = self.all();
-                let follows = |member: &&Arc<dyn Member>| {
-                    member.index() != leader && member.state() == State::Running
-                };
-                members.iter().find(follows).map(|member| member.index()).ok_or(Error::Nobody(
+                self.follower_of(leader).map(|member| member.index()).ok_or(Error::Nobody(
                     "there is no follower, because no member runs except the leader; use restart \
                      or add-member",
                 ))

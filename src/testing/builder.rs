@@ -8,15 +8,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use tokio::runtime::Handle;
 
+use super::Cluster;
 use super::directory::{Directory, Ports};
 use super::error::Error;
 use super::in_process::InProcess;
-use super::member::{Identity, Member};
+use super::journal::Journal;
+use super::layer::Layer;
+use super::member::{Common, Identity, Member};
+use super::names::Names;
 use super::network::Network;
+use super::own_runtime::OwnRuntime;
 use super::process::{Process, Processes};
-use super::{Cluster, complete};
-use crate::config::{ClusterState, Config, Scheme, Url};
+use super::timeline::Timeline;
+use crate::config::{self, ClusterState, Config, Outcome, Url};
+use crate::tls::test_certificates;
 
 /// The highest number of members at the start of a test cluster.
 pub const MEMBERS_MAX: usize = 9;
@@ -35,6 +42,36 @@ const ELECTION_MAX: Duration = Duration::from_secs(50);
 /// What members run that are in this process.
 const OWN_PROGRAM: &str = concat!("kvorum ", env!("CARGO_PKG_VERSION"), " in one process");
 
+/// The flags that the cluster sets.
+const OWN_FLAGS: [&str; 11] = [
+    "name",
+    "data-dir",
+    "wal-dir",
+    "in-memory",
+    "config-file",
+    "listen-client-urls",
+    "listen-peer-urls",
+    "advertise-client-urls",
+    "initial-advertise-peer-urls",
+    "initial-cluster",
+    "initial-cluster-state",
+];
+
+/// The lowest cost of a password hash, so that clients authenticate quickly.
+const BCRYPT_COST: u64 = 4;
+
+/// The files of [`Builder::tls`], in PEM.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Certificates {
+    /// The CA that has signed the certificate.
+    pub ca: PathBuf,
+    /// The certificate of members and clients. It names no user.
+    pub cert: PathBuf,
+    /// Its key.
+    pub key: PathBuf,
+}
+
 type Change = Arc<dyn Fn(&mut Config) + Send + Sync>;
 
 /// Settings of a new [`Cluster`], see [`Cluster::builder`].
@@ -46,6 +83,11 @@ pub struct Builder {
     change: Option<Change>,
     program: Option<PathBuf>,
     fails_without_majority: bool,
+    has_etcd_errors: bool,
+    flags: Vec<String>,
+    has_tls: bool,
+    root_password: Option<String>,
+    server: Option<Box<Config>>,
 }
 
 impl Default for Builder {
@@ -56,6 +98,11 @@ impl Default for Builder {
             change: None,
             program: None,
             fails_without_majority: false,
+            has_etcd_errors: false,
+            flags: Vec::new(),
+            has_tls: false,
+            root_password: None,
+            server: None,
         }
     }
 }
@@ -89,7 +136,7 @@ impl Builder {
     /// looked up in `PATH`. The processes end with this one, even if it gets a SIGKILL.
     ///
     /// Everything works as in one process, except for faults of disks and clocks
-    /// ([`Error::NotSimulated`]) and TLS. This needs Linux, because a proxy between the members asks
+    /// ([`Error::NotSimulated`]). This needs Linux, because a proxy between the members asks
     /// `/proc` who has opened a connection.
     ///
     /// ```no_run
@@ -110,6 +157,42 @@ impl Builder {
         self
     }
 
+    /// Lets requests that meet a change of leader fail as they do in etcd: a read with `leader changed`, and
+    /// a write that was sent to the old leader with `request timed out`, after 5 seconds. Without this
+    /// setting the members repeat such requests, and a program that mishandles these errors passes.
+    ///
+    /// Members that are processes behave as their program does.
+    pub fn etcd_errors(mut self) -> Builder {
+        self.has_etcd_errors = true;
+        self
+    }
+
+    /// Gives each member these flags, such as `--quota-backend-bytes=1000000`, after [`Builder::config`].
+    /// Processes can also get flags that kvorum does not know.
+    pub fn flags(mut self, flags: impl IntoIterator<Item: Into<String>>) -> Builder {
+        self.flags.extend(flags.into_iter().map(Into::into));
+        self
+    }
+
+    /// Serves clients with TLS, and demands a certificate of them. [`Cluster::certificates`] has the
+    /// generated files.
+    pub fn tls(mut self) -> Builder {
+        self.has_tls = true;
+        self
+    }
+
+    /// Adds the user `root` with this password, and enables authentication.
+    pub fn root_password(mut self, password: impl Into<String>) -> Builder {
+        self.root_password = Some(password.into());
+        self
+    }
+
+    /// For `--listen-control-url`: a single member with the name, URLs and data of this configuration.
+    #[doc(hidden)]
+    pub fn server(self, config: Config) -> Builder {
+        Builder { members: 1, server: Some(Box::new(config)), ..self }
+    }
+
     /// Lets each operation that needs a leader fail at once with [`Error::NoMajority`] if there can be
     /// none. Without this setting, [`Cluster::leader`] and others wait, because another task may
     /// restart members or heal the network.
@@ -122,7 +205,7 @@ impl Builder {
     ///
     /// # Errors
     /// [`Error::Members`], [`Error::Io`], [`Error::Program`], [`Error::Start`], [`Error::Ended`],
-    /// [`Error::NoLeader`].
+    /// [`Error::NoLeader`], [`Error::Invalid`], [`Error::Request`].
     pub async fn start(self) -> Result<Cluster, Error> {
         if !(1..=MEMBERS_MAX).contains(&self.members) {
             return Err(Error::Members { members: self.members, most: MEMBERS_MAX });
@@ -139,7 +222,27 @@ impl Builder {
             Some(program) => Some(Arc::new(Processes::new(&program, network.clone()).await?)),
             None => None,
         };
-        let settings = Settings { change: self.change, syncs, processes };
+        let (names, journal) = (Names::default(), Journal::default());
+        let layer = Layer::new(names.clone(), journal.clone());
+        let settings = Settings {
+            change: self.change,
+            flags: self.flags,
+            server: self.server,
+            certificates: self.has_tls.then(|| certificates(&directory)).transpose()?,
+            syncs,
+            processes,
+            common: Common {
+                network: network.clone(),
+                layer: layer.clone(),
+                root_password: self.root_password,
+                has_etcd_errors: self.has_etcd_errors,
+            },
+        };
+        let runtime = OwnRuntime::new().map_err(|error| Error::Io {
+            what: "start a thread",
+            error,
+            next: "check the limits on processes and open files",
+        })?;
         let mut prepared = Vec::new();
         for index in 0..self.members {
             prepared.push(settings.prepare(index, &directory)?);
@@ -159,10 +262,12 @@ impl Builder {
             })
             .collect();
         let members = prepared.into_iter().map(|mut prepared| {
-            prepared.config.initial_cluster = cluster.clone();
-            settings.create(prepared, &network)
+            if settings.server.is_none() {
+                prepared.config.initial_cluster = cluster.clone();
+            }
+            settings.create(prepared, runtime.handle())
         });
-        let members: Vec<_> = members.collect();
+        let members = members.collect::<Result<Vec<_>, _>>()?;
         // From now on, an error ends all members.
         let cluster = Cluster {
             members: Arc::new(RwLock::new(members.clone())),
@@ -170,16 +275,26 @@ impl Builder {
             leader_delay_max,
             fails_without_majority: self.fails_without_majority,
             disks: Arc::default(),
+            history: journal.record(Timeline::new(settings.program(), String::new(), 1)),
             settings,
             changes: Arc::default(),
+            names,
+            endpoints: Default::default(),
+            layer,
+            journal,
+            runtime,
             directory,
         };
-        let starts =
-            members.into_iter().map(|member| complete(async move { member.start().await }));
+        let starts = members
+            .into_iter()
+            .map(|member| cluster.runtime.complete(async move { member.start().await }));
         for started in futures_util::future::join_all(starts).await {
             started?;
         }
         cluster.ready().await?;
+        let enabled = cluster.admin().await?.enable_authentication().await;
+        enabled.map_err(|status| Error::request("enable authentication", &status))?;
+        cluster.runtime.handle().spawn(cluster.observer().run());
         Ok(cluster)
     }
 }
@@ -187,6 +302,11 @@ impl Builder {
 /// The settings that members have in common, also those that are added later.
 pub(super) struct Settings {
     change: Option<Change>,
+    flags: Vec<String>,
+    /// See [`Builder::server`].
+    pub(super) server: Option<Box<Config>>,
+    pub(super) certificates: Option<Certificates>,
+    common: Common,
     /// Whether the data must survive a crash of the machine.
     syncs: bool,
     /// `None` if the members run in this process.
@@ -209,6 +329,10 @@ impl Settings {
         self.processes.as_ref().map_or(OWN_PROGRAM, |processes| processes.title())
     }
 
+    pub(super) fn has_processes(&self) -> bool {
+        self.processes.is_some()
+    }
+
     /// Reserves the ports of a member, and prepares its configuration.
     pub(super) fn prepare(
         &self,
@@ -224,6 +348,17 @@ impl Settings {
             })
         };
         let ports = reserve(&name)?;
+        if let Some(server) = &self.server {
+            let mut config = Config::clone(server);
+            if let Some(url) =
+                config.listen_client_urls.first_mut().filter(|url| url.port() == Some(0))
+            {
+                // The port stays the same after a restart.
+                *url = url.with_port(ports.client.number);
+                config.socket_reuse_port = true;
+            }
+            return Ok(Prepared { index, config, ports, behind: None });
+        }
         let is_process = self.processes.is_some();
         let behind = is_process.then(|| reserve(&format!("{name}-behind-proxy"))).transpose()?;
         let data_dir = directory.member(&name);
@@ -235,9 +370,17 @@ impl Settings {
             strict_reconfig_check: false,
             ..Config::for_test(&data_dir)
         };
+        if let Some(Certificates { ca, cert, key }) = self.certificates.clone() {
+            (config.cert_file, config.key_file) = (Some(cert), Some(key));
+            (config.trusted_ca_file, config.client_cert_auth) = (Some(ca), true);
+        }
+        if self.common.root_password.is_some() {
+            config.bcrypt_cost = BCRYPT_COST;
+        }
         if let Some(change) = &self.change {
             change(&mut config);
         }
+        let mut config = self.with_flags(config)?;
         let client = url(ports.client.number, config.cert_file.is_some() || config.auto_tls)?;
         let has_tls = config.peer_cert_file.is_some() || config.peer_auto_tls;
         let peer = url(ports.peer.number, has_tls)?;
@@ -256,37 +399,66 @@ impl Settings {
             socket_reuse_port: !is_process,
             ..config
         };
-        let mut urls = config.listen_client_urls.iter().chain(&config.listen_peer_urls);
-        if let Some(processes) = &self.processes
-            && urls.any(|url| url.scheme() == Scheme::Https)
-        {
-            return Err(Error::Program {
-                program: processes.title().to_owned(),
-                reason: "members that are processes of their own have no TLS; remove the \
-                         certificates from Builder::config"
-                    .to_owned(),
-            });
-        }
         Ok(Prepared { index, config, ports, behind })
     }
 
-    /// A member that is down.
-    pub(super) fn create(&self, prepared: Prepared, network: &Network) -> Arc<dyn Member> {
-        let Prepared { index, config, ports, behind } = prepared;
-        let client_url = config.advertise_client_urls.first().map(|url| url.as_str().to_owned());
-        let identity = Identity {
-            index,
-            name: config.name.clone(),
-            client_url: client_url.unwrap_or_default(),
-            peer_urls: config.initial_advertise_peer_urls.clone(),
-        };
-        match (&self.processes, behind) {
-            (Some(processes), Some(behind)) => {
-                Arc::new(Process::new(identity, config, Arc::clone(processes), [ports, behind]))
-            }
-            _ => Arc::new(InProcess::new(identity, config, network.clone(), ports)),
+    /// Applies [`Builder::flags`].
+    fn with_flags(&self, config: Config) -> Result<Config, Error> {
+        let flags = self.flags.iter().filter(|flag| flag.starts_with('-'));
+        let mut names = flags.filter_map(|flag| flag.trim_start_matches('-').split('=').next());
+        if let Some(name) = names.find(|name| OWN_FLAGS.contains(name)) {
+            return Err(Error::Invalid(format!(
+                "the cluster sets --{name} of its members; leave it out"
+            )));
+        }
+        if self.flags.is_empty() {
+            return Ok(config);
+        }
+        match config::parse([config.arguments(), self.flags.clone()].concat(), []) {
+            Outcome::Run { config, .. } => Ok(*config),
+            // The program decides whether it knows them.
+            _ if self.processes.is_some() => Ok(config),
+            Outcome::Fail { message, .. } | Outcome::Print(message) => Err(Error::Invalid(
+                format!("the flags of the members are wrong: {}", message.trim_end()),
+            )),
         }
     }
+
+    /// A member that is down, and whose tasks run in this runtime.
+    pub(super) fn create(
+        &self,
+        prepared: Prepared,
+        runtime: &Handle,
+    ) -> Result<Arc<dyn Member>, Error> {
+        let _runtime = runtime.enter();
+        let Prepared { index, config, ports, behind } = prepared;
+        let client_url = config.listen_client_urls.first().cloned();
+        let client_url =
+            client_url.ok_or(Error::Nobody("there is no client URL; set --listen-client-urls"))?;
+        let peer_urls = config.initial_advertise_peer_urls.clone();
+        let identity = Identity { index, name: config.name.clone(), client_url, peer_urls };
+        let Some((processes, behind)) = self.processes.clone().zip(behind) else {
+            return Ok(Arc::new(InProcess::new(identity, config, self.common.clone(), ports)));
+        };
+        let front = identity.client_url.with_port(behind.client.number);
+        let (config, common) = ((config, self.flags.clone()), (processes, &self.common));
+        let process = Process::new(identity, config, common, [ports, behind], front);
+        let (what, next) = ("prepare the connections to a member", "check its certificates");
+        Ok(Arc::new(process.map_err(|error| Error::Io { what, error, next })?))
+    }
+}
+
+/// Generates the files of [`Builder::tls`] in the directory of the cluster.
+fn certificates(directory: &Directory) -> Result<Certificates, Error> {
+    let paths = ["ca.pem", "cert.pem", "key.pem"].map(|name| directory.member(name));
+    let write = || {
+        paths.iter().zip(test_certificates()?).try_for_each(|(path, pem)| std::fs::write(path, pem))
+    };
+    let (what, next) =
+        ("generate certificates", "check the directory of the cluster, or use no TLS");
+    write().map_err(|error| Error::Io { what, error, next })?;
+    let [ca, cert, key] = paths;
+    Ok(Certificates { ca, cert, key })
 }
 
 /// The URL of a port of this machine, as a list.

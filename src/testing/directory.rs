@@ -151,7 +151,7 @@ pub(super) struct Port {
 
 impl Port {
     /// Reserves a port; 0 for any free one.
-    fn reserve(number: u16) -> io::Result<Port> {
+    pub(super) fn reserve(number: u16) -> io::Result<Port> {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?;
         socket.set_reuse_port(true)?;
         // Connections of an earlier run may still occupy a port that is not new.

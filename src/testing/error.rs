@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::admin::needs_user;
 use crate::server::{Fatal, StartError};
 
 /// Why an operation on a [`Cluster`](super::Cluster) fails. Each text names the member and the next
@@ -130,6 +131,34 @@ pub enum Error {
         /// What to use instead.
         instead: &'static str,
     },
+    /// A name, a selector or a setting is wrong.
+    #[error("{0}")]
+    Invalid(String),
+    /// There is no such named client.
+    #[error(
+        "there is no client {name:?} (named clients: {known}); use add-client, and give the program its endpoints"
+    )]
+    NoClient {
+        /// The name.
+        name: String,
+        /// The names that there are.
+        known: String,
+    },
+    /// There is no such lease.
+    #[error(
+        "{0:?} is neither a key with a lease nor the ID of a lease; `etcdctl lease list` shows the IDs"
+    )]
+    NoLease(String),
+    /// A request of the cluster to its leader has failed.
+    #[error("cannot {what}: {error}; {next}")]
+    Request {
+        /// What it should do.
+        what: &'static str,
+        /// The reason.
+        error: String,
+        /// What to do.
+        next: &'static str,
+    },
     /// A directory or a port cannot be used.
     #[error("cannot {what}: {error}; {next}")]
     Io {
@@ -141,4 +170,14 @@ pub enum Error {
         /// What to do.
         next: &'static str,
     },
+}
+
+impl Error {
+    pub(super) fn request(what: &'static str, status: &tonic::Status) -> Error {
+        let next = match needs_user(status) {
+            true => "authentication is enabled, so start the cluster with --root-password",
+            false => "try again when the cluster has a leader",
+        };
+        Error::Request { what, error: status.message().to_owned(), next }
+    }
 }

@@ -2,14 +2,17 @@
 
 use std::time::{Duration, Instant};
 
+use super::Cluster;
 use super::error::Error;
 use super::leader::PATIENCE;
 use super::member::{Member, Simulated, State};
 use super::wait::{PAUSE, until};
-use super::{Cluster, complete};
 
 /// What to use instead of a full disk.
 const FULL_INSTEAD: &str = "set a small --quota-backend-bytes with Builder::config or a script";
+
+/// A longer time without a leader is shortened to this.
+const NO_LEADER_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 impl Cluster {
     /// Pauses a member as SIGSTOP does: its connections stay open, and it does not answer. Others
@@ -19,7 +22,7 @@ impl Cluster {
     /// [`Error::NoMember`]; [`Error::State`] if the member is down.
     pub async fn pause(&self, member: usize) -> Result<(), Error> {
         let member = self.member(member)?;
-        complete(async move { member.pause().await }).await
+        self.runtime.complete(async move { member.pause().await }).await
     }
 
     /// Ends a pause. The member goes on with what it knew before: a leader still takes itself for
@@ -29,7 +32,7 @@ impl Cluster {
     /// [`Error::NoMember`]; [`Error::State`] if the member is down.
     pub async fn resume(&self, member: usize) -> Result<(), Error> {
         let member = self.member(member)?;
-        complete(async move { member.resume().await }).await
+        self.runtime.complete(async move { member.resume().await }).await
     }
 
     /// Cuts the network in one direction: `to` gets nothing from `from` until [`Cluster::heal`].
@@ -97,8 +100,34 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends all faults of the network and of the disks, and all pauses. Members that are down stay
-    /// down.
+    /// Keeps the cluster without a leader for this time: nothing passes between the members. Returns when
+    /// the time begins, which is when no member has a leader.
+    ///
+    /// # Errors
+    /// [`Error::Nobody`] for a single member; [`Error::Late`].
+    pub async fn no_leader(&self, length: Duration) -> Result<(), Error> {
+        let members = self.all();
+        if members.iter().filter(|member| member.state() != State::Removed).count() < 2 {
+            return Err(Error::Nobody("a single member always leads; use pause, or more members"));
+        }
+        self.network.change(|rules| rules.silent_until = Some(Instant::now() + PATIENCE));
+        let is_over = || {
+            let mut views = members.iter().filter_map(|member| member.running());
+            let is_healed = self.network.rules().silent_until.is_none();
+            (is_healed || views.all(|view| view.leader == 0)).then_some(())
+        };
+        let waited = until(PATIENCE, is_over).await;
+        let end = Instant::now() + length.min(NO_LEADER_MAX);
+        self.network.change(|rules| rules.silent_until = rules.silent_until.map(|_| end));
+        waited.ok_or_else(|| Error::Late {
+            member: "the leader".to_owned(),
+            what: "step down",
+            waited: PATIENCE,
+        })
+    }
+
+    /// Ends all faults of the network, of disks, clients, requests and watchers, and all pauses. Members
+    /// that are down stay down.
     ///
     /// # Errors
     /// [`Error::Late`].
@@ -106,7 +135,12 @@ impl Cluster {
         self.network.change(|rules| {
             rules.cuts.clear();
             rules.delays.clear();
+            rules.silent_until = None;
+            for client in rules.clients.values_mut() {
+                (client.is_isolated, client.delay) = (false, Duration::ZERO);
+            }
         });
+        self.layer.heal();
         let members = self.all();
         // First, because other operations may wait for a slow disk.
         for member in &members {
@@ -210,7 +244,7 @@ impl Cluster {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        Err(self.no_leader())
+        Err(self.none_elected())
     }
 }
 

@@ -9,13 +9,13 @@ use tokio::sync::Mutex as AsyncMutex;
 use tokio::task::AbortHandle;
 use tonic::transport::Channel;
 
+use super::admin::Admin;
 use super::directory::Ports;
 use super::error::Error;
-use super::member::{Change, Identity, Member, Simulated, State, View};
-use super::network::Network;
+use super::member::{Change, Common, Identity, Member, Simulated, State, View};
 use super::wait::until;
 use crate::client::Client;
-use crate::config::Config;
+use crate::config::{Config, Url};
 use crate::engine::Engine;
 use crate::faults::{Disk, Faults, Gate, Passage};
 use crate::pb::etcdserverpb::{
@@ -36,7 +36,8 @@ pub(super) struct InProcess {
     /// For clients in this process, also after a restart.
     clients: Restartable,
     config: Config,
-    network: Network,
+    common: Common,
+    admin: Admin,
     disk: Disk,
     /// Held by the operation that starts or ends the member; `None` while it is down.
     server: AsyncMutex<Option<Server>>,
@@ -61,16 +62,18 @@ impl InProcess {
     pub(super) fn new(
         identity: Identity,
         config: Config,
-        network: Network,
+        common: Common,
         ports: Ports,
     ) -> InProcess {
-        network.add(ports.peer.number, identity.index);
+        let clients = Restartable::default();
+        common.network.add(ports.peer.number, identity.index);
         let (state, gate) = (State::Down, Gate::default());
         InProcess {
             identity,
-            clients: Restartable::default(),
+            admin: Admin::new(clients.channel(), common.root_password.clone()),
+            clients,
             config,
-            network,
+            common,
             disk: Disk::default(),
             server: AsyncMutex::new(None),
             seen: Mutex::new(Seen { state, engine: None, gate, supervisor: None }),
@@ -126,7 +129,7 @@ impl InProcess {
         seen.state = state;
         seen.gate.set(Passage::Closed);
         self.clients.refuse();
-        self.network.change(|rules| rules.paused.remove(&self.identity.index));
+        self.common.network.change(|rules| rules.paused.remove(&self.identity.index));
         seen.supervisor.take()
     }
 }
@@ -165,8 +168,12 @@ impl Member for InProcess {
         let gate = Gate::default();
         // The start uses the disk, and can be killed.
         self.seen.lock().gate = gate.clone();
-        let faults = Faults { gate: gate.clone(), disk: self.disk.clone() };
-        let hooks = Hooks { faults, wire: self.network.wire(self.identity.index, gate.clone()) };
+        let Common { network, layer, has_etcd_errors, .. } = self.common.clone();
+        let hooks = Hooks {
+            faults: Faults { gate: gate.clone(), disk: self.disk.clone(), has_etcd_errors },
+            wire: network.wire(self.identity.index, gate.clone()),
+            layer: Arc::new(move |services| layer.wrap(services)),
+        };
         let started =
             Server::start_with(self.config.clone(), OpenSockets::default(), Some(hooks)).await;
         let started = started.map_err(|error| Error::Start {
@@ -252,7 +259,7 @@ impl Member for InProcess {
             }
             seen.gate.clone()
         };
-        self.network.change(|rules| rules.paused.insert(self.identity.index));
+        self.common.network.change(|rules| rules.paused.insert(self.identity.index));
         gate.set(Passage::Held);
         if let Some(server) = &*server {
             server.wait_at(gate).await;
@@ -271,7 +278,7 @@ impl Member for InProcess {
                 return Err(self.unfit());
             }
         }
-        self.network.change(|rules| rules.paused.remove(&self.identity.index));
+        self.common.network.change(|rules| rules.paused.remove(&self.identity.index));
         seen.gate.set(Passage::Open);
         Ok(())
     }
@@ -297,6 +304,14 @@ impl Member for InProcess {
     fn client(&self) -> Client {
         // A new member has no engine until its first start has succeeded.
         self.engine().map_or_else(|| Client::remote(self.channel()), Client::new)
+    }
+
+    fn admin(&self) -> &Admin {
+        &self.admin
+    }
+
+    fn layer_url(&self) -> &Url {
+        &self.identity.client_url
     }
 
     fn simulated(&self) -> Option<&dyn Simulated> {

@@ -70,10 +70,10 @@ impl Cluster {
             }
             None => None,
         };
-        until(PATIENCE, find).await.unwrap_or_else(|| Err(self.no_leader()))
+        until(PATIENCE, find).await.unwrap_or_else(|| Err(self.none_elected()))
     }
 
-    pub(super) fn no_leader(&self) -> Error {
+    pub(super) fn none_elected(&self) -> Error {
         Error::NoLeader { waited: PATIENCE, why: self.situation() }
     }
 
@@ -152,11 +152,12 @@ impl Cluster {
     pub(super) async fn wait_until_it_follows(&self, index: usize) -> Result<(), Error> {
         let member = self.member(index)?;
         let follows = || match member.running() {
+            Some(_) if !self.has_open_endpoints(index) => None,
             Some(view) if view.leader != 0 || self.is_left_out(index) => Some(Ok(())),
             Some(_) => None,
             None => Some(Err(member.unfit())),
         };
-        until(PATIENCE, follows).await.unwrap_or_else(|| Err(self.no_leader()))
+        until(PATIENCE, follows).await.unwrap_or_else(|| Err(self.none_elected()))
     }
 
     /// Waits until all members follow the leader and have published their client URLs.
@@ -173,6 +174,6 @@ impl Cluster {
             });
             (follow && leader.knows_client_urls()).then_some(Ok(()))
         };
-        until(PATIENCE, is_ready).await.unwrap_or_else(|| Err(self.no_leader()))
+        until(PATIENCE, is_ready).await.unwrap_or_else(|| Err(self.none_elected()))
     }
 }

@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use tonic::transport::Channel;
 
+use super::admin::Admin;
 use super::error::Error;
+use super::layer::Layer;
+use super::network::Network;
 use crate::client::Client;
 use crate::config::Url;
 use crate::engine::RaftStatus;
@@ -41,9 +44,18 @@ impl fmt::Display for State {
 pub(super) struct Identity {
     pub(super) index: usize,
     pub(super) name: String,
-    pub(super) client_url: String,
+    pub(super) client_url: Url,
     /// Where the other members reach it.
     pub(super) peer_urls: Vec<Url>,
+}
+
+/// What all members of a cluster share.
+#[derive(Clone)]
+pub(super) struct Common {
+    pub(super) network: Network,
+    pub(super) layer: Layer,
+    pub(super) root_password: Option<String>,
+    pub(super) has_etcd_errors: bool,
 }
 
 /// What a member knows about its cluster.
@@ -128,6 +140,12 @@ pub(super) trait Member: Send + Sync {
     fn channel(&self) -> Channel;
 
     fn client(&self) -> Client;
+
+    /// For the cluster's own calls.
+    fn admin(&self) -> &Admin;
+
+    /// Where clients reach its [layer](super::layer).
+    fn layer_url(&self) -> &Url;
 
     /// Its disk and its clock, if they can be changed.
     fn simulated(&self) -> Option<&dyn Simulated>;

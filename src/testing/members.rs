@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use super::Cluster;
 use super::error::Error;
 use super::member::{Change, Member, State};
-use super::{Cluster, complete};
 use crate::config::{ClusterState, Url};
 
 impl Cluster {
@@ -14,7 +14,7 @@ impl Cluster {
     /// [`Error::NoMember`]; [`Error::State`] if the member is down.
     pub async fn kill(&self, member: usize) -> Result<(), Error> {
         let member = self.member(member)?;
-        complete(async move { member.kill().await }).await
+        self.runtime.complete(async move { member.kill().await }).await
     }
 
     /// Shuts a member down in an orderly way: a leader hands over first.
@@ -23,7 +23,7 @@ impl Cluster {
     /// [`Error::NoMember`]; [`Error::State`] if the member does not run; [`Error::Failed`].
     pub async fn stop(&self, member: usize) -> Result<(), Error> {
         let member = self.member(member)?;
-        complete(async move { member.stop().await }).await
+        self.runtime.complete(async move { member.stop().await }).await
     }
 
     /// Starts a member that is down, with its data and its URLs. A running member is stopped first.
@@ -37,22 +37,23 @@ impl Cluster {
         let index = member;
         let member = self.member(index)?;
         let disks = Arc::clone(&self.disks);
-        complete(async move {
-            if member.state() == State::Running {
-                match member.stop().await {
-                    // It was about to end, for example because its disk failed.
-                    Ok(()) | Err(Error::Failed { .. } | Error::Ended { .. }) => {}
-                    Err(Error::State { .. }) if member.state() == State::Down => {}
-                    Err(error) => return Err(error),
+        self.runtime
+            .complete(async move {
+                if member.state() == State::Running {
+                    match member.stop().await {
+                        // It was about to end, for example because its disk failed.
+                        Ok(()) | Err(Error::Failed { .. } | Error::Ended { .. }) => {}
+                        Err(Error::State { .. }) if member.state() == State::Down => {}
+                        Err(error) => return Err(error),
+                    }
                 }
-            }
-            if let Some(disk) = member.simulated().filter(|_| member.state() == State::Down) {
-                // Otherwise the member would soon end again, if nothing was written before.
-                disks.fail(index, disk, false);
-            }
-            member.start().await
-        })
-        .await?;
+                if let Some(disk) = member.simulated().filter(|_| member.state() == State::Down) {
+                    // Otherwise the member would soon end again, if nothing was written before.
+                    disks.fail(index, disk, false);
+                }
+                member.start().await
+            })
+            .await?;
         self.wait_until_it_follows(index).await
     }
 
@@ -63,6 +64,11 @@ impl Cluster {
     /// # Errors
     /// [`Error::NoLeader`], [`Error::Refused`], [`Error::Io`], [`Error::Start`], [`Error::Ended`].
     pub async fn add_member(&self) -> Result<usize, Error> {
+        if self.settings.server.is_some() {
+            return Err(Error::Nobody(
+                "a single server gets no members; use `kvorum test-cluster`",
+            ));
+        }
         let change = Arc::clone(&self.changes).lock_owned().await;
         let leader = self.member(self.leader().await?)?;
         let members = self.all();
@@ -76,18 +82,20 @@ impl Cluster {
         config.initial_cluster_state = ClusterState::Existing;
         let name = config.name.clone();
         let urls = urls.iter().map(|url| url.as_str().to_owned()).collect();
-        let member = self.settings.create(prepared, &self.network);
+        let member = self.settings.create(prepared, self.runtime.handle())?;
+        self.names.all().iter().try_for_each(|client| self.open_endpoint(client, &member))?;
         self.network.change(|rules| rules.copy_cuts(leader.index(), index));
         let members = Arc::clone(&self.members);
-        complete(async move {
-            let _change = change;
-            let added = leader.request(Change::Add(urls)).await;
-            added.map_err(|error| Error::Refused { member: name, what: "add", error })?;
-            // From now on, the end of the cluster ends this member too.
-            members.write().push(Arc::clone(&member));
-            member.start().await
-        })
-        .await?;
+        self.runtime
+            .complete(async move {
+                let _change = change;
+                let added = leader.request(Change::Add(urls)).await;
+                added.map_err(|error| Error::Refused { member: name, what: "add", error })?;
+                // From now on, the end of the cluster ends this member too.
+                members.write().push(Arc::clone(&member));
+                member.start().await
+            })
+            .await?;
         self.wait_until_it_follows(index).await?;
         Ok(index)
     }
@@ -116,15 +124,16 @@ impl Cluster {
             }
         }
         let leader = self.member(leader)?;
-        complete(async move {
-            let _change = change;
-            let removed = leader.request(Change::Remove(id)).await;
-            let name = member.name().to_owned();
-            removed.map_err(|error| Error::Refused { member: name, what: "remove", error })?;
-            member.remove().await;
-            Ok(())
-        })
-        .await
+        self.runtime
+            .complete(async move {
+                let _change = change;
+                let removed = leader.request(Change::Remove(id)).await;
+                let name = member.name().to_owned();
+                removed.map_err(|error| Error::Refused { member: name, what: "remove", error })?;
+                member.remove().await;
+                Ok(())
+            })
+            .await
     }
 }
 

@@ -35,55 +35,78 @@
 //! | A disk fails | [`delay_disk`](Cluster::delay_disk), [`fail_disk`](Cluster::fail_disk), [`fill_disk`](Cluster::fill_disk), [`free_disk`](Cluster::free_disk) |
 //! | The members change | [`move_leader`](Cluster::move_leader), [`add_member`](Cluster::add_member), [`remove_member`](Cluster::remove_member) |
 //! | Time passes | [`advance_clock`](Cluster::advance_clock) |
+//! | There is no leader | [`no_leader`](Cluster::no_leader) |
+//! | A client of [`add_client`](Cluster::add_client) loses the cluster | [`isolate_client`](Cluster::isolate_client), [`delay_client`](Cluster::delay_client), [`drop_connections`](Cluster::drop_connections) |
+//! | A request fails | [`lose_response`](Cluster::lose_response), [`fail_request`](Cluster::fail_request), [`delay_request`](Cluster::delay_request) |
+//! | A watcher falls behind | [`hold_watch`](Cluster::hold_watch), [`delay_watch`](Cluster::delay_watch), [`cancel_watch`](Cluster::cancel_watch), [`compact`](Cluster::compact) |
+//! | A session ends | [`expire_lease`](Cluster::expire_lease) |
 //!
-//! Faults of the network concern the connections between members. Clients always reach a member that
-//! runs. [`Action`] describes an operation as text. [`Cluster::run`] carries out a [`schedule`] and reports
-//! what clients noticed.
+//! kvorum hides most changes of leader from its clients, and etcd does not. Use [`Builder::etcd_errors`] to
+//! test a program that will run with etcd.
+//!
+//! [`Action`] describes an operation as text. [`Cluster::run`] carries out a [`schedule`] and reports what
+//! clients noticed.
 //!
 //! All methods need a tokio runtime with I/O and time enabled. They take `&self`, so several tasks can
-//! use one cluster.
+//! use one cluster. The members have a runtime of their own.
 
 mod action;
+mod admin;
 mod apply;
 mod builder;
 mod cleaner;
+mod clients;
 mod directory;
 mod error;
 mod faults;
 mod in_process;
+mod journal;
+mod layer;
 mod leader;
 mod member;
 mod members;
+mod mix;
+mod names;
 mod network;
+mod observer;
+mod own_runtime;
 mod process;
 mod report;
+mod requests;
 mod run;
 pub mod schedule;
+mod selector;
 mod status;
 pub mod timeline;
 mod wait;
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Mutex as AsyncMutex;
 use tonic::transport::Channel;
 
 use self::builder::Settings;
 use self::directory::Directory;
+use self::journal::{Journal, Recording};
+use self::layer::Layer;
 use self::member::Member;
+use self::names::Names;
 use self::network::Network;
+use self::observer::Observer;
+use self::own_runtime::OwnRuntime;
 use self::status::Disks;
 use crate::client::Client;
 
 pub use self::action::{Action, InvalidAction, Target};
-pub use self::builder::{Builder, MEMBERS_MAX};
+pub use self::builder::{Builder, Certificates, MEMBERS_MAX};
 pub use self::error::Error;
 pub use self::member::State;
 pub use self::run::Run;
 pub use self::schedule::Schedule;
+pub use self::selector::Selector;
 pub use self::status::MemberStatus;
 pub use self::timeline::{READS, Timeline, WRITES};
 
@@ -103,6 +126,14 @@ pub struct Cluster {
     settings: Settings,
     /// Held while a member is added or removed.
     changes: Arc<AsyncMutex<()>>,
+    names: Names,
+    endpoints: Mutex<Vec<Weak<clients::Endpoint>>>,
+    layer: Layer,
+    journal: Journal,
+    /// What has happened since the start.
+    history: Arc<Recording>,
+    /// Dropped before the directory, which its tasks may still use.
+    runtime: OwnRuntime,
     directory: Arc<Directory>,
 }
 
@@ -139,7 +170,7 @@ impl Cluster {
     pub fn endpoints(&self) -> Vec<String> {
         let members = self.all();
         let members = members.iter().filter(|member| member.state() != State::Removed);
-        members.map(|member| member.identity().client_url.clone()).collect()
+        members.map(|member| member.identity().client_url.as_str().to_owned()).collect()
     }
 
     /// A gRPC channel to a member, without a socket if the member is in this process. It survives
@@ -168,6 +199,29 @@ impl Cluster {
     /// The program that the members run, with its version: `etcd 3.7.4`.
     pub fn program(&self) -> &str {
         self.settings.program()
+    }
+
+    /// The files that clients need after [`Builder::tls`].
+    pub fn certificates(&self) -> Option<&Certificates> {
+        self.settings.certificates.as_ref()
+    }
+
+    /// What has happened since the start: the actions of [`Cluster::apply`], all faults, and what clients
+    /// did. Unavailable times are measured only during a [`Cluster::run`].
+    pub fn report(&self) -> Timeline {
+        self.observer().look();
+        self.history.timeline()
+    }
+
+    fn observer(&self) -> Observer {
+        Observer {
+            members: Arc::clone(&self.members),
+            network: self.network.clone(),
+            disks: Arc::clone(&self.disks),
+            names: self.names.clone(),
+            layer: self.layer.clone(),
+            journal: self.journal.clone(),
+        }
     }
 
     /// For `kvorum test-cluster`. When the process gets a SIGKILL, also removes the file with this
@@ -217,16 +271,5 @@ impl Drop for Cluster {
         self.members.read().iter().for_each(|member| member.kill_blocking());
         // An error is reported when the last member is gone, and with it the directory.
         let _ = self.directory.remove();
-    }
-}
-
-/// Runs an operation to its end, even if the caller no longer waits for it.
-async fn complete(
-    operation: impl Future<Output = Result<(), Error>> + Send + 'static,
-) -> Result<(), Error> {
-    match tokio::spawn(operation).await {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        Err(_) => Err(Error::Nobody("the runtime is stopping, and the cluster with it")),
     }
 }

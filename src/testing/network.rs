@@ -1,4 +1,4 @@
-//! The network between the members of a test cluster.
+//! The network between the members of a test cluster, and between them and named clients.
 //!
 //! Each connection between members passes a task of this module, which holds or delays what one
 //! member sends to the other. Members in this process connect through [`Network::wire`], others through
@@ -40,6 +40,27 @@ pub(super) struct Rules {
     pub(super) paused: BTreeSet<usize>,
     /// Delays of all that these members send and receive.
     pub(super) delays: BTreeMap<usize, Duration>,
+    /// Until when nothing passes between any members.
+    pub(super) silent_until: Option<Instant>,
+    /// The rules between named clients and all members. No other rule concerns clients.
+    pub(super) clients: BTreeMap<Arc<str>, ClientRules>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct ClientRules {
+    pub(super) is_isolated: bool,
+    pub(super) delay: Duration,
+    /// Connections break when this number changes.
+    pub(super) drops: u64,
+}
+
+impl ClientRules {
+    /// The faults in words.
+    pub(super) fn texts(self) -> Vec<String> {
+        let isolated = self.is_isolated.then(|| "isolated".to_owned());
+        let delayed = (!self.delay.is_zero()).then(|| format!("delayed by {:?}", self.delay));
+        isolated.into_iter().chain(delayed).collect()
+    }
 }
 
 impl Rules {
@@ -49,6 +70,16 @@ impl Rules {
         let copies: Vec<_> =
             self.cuts.iter().map(|&(from, to)| (replace(from), replace(to))).collect();
         self.cuts.extend(copies);
+    }
+
+    /// How long nothing passes between any members.
+    pub(super) fn silence(&self) -> Duration {
+        self.silent_until
+            .map_or(Duration::ZERO, |end| end.saturating_duration_since(Instant::now()))
+    }
+
+    fn of(&self, client: &str) -> ClientRules {
+        self.clients.get(client).copied().unwrap_or_default()
     }
 
     fn is_open(&self, from: usize, to: usize) -> bool {
@@ -129,27 +160,52 @@ impl Network {
         relay(near, Box::new(far), out, back, Gate::default()).await;
     }
 
+    /// Carries a connection of a named client to a member, until it ends or is dropped.
+    pub(super) async fn join_client(
+        &self,
+        client: Arc<str>,
+        near: impl Io + 'static,
+        far: impl Io + 'static,
+    ) {
+        let way = || Way { ends: Ends::Client(Arc::clone(&client)), rules: self.rules.subscribe() };
+        let mut rules = self.rules.subscribe();
+        let drops = rules.borrow().of(&client).drops;
+        tokio::select! {
+            biased;
+            _ = rules.wait_for(|rules| rules.of(&client).drops != drops) => {}
+            () = relay(near, Box::new(far), way(), way(), Gate::default()) => {}
+        }
+    }
+
     fn way(&self, from: usize, to: usize) -> Way {
-        Way { from, to, rules: self.rules.subscribe() }
+        Way { ends: Ends::Members { from, to }, rules: self.rules.subscribe() }
     }
 }
 
-/// One direction between two members.
+/// One direction of a connection.
 struct Way {
-    from: usize,
-    to: usize,
+    ends: Ends,
     rules: watch::Receiver<Rules>,
+}
+
+enum Ends {
+    Members { from: usize, to: usize },
+    Client(Arc<str>),
 }
 
 impl Way {
     /// Waits until something that was sent at `sent` arrives.
     async fn pass(&mut self, sent: Instant) {
         loop {
-            let (is_open, delay) = {
-                let rules = self.rules.borrow_and_update();
-                (rules.is_open(self.from, self.to), rules.delay(self.from, self.to))
+            let (is_open, delay, silence) = match (&self.ends, self.rules.borrow_and_update()) {
+                (&Ends::Members { from, to }, rules) => {
+                    (rules.is_open(from, to), rules.delay(from, to), rules.silence())
+                }
+                (Ends::Client(name), rules) => {
+                    (!rules.of(name).is_isolated, rules.of(name).delay, Duration::ZERO)
+                }
             };
-            let left = delay.saturating_sub(sent.elapsed());
+            let left = delay.saturating_sub(sent.elapsed()).max(silence);
             let changed = if !is_open {
                 self.rules.changed().await
             } else if left.is_zero() {
@@ -201,6 +257,10 @@ async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin
             if to.write_all(&chunk).await.is_err() || to.flush().await.is_err() {
                 return;
             }
+        }
+        if matches!(way.ends, Ends::Client(_)) {
+            // An isolated client does not learn that its member has ended.
+            way.pass(Instant::now()).await;
         }
         // The receiver may be gone.
         let _ = to.shutdown().await;

@@ -285,14 +285,13 @@ fn setting(text: &str) -> Result<Option<Setting>, String> {
 impl Step {
     /// Reads a step. `previous_end` is the time to which `then` and `after` refer.
     fn parse(line: usize, text: &str, previous_end: Duration) -> Result<Step, String> {
-        let lower = text.to_lowercase();
-        let Some((when, what)) = lower.split_once(':') else {
+        let Some((when, what)) = text.split_once(':') else {
             return Err(format!(
                 "a colon must separate the time and the action, as in `at 70s: heal`; a step \
                  begins with {STARTS}"
             ));
         };
-        let when = when.replace(',', " ");
+        let when = when.to_lowercase().replace(',', " ");
         let mut words = Words::new(&when);
         let (mut start, mut is_random, mut follows) = (None, false, false);
         let (mut interval, mut length) = (None, None);
@@ -470,11 +469,12 @@ fn list(text: &str) -> Result<Vec<(Duration, Action)>, String> {
 /// Reads `kill, pause leader, isolate`.
 fn choices(text: &str) -> Result<Vec<Choice>, String> {
     let choice = |piece: String| {
-        let name = piece.split_whitespace().collect::<Vec<_>>().join("-");
+        let lower = piece.to_lowercase();
+        let name = lower.split_whitespace().collect::<Vec<_>>().join("-");
         if let Some((_, fault)) = FAULTS.iter().find(|(fault, _)| *fault == name) {
             return Ok(Choice::Drawn(*fault));
         }
-        if piece.starts_with("after ") || piece.starts_with("then ") {
+        if lower.starts_with("after ") || lower.starts_with("then ") {
             return Err(
                 "a random fault ends by itself before the next one; list only faults".to_owned()
             );
@@ -501,7 +501,14 @@ fn repair(action: &Action) -> Option<Action> {
         | Action::Partition(_)
         | Action::DelayNetwork(..)
         | Action::DelayDisk(..)
-        | Action::FillDisk(_) => Some(Action::Heal),
+        | Action::FillDisk(_)
+        | Action::IsolateClient(_)
+        | Action::DelayClient(..)
+        | Action::LoseResponse(_)
+        | Action::FailRequest(..)
+        | Action::DelayRequest(..)
+        | Action::HoldWatch(_)
+        | Action::DelayWatch(..) => Some(Action::Heal),
         _ => None,
     }
 }
@@ -524,7 +531,7 @@ pub(super) fn targets(action: &Action) -> Vec<Target> {
         | Action::RemoveMember(member) => vec![*member],
         Action::Cut { from, to } => vec![*from, *to],
         Action::Partition(groups) => groups.concat(),
-        Action::Heal | Action::AddMember | Action::AdvanceClock(_) => Vec::new(),
+        _ => Vec::new(),
     }
 }
 
@@ -547,7 +554,7 @@ impl<'a> Words<'a> {
 
     /// Whether the next word is this one, which is then read.
     fn next_if(&mut self, word: &str) -> bool {
-        self.0.next_if(|next| *next == word).is_some()
+        self.0.next_if(|next| next.eq_ignore_ascii_case(word)).is_some()
     }
 
     fn rest(self) -> String {
@@ -560,11 +567,12 @@ impl<'a> Words<'a> {
         let Some(word) = self.0.next() else {
             return Err(format!("a duration must follow `{before}`; {example}"));
         };
-        let mut text = word.to_owned();
+        let mut text = word.to_lowercase();
         if text.ends_with(|char: char| char.is_ascii_digit())
-            && let Some(unit) = self.0.next_if(|word| ["ms", "s", "m", "h"].contains(word))
+            && let Some(unit) =
+                self.0.next_if(|word| ["ms", "s", "m", "h"].contains(&&*word.to_lowercase()))
         {
-            text.push_str(unit);
+            text.push_str(&unit.to_lowercase());
         }
         parse_duration(&text).map_err(|_| format!("`{text}` is not a duration; {example}"))
     }

@@ -1,6 +1,7 @@
 //! What the members of a test cluster do now, and which faults they have.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -29,7 +30,7 @@ pub struct MemberStatus {
     pub term: u64,
     /// The faults that it has now, in words: `paused`, `isolated`, `cut off from m2`,
     /// `gets nothing from m2`, `sends nothing to m2`, `network delayed by 50ms`,
-    /// `disk delayed by 200ms`, `disk full` and `disk fails`.
+    /// `disk delayed by 200ms`, `disk full`, `disk fails` and `kept without a leader`.
     pub faults: Vec<String>,
 }
 
@@ -63,33 +64,7 @@ impl Disks {
 impl Cluster {
     /// The members, also those that are down or were removed.
     pub fn members(&self) -> Vec<MemberStatus> {
-        let (members, rules) = (self.all(), self.network.rules());
-        let present = members.iter().filter(|member| member.state() != State::Removed);
-        let present: Vec<usize> = present.map(|member| member.index()).collect();
-        let views = members.iter().filter_map(|member| member.view());
-        let led_term = views.filter(|view| view.leader != 0).map(|view| view.term).max();
-        let status = |member: &dyn Member| {
-            let (identity, state) = (member.identity(), member.state());
-            let view = member.view().unwrap_or_default();
-            let is_up = matches!(state, State::Running | State::Paused);
-            let mut faults = Vec::new();
-            if state != State::Removed {
-                faults.extend((state == State::Paused).then(|| state.to_string()));
-                faults.extend(network_faults(&rules, identity.index, &present));
-                faults.extend(disk_faults(self.disks.of(identity.index), member));
-            }
-            MemberStatus {
-                index: identity.index,
-                name: identity.name.clone(),
-                id: view.id,
-                client_url: identity.client_url.clone(),
-                state,
-                is_leader: is_up && view.is_leader && Some(view.term) >= led_term,
-                term: view.term,
-                faults,
-            }
-        };
-        members.iter().map(|member| status(&**member)).collect()
+        statuses(&self.all(), &self.network.rules(), &self.disks)
     }
 
     /// What each member does, for errors: `m1 is running (isolated), m2 is down`.
@@ -105,6 +80,40 @@ impl Cluster {
         });
         members.collect::<Vec<_>>().join(", ")
     }
+}
+
+/// What these members do under these faults.
+pub(super) fn statuses(
+    members: &[Arc<dyn Member>],
+    rules: &Rules,
+    disks: &Disks,
+) -> Vec<MemberStatus> {
+    let present = members.iter().filter(|member| member.state() != State::Removed);
+    let present: Vec<usize> = present.map(|member| member.index()).collect();
+    let views = members.iter().filter_map(|member| member.view());
+    let led_term = views.filter(|view| view.leader != 0).map(|view| view.term).max();
+    let status = |member: &dyn Member| {
+        let (identity, state) = (member.identity(), member.state());
+        let view = member.view().unwrap_or_default();
+        let is_up = matches!(state, State::Running | State::Paused);
+        let mut faults = Vec::new();
+        if state != State::Removed {
+            faults.extend((state == State::Paused).then(|| state.to_string()));
+            faults.extend(network_faults(rules, identity.index, &present));
+            faults.extend(disk_faults(disks.of(identity.index), member));
+        }
+        MemberStatus {
+            index: identity.index,
+            name: identity.name.clone(),
+            id: view.id,
+            client_url: identity.client_url.as_str().to_owned(),
+            state,
+            is_leader: is_up && view.is_leader && Some(view.term) >= led_term,
+            term: view.term,
+            faults,
+        }
+    };
+    members.iter().map(|member| status(&**member)).collect()
 }
 
 /// The faults of a member's network. `present` are all members.
@@ -130,6 +139,7 @@ fn network_faults(rules: &Rules, member: usize, present: &[usize]) -> Vec<String
             }
         }
     }
+    faults.extend((!rules.silence().is_zero()).then(|| "kept without a leader".to_owned()));
     let delay = rules.delays.get(&member).filter(|delay| !delay.is_zero());
     faults.extend(delay.map(|delay| format!("network delayed by {delay:?}")));
     faults

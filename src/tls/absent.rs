@@ -9,6 +9,10 @@ use std::sync::{Arc, OnceLock};
 
 pub use settings::{AutoTls, Side, TlsError, TlsSettings, TlsVersion};
 
+pub(crate) fn test_certificates() -> io::Result<[String; 3]> {
+    Err(io::Error::other("this build lacks the feature `tls`"))
+}
+
 /// The TLS configuration of listeners. No function returns one.
 #[derive(Debug, Clone)]
 pub struct Tls(());
@@ -92,6 +96,10 @@ pub mod client {
         /// Always [`TlsError::NotBuilt`].
         pub fn load(_: TlsSettings) -> Result<ClientTls, TlsError> {
             Err(TlsError::NotBuilt)
+        }
+
+        pub(crate) fn for_http1(self) -> ClientTls {
+            self
         }
 
         pub(crate) async fn connect<S>(&self, _: &str, _: S) -> io::Result<S> {

@@ -43,6 +43,7 @@ pub struct ClientTls {
     trust: Option<Arc<Reloading<Trust>>>,
     /// Replaces the host for which a certificate must be valid.
     server_name: Option<Arc<str>>,
+    is_http1: bool,
 }
 
 impl ClientTls {
@@ -79,7 +80,17 @@ impl ClientTls {
         let paths = pair.iter().flat_map(|(cert, key)| [cert, key]).cloned().collect();
         let read = Box::new(move || config(side, pair.as_ref(), &provider, &versions));
         let server_name = settings.server_name.map(Arc::from);
-        Ok(ClientTls { config: Arc::new(Reloading::load(paths, read)?), trust, server_name })
+        Ok(ClientTls {
+            config: Arc::new(Reloading::load(paths, read)?),
+            trust,
+            server_name,
+            is_http1: false,
+        })
+    }
+
+    /// The same for connections that do not use HTTP/2.
+    pub(crate) fn for_http1(self) -> ClientTls {
+        ClientTls { is_http1: true, ..self }
     }
 
     /// Does the TLS handshake with a peer, whose certificate must be valid for `host` or for
@@ -102,6 +113,7 @@ impl ClientTls {
         let outcome = Arc::new(Outcome::default());
         let verifier = Verifier::new(trust, Arc::clone(&outcome));
         let mut config = ClientConfig::clone(&*self.config.current().await);
+        config.alpn_protocols.retain(|_| !self.is_http1);
         config.dangerous().set_certificate_verifier(Arc::new(verifier));
         TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| {
             let refusal = outcome.refusal();

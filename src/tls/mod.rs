@@ -29,6 +29,7 @@ mod revoked;
 mod san;
 mod self_signed;
 mod settings;
+mod test_certificates;
 #[cfg(test)]
 pub(crate) mod tests;
 mod verifier;
@@ -56,6 +57,7 @@ use self::verifier::{Allowed, Trust, Verifier};
 
 pub use reload::RELOAD_CHECK_INTERVAL;
 pub use settings::{AutoTls, Side, TlsError, TlsSettings, TlsVersion};
+pub(crate) use test_certificates::test_certificates;
 #[cfg(test)]
 pub(crate) use tests::common_name;
 pub(crate) use verifier::{Outcome, Refusal};

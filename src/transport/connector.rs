@@ -111,6 +111,27 @@ pub fn lazy_connector(
     Arc::new(move |url| channel_to(url, dial, wire.clone(), || made.get_or_init(&tls).clone()))
 }
 
+/// Sends a request in HTTP/1.1, on a connection of its own.
+pub(crate) async fn send_http1(
+    url: &str,
+    tls: Option<ClientTls>,
+    mut request: axum::extract::Request,
+) -> io::Result<axum::response::Response> {
+    let target = target(url, || tls.map(ClientTls::for_http1)).map_err(io::Error::other)?;
+    let stream = TokioIo::new(target.connect(Dial::default()).await?);
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(stream).await.map_err(io::Error::other)?;
+    tokio::spawn(connection);
+    *request.version_mut() = http::Version::HTTP_11;
+    // A request in HTTP/2 has no such header.
+    request
+        .headers_mut()
+        .entry(http::header::HOST)
+        .or_insert(http::HeaderValue::from_static(LOCALHOST));
+    let response = sender.send_request(request).await.map_err(io::Error::other)?;
+    Ok(response.map(axum::body::Body::new))
+}
+
 fn channel_to(
     url: &str,
     dial: Dial,

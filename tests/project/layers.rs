@@ -68,7 +68,7 @@ const HOMES: &[(&str, &[&str])] = &[
         "tonic",
         &["api", "client", "program", "server", "testing", "metrics", "peer", "pb", "transport"],
     ),
-    ("axum", &["api", "program", "server", "transport"]),
+    ("axum", &["api", "program", "server", "testing", "transport"]),
     ("hyper", &["api", "transport"]),
     ("tokio_rustls", &["tls", "transport"]),
     ("hickory_resolver", &["os"]),

@@ -108,8 +108,14 @@ socket-reuse-port strict-reconfig-check tls-max-version tls-min-version trusted-
 version wal-dir warning-apply-duration warning-unary-request-duration watch-progress-notify-interval";
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 5] =
-    ["in-memory", "value-cache-bytes", "listen-urls-file", "exit-with-parent", "import-etcd-data"];
+const OWN_FLAGS: [&str; 6] = [
+    "listen-control-url",
+    "in-memory",
+    "value-cache-bytes",
+    "listen-urls-file",
+    "exit-with-parent",
+    "import-etcd-data",
+];
 
 #[test]
 fn the_table_has_every_flag_of_etcd_once() {

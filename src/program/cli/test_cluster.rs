@@ -2,20 +2,22 @@
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use kvorum::config::{LogLevel, decode_text};
-use kvorum::testing::{Action, Error, MEMBERS_MAX, Schedule};
+use kvorum::config::{LogLevel, decode_text, parse_duration};
+use kvorum::testing::{Action, Builder, Cluster, Error, MEMBERS_MAX, Schedule, Selector};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::arguments::{Arguments, Flag, did_you_mean, string, uint};
+use super::arguments::{Arguments, Flag, did_you_mean, duration, list, string, switch, uint};
 use super::{Command, Failure, help_of};
-use crate::program::test_cluster::{self, Options, Report, request};
+use crate::program::test_cluster::{self, Options, Report, Runs, request};
 
 /// The command.
 pub(super) const COMMAND: Command = Command {
     name: "test-cluster",
     path: "test-cluster",
-    arguments: "[--members 3] [--output FILE] [--schedule TEXT] | ACTION",
-    help: "Starts a cluster for tests, with faults on demand, or applies an action to it",
+    arguments: "[--members 3] [--output FILE] [--schedule TEXT] | run [flags] -- COMMAND | ACTION",
+    help: "Starts a cluster for tests, with faults on demand, runs a command on it, or applies an action to it",
     flags: FLAGS,
     variables: "",
     run,
@@ -32,6 +34,18 @@ const FLAGS: &[Flag] = &[
         "run each member as a process of this program, such as etcd, instead of kvorum in one process",
     ),
     string(
+        "errors",
+        "",
+        "etcd: requests that meet a change of leader fail as in etcd (default of run); kvorum: they are repeated",
+    ),
+    list(
+        "member-flags",
+        "",
+        "flags for each member, such as \"--quota-backend-bytes=1000000 --max-txn-ops=10\"",
+    ),
+    switch("tls", "serve clients with generated certificates; the addresses name their files"),
+    string("root-password", "", "add the user root with this password, and enable authentication"),
+    string(
         "output",
         "",
         "write the addresses to this file when the cluster is ready, instead of to standard output",
@@ -44,19 +58,55 @@ const FLAGS: &[Flag] = &[
     string(
         "schedule",
         "",
-        "faults to cause, such as \"every 10s for 1m: kill leader, after 2s restart all\", or a file with them; then the cluster ends",
+        "faults to cause, such as \"every 10s for 1m: kill leader, after 2s restart all\", or a file with them; default of run: a random mix",
     ),
     string(
         "report",
         "",
-        "write what the schedule did to requests to this file, as .html, .json or .svg, instead of a table to standard output",
+        "write the report to this file, as .html, .json or .svg, instead of a table to standard output",
     ),
     string(
         "control",
         "",
-        "for an action: the URL of the cluster's HTTP API, or the file of its --output; default $KVORUM_TEST_CLUSTER",
+        "for an action or a schedule: the URL of a running cluster's HTTP API, or the file of its --output; default $KVORUM_TEST_CLUSTER",
     ),
+    duration(
+        "max-unavailable",
+        "",
+        "fail if writes or reads are unavailable for longer during the schedule",
+    ),
+    uint("runs", "1", "for run: try so many seeds, until the command fails"),
+    uint(
+        "seed",
+        "",
+        "for run: the seed of the first run; default: that of --schedule, or a random one",
+    ),
+    string(
+        "start",
+        "first-request",
+        "for run: when faults begin: first-request, or request for the action start",
+    ),
+    option(0),
+    option(1),
+    option(2),
+    option(3),
+    option(4),
 ];
+
+/// The flags that shape a new cluster.
+const OF_START: [&str; 7] =
+    ["members", "program", "errors", "member-flags", "tls", "root-password", "log-level"];
+const OF_SCHEDULE: [&str; 3] = ["schedule", "report", "max-unavailable"];
+const OF_RUN: [&str; 3] = ["runs", "seed", "start"];
+
+/// A random seed is below this, so that it is short.
+const SEEDS: u32 = 1_000_000;
+
+/// One of the OPTIONS of an action, as a flag.
+#[expect(clippy::indexing_slicing, reason = "the compiler evaluates it")]
+const fn option(index: usize) -> Flag {
+    string(Selector::OPTIONS[index].0, "", Selector::OPTIONS[index].1)
+}
 
 /// Runs the command with these arguments.
 pub(super) fn answer(arguments: Vec<OsString>) -> Result<String, Failure> {
@@ -69,38 +119,97 @@ pub(super) fn answer(arguments: Vec<OsString>) -> Result<String, Failure> {
 /// The help text, with all actions.
 pub(super) fn help() -> String {
     let mut text = help_of(&COMMAND);
-    text.push_str("\nActions (MEMBER is leader, follower, m1, m2, … or all):\n");
-    for (name, what) in request::QUESTIONS {
-        text.push_str(&format!("  {name:<32}{what}\n"));
-    }
-    for syntax in Action::syntax() {
-        text.push_str(&format!("  {syntax}\n"));
+    text.push_str(
+        "\nrun gives COMMAND the variables ETCDCTL_ENDPOINTS and KVORUM_TEST_CLUSTER, causes faults while it runs,\n\
+         and exits with its exit code.\n\
+         \nActions (MEMBER is leader, follower, m1, m2, … or all; OPTIONS are the flags from --prefix to --probability):\n",
+    );
+    for (syntax, what) in request::QUESTIONS.into_iter().chain(Action::explanations()) {
+        text.push_str(&format!("  {syntax:<34}{what}\n"));
     }
     text
 }
 
 /// The names of actions and questions with their help texts, for shell completion.
 pub(super) fn actions() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let actions =
-        Action::syntax().map(|syntax| (syntax.split(' ').next().unwrap_or_default(), syntax));
-    request::QUESTIONS.into_iter().chain(actions)
+    let actions = Action::explanations()
+        .map(|(syntax, what)| (syntax.split(' ').next().unwrap_or_default(), what));
+    let run = ("run", "runs a command on a cluster with faults");
+    request::QUESTIONS.into_iter().chain([run]).chain(actions)
 }
 
 fn run(arguments: &Arguments) -> Result<String, Failure> {
-    let action = arguments.positional.iter().map(|word| word.to_string_lossy().into_owned());
-    let action: Vec<String> = action.collect();
-    if !action.is_empty() {
-        if let Some(flag) = arguments.given.iter().find(|flag| **flag != "control") {
+    let words = arguments.positional.iter().map(|word| word.to_string_lossy().trim().to_owned());
+    let words: Vec<String> = words.collect();
+    let variable = std::env::var(request::VARIABLE).unwrap_or_default();
+    let control =
+        arguments.given("control").filter(|control| !control.is_empty()).unwrap_or(&variable);
+    let is = |name: &str| words.first().is_some_and(|word| word.eq_ignore_ascii_case(name));
+    // A schedule is for a new cluster only if no running one is meant.
+    let is_for_running = || {
+        let is_new = OF_START.iter().chain(&["output"]).any(|flag| arguments.given.contains(flag));
+        arguments.given.contains("control")
+            || arguments.given.contains("schedule") && !is_new && request::is_running(control)
+    };
+    if is("run") {
+        only(arguments, &[&OF_START, &OF_SCHEDULE, &OF_RUN], "`run`")?;
+        start(arguments, true)?;
+    } else if is("report") && words.len() == 1 {
+        only(arguments, &[&["control", "report"]], "a report")?;
+        request::report(control, None, report(arguments)?.as_ref(), None).map_err(Failure::new)?;
+    } else if !words.is_empty() {
+        let options = Selector::OPTIONS.map(|(name, _)| name);
+        let mut text = words.join(" ");
+        if let Some(flag) = OF_START
+            .iter()
+            .chain(&["output"])
+            .chain(&OF_SCHEDULE)
+            .find(|flag| arguments.given.contains(*flag))
+        {
             return Err(Failure::usage(format!(
-                "--{flag} is for the start of a cluster, and {:?} is for one that runs; remove one of them",
-                action.join(" ")
+                "--{flag} is for the start of a cluster, and {text:?} is for one that runs; remove one of them",
             )));
         }
-        let variable = || std::env::var(request::VARIABLE).unwrap_or_default();
-        let control = Some(arguments.get("control")).filter(|control| !control.is_empty());
-        let control = control.map_or_else(variable, str::to_owned);
-        return request::send(&control, &action).map_err(Failure::new);
+        only(arguments, &[&["control"], &options], "an action")?;
+        for (name, value) in options.iter().filter_map(|name| Some((name, arguments.given(name)?)))
+        {
+            text.push_str(&format!(" {name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
+        }
+        return request::send(control, &text).map_err(Failure::new);
+    } else if is_for_running() {
+        only(arguments, &[&["control"], &OF_SCHEDULE], "the running cluster of --control")?;
+        let missing =
+            || Failure::usage("--control is for a cluster that runs; add an action or --schedule");
+        let schedule = schedule(arguments.given("schedule").ok_or_else(missing)?, None)?;
+        let (file, limit) = (report(arguments)?, limit(arguments)?);
+        request::report(control, Some(&schedule.to_string()), file.as_ref(), limit)
+            .map_err(Failure::new)?;
+    } else {
+        only(
+            arguments,
+            &[&OF_START, &["output"], &OF_SCHEDULE],
+            "the start of a cluster without `run`",
+        )?;
+        if let Some(flag) = OF_SCHEDULE.iter().find(|flag| !arguments.get(flag).is_empty())
+            && !arguments.given.contains("schedule")
+        {
+            return Err(Failure::usage(format!("--{flag} needs a --schedule")));
+        }
+        start(arguments, false)?;
     }
+    Ok(String::new())
+}
+
+/// Refuses the flags that are not in these groups, because they would be ignored.
+fn only(arguments: &Arguments, groups: &[&[&str]], purpose: &str) -> Result<(), Failure> {
+    match arguments.given.iter().find(|flag| !groups.concat().contains(flag)) {
+        Some(flag) => Err(Failure::usage(format!("--{flag} is not for {purpose}; remove it"))),
+        None => Ok(()),
+    }
+}
+
+/// Starts a cluster, and waits for its end.
+fn start(arguments: &Arguments, has_command: bool) -> Result<(), Failure> {
     let members = arguments.get("members").trim();
     let members = members.parse().map_err(|_| {
         Failure::usage(format!("--members={members}: give the number of members, such as 1 or 3"))
@@ -108,28 +217,122 @@ fn run(arguments: &Arguments) -> Result<String, Failure> {
     if !(1..=MEMBERS_MAX).contains(&members) {
         return Err(Failure::usage(Error::Members { members, most: MEMBERS_MAX }));
     }
-    let level = arguments.get("log-level").trim().to_ascii_lowercase();
-    let log_level = LOG_LEVELS.into_iter().find(|known| known.as_str() == level);
-    let log_level = log_level.ok_or_else(|| {
-        let meant = did_you_mean(&level, LOG_LEVELS.into_iter().map(LogLevel::as_str));
-        Failure::usage(format!(
-            "--log-level={level}: use one of {}{meant}",
-            LOG_LEVELS.map(LogLevel::as_str).join(", ")
-        ))
-    })?;
-    let path = |name| Some(arguments.get(name)).filter(|path| !path.is_empty()).map(PathBuf::from);
-    let program = arguments.get("program").trim().trim_matches(['"', '\'']);
-    let program = Some(program).filter(|program| !program.is_empty()).map(PathBuf::from);
-    let schedule = arguments.given("schedule").map(|given| schedule(given, members)).transpose()?;
-    let report = path("report").map(|path| Report::new(path, schedule.is_some()));
-    let report = report.transpose().map_err(Failure::usage)?;
-    report.as_ref().map_or(Ok(()), Report::check).map_err(Failure::new)?;
-    let options = Options { members, program, output: path("output"), schedule, report, log_level };
-    test_cluster::run(&options).map_err(Failure::new)
+    let level = choice(arguments, "log-level", &LOG_LEVELS.map(LogLevel::as_str))?;
+    let log_level = LOG_LEVELS.into_iter().find(|known| Some(known.as_str()) == level);
+    let schedule =
+        arguments.given("schedule").map(|given| schedule(given, Some(members))).transpose()?;
+    let root_password = arguments.given("root-password").map(str::to_owned);
+    test_cluster::run(&Options {
+        builder: builder(arguments, members, has_command)?,
+        root_password,
+        output: path(arguments, "output"),
+        runs: has_command.then(|| runs(arguments, schedule.as_ref())).transpose()?,
+        schedule,
+        report: report(arguments)?,
+        max_unavailable: limit(arguments)?,
+        log_level: log_level.unwrap_or(LogLevel::Error),
+    })
 }
 
-/// Reads `--schedule`: a file with this name, or the text itself.
-fn schedule(given: &str, members: usize) -> Result<Schedule, Failure> {
+fn builder(arguments: &Arguments, members: usize, has_command: bool) -> Result<Builder, Failure> {
+    // A second --member-flags follows a comma.
+    let flags = arguments.get("member-flags").replace(",--", " --");
+    let flags = flags.split_whitespace().map(|flag| flag.replace(['"', '\''], ""));
+    let mut builder = Cluster::builder().members(members).fail_without_majority().flags(flags);
+    let program = arguments.get("program").trim().trim_matches(['"', '\'']);
+    if !program.is_empty() {
+        if arguments.given.contains("errors") {
+            return Err(Failure::usage(
+                "with --program, the errors are that program's; remove --errors",
+            ));
+        }
+        builder = builder.program(program);
+    }
+    if choice(arguments, "errors", &["etcd", "kvorum"])?.map_or(has_command, |name| name == "etcd")
+    {
+        builder = builder.etcd_errors();
+    }
+    if arguments.is_set("tls") {
+        builder = builder.tls();
+    }
+    match arguments.given("root-password") {
+        Some("") => {
+            Err(Failure::usage("--root-password is empty, perhaps because a variable is not set"))
+        }
+        Some(password) => Ok(builder.root_password(password)),
+        None => Ok(builder),
+    }
+}
+
+fn runs(arguments: &Arguments, schedule: Option<&Schedule>) -> Result<Runs, Failure> {
+    let [_, program, rest @ ..] = &arguments.positional[..] else {
+        return Err(Failure::usage(
+            "the command is missing; write `kvorum test-cluster run -- go test ./...`",
+        ));
+    };
+    let number = |name: &str, least: u64| {
+        let wrong = || {
+            Failure::usage(format!(
+                "--{name}={}: give a whole number from {least}",
+                arguments.get(name)
+            ))
+        };
+        arguments.get(name).trim().parse().ok().filter(|number| *number >= least).ok_or_else(wrong)
+    };
+    let seed = match schedule {
+        _ if arguments.given.contains("seed") => number("seed", 0)?,
+        Some(schedule) => schedule.seed(),
+        None => (getrandom::u32().unwrap_or_default() % SEEDS).into(),
+    };
+    let waits_for_start =
+        choice(arguments, "start", &["first-request", "request"])? == Some("request");
+    Ok(Runs {
+        command: (program.clone(), rest.to_vec()),
+        count: number("runs", 1)?,
+        seed,
+        waits_for_start,
+    })
+}
+
+/// The value of a flag that has one of these; `None` if it has no default and is not given.
+fn choice(
+    arguments: &Arguments,
+    name: &str,
+    known: &[&'static str],
+) -> Result<Option<&'static str>, Failure> {
+    let value = arguments.get(name).trim().to_ascii_lowercase();
+    let found = known.iter().copied().find(|known| *known == value);
+    if found.is_none() && arguments.given.contains(name) {
+        let meant = did_you_mean(&value, known.iter().copied());
+        return Err(Failure::usage(format!(
+            "--{name}={value}: use one of {}{meant}",
+            known.join(", ")
+        )));
+    }
+    Ok(found)
+}
+
+fn path(arguments: &Arguments, name: &str) -> Option<PathBuf> {
+    Some(arguments.get(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
+fn report(arguments: &Arguments) -> Result<Option<Report>, Failure> {
+    let report = path(arguments, "report").map(Report::new).transpose().map_err(Failure::usage)?;
+    report.as_ref().map_or(Ok(()), Report::check).map_err(Failure::new)?;
+    Ok(report)
+}
+
+fn limit(arguments: &Arguments) -> Result<Option<Duration>, Failure> {
+    let wrong =
+        |error| Failure::usage(format!("--max-unavailable: {error}; write it like 500ms or 2s"));
+    arguments
+        .given("max-unavailable")
+        .map(|text| parse_duration(text.trim()).map_err(wrong))
+        .transpose()
+}
+
+/// Reads `--schedule`: a file with this name, or the text itself. A running cluster checks the members.
+fn schedule(given: &str, members: Option<usize>) -> Result<Schedule, Failure> {
     let unreadable =
         |error: String| Failure::new(format!("cannot read the schedule {given}: {error}"));
     let text = match Path::new(given).is_file() {
@@ -144,8 +347,9 @@ fn schedule(given: &str, members: usize) -> Result<Schedule, Failure> {
         false => given.to_owned(),
     };
     let schedule: Schedule = text.parse().map_err(Failure::usage)?;
-    let events = schedule.events(members).map_err(Failure::usage)?;
-    if events.is_empty() && schedule.end().is_zero() {
+    let events =
+        members.map(|members| schedule.events(members)).transpose().map_err(Failure::usage)?;
+    if events.is_some_and(|events| events.is_empty()) && schedule.end().is_zero() {
         return Err(Failure::usage(
             "the schedule is empty, perhaps because a variable is not set; write what happens when, \
              such as --schedule=\"at 5s: kill leader, after 2s restart all\", or leave --schedule out \

@@ -6,47 +6,99 @@
 //! GET  /leader                    waits for a leader that a majority follows
 //! POST /kill-leader               an action: its words, separated by slashes, spaces or dashes
 //! POST /delay-disk/m1/200ms       answers when it has taken effect, with the members
+//! POST /lose-response?count=3     its options are parameters
+//! POST /schedule                  runs the schedule in the body, and answers with its report
+//! GET  /report                    what has happened since the start
+//! POST /start                     begins the faults of `kvorum test-cluster run`
 //! ```
 //!
-//! Answers are JSON. One that is not 200 has an `error`. Browsers tell which site a request comes from, so
+//! Answers are JSON, unless a report has another `format`. One that is not 200 has an `error`. Browsers tell which site a request comes from, so
 //! that a web page cannot cause faults.
 
-use std::sync::Arc;
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Weak};
 
 use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, ORIGIN};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
-use kvorum::testing::{Action, Cluster, Error, Target};
-use percent_encoding::percent_decode_str;
+use kvorum::config::{decode_text, parse_duration};
+use kvorum::testing::{Action, Cluster, Error, InvalidAction, Schedule, Target};
+use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
+use tokio::net::TcpListener;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
 
 use super::members;
+use super::report::{check_limit, format};
 
 /// The hosts that this API answers to. A web page can give any other name the address 127.0.0.1.
-const HOSTS: [&str; 2] = ["127.0.0.1", "localhost"];
+pub(super) const HOSTS: [&str; 2] = ["127.0.0.1", "localhost"];
+
+/// The header with the reason why a schedule has failed, encoded as in a URL. The body is its report.
+pub(super) const FAILED: &str = "kvorum-failed";
+
+/// The API while it listens. Dropping it closes the port.
+pub(super) struct Control {
+    pub(super) url: String,
+    start: Arc<Notify>,
+    _task: JoinSet<()>,
+}
 
 /// What requests need.
 struct Context {
-    cluster: Arc<Cluster>,
+    /// Open connections must not keep a cluster that has ended.
+    cluster: Weak<Cluster>,
     control: String,
+    start: Arc<Notify>,
+    /// Whether the probes of a schedule write keys.
+    writes_keys: bool,
 }
 
-/// Routes all requests. `control` is the URL of this API.
-pub(super) fn router(cluster: Arc<Cluster>, control: String) -> Router {
-    Router::new().fallback(answer).with_state(Arc::new(Context { cluster, control }))
+impl Control {
+    /// Listens on a port of 127.0.0.1; 0 for any free one.
+    pub(super) async fn open(
+        cluster: Arc<Cluster>,
+        port: u16,
+        writes_keys: bool,
+    ) -> Result<Control, String> {
+        let listen =
+            |error| format!("cannot listen on 127.0.0.1:{port}: {error}; choose another port");
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(listen)?;
+        let url = format!("http://{}", listener.local_addr().map_err(listen)?);
+        let (cluster, start) = (Arc::downgrade(&cluster), Arc::new(Notify::new()));
+        let context =
+            Context { cluster, control: url.clone(), start: Arc::clone(&start), writes_keys };
+        let router = Router::new().fallback(answer).with_state(Arc::new(context));
+        let mut task = JoinSet::new();
+        // This never ends: it tries again after an error.
+        task.spawn(async { drop(axum::serve(listener, router).await) });
+        Ok(Control { url, start, _task: task })
+    }
+
+    /// Waits for `POST /start`.
+    pub(super) async fn started(&self) {
+        self.start.notified().await;
+    }
 }
 
 /// The addresses of a cluster and its members.
 pub(super) fn overview(cluster: &Cluster, control: &str) -> Value {
-    json!({
+    let mut overview = json!({
         "endpoints": cluster.endpoints(),
         "control": control,
         "pid": std::process::id(),
         "members": members(cluster),
-    })
+    });
+    if let Some((files, all)) = cluster.certificates().zip(overview.as_object_mut()) {
+        let files = [("cacert", &files.ca), ("cert", &files.cert), ("key", &files.key)];
+        all.extend(files.map(|(name, path)| (name.to_owned(), path.to_string_lossy().into())));
+    }
+    overview
 }
 
 async fn answer(
@@ -54,20 +106,77 @@ async fn answer(
     method: Method,
     uri: Uri,
     headers: HeaderMap,
+    body: Bytes,
 ) -> Response {
-    let path = percent_decode_str(uri.path()).decode_utf8_lossy().into_owned();
     // If the client disconnects, the action still takes effect as a whole.
     let done = tokio::spawn(async move {
-        match check_site(&uri, &headers) {
-            Ok(()) => respond(&context, &method, &path).await,
-            Err(reason) => failure(StatusCode::FORBIDDEN, &reason),
+        check_site(&uri, &headers).map_err(|reason| failure(StatusCode::FORBIDDEN, &reason))?;
+        let cluster = context.cluster.upgrade();
+        let cluster =
+            cluster.ok_or_else(|| failure(StatusCode::CONFLICT, &"the cluster has ended"))?;
+        let query = uri.query().unwrap_or_default();
+        match (&method, uri.path().trim_matches('/')) {
+            (&Method::GET, "report") => report(&cluster, &context, query, None).await,
+            (&Method::POST, "schedule") => report(&cluster, &context, query, Some(&body)).await,
+            _ => Err(respond(&cluster, &context, &method, uri.path(), query).await),
         }
     });
-    let (status, body) = done.await.unwrap_or_else(|panic| {
+    let done = done.await.unwrap_or_else(|panic| {
         let text = format!("the action failed: {panic}; please report this bug");
-        (StatusCode::INTERNAL_SERVER_ERROR, json!({ "error": text }))
+        Err(failure(StatusCode::INTERNAL_SERVER_ERROR, &text))
     });
-    (status, [(CONTENT_TYPE, "application/json")], format!("{body}\n")).into_response()
+    done.unwrap_or_else(|(status, body)| {
+        (status, [(CONTENT_TYPE, "application/json")], format!("{body}\n")).into_response()
+    })
+}
+
+/// The report of a schedule, which is run first, or that of the cluster.
+async fn report(
+    cluster: &Cluster,
+    context: &Context,
+    query: &str,
+    schedule: Option<&[u8]>,
+) -> Result<Response, (StatusCode, Value)> {
+    let wrong = |error: String| failure(StatusCode::BAD_REQUEST, &error);
+    let (mut name, mut limit) = ("json".into(), None);
+    for (parameter, value) in url::form_urlencoded::parse(query.as_bytes()) {
+        match &*parameter {
+            "format" => name = value,
+            "max-unavailable" => {
+                limit = Some(
+                    parse_duration(&value)
+                        .map_err(|error| wrong(format!("{parameter}: {error}")))?,
+                );
+            }
+            _ => {
+                return Err(wrong(format!(
+                    "there is no parameter {parameter:?}; use format or max-unavailable"
+                )));
+            }
+        }
+    }
+    let unknown = || wrong(format!("there is no format {name:?}; use json, html, svg or text"));
+    let (_, media_type, render) = format(&name).ok_or_else(unknown)?;
+    let mut timeline = match schedule {
+        None => cluster.report(),
+        Some(bytes) => {
+            let text = decode_text(bytes).map_err(|error| wrong(format!("{error}; send UTF-8")))?;
+            let schedule: Schedule = text.parse().map_err(|error| wrong(format!("{error}")))?;
+            if text.trim().is_empty() {
+                return Err(wrong(
+                    "the schedule is empty; send it as the body of the request".to_owned(),
+                ));
+            }
+            let run = cluster.run(&schedule);
+            let run = if context.writes_keys { run } else { run.without_keys() };
+            run.await.map_err(|error| wrong(error.to_string()))?
+        }
+    };
+    check_limit(&mut timeline, limit);
+    let verdict = timeline.verdict();
+    let reason = utf8_percent_encode(&verdict.reason, CONTROLS).to_string();
+    let failed = (!verdict.has_passed).then_some([(FAILED, reason)]);
+    Ok(([(CONTENT_TYPE, media_type)], failed, render(&timeline)).into_response())
 }
 
 /// Refuses what a web page of another site sends.
@@ -96,8 +205,14 @@ fn is_local(authority: &str) -> bool {
     authority.is_ok_and(|parsed| HOSTS.iter().any(|host| parsed.host().eq_ignore_ascii_case(host)))
 }
 
-async fn respond(context: &Context, method: &Method, path: &str) -> (StatusCode, Value) {
-    let cluster = &context.cluster;
+async fn respond(
+    cluster: &Cluster,
+    context: &Context,
+    method: &Method,
+    written: &str,
+    query: &str,
+) -> (StatusCode, Value) {
+    let path = percent_decode_str(written).decode_utf8_lossy();
     let mut is_for_one = false;
     let done = match (method, path.trim_matches('/')) {
         (&Method::GET, "") => return (StatusCode::OK, overview(cluster, &context.control)),
@@ -109,18 +224,28 @@ async fn respond(context: &Context, method: &Method, path: &str) -> (StatusCode,
             }
             Err(error) => Err(error),
         },
-        (_, path @ ("members" | "leader")) => {
+        (&Method::POST, "start") => {
+            context.start.notify_one();
+            Ok(())
+        }
+        (_, path @ ("members" | "leader" | "report")) => {
             let text = format!("there is no {method} /{path}; use GET /{path}");
             return failure(StatusCode::METHOD_NOT_ALLOWED, &text);
         }
-        (&Method::POST, path) => match path.parse::<Action>() {
+        (&Method::POST, path) => match action_of(path, written, query) {
             Ok(action) => {
                 is_for_one = has_all_for_one(&action);
-                cluster.apply(&action).await
+                let done = cluster.apply(&action).await;
+                if let (Action::AddClient(name), Ok(())) = (&action, &done)
+                    && let Ok(endpoints) = cluster.add_client(name).await
+                {
+                    return (StatusCode::OK, json!({ "endpoints": endpoints }));
+                }
+                done
             }
             Err(error) => return failure(StatusCode::BAD_REQUEST, &error),
         },
-        (_, path) if is_action(path) => {
+        (_, path) if is_action(path) || ["schedule", "start"].contains(&path) => {
             let text = format!("there is no {method} /{path}; use POST /{path}");
             return failure(StatusCode::METHOD_NOT_ALLOWED, &text);
         }
@@ -134,10 +259,31 @@ async fn respond(context: &Context, method: &Method, path: &str) -> (StatusCode,
     };
     match done {
         Ok(()) => (StatusCode::OK, json!({ "members": members(cluster) })),
-        Err(error @ Error::NoMember { .. }) => failure(StatusCode::NOT_FOUND, &error),
+        Err(error @ (Error::NoMember { .. } | Error::NoClient { .. } | Error::NoLease(_))) => {
+            failure(StatusCode::NOT_FOUND, &error)
+        }
+        Err(error @ Error::Invalid(_)) => failure(StatusCode::BAD_REQUEST, &error),
         Err(error @ Error::Nobody(_)) if is_for_one => failure(StatusCode::BAD_REQUEST, &error),
         Err(error) => failure(StatusCode::CONFLICT, &error),
     }
+}
+
+/// The action in a decoded path, with the options in the query.
+fn action_of(path: &str, written: &str, query: &str) -> Result<Action, InvalidAction> {
+    let options = query.replace('+', "%20").replace('&', " ");
+    match path.parse() {
+        // An action decodes keys itself.
+        Ok(Action::ExpireLease(_)) => written.parse(),
+        // Actions without options ignore the query.
+        Ok(action) if query.is_empty() || !takes_options(&action) => Ok(action),
+        _ => format!("{path} {options}").trim_end().parse(),
+    }
+}
+
+fn takes_options(action: &Action) -> bool {
+    let text = action.to_string();
+    let name = text.split(' ').next().unwrap_or_default();
+    Action::syntax().any(|syntax| syntax.starts_with(name) && syntax.ends_with("[OPTIONS]"))
 }
 
 /// Whether a path begins with the name of an action.

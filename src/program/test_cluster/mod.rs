@@ -6,25 +6,29 @@
 //! ```
 //!
 //! With `--program`, each member is a process too, which ends with this one (`kvorum::testing`).
+//! `command` runs a program on the cluster. `single` gives an ordinary server the HTTP API.
 //!
 //! The cluster is for one run of a test. It ends when the process that started it ends, and leaves no
 //! process and no file.
 
 mod api;
+mod command;
 mod report;
 pub(crate) mod request;
+pub(crate) mod single;
 
-use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum::config::{Config, LogLevel};
-use kvorum::testing::{Cluster, Schedule, Timeline};
+use kvorum::testing::{Builder, Cluster, Schedule, Timeline};
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
 
+use self::api::Control;
+pub(crate) use self::command::Runs;
 pub(crate) use self::report::Report;
+use super::failure::Failure;
 use super::ready_file::ReadyFile;
 use super::signals::Signals;
 use super::{logging, open_files, parent};
@@ -34,69 +38,72 @@ const END_MAX: Duration = Duration::from_millis(500);
 
 /// What to start.
 pub(crate) struct Options {
-    pub(crate) members: usize,
-    /// The program that each member runs as a process of its own. `None`: all run in this process.
-    pub(crate) program: Option<PathBuf>,
+    pub(crate) builder: Builder,
+    /// The password that `builder` has.
+    pub(crate) root_password: Option<String>,
     /// Where to write the addresses, instead of standard output.
     pub(crate) output: Option<PathBuf>,
-    /// Faults to cause. The cluster ends afterwards.
+    /// Faults to cause. Without `runs`, the cluster ends afterwards.
     pub(crate) schedule: Option<Schedule>,
     /// Where to write what they did to requests.
     pub(crate) report: Option<Report>,
+    /// The schedule fails if writes or reads are unavailable for longer.
+    pub(crate) max_unavailable: Option<Duration>,
     /// The level of the members' log, which goes to standard error.
     pub(crate) log_level: LogLevel,
+    /// The program to run on the cluster.
+    pub(crate) runs: Option<Runs>,
 }
 
-/// Starts a cluster and waits for the end of the schedule, for a signal, or for the end of the process
-/// that started this one. Returns the text to print.
+/// Starts a cluster and waits for the end of the schedule or the program, for a signal, or for the end of
+/// the process that started this one.
 ///
 /// # Errors
 /// The text says what to change.
-pub(crate) fn run(options: &Options) -> Result<String, String> {
+pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let parent = parent::find();
     let config = Config { log_level: options.log_level, ..Config::default() };
     // Must be dropped last: the members write to it.
-    let _log = logging::install(&config)?;
+    let _log = logging::install(&config).map_err(Failure::new)?;
     open_files::allow_all()
         .unwrap_or_else(|error| tracing::warn!(%error, "cannot raise the limit of open files"));
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    // The members have a runtime of their own.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(no_thread)?;
-    let ended = runtime.block_on(serve(options, parent));
+    let ended = runtime.block_on(async {
+        let mut signals = Signals::listen()
+            .map_err(|error| Failure::new(format!("cannot get signals: {error}")))?;
+        parent::exit_with(parent).map_err(no_thread)?;
+        match &options.runs {
+            Some(runs) => command::run(options, runs).await.map(|()| None),
+            None => serve(options, &mut signals).await.map_err(Failure::new),
+        }
+    });
     runtime.shutdown_background();
-    let Some(timeline) = ended? else { return Ok(String::new()) };
+    let Some(mut timeline) = ended? else { return Ok(()) };
+    report::check_limit(&mut timeline, options.max_unavailable);
     match &options.report {
         None => write_line(timeline.to_string().trim_end()),
-        Some(report) => report.write(&timeline)?,
+        Some(report) => report.write(&timeline).map_err(Failure::new)?,
     }
     // Otherwise a test would pass although its fault never happened.
-    let failed = timeline.actions().iter().find_map(|one| Some((one, one.error.as_ref()?)));
-    failed.map_or(Ok(String::new()), |(one, error)| {
-        Err(format!("the action `{}` of the schedule failed: {error}", one.action))
-    })
+    let verdict = timeline.verdict();
+    if verdict.has_passed { Ok(()) } else { Err(Failure::new(verdict.reason)) }
 }
 
-fn no_thread(error: std::io::Error) -> String {
-    format!("cannot start a thread: {error}; check the limit on processes")
+fn no_thread(error: std::io::Error) -> Failure {
+    Failure::new(format!("cannot start a thread: {error}; check the limit on processes"))
 }
 
 /// Returns what the schedule did, if there is one.
-async fn serve(options: &Options, parent: parent::Parent) -> Result<Option<Timeline>, String> {
-    let mut signals = Signals::listen().map_err(|error| format!("cannot get signals: {error}"))?;
-    parent::exit_with(parent).map_err(no_thread)?;
+async fn serve(options: &Options, signals: &mut Signals) -> Result<Option<Timeline>, String> {
     let mut output = options.output.as_deref().map(ReadyFile::prepare).transpose()?;
-    let mut builder = Cluster::builder().members(options.members).fail_without_majority();
-    if let Some(program) = &options.program {
-        builder = builder.program(program);
-    }
     let cluster = tokio::select! {
-        cluster = builder.start() => Arc::new(cluster.map_err(|error| error.to_string())?),
+        cluster = options.builder.clone().start() => Arc::new(cluster.map_err(|error| error.to_string())?),
         _ = signals.next() => return Ok(None),
     };
-    let listen = |error| format!("cannot listen on 127.0.0.1: {error}");
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(listen)?;
-    let control = format!("http://{}", listener.local_addr().map_err(listen)?);
-    let ready = api::overview(&cluster, &control).to_string();
-    let router = api::router(Arc::clone(&cluster), control);
+    let control = Control::open(Arc::clone(&cluster), 0, true).await?;
+    let ready = api::overview(&cluster, &control.url).to_string();
     match &mut output {
         Some(file) => {
             if let Some(path) = file.path() {
@@ -109,25 +116,16 @@ async fn serve(options: &Options, parent: parent::Parent) -> Result<Option<Timel
     let signalled = async {
         signals.next().await;
     };
-    let scheduled = async {
-        match &options.schedule {
-            None => {
-                signalled.await;
-                Ok(None)
-            }
-            Some(schedule) => {
-                let ran = cluster.run(schedule).until(signalled).await;
-                ran.map(Some).map_err(|error| error.to_string())
-            }
+    let served = match &options.schedule {
+        None => {
+            signalled.await;
+            Ok(None)
         }
+        Some(schedule) => cluster.run(schedule).until(signalled).await.map(Some),
     };
-    let served = tokio::select! {
-        served = axum::serve(listener, router) => served.map(|()| None).map_err(listen),
-        timeline = scheduled => timeline,
-    };
-    drop(output);
+    drop((control, output));
     let _ = tokio::time::timeout(END_MAX, end(&cluster)).await;
-    served
+    served.map_err(|error| error.to_string())
 }
 
 /// Ends all members. Their data is not needed any more, so this is not an orderly shutdown.

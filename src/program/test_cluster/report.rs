@@ -1,17 +1,50 @@
-//! The file of `--report`.
+//! The formats of reports, the file of `--report`, and the limit of `--max-unavailable`.
 
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use kvorum::testing::Timeline;
+use kvorum::testing::{READS, Timeline, WRITES};
 
 use super::write_line;
 
-/// A file for the report of a schedule, and its format.
+/// Writes a report as text.
+pub(super) type Render = fn(&Timeline) -> String;
+
+/// The names of the formats, which are also the extensions of files, with their media types.
+const FORMATS: [(&str, &str, Render); 5] = [
+    ("json", "application/json", Timeline::to_json),
+    ("html", "text/html; charset=utf-8", Timeline::to_html),
+    ("htm", "text/html; charset=utf-8", Timeline::to_html),
+    ("svg", "image/svg+xml", Timeline::to_svg),
+    ("text", "text/plain; charset=utf-8", Timeline::to_string),
+];
+
+/// The format with this name.
+pub(super) fn format(name: &str) -> Option<(&'static str, &'static str, Render)> {
+    FORMATS.into_iter().find(|(known, ..)| known.eq_ignore_ascii_case(name))
+}
+
+/// Lets a run that has passed so far fail if writes or reads were unavailable for longer than `limit`.
+pub(super) fn check_limit(timeline: &mut Timeline, limit: Option<Duration>) {
+    let Some(limit) = limit else { return };
+    for kind in [WRITES, READS] {
+        let longest = timeline.longest_outage(kind);
+        if longest > limit && timeline.verdict().has_passed {
+            let ms = longest.as_millis();
+            let reason =
+                format!("{kind} were unavailable for {ms} ms, and --max-unavailable is {limit:?}");
+            timeline.set_verdict(false, reason);
+        }
+    }
+}
+
+/// A file for a report, and its format.
 pub(crate) struct Report {
     path: PathBuf,
-    render: fn(&Timeline) -> String,
+    pub(super) format: &'static str,
+    render: Render,
 }
 
 impl Report {
@@ -19,23 +52,15 @@ impl Report {
     ///
     /// # Errors
     /// The text says what to change.
-    pub(crate) fn new(path: PathBuf, has_schedule: bool) -> Result<Report, String> {
-        if !has_schedule {
-            return Err("--report needs a --schedule".to_owned());
-        }
-        let extension = path.extension().map(|end| end.to_string_lossy().to_ascii_lowercase());
-        let render = match extension.as_deref() {
-            Some("html" | "htm") => Timeline::to_html,
-            Some("json") => Timeline::to_json,
-            Some("svg") => Timeline::to_svg,
-            _ => {
-                let path = path.display();
-                return Err(format!(
-                    "--report={path}: give a file name that ends with .html, .json or .svg"
-                ));
-            }
+    pub(crate) fn new(path: PathBuf) -> Result<Report, String> {
+        let Some((format, _, render)) = path.extension().and_then(|end| format(end.to_str()?))
+        else {
+            let path = path.display();
+            return Err(format!(
+                "--report={path}: give a file name that ends with .html, .json or .svg"
+            ));
         };
-        Ok(Report { path, render })
+        Ok(Report { path, format, render })
     }
 
     /// Checks before a run that its report can be written. An earlier report stays as it is.
@@ -58,6 +83,11 @@ impl Report {
             write_line(timeline.to_string().trim_end());
             format!("{}; standard output has its table", self.cannot(&error))
         })
+    }
+
+    /// Writes a report that a running cluster has sent.
+    pub(super) fn write_text(&self, text: &str) -> Result<(), String> {
+        fs::write(&self.path, text).map_err(|error| self.cannot(&error))
     }
 
     fn cannot(&self, error: &io::Error) -> String {

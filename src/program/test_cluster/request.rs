@@ -7,14 +7,20 @@ use std::time::Duration;
 
 use kvorum::config::closest;
 use kvorum::testing::{Action, InvalidAction};
+use percent_encoding::percent_decode_str;
 use serde_json::Value;
+
+use super::api::FAILED;
+use super::{Report, write_line};
 
 /// The variable with the address of the cluster.
 pub(crate) const VARIABLE: &str = "KVORUM_TEST_CLUSTER";
-/// Questions, which are no actions: their names and what they answer.
-pub(crate) const QUESTIONS: [(&str, &str); 2] = [
+/// Requests that are no actions: their names and what they do.
+pub(crate) const QUESTIONS: [(&str, &str); 4] = [
     ("members", "shows the members"),
     ("leader", "waits for a leader that a majority follows, and shows it"),
+    ("report", "shows what has happened so far, or writes it to --report"),
+    ("start", "begins the faults of `run --start request`"),
 ];
 /// How long an answer may take. Actions that cannot take effect fail earlier.
 const ANSWER_MAX: Duration = Duration::from_secs(120);
@@ -24,24 +30,65 @@ const ANSWER_MAX: Duration = Duration::from_secs(120);
 ///
 /// # Errors
 /// The words are not an action, the cluster cannot be reached, or the action failed.
-pub(crate) fn send(control: &str, words: &[String]) -> Result<String, String> {
-    let text = words.join(" ");
+pub(crate) fn send(control: &str, text: &str) -> Result<String, String> {
     let question = QUESTIONS.iter().find(|(name, _)| text.trim().eq_ignore_ascii_case(name));
-    let (method, path) = match question {
-        Some((name, _)) => ("GET", (*name).to_owned()),
+    let request = match question {
+        Some(("start", _)) => "POST /start".to_owned(),
+        Some((name, _)) => format!("GET /{name}"),
         None => {
-            let action: Action = text.parse().map_err(|error| explain(&text, &error))?;
-            ("POST", action.to_string().replace(' ', "/"))
+            let action = text.parse::<Action>().map_err(|error| explain(text, &error))?.to_string();
+            let (options, words): (Vec<&str>, _) =
+                action.split(' ').partition(|word| word.contains('='));
+            format!("POST /{}?{}", words.join("/"), options.join("&"))
         }
     };
+    Ok(ask(control, &request, "", Some(ANSWER_MAX))?.1)
+}
+
+/// Gets the report of a cluster that runs, or runs a schedule on it. Writes the report to its file, or
+/// prints it.
+///
+/// # Errors
+/// The cluster cannot be reached, or the schedule failed.
+pub(crate) fn report(
+    control: &str,
+    schedule: Option<&str>,
+    file: Option<&Report>,
+    limit: Option<Duration>,
+) -> Result<(), String> {
+    let path = if schedule.is_some() { "POST /schedule" } else { "GET /report" };
+    let limit = limit.map(|limit| format!("&max-unavailable={}ns", limit.as_nanos()));
+    let format = file.map_or("text", |file| file.format);
+    let request = format!("{path}?format={format}{}", limit.unwrap_or_default());
+    let (head, report) = ask(control, &request, schedule.unwrap_or_default(), None)?;
+    match file {
+        Some(file) => file.write_text(&report)?,
+        None => write_line(report.trim_end()),
+    }
+    let failed = head.lines().find_map(|line| line.strip_prefix(FAILED)?.strip_prefix(": "));
+    failed.map_or(Ok(()), |reason| Err(percent_decode_str(reason).decode_utf8_lossy().into_owned()))
+}
+
+/// Whether a cluster answers at this address.
+pub(crate) fn is_running(control: &str) -> bool {
+    ask(control, "GET /members", "", Some(ANSWER_MAX)).is_ok()
+}
+
+/// Returns the head and the body of an answer with the status 200.
+fn ask(
+    control: &str,
+    request: &str,
+    body: &str,
+    patience: Option<Duration>,
+) -> Result<(String, String), String> {
     let address = address(control)?;
-    let (is_ok, body) = exchange(&address, method, &path).map_err(|error| {
+    let (head, body) = exchange(&address, request, body, patience).map_err(|error| {
         format!(
             "cannot reach the test cluster at {address}: {error}; is `kvorum test-cluster` running?"
         )
     })?;
-    if is_ok {
-        return Ok(body);
+    if head.starts_with("HTTP/1.1 200 ") {
+        return Ok((head, body));
     }
     let answer: Value = serde_json::from_str(&body).unwrap_or_default();
     Err(answer.get("error").and_then(Value::as_str).unwrap_or(&body).to_owned())
@@ -86,18 +133,24 @@ fn address(control: &str) -> Result<String, String> {
     })
 }
 
-/// Sends a request without a body. Returns whether the status is 200, and the body of the answer.
-fn exchange(address: &str, method: &str, path: &str) -> io::Result<(bool, String)> {
+/// Sends a request such as `GET /members`. Returns the head and the body of the answer.
+fn exchange(
+    address: &str,
+    request: &str,
+    body: &str,
+    patience: Option<Duration>,
+) -> io::Result<(String, String)> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(ANSWER_MAX))?;
-    let head = format!(
-        "{method} /{path} HTTP/1.1\r\nhost: {address}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
+    stream.set_read_timeout(patience)?;
+    let length = body.len();
+    let request = format!(
+        "{request} HTTP/1.1\r\nhost: {address}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
     );
-    stream.write_all(head.as_bytes())?;
+    stream.write_all(request.as_bytes())?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     let (head, body) = answer.split_once("\r\n\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
-    Ok((head.starts_with("HTTP/1.1 200 "), body.to_owned()))
+    Ok((head.to_owned(), body.to_owned()))
 }
 
 #[cfg(test)]

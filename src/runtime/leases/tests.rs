@@ -50,6 +50,7 @@ fn rig() -> Rig {
         metrics: Arc::clone(&shared.metrics),
         max_request_bytes: 1024,
         election_timeout: Duration::from_secs(1),
+        has_etcd_errors: false,
     });
     Rig { shared, proposer, mailbox }
 }

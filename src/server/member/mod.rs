@@ -76,7 +76,8 @@ impl Member {
     ) -> Result<Member, StartError> {
         let place = place(config);
         let found = data::look(&place).await?;
-        let (faults, wire) = hooks.map(|Hooks { faults, wire }| (faults, wire)).unzip();
+        let (faults, wire) = hooks.map(|Hooks { faults, wire, .. }| (faults, wire)).unzip();
+        let has_etcd_errors = faults.as_ref().is_some_and(|faults| faults.has_etcd_errors);
         let connector = peer_connector(config, found.is_new, wire)?;
         let build = match config.metrics {
             MetricsLevel::Extensive => Metrics::extensive,
@@ -101,7 +102,13 @@ impl Member {
         let peers = {
             // Without pre-vote, an early campaign would disturb a cluster that has a leader.
             let is_hasty = config.initial_election_tick_advance && config.pre_vote;
-            let events = peer_events(to_raft.clone(), &shared, place.member_dir(), is_hasty);
+            let events = peer_events(
+                to_raft.clone(),
+                &shared,
+                place.member_dir(),
+                is_hasty,
+                has_etcd_errors,
+            );
             let metrics = Arc::clone(&shared.metrics);
             Peers::new(shared.identity, connector, events, metrics)
         };
@@ -132,7 +139,7 @@ impl Member {
             mailbox,
         };
         let durable = Durable { start, log, storage, generations };
-        let settings = settings(config, &limits, &place)?;
+        let settings = settings(config, &limits, &place, has_etcd_errors)?;
         tracing::info!(value_cache_bytes = settings.resident_bytes * 2, "created the value cache");
         let read_cache = Arc::new(ReadCache::new(settings.resident_bytes));
         let assembled = assemble(shared.clone(), durable, network, settings)?;
@@ -279,6 +286,7 @@ fn peer_events(
     shared: &Shared,
     member_dir: Option<PathBuf>,
     is_hasty: bool,
+    has_etcd_errors: bool,
 ) -> Events {
     let (waiters, fatal) = (Arc::clone(&shared.waiters), shared.fatal.clone());
     Arc::new(move |event| {
@@ -292,7 +300,8 @@ fn peer_events(
             }
             PeerEvent::Broken(id) => {
                 waiters.connection_broke();
-                (id, true)
+                // etcd waits for its election timeout.
+                (id, !has_etcd_errors)
             }
             PeerEvent::Unreachable(id) => (id, false),
             PeerEvent::Refused { sequence, reason } => {

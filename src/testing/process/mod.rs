@@ -10,17 +10,18 @@
 //! |---|---|
 //! | `program` | finds the program and its version |
 //! | `child` | runs a process that ends with this one |
+//! | `front` | serves its named clients |
 //! | `output` | passes its log on |
 //! | `proxy` | stands in front of the member's peer address |
 //! | `sender` | finds out which member has opened a connection |
 
 mod child;
+mod front;
 mod output;
 mod program;
 mod proxy;
 mod sender;
 
-use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,26 +29,27 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::process::Signal;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use serde_json::Value;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
-use tonic::transport::{Channel, Endpoint};
+use tonic::Code;
+use tonic::transport::Channel;
 use tracing::level_filters::LevelFilter;
 
 use self::child::Child;
+use self::front::{Front, Remote};
 use self::program::Program;
 use self::proxy::Proxies;
+use super::admin::{Admin, needs_user};
 use super::directory::Ports;
 use super::error::Error;
-use super::member::{Change, Identity, Member, Simulated, State, View, unfit};
+use super::member::{Change, Common, Identity, Member, Simulated, State, View, unfit};
 use super::network::Network;
 use super::wait::until;
 use crate::client::{Client, error_of};
-use crate::config::{Config, LogLevel};
-use crate::pb::etcdserverpb::cluster_client::ClusterClient;
-use crate::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use crate::config::{Config, LogLevel, Url};
+use crate::faults::{Gate, Passage};
 use crate::pb::etcdserverpb::{
     MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest, StatusResponse,
 };
@@ -88,8 +90,13 @@ impl Processes {
 pub(super) struct Process {
     identity: Identity,
     config: Config,
+    /// Flags that only the program may know.
+    flags: Vec<String>,
     processes: Arc<Processes>,
     channel: Channel,
+    remote: Remote,
+    admin: Admin,
+    front: Front,
     current: Mutex<Current>,
     /// The task of the last run. Held by the operation that starts the member.
     task: AsyncMutex<Option<JoinHandle<()>>>,
@@ -124,22 +131,35 @@ struct Run {
     /// Whether the cluster has ended it, and not the program itself.
     is_ended: AtomicBool,
     view: Mutex<View>,
+    /// Holds the connections of the front during a pause.
+    gate: Gate,
 }
 
 impl Process {
-    /// A member that is down. `config` is complete.
+    /// A member that is down. `config` is complete, and `flags` are added to it. The front listens at
+    /// `front`.
     pub(super) fn new(
         identity: Identity,
-        config: Config,
-        processes: Arc<Processes>,
+        (config, flags): (Config, Vec<String>),
+        (processes, common): (Arc<Processes>, &Common),
         ports: [Ports; 2],
-    ) -> Process {
-        let endpoint = Endpoint::from_shared(identity.client_url.clone());
-        // The URL has a number as its port, so this does not fail.
-        let endpoint = endpoint.unwrap_or_else(|_| Endpoint::from_static("http://127.0.0.1"));
-        let channel = endpoint.tcp_nodelay(true).connect_lazy();
-        let (current, task) = (Mutex::default(), AsyncMutex::default());
-        Process { identity, config, processes, channel, current, task, ports }
+        front: Url,
+    ) -> std::io::Result<Process> {
+        let remote = Remote::new(&identity.client_url, &config).map_err(std::io::Error::other)?;
+        let channel = remote.channel()?;
+        Ok(Process {
+            front: Front::new(front, &config, remote.clone(), &common.layer)?,
+            admin: Admin::new(channel.clone(), common.root_password.clone()),
+            identity,
+            config,
+            flags,
+            processes,
+            channel,
+            remote,
+            current: Mutex::default(),
+            task: AsyncMutex::default(),
+            ports,
+        })
     }
 
     /// Starts the program, and a task that ends with it.
@@ -147,28 +167,32 @@ impl Process {
         let [known, behind] = &self.ports;
         let config = Config { log_level: log_level(), ..self.config.clone() };
         let program = self.processes.program.path();
-        let arguments = config.arguments();
+        let arguments = [config.arguments(), self.flags.clone()].concat();
         let child = Child::prepare(&config.name, &config.data_dir, program, &arguments)?;
         let proxies = &self.processes.proxies;
         proxies.add(self.identity.index, child.id());
         let proxy = proxies.listen(self.identity.index, known.peer.number, behind.peer.number)?;
+        let gate = Gate::default();
+        let front = self.front.listen(gate.clone())?;
         child.begin()?;
         // It has no leader yet, but its ID and its term remain.
         let view = before.map(|run| *run.view.lock()).unwrap_or_default();
         let run = Arc::new(Run {
             child,
+            gate,
             is_paused: Mutex::new(false),
             is_ended: AtomicBool::new(false),
             view: Mutex::new(View { leader: 0, is_leader: false, ..view }),
         });
         let task = tokio::spawn({
-            let (run, channel) = (Arc::clone(&run), self.channel.clone());
+            let (run, admin, remote) = (Arc::clone(&run), self.admin.clone(), self.remote.clone());
             async move {
                 tokio::select! {
-                    () = proxy => {}
-                    () = observe(&run, channel) => {}
-                    () = run.child.ended() => {}
-                }
+                                    () = proxy => {}
+                                    () = front => {}
+                () = observe(&run, admin, remote) => {}
+                                    () = run.child.ended() => {}
+                                }
             }
         });
         Ok((run, task))
@@ -274,6 +298,7 @@ impl Member for Process {
                 run.child.signal(Signal::STOP);
             }
             *is_paused = true;
+            run.gate.set(Passage::Held);
         }
         let is_over = || {
             let is_resumed = !*run.is_paused.lock();
@@ -287,25 +312,25 @@ impl Member for Process {
         let mut is_paused = run.is_paused.lock();
         run.child.signal(Signal::CONT);
         *is_paused = false;
+        run.gate.set(Passage::Open);
         Ok(())
     }
 
     async fn request(&self, change: Change) -> Result<(), crate::Error> {
-        let mut cluster = ClusterClient::new(self.channel.clone());
         let done = async {
             match change {
                 Change::MoveLeader(target_id) => {
-                    let mut maintenance = MaintenanceClient::new(self.channel.clone());
-                    maintenance.move_leader(MoveLeaderRequest { target_id }).await.map(drop)
+                    let request = MoveLeaderRequest { target_id };
+                    self.admin.call("/etcdserverpb.Maintenance/MoveLeader", request).await
                 }
                 Change::Add(peer_ur_ls) => {
-                    // If the member does not answer, the next call says why.
-                    let _ = wait_for_cluster_version(self.ports[1].peer.number).await;
+                    wait_for_cluster_version(&self.remote).await;
                     let request = MemberAddRequest { peer_ur_ls, is_learner: false };
-                    cluster.member_add(request).await.map(drop)
+                    self.admin.call("/etcdserverpb.Cluster/MemberAdd", request).await
                 }
                 Change::Remove(id) => {
-                    cluster.member_remove(MemberRemoveRequest { id }).await.map(drop)
+                    let request = MemberRemoveRequest { id };
+                    self.admin.call("/etcdserverpb.Cluster/MemberRemove", request).await
                 }
             }
         };
@@ -319,6 +344,14 @@ impl Member for Process {
 
     fn client(&self) -> Client {
         Client::remote(self.channel.clone())
+    }
+
+    fn admin(&self) -> &Admin {
+        &self.admin
+    }
+
+    fn layer_url(&self) -> &Url {
+        &self.front.url
     }
 
     fn simulated(&self) -> Option<&dyn Simulated> {
@@ -348,29 +381,38 @@ impl Drop for Process {
 }
 
 /// Asks a member for its leader and its term again and again.
-async fn observe(run: &Run, channel: Channel) {
-    let mut client = MaintenanceClient::new(channel);
+async fn observe(run: &Run, admin: Admin, remote: Remote) {
+    let ask = async || match admin.call("/etcdserverpb.Maintenance/Status", StatusRequest {}).await
+    {
+        Ok(status) => Some(view_of(&status)),
+        // The test has enabled authentication, with a password of its own.
+        Err(status) if needs_user(&status) || status.code() == Code::InvalidArgument => {
+            view_in(remote.get("/debug/vars").await?.get("raft.status")?)
+        }
+        Err(_) => None,
+    };
     loop {
-        if let Ok(Ok(status)) = timeout(STATUS_MAX, client.status(StatusRequest {})).await {
-            *run.view.lock() = view_of(&status.into_inner());
+        if let Ok(Some(view)) = timeout(STATUS_MAX, ask()).await {
+            *run.view.lock() = view;
         }
         sleep(STATUS_INTERVAL).await;
     }
 }
 
-/// Waits until the member with this peer port knows the cluster's version. etcd's leader can set it seconds
-/// after its election, and a new member exits with "incompatible with current running cluster" before that.
-async fn wait_for_cluster_version(port: u16) -> std::io::Result<()> {
-    loop {
-        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
-        stream.write_all(b"GET /version HTTP/1.0\r\n\r\n").await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        if !answer.contains("not_decided") {
-            return Ok(());
-        }
+/// Waits until a member knows the cluster's version. etcd's leader can set it seconds after its election,
+/// and a new member exits with "incompatible with current running cluster" before that.
+async fn wait_for_cluster_version(remote: &Remote) {
+    let is_missing =
+        |versions: Value| versions.get("etcdcluster").is_some_and(|it| it == "not_decided");
+    while remote.get("/version").await.is_some_and(is_missing) {
         sleep(STATUS_INTERVAL).await;
     }
+}
+
+fn view_in(raft: &Value) -> Option<View> {
+    let id = |name| u64::from_str_radix(raft.get(name)?.as_str()?, 16).ok();
+    let (id, leader, term) = (id("id")?, id("lead")?, raft.get("term")?.as_u64()?);
+    Some(View { id, leader, is_leader: id == leader, term })
 }
 
 fn view_of(status: &StatusResponse) -> View {

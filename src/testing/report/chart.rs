@@ -1,11 +1,13 @@
-//! The chart of a run as SVG: actions, outages, and the members with their states and requests, on
-//! one time axis.
+//! The chart of a run as SVG: actions, clients, outages, and the members with their states and requests,
+//! on one time axis.
 
 use std::time::Duration;
 
-use super::{action_text, escaped, length, seconds};
+use super::clients::HELD;
+use super::{action_text, clock, escaped, length, seconds};
 use crate::testing::State;
-use crate::testing::timeline::{Disturbance, Member, MemberState, SLOW, Series, Timeline};
+use crate::testing::timeline::clients::Client;
+use crate::testing::timeline::{Disturbance, Lane, Member, MemberState, SLOW, Series, Timeline};
 
 /// The width of the chart, of the names at its left, and of the margin at its right.
 const WIDTH: f64 = 1000.0;
@@ -16,26 +18,33 @@ const MARGIN: f64 = 14.0;
 const ROW: f64 = 18.0;
 const THIN_ROW: f64 = 9.0;
 const SPACE: f64 = 8.0;
+/// The height of a row with faults.
+const BAND: f64 = 12.0;
 
 /// The height of a line with the names of actions, and the most such lines.
 const LABELS: f64 = 19.0;
 const MAX_LABEL_LINES: usize = 4;
 
+/// With more actions, the chart has only their numbers.
+const MAX_NAMED_ACTIONS: usize = 20;
+
 /// The width of a character at most, for the decision whether a text has room.
 const CHARACTER: f64 = 6.0;
+const SMALL_CHARACTER: f64 = 4.8;
 
 /// Colours for light and dark. They stay distinct for people who are colour-blind.
 const STYLE: &str = "<style>\
 :root{color-scheme:light dark;--page:#fff;--text:#1d2126;--quiet:#5d6670;--line:#ccd2d8;--calm:#eef1f4;\
 --leader:#0067b0;--on-leader:#fff;--follower:#bcd9ee;--paused:#e8d36a;--down:#878e96;--on-down:#fff;\
---failed:#d03a0a;--slow:#eb9a1c}\
+--failed:#d03a0a;--ambiguous:#8e2fb8;--fault:#d9cfc0;--held:#5aa88a;--slow:#eb9a1c}\
 @media(prefers-color-scheme:dark){:root{--page:#15181c;--text:#e4e7ea;--quiet:#9aa3ac;--line:#3a4149;\
 --calm:#22272d;--leader:#58aef0;--on-leader:#0b1520;--follower:#29485f;--paused:#8f7c1e;--down:#59616a;\
---failed:#ff6a3d;--slow:#d99a2b}}\
+--failed:#ff6a3d;--ambiguous:#d58cf5;--fault:#5a4f40;--held:#3f8a6e;--slow:#d99a2b}}\
 .chart text{font:11px system-ui,sans-serif;fill:var(--text)}.chart .quiet{fill:var(--quiet)}\
 .chart .name{font-weight:600}.chart .small{font-size:9px}\
 .page{fill:var(--page)}.calm{fill:var(--calm)}.leader{fill:var(--leader)}.follower{fill:var(--follower)}\
 .paused{fill:var(--paused)}.down{fill:var(--down)}.removed{fill:none;stroke:var(--line)}\
+.ambiguous{fill:var(--ambiguous)}.fault{fill:var(--fault)}.held{fill:var(--held)}\
 .failed{fill:var(--failed)}.slow{fill:var(--slow)}\
 .chart .on-leader{fill:var(--on-leader)}.chart .on-down{fill:var(--on-down)}\
 .action{stroke:var(--text);stroke-dasharray:2 3;opacity:.55}.grid{stroke:var(--line)}\
@@ -47,7 +56,7 @@ pub(super) fn svg(timeline: &Timeline) -> String {
     let mut chart = Chart { timeline, length: timeline.length().as_secs_f64().max(0.001), y: 6.0 };
     let actions = chart.actions();
     let top = chart.y;
-    let mut rows = String::new();
+    let mut rows: String = timeline.clients().iter().map(|client| chart.client(client)).collect();
     for kind in timeline.kinds() {
         rows.push_str(&chart.outages(kind));
     }
@@ -62,7 +71,9 @@ pub(super) fn svg(timeline: &Timeline) -> String {
             "<line class=\"action\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{y:.1}\" y2=\"{bottom:.1}\"/>"
         )
     });
-    let lines = lines.collect::<String>();
+    // Many lines would hide the rows.
+    let opacity = if timeline.actions().len() > MAX_NAMED_ACTIONS { 0.3 } else { 1.0 };
+    let lines = format!("<g opacity=\"{opacity}\">{}</g>", lines.collect::<String>());
     let legend = chart.legend();
     let height = chart.y;
     format!(
@@ -100,13 +111,16 @@ impl Chart<'_> {
         let mut ends: Vec<f64> = Vec::new();
         let mut actions = Actions { labels: String::new(), lines: Vec::new() };
         let top = self.y;
+        let has_names = self.timeline.actions().len() <= MAX_NAMED_ACTIONS;
         for (index, action) in self.timeline.actions().iter().enumerate() {
             let x = self.x(action.at);
             let name = match &action.member {
+                _ if !has_names => String::new(),
                 Some(member) => format!("{} ({member})", action.action),
                 None => action.action.clone(),
             };
-            let width = 14.0 + CHARACTER * name.chars().count() as f64;
+            let width =
+                if has_names { 14.0 } else { 8.0 } + CHARACTER * name.chars().count() as f64;
             let is_at_the_right = x + width > WIDTH;
             let (from, to) =
                 if is_at_the_right { (x - width, x + 9.0) } else { (x - 9.0, x + width) };
@@ -166,6 +180,79 @@ impl Chart<'_> {
         row + "\n"
     }
 
+    /// The failed requests of a client, and below them its faults, sessions, locks and watches.
+    fn client(&mut self, client: &Client) -> String {
+        let mut rows = self.name(&client.name, "name", ROW);
+        rows.push_str(&self.bar("calm", Duration::ZERO, self.timeline.length(), ROW, ""));
+        for one in &client.failures {
+            let class = if one.is_ambiguous { "ambiguous" } else { "failed" };
+            let title = format!("{} of {}, {class}: {}", one.count, one.method, one.error);
+            rows.push_str(&self.bar(class, one.from, one.to, ROW, &title));
+        }
+        for hint in &client.hints {
+            let (x, y, title) = (self.x(hint.at), self.y + ROW / 2.0, escaped(&hint.text));
+            rows.push_str(&format!(
+                "<g><title>It {title}</title><circle class=\"slow\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"7\"/>\
+                 <text class=\"name\" x=\"{x:.1}\" y=\"{:.1}\" text-anchor=\"middle\">!</text></g>",
+                y + 4.0
+            ));
+        }
+        self.y += ROW + 1.0;
+        rows.push_str(&self.faults(&Lane::Client(client.name.clone())));
+        for (kind, name) in HELD {
+            let spans: Vec<_> = client.spans.iter().filter(|span| span.kind == kind).collect();
+            if spans.is_empty() {
+                continue;
+            }
+            rows.push_str(&self.name(name, "quiet small", THIN_ROW));
+            for span in &spans {
+                let to = span.to.unwrap_or(self.timeline.length());
+                rows.push_str(&self.bar("held", span.from, to, THIN_ROW, &span.name));
+            }
+            for (span, (to, why)) in
+                spans.iter().filter_map(|one| Some((one, one.to.zip(one.lost.as_ref())?)))
+            {
+                rows.push_str(&self.bar(
+                    "failed",
+                    to,
+                    to,
+                    THIN_ROW,
+                    &format!("{}: {why}", span.name),
+                ));
+            }
+            self.y += THIN_ROW + 1.0;
+        }
+        self.y += SPACE;
+        rows + "\n"
+    }
+
+    /// A row with a band for each fault of a member or a client, if it has any.
+    fn faults(&mut self, lane: &Lane) -> String {
+        let mut faults =
+            self.timeline.faults().iter().filter(|fault| fault.lane == *lane).peekable();
+        if faults.peek().is_none() {
+            return String::new();
+        }
+        let (mut row, mut labels, mut free) =
+            (self.name("faults", "quiet small", BAND), String::new(), 0.0);
+        for fault in faults {
+            let title =
+                format!("{}, from {} to {}", fault.text, seconds(fault.from), seconds(fault.to));
+            row.push_str(&self.bar("fault", fault.from, fault.to, BAND, &title));
+            let x = self.x(fault.from) + 2.0;
+            let end = x + SMALL_CHARACTER * fault.text.len() as f64;
+            if x >= free && end <= self.x(fault.to) {
+                let (y, text) = (self.y + 9.0, escaped(&fault.text));
+                labels.push_str(&format!(
+                    "<text class=\"small\" x=\"{x:.1}\" y=\"{y:.1}\">{text}</text>"
+                ));
+                free = end;
+            }
+        }
+        self.y += BAND + 1.0;
+        row + &labels
+    }
+
     /// The states of a member, and below them its failed and slow requests.
     fn member(&mut self, member: &Member) -> String {
         let mut rows = self.name(&member.name, "name", ROW);
@@ -174,6 +261,7 @@ impl Chart<'_> {
             rows.push_str(&self.state(state, end));
         }
         self.y += ROW + 1.0;
+        rows.push_str(&self.faults(&Lane::Member(member.name.clone())));
         let series = self.timeline.series().iter();
         let of_member = series.filter(|series| series.member.as_ref() == Some(&member.name));
         for series in of_member {
@@ -253,17 +341,21 @@ impl Chart<'_> {
             };
             axis.push_str(&format!(
                 "<line class=\"grid\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{top:.1}\" y2=\"{:.1}\"/>\
-                 <text class=\"quiet\" x=\"{x:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{label}</text>",
+                 <text class=\"quiet\" x=\"{x:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{label}</text>\
+                 <text class=\"quiet small\" x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{:.8}</text>",
                 bottom + 4.0,
                 bottom + 16.0,
+                x.min(WIDTH - 22.0),
+                bottom + 27.0,
+                clock(self.timeline, Duration::from_secs(secs)),
             ));
         }
         let unit = if has_minutes { "minutes:seconds" } else { "seconds" };
-        let (x, y) = ((WIDTH + NAMES - MARGIN) / 2.0, bottom + 31.0);
+        let (x, y) = ((WIDTH + NAMES - MARGIN) / 2.0, bottom + 42.0);
         axis.push_str(&format!(
-            "<text class=\"quiet\" x=\"{x}\" y=\"{y:.1}\" text-anchor=\"middle\">Time since the start ({unit})</text>"
+            "<text class=\"quiet\" x=\"{x}\" y=\"{y:.1}\" text-anchor=\"middle\">Time since the start ({unit}), and in UTC</text>"
         ));
-        self.y = bottom + 44.0;
+        self.y = bottom + 54.0;
         axis
     }
 
@@ -274,7 +366,10 @@ impl Chart<'_> {
             ("follower", "follower"),
             ("paused", "paused"),
             ("down", "down"),
-            ("failed", "unavailable, or requests failed"),
+            ("fault", "fault"),
+            ("held", "held"),
+            ("failed", "failed or lost"),
+            ("ambiguous", "ambiguous"),
             ("slow", &slow),
         ];
         let mut legend = String::new();

@@ -4,14 +4,15 @@
 //! `jq -e '.longest_unavailable_ms.writes < 1000' report.json`.
 
 mod chart;
+mod clients;
 mod page;
 
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Map, Value, json};
 
-use super::timeline::{ActionRecord, Disturbance, SLOW, Timeline};
+use super::timeline::{ActionRecord, Disturbance, Lane, SLOW, Timeline};
 
 /// The version of the JSON. It changes when a program that reads it must change.
 const JSON_VERSION: u32 = 1;
@@ -19,7 +20,15 @@ const JSON_VERSION: u32 = 1;
 /// The most entries of failed or slow requests in the JSON. The rest is counted.
 const MAX_DISTURBANCES: usize = 10_000;
 
+/// The most rows of a table. The JSON has more.
+const MAX_ROWS: usize = 500;
+
 impl Timeline {
+    /// A line for each client, and the mistakes that it may have made.
+    pub fn summary(&self) -> String {
+        clients::text(self)
+    }
+
     /// The report as JSON, for CI and other programs.
     pub fn to_json(&self) -> String {
         let per_kind = |value: &dyn Fn(&str) -> Value| -> Value {
@@ -27,8 +36,21 @@ impl Timeline {
         };
         let disturbances = self.disturbances();
         let left_out = disturbances.len().saturating_sub(MAX_DISTURBANCES);
+        let (verdict, began) =
+            (self.verdict(), self.began().and_then(|at| at.duration_since(UNIX_EPOCH).ok()));
         let report = json!({
             "version": JSON_VERSION,
+            "has_passed": verdict.has_passed,
+            "verdict": verdict.reason,
+            "began_unix_ms": began.map(ms),
+            "clients": self.clients().iter().map(clients::json).collect::<Value>(),
+            "faults": self.faults().iter().map(|fault| {
+                let (kind, name) = match &fault.lane {
+                    Lane::Member(name) => ("member", name),
+                    Lane::Client(name) => ("client", name),
+                };
+                json!({ kind: name, "fault": fault.text, "from_ms": ms(fault.from), "to_ms": ms(fault.to) })
+            }).collect::<Value>(),
             "program": self.program(),
             "schedule": self.schedule(),
             "seed": self.seed(),
@@ -109,7 +131,7 @@ fn disturbance_json(one: &Disturbance) -> Value {
     })
 }
 
-/// The program, and a table of the actions, for a terminal.
+/// The program, a table of the actions, and the clients, for a terminal.
 impl fmt::Display for Timeline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "program: {}", self.program())?;
@@ -135,7 +157,7 @@ impl fmt::Display for Timeline {
             let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
             writeln!(f, "{}", cells.collect::<Vec<_>>().join("  ").trim_end())?;
         }
-        Ok(())
+        f.write_str(&self.summary())
     }
 }
 
@@ -146,6 +168,40 @@ fn ms(time: Duration) -> Value {
 /// A time of the run: `70.25 s`.
 fn seconds(time: Duration) -> String {
     format!("{:.2} s", time.as_secs_f64())
+}
+
+/// A time of the run on the clock, in UTC: `13:05:09.250`.
+fn clock(timeline: &Timeline, time: Duration) -> String {
+    let began = timeline.began().and_then(|began| began.duration_since(UNIX_EPOCH).ok());
+    let time = began.unwrap_or_default() + time;
+    let secs = time.as_secs();
+    format!(
+        "{:02}:{:02}:{:02}.{:03}",
+        secs / 3600 % 24,
+        secs / 60 % 60,
+        secs % 60,
+        time.subsec_millis()
+    )
+}
+
+/// A table in HTML, or nothing without rows. The cells are HTML. `#` marks the title of a column of numbers.
+fn table(titles: &[&str], rows: Vec<Vec<String>>) -> String {
+    let row = |tag: &str, cells: &[String]| {
+        let cells = cells.iter().zip(titles).map(|(cell, title)| {
+            let class = if title.starts_with('#') { " class=\"number\"" } else { "" };
+            format!("<{tag}{class}>{cell}</{tag}>")
+        });
+        format!("<tr>{}</tr>\n", cells.collect::<String>())
+    };
+    let head: Vec<String> =
+        titles.iter().map(|title| escaped(title.trim_start_matches('#'))).collect();
+    let body: String = rows.iter().take(MAX_ROWS).map(|cells| row("td", cells)).collect();
+    let more = match rows.len() {
+        0 => return String::new(),
+        1..=MAX_ROWS => String::new(),
+        all => format!("<p>{} more are in the JSON report.</p>\n", all - MAX_ROWS),
+    };
+    format!("<div class=\"wide\"><table>\n{}{body}</table></div>\n{more}", row("th", &head))
 }
 
 /// How long something lasted: `180 ms`, `2.31 s`.

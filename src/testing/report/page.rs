@@ -1,13 +1,12 @@
-//! The report as one HTML page: the chart, the actions with the times without answers, and the
-//! failed and slow requests. It has no scripts and loads nothing.
+//! The report as one HTML page: the verdict, the chart, the actions with the times without answers, and
+//! the failed requests of clients and probes. It has no scripts and loads nothing.
 
 use std::time::Duration;
 
-use super::{action_text, chart, escaped, length, new_leader, seconds, unavailable};
+use super::{
+    action_text, chart, clients, clock, escaped, length, new_leader, seconds, table, unavailable,
+};
 use crate::testing::timeline::{SLOW, Timeline, Unavailable};
-
-/// The most rows of a table. The JSON has more.
-const MAX_ROWS: usize = 500;
 
 /// The colours are in the style of the chart.
 const STYLE: &str = "<style>\
@@ -19,7 +18,8 @@ table{border-collapse:collapse;font-variant-numeric:tabular-nums}\
 th,td{text-align:left;vertical-align:top;padding:.3rem 1.2rem .3rem 0;border-bottom:1px solid var(--line)}\
 th{font-weight:600}td.number,th.number{text-align:right;white-space:nowrap}\
 .quiet{color:var(--quiet)}small{display:block;color:var(--quiet)}\
-.bad{color:var(--failed);font-weight:600}\
+.verdict{font-size:1.15rem;font-weight:600;border-left:.3rem solid;padding:.4rem .8rem;background:var(--calm)}\
+.good{color:var(--leader)}.bad{color:var(--failed);font-weight:600}\
 pre{background:var(--calm);padding:.8rem;overflow-x:auto}\
 @media(max-width:40rem){body{margin:1rem auto;padding:0 .6rem}table{font-size:11px}small{font-size:10px}\
 th,td{padding:.25rem .45rem .25rem 0}}\
@@ -29,21 +29,25 @@ pub(super) fn html(timeline: &Timeline) -> String {
     format!(
         "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width\">\n<title>Test cluster: report</title>\n{STYLE}\n\
-         </head>\n<body>\n<h1>Test cluster: report</h1>\n{}<div class=\"wide\">{}</div>\n{}{}{}{}{}\
+         </head>\n<body>\n<h1>Test cluster: report</h1>\n{}{}<div class=\"wide\">{}</div>\n{}{}{}{}{}\
          </body>\n</html>\n",
         summary(timeline),
+        clients::hints(timeline),
         chart::svg(timeline),
         actions(timeline),
-        disturbances(timeline),
-        requests(timeline),
+        clients::html(timeline),
+        probes(timeline),
         leaders(timeline),
         method(timeline),
     )
 }
 
 fn summary(timeline: &Timeline) -> String {
+    let verdict = timeline.verdict();
+    let (class, word) = if verdict.has_passed { ("good", "Passed") } else { ("bad", "Failed") };
     let mut text = format!(
-        "<p>{} members of <b>{}</b>, {} actions in {}.",
+        "<p class=\"verdict {class}\">{word}: {}.</p>\n<p>{} members of <b>{}</b>, {} actions in {}.",
+        escaped(&verdict.reason),
         timeline.members().len(),
         escaped(timeline.program()),
         timeline.actions().len(),
@@ -74,26 +78,25 @@ fn summary(timeline: &Timeline) -> String {
 }
 
 fn actions(timeline: &Timeline) -> String {
-    let kinds = timeline.kinds();
-    let kinds = kinds.map(|kind| format!("<th>{} unavailable</th>", escaped(&capitalized(kind))));
-    let rows = timeline.actions().iter().enumerate().take(MAX_ROWS).map(|(index, action)| {
-        let class = if action.error.is_some() { " class=\"bad\"" } else { "" };
-        format!(
-            "<tr><td class=\"number\">{}</td><td class=\"number\">{}</td><td{class}>{}</td>{}<td>{}</td></tr>\n",
-            index + 1,
-            seconds(action.at),
-            escaped(&action_text(action)),
-            timeline.unavailable(index).iter().map(unavailable_cell).collect::<String>(),
-            escaped(&new_leader(timeline, index)),
-        )
+    let kinds: Vec<String> =
+        timeline.kinds().map(|kind| format!("{} unavailable", capitalized(kind))).collect();
+    let titles =
+        ["#No.", "#Time", "#UTC", "Action"].into_iter().chain(kinds.iter().map(String::as_str));
+    let rows = timeline.actions().iter().enumerate().map(|(index, action)| {
+        let text = escaped(&action_text(action));
+        let text = if action.error.is_some() {
+            format!("<span class=\"bad\">{text}</span>")
+        } else {
+            text
+        };
+        let mut row =
+            vec![(index + 1).to_string(), seconds(action.at), clock(timeline, action.at), text];
+        row.extend(timeline.unavailable(index).iter().map(unavailable_cell));
+        row.push(escaped(&new_leader(timeline, index)));
+        row
     });
-    format!(
-        "<h2>Actions</h2>\n<div class=\"wide\"><table>\n<tr><th class=\"number\">No.</th>\
-         <th class=\"number\">Time</th><th>Action</th>{}<th>New leader</th></tr>\n{}</table></div>\n{}",
-        kinds.collect::<String>(),
-        rows.collect::<String>(),
-        more(timeline.actions().len())
-    )
+    "<h2>Actions</h2>\n".to_owned()
+        + &table(&titles.chain(["New leader"]).collect::<Vec<_>>(), rows.collect())
 }
 
 /// How long no member answered, and below it the members that did not answer for longer.
@@ -103,77 +106,45 @@ fn unavailable_cell(of: &Unavailable) -> String {
     let longer = longer.collect::<Vec<_>>().join(", ");
     let longer = if longer.is_empty() { longer } else { format!("<small>{longer}</small>") };
     let class = if of.cluster.is_zero() { "quiet" } else { "bad" };
-    format!("<td><span class=\"{class}\">{}</span>{longer}</td>", unavailable(of.cluster))
+    format!("<span class=\"{class}\">{}</span>{longer}", unavailable(of.cluster))
 }
 
-fn disturbances(timeline: &Timeline) -> String {
-    let all = timeline.disturbances();
-    if all.is_empty() {
-        return "<h2>Failed and slow requests</h2>\n<p>None.</p>\n".to_owned();
+/// The requests that measure the cluster: their numbers, and those that failed.
+fn probes(timeline: &Timeline) -> String {
+    if timeline.series().is_empty() {
+        return String::new();
     }
-    let rows = all.iter().take(MAX_ROWS).map(|one| {
-        let result = match &one.error {
-            Some(error) => format!("<td class=\"bad\">{}</td>", escaped(error)),
-            None => "<td>succeeded, slowly</td>".to_owned(),
-        };
-        format!(
-            "<tr><td class=\"number\">{}</td><td class=\"number\">{}</td><td>{}</td><td>{}</td>\
-             <td class=\"number\">{}</td><td class=\"number\">{}</td>{result}</tr>\n",
-            seconds(one.from),
-            seconds(one.to),
-            escaped(&one.requests),
-            escaped(one.member.as_deref().unwrap_or_default()),
-            one.count,
-            length(one.slowest),
-        )
+    let counts = timeline.series().iter().map(|series| series.counts());
+    let (all, slow) = counts.fold((0, 0), |(all, slow), one| (all + one.all, slow + one.slow));
+    let disturbances = timeline.disturbances();
+    let slowest =
+        disturbances.iter().filter(|one| one.error.is_none()).map(|one| one.slowest).max();
+    let slowest = slowest.map(|slowest| format!(", up to {}", length(slowest))).unwrap_or_default();
+    let rows = disturbances.iter().filter_map(|one| {
+        let texts =
+            [&*one.requests, one.member.as_deref().unwrap_or_default(), one.error.as_ref()?];
+        let numbers = [seconds(one.from), seconds(one.to), one.count.to_string()];
+        Some([numbers, texts.map(escaped)].concat())
     });
+    let table = table(&["#From", "#To", "#Number", "Requests", "Member", "Error"], rows.collect());
+    let failed = format!("<details><summary>Those that failed</summary>\n{table}</details>\n");
     format!(
-        "<h2>Failed and slow requests</h2>\n<div class=\"wide\"><table>\n<tr><th class=\"number\">From</th>\
-         <th class=\"number\">To</th><th>Requests</th><th>Member</th><th class=\"number\">Number</th>\
-         <th class=\"number\">Slowest</th><th>Result</th></tr>\n{}</table></div>\n{}",
-        rows.collect::<String>(),
-        more(all.len())
-    )
-}
-
-fn requests(timeline: &Timeline) -> String {
-    let rows = timeline.series().iter().map(|series| {
-        let counts = series.counts();
-        format!(
-            "<tr><td>{}</td><td>{}</td><td class=\"number\">{}</td><td class=\"number\">{}</td>\
-             <td class=\"number\">{}</td><td class=\"number\">{}</td></tr>\n",
-            escaped(&series.kind),
-            escaped(series.member.as_deref().unwrap_or_default()),
-            counts.all,
-            counts.failed,
-            counts.slow,
-            length(counts.slowest),
-        )
-    });
-    format!(
-        "<h2>All requests</h2>\n<div class=\"wide\"><table>\n<tr><th>Requests</th><th>Member</th>\
-         <th class=\"number\">Number</th><th class=\"number\">Failed</th><th class=\"number\">Slow</th>\
-         <th class=\"number\">Slowest</th></tr>\n{}</table></div>\n",
-        rows.collect::<String>()
+        "<h2>Probes</h2>\n<p>{slow} of {all} probes succeeded, but took longer than {}{slowest}.</p>\n{}",
+        length(SLOW),
+        if table.is_empty() { "" } else { &failed },
     )
 }
 
 fn leaders(timeline: &Timeline) -> String {
-    let leaders = timeline.leaders();
-    let rows = leaders.iter().take(MAX_ROWS).map(|leader| {
-        format!(
-            "<tr><td class=\"number\">{}</td><td>{}</td><td class=\"number\">{}</td></tr>\n",
+    let rows = timeline.leaders().iter().map(|leader| {
+        vec![
             seconds(leader.at),
+            clock(timeline, leader.at),
             escaped(&leader.member),
-            leader.term
-        )
+            leader.term.to_string(),
+        ]
     });
-    format!(
-        "<h2>Leaders</h2>\n<div class=\"wide\"><table>\n<tr><th class=\"number\">Time</th><th>Member</th>\
-         <th class=\"number\">Term</th></tr>\n{}</table></div>\n{}",
-        rows.collect::<String>(),
-        more(leaders.len())
-    )
+    "<h2>Leaders</h2>\n".to_owned() + &table(&["#Time", "#UTC", "Member", "#Term"], rows.collect())
 }
 
 /// How to read and to repeat the run.
@@ -185,21 +156,13 @@ fn method(timeline: &Timeline) -> String {
     };
     format!(
         "<h2>How this was measured</h2>\n\
-         <p>Each member was sent a write and a linearizable read every few milliseconds. <b>Unavailable</b> is the \
+         <p>During a schedule, each member is sent probes: a write and a linearizable read, again and again. <b>Unavailable</b> is the \
          time that a client would have waited for a success if it had tried again after each failure, on any member. \
          Times up to {slow} ms are not counted. Smaller text names members that were unavailable for longer than the \
          cluster. An outage belongs to the last action before it.</p>\n\
          <h2>Schedule</h2>\n<p>Run it again with seed {} to get the same actions.</p>\n<pre>{schedule}</pre>\n",
         timeline.seed()
     )
-}
-
-/// What follows a table that does not have all rows.
-fn more(count: usize) -> String {
-    match count.saturating_sub(MAX_ROWS) {
-        0 => String::new(),
-        more => format!("<p>{more} more are in the JSON report.</p>\n"),
-    }
 }
 
 fn capitalized(text: &str) -> String {

@@ -14,14 +14,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
-use tonic::transport::Channel;
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use self::pending::Pending;
-use super::schedule::{InvalidSchedule, Schedule, targets};
-use super::timeline::{MAX_REQUESTS, MemberState, READS, SLOW, Timeline, WRITES};
-use super::{Action, Cluster, MemberStatus, State, Target};
-use crate::pb::etcdserverpb::kv_client::KvClient;
+use super::schedule::{InvalidSchedule, Schedule};
+use super::timeline::{MAX_REQUESTS, READS, SLOW, Timeline, WRITES};
+use super::{Action, Cluster, Error, MemberStatus, State};
 use crate::pb::etcdserverpb::{PutRequest, RangeRequest};
 
 /// The time between two requests of a kind to a member. Longer runs have a longer one, so that their
@@ -44,6 +42,9 @@ const RECOVER: Duration = Duration::from_secs(5);
 /// The keys that the requests write. The name of the member follows.
 const KEY_PREFIX: &str = "kvorum-test-cluster/";
 
+/// No lease has this ID. Revoking it takes the way of a write.
+const NO_LEASE: i64 = 0;
+
 type Work<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A run of a [`Schedule`], which begins when it is awaited. See [`Cluster::run`].
@@ -53,6 +54,8 @@ pub struct Run<'a> {
     schedule: &'a Schedule,
     own: Vec<(String, Request<'a>)>,
     until: Work<'a, ()>,
+    writes_keys: bool,
+    interval: Duration,
 }
 
 /// Sends one request of the program.
@@ -81,7 +84,14 @@ impl Cluster {
     /// # }
     /// ```
     pub fn run<'a>(&'a self, schedule: &'a Schedule) -> Run<'a> {
-        Run { cluster: self, schedule, own: Vec::new(), until: Box::pin(pending()) }
+        Run {
+            cluster: self,
+            schedule,
+            own: Vec::new(),
+            until: Box::pin(pending()),
+            writes_keys: true,
+            interval: INTERVAL,
+        }
     }
 }
 
@@ -109,58 +119,73 @@ impl<'a> Run<'a> {
         self
     }
 
+    /// Measures with writes that change no key and no revision. They do not notice a full disk.
+    pub fn without_keys(mut self) -> Run<'a> {
+        self.writes_keys = false;
+        self
+    }
+
+    /// Sends the measuring requests at most so often, and not every 10 ms. That takes less processor time
+    /// from the program under test. Unavailable times are then only as precise.
+    pub fn every(mut self, interval: Duration) -> Run<'a> {
+        self.interval = interval;
+        self
+    }
+
     async fn run(self) -> Result<Timeline, InvalidSchedule> {
-        let Run { cluster, schedule, own, mut until } = self;
+        let Run { cluster, schedule, own, mut until, writes_keys, interval: least } = self;
         let count = cluster.members().len();
         let mut pending = Pending::new(schedule.plan(count)?);
-        let mut timeline = Timeline::new(cluster.program(), schedule.to_string(), schedule.seed());
         let mut actions = FuturesUnordered::new();
-        let mut last_effect = Duration::ZERO;
-        let mut probes = Probes::new(cluster, own);
+        let (mut last_effect, mut first_failure) = (Duration::ZERO, None);
+        let mut probes = Probes::new(cluster, own, writes_keys);
 
-        let begin = Instant::now();
-        let mut ticks = interval(interval_of(schedule.end(), 2 * count + probes.all.len()));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let timeline = Timeline::new(cluster.program(), schedule.to_string(), schedule.seed());
+        let recording = cluster.journal.record(timeline);
+        cluster.observer().look();
+        let of_probes = least.max(interval_of(schedule.end(), 2 * count + probes.all.len()));
+        let [mut ticks, mut probe_ticks] = [INTERVAL, of_probes].map(|period| {
+            let mut ticks = interval(period);
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            ticks
+        });
         loop {
             tokio::select! {
                 () = &mut until => break,
-                Some((number, action, result)) = actions.next() => {
-                    let now = begin.elapsed();
-                    pending.end(number, now);
-                    last_effect = last_effect.max(now);
-                    timeline.record_effect(action, now, result);
+                Some((number, failure)) = actions.next() => {
+                    first_failure = first_failure.or(failure);
+                    last_effect = recording.elapsed();
+                    pending.end(number, last_effect);
                 }
-                Some(answer) = probes.requests.next() => {
-                    probes.record(answer, begin.elapsed(), &mut timeline);
-                }
+                Some(answer) = probes.requests.next() => probes.record(answer, recording.elapsed()),
+                _ = probe_ticks.tick() => probes.send(&cluster.members(), recording.elapsed()),
                 _ = ticks.tick() => {
-                    let members = cluster.members();
-                    let now = begin.elapsed();
-                    record_members(&members, now, &mut timeline);
+                    let now = recording.elapsed();
                     while let Some(planned) = pending.next(now) {
-                        let event = planned.event;
-                        let member = meant(&event.action, &members, cluster.followed_leader());
-                        let index = timeline.record_action(now, event.action.to_string(), member);
                         actions.push(async move {
-                            let result = cluster.apply(&event.action).await;
-                            (planned.number, index, result.map_err(|error| error.to_string()))
+                            let action = planned.event.action;
+                            let error = cluster.apply(&action).await.err();
+                            (planned.number, error.map(|error| failed(&action, &error)))
                         });
                     }
-                    probes.send(&members, now);
                     let end = last_effect.max(schedule.end());
                     if pending.is_over(now) && now >= end && now >= last_effect + SETTLE {
                         // Without a majority, nothing gets better.
                         let is_settled = probes.work_since(end) || !cluster.can_have_leader();
                         if is_settled || now >= end + RECOVER {
+                            let hangs = || "an action of the schedule had no effect before the end".to_owned();
+                            first_failure = first_failure.or((!actions.is_empty()).then(hangs));
                             break;
                         }
                     }
                 }
             }
         }
-        let length = begin.elapsed();
-        probes.finish(length, &mut timeline);
-        timeline.finish(length);
+        probes.finish(recording.elapsed());
+        let mut timeline = recording.timeline();
+        let has_passed = first_failure.is_none();
+        timeline
+            .set_verdict(has_passed, first_failure.as_deref().unwrap_or("all actions took effect"));
         Ok(timeline)
     }
 }
@@ -180,24 +205,8 @@ fn interval_of(length: Duration, series: usize) -> Duration {
     INTERVAL.max((length + RECOVER) / u32::try_from(per_series).unwrap_or(u32::MAX).max(1))
 }
 
-fn record_members(members: &[MemberStatus], at: Duration, timeline: &mut Timeline) {
-    for member in members {
-        let is_leader = member.is_leader && member.state == State::Running;
-        let state = MemberState { at, state: member.state, is_leader, term: member.term };
-        timeline.record_member(&member.name, state);
-    }
-}
-
-/// The member that `leader` or `follower` means now. Without a leader, the action waits for one.
-fn meant(action: &Action, members: &[MemberStatus], leader: Option<usize>) -> Option<String> {
-    let leader = leader?;
-    let follows = |member: &&MemberStatus| member.state == State::Running && member.index != leader;
-    let member = match targets(action).as_slice() {
-        [Target::Leader] => members.get(leader),
-        [Target::Follower] => members.iter().find(follows),
-        _ => None,
-    };
-    member.map(|member| member.name.clone())
+fn failed(action: &Action, error: &Error) -> String {
+    format!("the action `{action}` of the schedule failed: {error}")
 }
 
 /// The message of a failed call, or its code if it has none.
@@ -211,6 +220,7 @@ fn text(status: &tonic::Status) -> String {
 /// The requests of a run.
 struct Probes<'a> {
     cluster: &'a Cluster,
+    writes_keys: bool,
     all: Vec<Probe<'a>>,
     requests: FuturesUnordered<Work<'a, Answer>>,
 }
@@ -221,8 +231,6 @@ struct Probe<'a> {
     member: Option<String>,
     /// Sends a request of the program.
     own: Option<Request<'a>>,
-    /// The connection to the member.
-    channel: Option<Channel>,
     /// When the requests were sent that wait for an answer.
     waiting: Vec<Duration>,
     /// When the last request was sent that succeeded.
@@ -237,17 +245,16 @@ struct Answer {
 }
 
 impl<'a> Probes<'a> {
-    fn new(cluster: &'a Cluster, own: Vec<(String, Request<'a>)>) -> Probes<'a> {
+    fn new(cluster: &'a Cluster, own: Vec<(String, Request<'a>)>, writes_keys: bool) -> Probes<'a> {
         let probe = |(kind, own)| Probe {
             kind,
             member: None,
             own: Some(own),
-            channel: None,
             waiting: Vec::new(),
             succeeded: None,
         };
         let all = own.into_iter().map(probe).collect();
-        Probes { cluster, all, requests: FuturesUnordered::new() }
+        Probes { cluster, writes_keys, all, requests: FuturesUnordered::new() }
     }
 
     /// Sends the requests that are due.
@@ -277,7 +284,6 @@ impl<'a> Probes<'a> {
                 kind: kind.to_owned(),
                 member: Some(member.name.clone()),
                 own: None,
-                channel: None,
                 waiting: Vec::new(),
                 succeeded: None,
             });
@@ -288,19 +294,26 @@ impl<'a> Probes<'a> {
             return;
         }
         probe.waiting.push(now);
-        let channel = probe.channel.get_or_insert_with(|| self.cluster.channel(member.index));
-        let mut client = KvClient::new(channel.clone());
+        let Ok(admin) = self.cluster.member(member.index).map(|one| one.admin().clone()) else {
+            return;
+        };
         let key = Bytes::from(format!("{KEY_PREFIX}{}", member.name));
+        let writes_keys = self.writes_keys;
         self.requests.push(Box::pin(async move {
             let request = async {
                 match kind {
-                    WRITES => {
-                        client.put(PutRequest { key, ..PutRequest::default() }).await.map(drop)
+                    WRITES if writes_keys => {
+                        admin
+                            .call(
+                                "/etcdserverpb.KV/Put",
+                                PutRequest { key, ..PutRequest::default() },
+                            )
+                            .await
                     }
-                    _ => client
-                        .range(RangeRequest { key, ..RangeRequest::default() })
-                        .await
-                        .map(drop),
+                    WRITES => admin.revoke(NO_LEASE).await,
+                    _ => {
+                        admin.range(RangeRequest { key, ..RangeRequest::default() }).await.map(drop)
+                    }
                 }
             };
             let result = match timeout(REQUEST_TIMEOUT, request).await {
@@ -311,14 +324,13 @@ impl<'a> Probes<'a> {
         }));
     }
 
-    fn record(&mut self, answer: Answer, now: Duration, timeline: &mut Timeline) {
+    fn record(&mut self, answer: Answer, now: Duration) {
         let Some(probe) = self.all.get_mut(answer.probe) else { return };
         probe.waiting.retain(|sent| *sent != answer.sent);
         if answer.result.is_ok() {
             probe.succeeded = probe.succeeded.max(Some(answer.sent));
         }
-        let member = probe.member.as_deref();
-        timeline.record_request(&probe.kind, member, answer.sent, now, answer.result);
+        probe.record(self.cluster, now.saturating_sub(answer.sent), &answer.result);
     }
 
     /// Whether writes and reads that were sent after this time succeeded, on any member.
@@ -331,19 +343,23 @@ impl<'a> Probes<'a> {
     }
 
     /// Records the requests that still wait and are late.
-    fn finish(self, now: Duration, timeline: &mut Timeline) {
+    fn finish(self, now: Duration) {
         for probe in &self.all {
             for sent in probe.waiting.iter().filter(|sent| now.saturating_sub(**sent) > SLOW) {
                 let error = "no answer before the end of the run".to_owned();
-                timeline.record_request(
-                    &probe.kind,
-                    probe.member.as_deref(),
-                    *sent,
-                    now,
-                    Err(error),
-                );
+                probe.record(self.cluster, now.saturating_sub(*sent), &Err(error));
             }
         }
+    }
+}
+
+impl Probe<'_> {
+    /// Records a request that ends now.
+    fn record(&self, cluster: &Cluster, took: Duration, result: &Result<(), String>) {
+        cluster.journal.each(|timeline, now| {
+            let (member, sent) = (self.member.as_deref(), now.saturating_sub(took));
+            timeline.record_request(&self.kind, member, sent, now, result.clone());
+        });
     }
 }
 

@@ -145,7 +145,8 @@ pub fn serve(
     tokio::spawn(run(listener, routes.into(), options, shutdown))
 }
 
-async fn run(
+/// [`serve`] in the task of the caller. Dropping the future drops all connections.
+pub(crate) async fn run(
     listener: Listener,
     routes: Routes,
     options: ServeOptions,

@@ -34,6 +34,13 @@ impl From<Router> for Routes {
 }
 
 impl Routes {
+    /// Routes in which `grpc` gets everything.
+    pub(crate) fn of_grpc(grpc: Grpc) -> Routes {
+        let service = Arc::clone(&grpc);
+        let service = tower::service_fn(move |request| service(request));
+        Routes { router: Router::new().fallback_service(service), grpc: Some(grpc) }
+    }
+
     pub(super) fn call(&self, request: Request<Incoming>) -> BoxFuture<Response, Infallible> {
         match &self.grpc {
             Some(grpc) if is_grpc(&request) => grpc(request.map(Body::new)),

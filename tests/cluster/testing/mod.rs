@@ -1,6 +1,7 @@
 //! The test cluster: each fault has its effect, and nothing remains of a cluster that has ended.
 
 mod leader;
+mod requests;
 mod runs;
 
 use std::fs;

@@ -4,6 +4,7 @@
 mod command;
 mod flags;
 mod processes;
+mod run;
 mod schedules;
 
 use std::path::Path;

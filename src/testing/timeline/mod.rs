@@ -11,11 +11,15 @@
 //!
 //! This module has no clock: all times are durations since the start of the run.
 
+pub mod clients;
+
 use std::collections::BTreeMap;
 use std::iter::once;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use self::clients::{Client, Clients};
 use super::State;
+use super::schedule::Schedule;
 
 /// The kind of requests that write a key.
 pub const WRITES: &str = "writes";
@@ -29,6 +33,9 @@ pub const SLOW: Duration = Duration::from_millis(50);
 
 /// The most requests that a timeline records. It limits the memory, to about 50 MB.
 pub const MAX_REQUESTS: usize = 1_000_000;
+
+/// The most actions, faults, and states of a member that a timeline records.
+const MAX_ENTRIES: usize = 100_000;
 
 /// Failed requests with the same error, or slow ones, are shown as one entry if no more than this
 /// time is between them.
@@ -46,9 +53,49 @@ pub struct Timeline {
     series: Vec<Series>,
     recorded: usize,
     not_recorded: u64,
+    pub(super) began: Option<SystemTime>,
+    pub(super) clients: Clients,
+    faults: Vec<Fault>,
+    /// The indexes of the faults that have not ended.
+    open_faults: Vec<usize>,
+    verdict: Option<Verdict>,
     // Computed when the run has ended.
     leaders: Vec<Leader>,
     kinds: Vec<Kind>,
+}
+
+/// Whom a fault concerns.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Lane {
+    /// The member with this name.
+    Member(String),
+    /// The client with this name.
+    Client(String),
+}
+
+/// A fault that lasted for some time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Fault {
+    /// Whom it concerned.
+    pub lane: Lane,
+    /// What it was: `isolated`, `disk full`, `hold-watch`, …
+    pub text: String,
+    /// When it began.
+    pub from: Duration,
+    /// When it was seen last.
+    pub to: Duration,
+}
+
+/// Whether a run has passed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Verdict {
+    /// Whether it has.
+    pub has_passed: bool,
+    /// Why.
+    pub reason: String,
 }
 
 /// Requests of one kind to all members.
@@ -197,8 +244,24 @@ impl Timeline {
         });
         let Some(member) = self.members.get_mut(index) else { return };
         let is_same = |last: &MemberState| MemberState { at: now.at, ..*last } == now;
-        if !member.states.last().is_some_and(is_same) {
+        if !member.states.last().is_some_and(is_same) && member.states.len() < MAX_ENTRIES {
             member.states.push(now);
+        }
+    }
+
+    /// Records the faults that there are now. The others have ended.
+    pub(super) fn record_faults(&mut self, now: Duration, present: &[(Lane, String)]) {
+        let mut new: Vec<_> = present.iter().collect();
+        self.open_faults.retain(|index| {
+            let Some(fault) = self.faults.get_mut(*index) else { return false };
+            fault.to = now;
+            let count = new.len();
+            new.retain(|(lane, text)| (lane, text) != (&fault.lane, &fault.text));
+            new.len() < count
+        });
+        for (lane, text) in new.into_iter().take(MAX_ENTRIES - self.faults.len()).cloned() {
+            self.open_faults.push(self.faults.len());
+            self.faults.push(Fault { lane, text, from: now, to: now });
         }
     }
 
@@ -209,6 +272,9 @@ impl Timeline {
         action: String,
         member: Option<String>,
     ) -> usize {
+        if self.actions.len() >= MAX_ENTRIES {
+            return MAX_ENTRIES;
+        }
         let error = Some("it had no effect before the end of the run".to_owned());
         self.actions.push(ActionRecord { at, took: Duration::ZERO, action, member, error });
         self.actions.len() - 1
@@ -315,6 +381,38 @@ impl Timeline {
     /// How long the run took.
     pub fn length(&self) -> Duration {
         self.length
+    }
+
+    /// When the run began.
+    pub fn began(&self) -> Option<SystemTime> {
+        self.began
+    }
+
+    /// The clients that sent requests, and what they did.
+    pub fn clients(&self) -> &[Client] {
+        &self.clients.0
+    }
+
+    /// The faults of networks, disks and clients, in the order of their beginnings.
+    pub fn faults(&self) -> &[Fault] {
+        &self.faults
+    }
+
+    /// The verdict at the top of the report. A [run](super::Cluster::run) has passed if no action of its
+    /// schedule failed.
+    pub fn verdict(&self) -> Verdict {
+        let none = || Verdict { has_passed: true, reason: "nothing was checked".to_owned() };
+        self.verdict.clone().unwrap_or_else(none)
+    }
+
+    /// Sets the verdict, for example from the result of the program under test.
+    pub fn set_verdict(&mut self, has_passed: bool, reason: impl Into<String>) {
+        self.verdict = Some(Verdict { has_passed, reason: reason.into() });
+    }
+
+    /// Sets the schedule that the report shows as the way to repeat the run.
+    pub fn set_schedule(&mut self, schedule: &Schedule) {
+        (self.schedule, self.seed) = (schedule.to_string(), schedule.seed());
     }
 
     /// The members and their states.

@@ -1,0 +1,31 @@
+//! Why a command of the program failed, and its exit code.
+
+/// etcd's exit code for a failed command.
+pub(crate) const EXIT_ERROR: u8 = 1;
+/// etcd's exit code for an unknown output format.
+pub(crate) const EXIT_BAD_FEATURE: u8 = 4;
+/// etcdctl's exit code for a failed connection or request.
+pub(crate) const EXIT_SERVER: u8 = 5;
+/// The usual exit code for invalid arguments.
+pub(crate) const EXIT_USAGE: u8 = 2;
+
+/// Why a command failed.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    /// The text to print after `Error: `.
+    pub(crate) message: String,
+    /// The process's exit code.
+    pub(crate) exit_code: u8,
+}
+
+impl Failure {
+    /// The command failed.
+    pub(crate) fn new(error: impl ToString) -> Failure {
+        Failure { message: error.to_string(), exit_code: EXIT_ERROR }
+    }
+
+    /// The command line was invalid.
+    pub(crate) fn usage(message: impl ToString) -> Failure {
+        Failure { message: message.to_string(), exit_code: EXIT_USAGE }
+    }
+}

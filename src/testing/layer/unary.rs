@@ -1,0 +1,149 @@
+//! Passes a call with one request and one response on, with its fault, and records its result.
+
+use std::time::Instant;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::{Bytes, BytesMut};
+use futures_util::StreamExt as _;
+use futures_util::stream::iter;
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+use tonic::{Code, Status};
+
+use super::Passing;
+use super::call::Call;
+use super::rules::Fault;
+use super::wire::{MESSAGE_BYTES_MAX, decode, encode, error_in, failure, trailers};
+use crate::api::status::status;
+use crate::client::error_of;
+use crate::error::Error;
+use crate::pb::etcdserverpb::{LeaseGrantResponse, MemberListResponse, TxnResponse};
+use crate::testing::timeline::clients::Seen;
+
+/// A call that has not ended. If it is dropped so, its client has given up or is disconnected.
+struct Open<'a> {
+    passing: &'a Passing,
+    call: &'a Call,
+    began: Instant,
+    error: Option<Status>,
+}
+
+impl Drop for Open<'_> {
+    fn drop(&mut self) {
+        let request = &self.call.described;
+        let error = self.error.as_ref().map(|error| {
+            let is_unknown = [Code::Cancelled, Code::DeadlineExceeded].contains(&error.code());
+            (error.message(), request.is_write && (is_unknown || error_of(error).is_ambiguous()))
+        });
+        self.passing.record(&Seen::Call { request, took: self.began.elapsed(), error });
+    }
+}
+
+pub(super) async fn pass(passing: Passing, method: &'static str, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let frame = match read(body).await {
+        Ok(frame) => frame,
+        Err(body) => return passing.send(Request::from_parts(head, body)).await,
+    };
+    let call = Call::read(method, &frame);
+    let request = Request::from_parts(head, frame.into());
+    let Some(call) = call else { return passing.send(request).await };
+    let error = Some(Status::cancelled("the client gave up, or its connection ended"));
+    let mut open = Open { passing: &passing, call: &call, began: Instant::now(), error };
+    let answered = answer(&passing, &call, request).await;
+    open.error = match &answered {
+        Ok(response) => error_in(response.headers()),
+        Err(status) => Some(status.clone()),
+    };
+    answered.unwrap_or_else(failure)
+}
+
+/// The data of a request. If it is too large or broken, the error is a body with the same content.
+async fn read(mut body: Body) -> Result<Bytes, Body> {
+    let mut data = BytesMut::new();
+    let mut error = None;
+    while data.len() <= MESSAGE_BYTES_MAX && error.is_none() {
+        match body.frame().await {
+            None => return Ok(data.freeze()),
+            Some(Ok(frame)) => data.extend_from_slice(&frame.into_data().unwrap_or_default()),
+            Some(Err(cause)) => error = Some(Err(cause)),
+        }
+    }
+    let read = iter([Ok(data.freeze())].into_iter().chain(error));
+    Err(Body::from_stream(read.chain(body.into_data_stream())))
+}
+
+async fn answer(passing: &Passing, call: &Call, mut request: Request) -> Result<Response, Status> {
+    let mut fault = None;
+    passing.layer.rules.send_if_modified(|rules| {
+        fault = rules.take(&passing.client, call);
+        // Watchers need not know this.
+        false
+    });
+    // etcd implements locks and elections with its client, whose errors have no code.
+    let is_lock = request.uri().path().starts_with("/v3");
+    let of =
+        |error: Error| if is_lock { Status::unknown(error.to_string()) } else { status(error) };
+    let response = match &fault {
+        Some(Fault::FailRequest(error)) => return Err(of(error.clone())),
+        Some(Fault::DelayRequest(by)) => {
+            // A task of its own, without the deadline: the write happens even if its client gives up.
+            request.headers_mut().remove("grpc-timeout");
+            let (by, services) = (*by, passing.services.clone());
+            let late = tokio::spawn(async move {
+                tokio::time::sleep(by).await;
+                services(request).await
+            });
+            let Ok(response) = late.await.map_err(|_| of(Error::Stopped))?;
+            response
+        }
+        _ => passing.send(request).await,
+    };
+    if error_in(response.headers()).is_some() {
+        return Ok(response);
+    }
+    let response = note_effect(passing, call, response).await?;
+    if fault == Some(Fault::LoseResponse) { Err(of(Error::Timeout)) } else { Ok(response) }
+}
+
+/// Records the sessions and locks of a call that has succeeded. Gives a named client its own endpoints.
+async fn note_effect(
+    passing: &Passing,
+    call: &Call,
+    response: Response,
+) -> Result<Response, Status> {
+    let method = call.described.method;
+    match method {
+        "lease-revoke" => passing.record(&Seen::Revoked(call.number)),
+        "compact" => passing.layer.compacted(call.number),
+        _ => {}
+    }
+    if call.lock_lease.is_none() && !["lease-grant", "member-list"].contains(&method) {
+        return Ok(response);
+    }
+    let (head, body) = response.into_parts();
+    let body = body.collect().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    if let Some(error) = body.trailers().and_then(error_in) {
+        return Err(error);
+    }
+    let mut frame = body.to_bytes();
+    if let Some((lease, key)) = call.lock_lease.zip(call.described.put.first()) {
+        if method != "txn" || decode(&frame).is_some_and(|txn: TxnResponse| txn.succeeded) {
+            passing.record(&Seen::Locked { key, lease });
+        }
+    } else if method == "lease-grant" {
+        let lease = decode::<LeaseGrantResponse>(&frame);
+        lease.iter().for_each(|lease| passing.record(&Seen::Granted(lease.id)));
+    } else if let Some(mut list) = decode::<MemberListResponse>(&frame) {
+        for member in &mut list.members {
+            let own = passing.layer.names.endpoint(&passing.client, &member.name);
+            member.client_ur_ls =
+                own.map_or(std::mem::take(&mut member.client_ur_ls), |url| vec![url]);
+        }
+        frame = encode(&list);
+    }
+    let frames = [Frame::data(frame), trailers(&Status::ok(""))].map(Ok::<_, Status>);
+    Ok(Response::from_parts(head, Body::new(StreamBody::new(iter(frames)))))
+}

@@ -1,0 +1,34 @@
+//! Generates a CA and a certificate for a test cluster and its clients.
+
+use std::io;
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose,
+};
+
+/// Returns the CA, a certificate for servers and clients on this machine, and its key, in PEM. The
+/// certificate has no common name, so it stands for no user.
+pub(crate) fn test_certificates() -> io::Result<[String; 3]> {
+    let params = |organization: &str, hosts: &[&str]| {
+        let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
+        let mut params = CertificateParams::new(hosts)?;
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(DnType::OrganizationName, organization);
+        Ok::<_, rcgen::Error>(params)
+    };
+    let generate = || {
+        let (ca_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
+        let mut ca = params("kvorum test CA", &[])?;
+        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        let mut leaf = params("kvorum test cluster", &["127.0.0.1", "localhost"])?;
+        leaf.use_authority_key_identifier_extension = true;
+        leaf.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        let ca_pem = ca.self_signed(&ca_key)?.pem();
+        let leaf = leaf.signed_by(&key, &Issuer::new(ca, ca_key))?;
+        Ok::<_, rcgen::Error>([ca_pem, leaf.pem(), key.serialize_pem()])
+    };
+    generate().map_err(io::Error::other)
+}

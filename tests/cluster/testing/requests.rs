@@ -1,0 +1,259 @@
+//! Faults of clients, requests and watchers, and what the report says about them.
+
+use std::time::{Duration, Instant};
+
+use kvorum::pb::etcdserverpb::cluster_client::ClusterClient;
+use kvorum::pb::etcdserverpb::kv_client::KvClient;
+use kvorum::pb::etcdserverpb::watch_client::WatchClient;
+use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
+use kvorum::pb::etcdserverpb::{
+    MemberListRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchProgressRequest,
+    WatchRequest, WatchResponse,
+};
+use kvorum::pb::v3lockpb::LockRequest;
+use kvorum::pb::v3lockpb::lock_client::LockClient;
+use kvorum::testing::{Builder, Cluster, Error, Selector};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Code, Status, Streaming};
+
+use crate::common::wait::soon;
+use crate::common::{http, judge};
+
+const SILENCE: Duration = Duration::from_millis(200);
+
+fn channel(endpoint: &str) -> Channel {
+    Channel::from_shared(endpoint.to_owned()).unwrap().connect_lazy()
+}
+
+async fn put(channel: &Channel, key: &'static str) -> Result<(), Status> {
+    let request = PutRequest { key: key.into(), ..PutRequest::default() };
+    KvClient::new(channel.clone()).put(request).await.map(drop)
+}
+
+async fn has(channel: &Channel, key: &'static str) -> Result<bool, Status> {
+    let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
+    Ok(KvClient::new(channel.clone()).range(request).await?.into_inner().count == 1)
+}
+
+async fn apply(cluster: &Cluster, action: &str) {
+    cluster.apply(&action.parse().unwrap()).await.unwrap();
+}
+
+/// A stream with a watcher for each key. Their IDs count from 0.
+async fn watch(
+    channel: &Channel,
+    keys: &[&'static str],
+) -> (mpsc::Sender<WatchRequest>, Streaming<WatchResponse>) {
+    let (sender, requests) = mpsc::channel(8);
+    for key in keys {
+        let create = WatchCreateRequest { key: (*key).into(), ..Default::default() };
+        sender
+            .send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
+            .await
+            .unwrap();
+    }
+    let call = WatchClient::new(channel.clone()).watch(ReceiverStream::new(requests)).await;
+    let mut responses = call.unwrap().into_inner();
+    for _ in keys {
+        assert!(next(&mut responses).await.created);
+    }
+    (sender, responses)
+}
+
+async fn next(responses: &mut Streaming<WatchResponse>) -> WatchResponse {
+    soon("a response", responses.message()).await.unwrap().unwrap()
+}
+
+async fn faults_meet_only_their_client(builder: Builder) {
+    let cluster = builder.members(1).start().await.unwrap();
+    let endpoints = cluster.add_client("One").await.unwrap();
+    assert_eq!(cluster.add_client("one").await.unwrap(), endpoints);
+    let (one, two) =
+        (channel(&endpoints[0]), channel(&cluster.add_client("two").await.unwrap()[0]));
+    let list = ClusterClient::new(one.clone()).member_list(MemberListRequest::default()).await;
+    assert_eq!(list.unwrap().into_inner().members[0].client_ur_ls, endpoints);
+
+    apply(&cluster, "lose-response client=one prefix=A/").await;
+    put(&two, "A/other client").await.unwrap();
+    put(&one, "other key").await.unwrap();
+    let lost = put(&one, "A/lost").await.unwrap_err();
+    assert_eq!((lost.code(), lost.message()), (Code::Unavailable, "etcdserver: request timed out"));
+    assert!(has(&one, "A/lost").await.unwrap());
+    put(&one, "A/lost").await.unwrap();
+
+    apply(&cluster, "fail-request leader-changed count=2").await;
+    apply(&cluster, "fail-request space-exceeded").await;
+    assert_eq!(put(&one, "refused").await.unwrap_err().code(), Code::ResourceExhausted);
+    assert_eq!(has(&two, "refused").await.unwrap_err().message(), "etcdserver: leader changed");
+    // The same layer serves JSON.
+    let address = endpoints[0].trim_start_matches("http://");
+    let json = http::request(address, "POST", "/v3/kv/range", &[], br#"{"key":"YQ=="}"#).unwrap();
+    assert!(json.status == 503 && json.text().contains("leader changed"), "{}", json.text());
+    assert!(http::get(address, "/version").unwrap().text().contains("etcdserver"));
+    assert!(!has(&one, "refused").await.unwrap());
+
+    apply(&cluster, "delay-request 1s").await;
+    let mut late = tonic::Request::new(PutRequest { key: "late".into(), ..PutRequest::default() });
+    late.set_timeout(SILENCE * 3);
+    KvClient::new(one.clone()).put(late).await.unwrap_err();
+    soon("the late write", async {
+        while !has(&one, "late").await.unwrap() {
+            sleep(SILENCE / 10).await;
+        }
+    })
+    .await;
+
+    cluster.isolate_client("one").await.unwrap();
+    let mut silent = Box::pin(put(&one, "isolated"));
+    timeout(SILENCE, &mut silent).await.unwrap_err();
+    assert!(!has(&two, "isolated").await.unwrap());
+    cluster.heal().await.unwrap();
+    soon("the write", silent).await.unwrap();
+    cluster.delay_client("one", SILENCE).await.unwrap();
+    let began = Instant::now();
+    has(&one, "a").await.unwrap();
+    assert!(began.elapsed() >= 2 * SILENCE);
+    cluster.heal().await.unwrap();
+
+    let (mut broken, mut intact) = (watch(&one, &["a"]).await, watch(&two, &["a"]).await);
+    cluster.drop_connections("one").await.unwrap();
+    soon("the end", broken.1.message()).await.unwrap_err();
+    put(&two, "a").await.unwrap();
+    assert_eq!(next(&mut intact.1).await.events.len(), 1);
+
+    let report = cluster.report();
+    let one = report.clients().iter().find(|client| client.name == "one").unwrap();
+    assert!(one.ambiguous == 2 && one.failed == 2, "{one:?}");
+    assert!(one.hints[0].text.contains("\"A/lost\" without a comparison"), "{one:?}");
+    let error = cluster.isolate_client("three").await.unwrap_err();
+    assert!(error.to_string().contains("named clients: one, two"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn faults_meet_only_their_client_in_one_process() {
+    faults_meet_only_their_client(Cluster::builder()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn faults_meet_only_their_client_with_etcd() {
+    let Some(judges) = judge::find("faults_meet_only_their_client_with_etcd") else { return };
+    faults_meet_only_their_client(Cluster::builder().program(&judges.etcd)).await;
+}
+
+#[tokio::test]
+async fn a_held_watcher_is_behind_as_in_etcd() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let channel = cluster.channel(0);
+    let (requests, mut responses) = watch(&channel, &["held", "free"]).await;
+    let revision = |response: WatchResponse| (response.watch_id, response.header.unwrap().revision);
+    apply(&cluster, "hold-watch prefix=held").await;
+    for key in ["held", "held", "free"] {
+        put(&channel, key).await.unwrap();
+    }
+    assert_eq!(revision(next(&mut responses).await), (1, 4));
+    // A notification would say that the held watcher has all events.
+    let progress = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+    requests.send(WatchRequest { request_union: progress }).await.unwrap();
+    timeout(SILENCE, responses.message()).await.unwrap_err();
+    cluster.heal().await.unwrap();
+    let mut events = 0;
+    while events < 2 {
+        let response = next(&mut responses).await;
+        assert_eq!(response.watch_id, 0);
+        events += response.events.len();
+    }
+
+    apply(&cluster, "hold-watch prefix=held").await;
+    for key in ["held", "free"] {
+        put(&channel, key).await.unwrap();
+    }
+    while revision(next(&mut responses).await) != (1, 6) {}
+    cluster.compact().await.unwrap();
+    cluster.heal().await.unwrap();
+    let lost = next(&mut responses).await;
+    assert!(lost.canceled && lost.events.is_empty() && lost.compact_revision == 6, "{lost:?}");
+
+    cluster.delay_watch(SILENCE, Selector::default()).await.unwrap();
+    let began = Instant::now();
+    for key in ["held", "free"] {
+        put(&channel, key).await.unwrap();
+    }
+    assert_eq!(revision(next(&mut responses).await), (1, 8));
+    assert!(began.elapsed() >= SILENCE);
+    apply(&cluster, "cancel-watch").await;
+    assert_eq!(soon("the end", responses.message()).await.unwrap_err().code(), Code::Cancelled);
+}
+
+#[tokio::test]
+async fn one_lease_expires_and_its_holder_is_noticed() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let (client, channel) = (cluster.client(0), cluster.channel(0));
+    let (mine, other) =
+        (client.lease_grant(600).await.unwrap(), client.lease_grant(600).await.unwrap());
+    client.put("other", "").lease(other.id()).await.unwrap();
+    let lock = LockClient::new(channel.clone())
+        .lock(LockRequest { name: "lock".into(), lease: mine.id() })
+        .await;
+    let key = lock.unwrap().into_inner().key;
+    cluster.expire_lease(key.clone()).await.unwrap();
+    assert!(
+        client.get(key.clone()).await.unwrap().is_none() && has(&channel, "other").await.unwrap()
+    );
+    put(&channel, "work").await.unwrap();
+    assert!(cluster.report().summary().contains("\"work\" without a comparison after its lock"));
+    assert!(matches!(cluster.expire_lease(key).await, Err(Error::NoLease(_))));
+    apply(&cluster, &format!("expire-lease {:x}", other.id())).await;
+    assert!(!has(&channel, "other").await.unwrap());
+}
+
+/// The errors of a read and a write that a follower has sent to a leader that is gone.
+async fn errors_when_the_leader_is_lost(builder: Builder) -> [Option<String>; 2] {
+    // Time for both requests before the follower notices the loss, also on a busy machine.
+    let cluster = builder.flags(["--election-timeout=1000"]).start().await.unwrap();
+    let leader = cluster.leader().await.unwrap();
+    let follower = cluster.channel((leader + 1) % 3);
+    put(&follower, "before").await.unwrap();
+    cluster.isolate(leader).await.unwrap();
+    let (read, write) = tokio::join!(has(&follower, "before"), put(&follower, "lost"));
+    assert_eq!(has(&follower, "lost").await.unwrap(), write.is_ok());
+    // Whether the text goes on with "possibly due to …" depends on the time of the election.
+    let text = |error: Status| {
+        format!("{:?} {}", error.code(), error.message().split(',').next().unwrap())
+    };
+    [read.err().map(text), write.err().map(text)]
+}
+
+#[tokio::test]
+async fn a_lost_leader_causes_etcds_errors_only_on_request() {
+    let Some(judges) = judge::find("a_lost_leader_causes_etcds_errors_only_on_request") else {
+        return;
+    };
+    let (etcd, same, own) = tokio::join!(
+        errors_when_the_leader_is_lost(Cluster::builder().program(&judges.etcd)),
+        errors_when_the_leader_is_lost(Cluster::builder().etcd_errors()),
+        errors_when_the_leader_is_lost(Cluster::builder()),
+    );
+    assert!(etcd.iter().all(Option::is_some), "{etcd:?}");
+    assert_eq!((same, own), (etcd, [None, None]));
+}
+
+#[tokio::test]
+async fn a_cluster_stays_without_a_leader_for_the_time() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let began = Instant::now();
+    cluster.no_leader(Duration::from_secs(1)).await.unwrap();
+    cluster.leader().await.unwrap();
+    assert!(began.elapsed() >= Duration::from_secs(1));
+    assert!(cluster.report().faults().iter().any(|fault| fault.text == "kept without a leader"));
+}
+
+#[tokio::test]
+async fn the_members_work_while_the_test_blocks_its_only_thread() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let address = cluster.endpoints()[0].replace("http://", "");
+    let answer = http::request(&address, "POST", "/v3/kv/put", &[], br#"{"key":"YQ=="}"#).unwrap();
+    assert_eq!(answer.status, 200);
+}
