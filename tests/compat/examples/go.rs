@@ -22,9 +22,15 @@ pub(crate) fn is_installed(what: &str) -> bool {
 
 /// A command that tests the package where it runs.
 pub(crate) fn test() -> Command {
-    let mut command = Command::new("go");
+    let mut command = go();
     // Without -vet=off, go also analyses all dependencies, which takes longer than to build them.
     command.args(["test", "-vet=off", "-count=1", "-timeout=2m", "."]);
+    command
+}
+
+/// The command `go`, without arguments.
+pub(super) fn go() -> Command {
+    let mut command = Command::new("go");
     // With the settings of tests/kubernetes/build.sh, go finds most packages in its cache.
     let flags = std::env::var("GOFLAGS").unwrap_or_default() + " -buildvcs=false -trimpath";
     command.env("CGO_ENABLED", "0").env("GOFLAGS", flags);

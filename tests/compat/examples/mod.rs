@@ -3,7 +3,10 @@
 //! The test of an example kills the leader, and then lets the lock expire. It must pass. Then it is run
 //! without the lines of the service that end with the comment [`REACTION`]. Now it must fail because of
 //! [`TWO_WORKERS`]: otherwise, it would not notice a service that ignores the loss of its lock.
+//!
+//! [`bugs`] runs the programs in `examples/bugs` instead, which `kvorum test-cluster run` must expose.
 
+mod bugs;
 mod envtest;
 mod go;
 mod node;

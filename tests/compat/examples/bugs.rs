@@ -1,0 +1,108 @@
+//! The programs in `examples/bugs`: the default mix of `kvorum test-cluster run` exposes each bug, and the
+//! corrected twin passes. `examples/bugs/campaign.py` is the long version.
+//!
+//! Each seed begins with the fault that exposes its bug. After a change of the mix, choose such seeds
+//! again: with others the bugs are found later, and the twins end before they meet their faults.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread;
+
+use super::{common, go, python};
+
+/// A program ends when its bug shows. On a slow machine, that can be in a later round of the mix.
+const BUG_SECONDS: &str = "150";
+/// Longer than the first fault.
+const TWIN_SECONDS: &str = "4";
+
+/// The name of a program, the members of its cluster, the seed, and a part of its message.
+///
+/// One member needs much less processor time than three, and has no elections on a slow machine.
+type Bug = (&'static str, &'static str, &'static str, &'static str);
+
+const IN_GO: &[Bug] = &[
+    // expire-lease
+    ("lock-without-fencing", "1", "159", "has written after holder"),
+    // expire-lease, and then faults that let reads pass
+    ("lost-session", "1", "9481", "has not been registered for"),
+    // cancel-watch
+    ("watch-from-now", "1", "178", "the resumed watch has missed job"),
+    // compact
+    ("watch-compacted", "1", "21", "was compacted, and is not in the cache"),
+    // isolate follower
+    ("watch-without-leader", "3", "22", "on a member without a leader"),
+];
+
+const IN_PYTHON: &[Bug] = &[
+    // lose-response
+    ("repeated_increment", "1", "59", "the counter is"),
+    // isolate-client
+    ("no_timeout", "1", "96", "a call has blocked its loop"),
+    // fail-request leader-changed
+    ("leader_changed", "1", "724", "given up after \"etcdserver: leader changed\""),
+];
+
+#[test]
+fn run_exposes_the_bugs_in_go_and_their_twins_pass() {
+    if !go::is_installed("the bugs in Go") {
+        return;
+    }
+    let root = printed(go::go().args(["env", "GOROOT"]).current_dir(sources("go")));
+    let gofmt = Path::new(root.trim()).join("bin/gofmt");
+    assert_eq!(printed(Command::new(gofmt).arg("-l").arg(sources("go"))), "", "run gofmt");
+    // Kept between runs, so that go need not link it again.
+    let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("bugs-example");
+    printed(go::go().args(["build", "-o"]).arg(&program).current_dir(sources("go")));
+    check(IN_GO, |name| vec![program.clone().into(), name.into()]);
+}
+
+#[test]
+fn run_exposes_the_bugs_in_python_and_their_twins_pass() {
+    let Some(environment) = python::environment("the bugs in Python") else { return };
+    check(IN_PYTHON, |name| {
+        let script = sources("python").join(format!("{name}.py"));
+        // With -B, Python leaves nothing in the source.
+        vec![environment.join("bin/python").into(), "-B".into(), script.into()]
+    });
+}
+
+fn sources(language: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/bugs").join(language)
+}
+
+/// The standard output of a command that must succeed.
+fn printed(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Runs all these bugs at the same time, and then each one's twin. `program` returns a command line.
+fn check(bugs: &[Bug], program: impl Fn(&str) -> Vec<OsString>) {
+    thread::scope(|scope| {
+        for &(name, members, seed, message) in bugs {
+            let program = program(name);
+            scope.spawn(move || {
+                let flags = ["--members", members, "--seed", seed];
+                let (code, output) = run(&flags, &program, &["--seconds", BUG_SECONDS]);
+                assert!(
+                    code == Some(1) && output.contains(message),
+                    "{name} must fail with {message:?} (exit code {code:?}):\n{output}"
+                );
+                let (code, output) = run(&flags, &program, &["--fixed", "--seconds", TWIN_SECONDS]);
+                assert_eq!(code, Some(0), "the twin of {name} fails:\n{output}");
+            });
+        }
+    });
+}
+
+/// Runs a program on a cluster with these flags. Returns the exit code, and what both printed.
+fn run(flags: &[&str], program: &[OsString], arguments: &[&str]) -> (Option<i32>, String) {
+    let mut command = Command::new("timeout");
+    command.args(["--kill-after=10s", "5m"]).arg(common::server::kvorum());
+    command.args(["test-cluster", "run"]).args(flags).arg("--").args(program).args(arguments);
+    let output = command.output().unwrap();
+    let printed = [output.stdout, output.stderr].concat();
+    (output.status.code(), String::from_utf8_lossy(&printed).into_owned())
+}
