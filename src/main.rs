@@ -155,14 +155,7 @@ async fn serve(
     if let Some(file) = &mut urls_file {
         file.write(&listen_urls(&server))?;
     }
-    // etcd logs these lines without systemd too, and scripts wait for them.
-    info!("notifying init daemon");
-    match std::env::var_os("NOTIFY_SOCKET").map(|socket| systemd::notify(&socket, "READY=1")) {
-        Some(Err(error)) => {
-            warn!(%error, "failed to notify systemd that the server is ready; check NOTIFY_SOCKET");
-        }
-        _ => info!("successfully notified init daemon"),
-    }
+    systemd::notify_ready();
     let failure = tokio::select! {
         failure = server.wait_for_failure() => Some(failure),
         name = signals.next() => {

@@ -4,9 +4,21 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::net::UnixDatagram;
 
+/// Says that the server is ready. etcd logs these lines without systemd too, and scripts wait for them.
+pub(crate) fn notify_ready() {
+    tracing::info!("notifying init daemon");
+    match std::env::var_os("NOTIFY_SOCKET").map(|socket| notify(&socket, "READY=1")) {
+        Some(Err(error)) => tracing::warn!(
+            %error,
+            "failed to notify systemd that the server is ready; check NOTIFY_SOCKET"
+        ),
+        _ => tracing::info!("successfully notified init daemon"),
+    }
+}
+
 /// Sends `state` (such as `READY=1`) to the socket in `NOTIFY_SOCKET`: a path, or an abstract
 /// socket name that starts with `@`.
-pub(crate) fn notify(socket: &OsStr, state: &str) -> io::Result<()> {
+fn notify(socket: &OsStr, state: &str) -> io::Result<()> {
     let sender = UnixDatagram::unbound()?;
     #[cfg(target_os = "linux")]
     {

@@ -286,7 +286,7 @@ fn error_name(text: &str) -> String {
 
 /// The error of etcd with this text, or the only one that has these words.
 fn error_of(text: &str) -> Result<crate::Error, InvalidAction> {
-    let written = error_name(text);
+    let written = error_name(text).replace("timeout", "request-timed-out");
     let all: Vec<_> = ERRORS.iter().map(|error| (error_name(&error.to_string()), error)).collect();
     let mut found: Vec<_> = all.iter().filter(|(name, _)| name.contains(&written)).collect();
     if found.iter().any(|(name, _)| *name == written) {

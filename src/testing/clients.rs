@@ -32,6 +32,9 @@ const BACKLOG: u32 = 1024;
 /// The time between two looks of an endpoint at the state of its member.
 const STATE_INTERVAL: Duration = Duration::from_millis(10);
 
+/// A member can read the last requests of a connection after its end. They are still the client's.
+const CLAIM_AFTER_END: Duration = Duration::from_secs(2);
+
 /// Means every named client.
 const ALL: &str = "all";
 
@@ -207,6 +210,7 @@ impl Endpoint {
         let addresses = (callee.local_addr()?, callee.peer_addr()?);
         let _claim = self.names.claim(addresses, Arc::clone(&self.client));
         self.network.join_client(Arc::clone(&self.client), caller, callee).await;
+        sleep(CLAIM_AFTER_END).await;
         Ok(())
     }
 }

@@ -3,6 +3,8 @@
 //! It consists of rounds. A round has each fault once, in a random order, so that a short run meets most
 //! of them. Faults name roles and not members, so a seed means the same in every cluster.
 
+use std::collections::BTreeSet;
+
 use super::schedule::Schedule;
 use crate::random::Rng;
 
@@ -55,16 +57,17 @@ impl Schedule {
         text.parse::<Schedule>().expect("the mix is a schedule").with_seed(seed)
     }
 
-    /// The lines of this schedule that have its first `count` actions, if each line follows the one
-    /// before, as in a [mix](Schedule::mix). They repeat a run that has ended then.
+    /// The rounds of a [mix](Schedule::mix) that have its first `count` actions. They repeat a run that has
+    /// ended then. If that run failed early by chance, the rest of its round can still expose the bug.
     #[must_use]
-    pub fn first_actions(&self, count: usize) -> Schedule {
+    pub fn first_rounds(&self, count: usize) -> Schedule {
         let text = self.to_string();
+        let round = text.lines().collect::<BTreeSet<_>>().len();
         let mut before = 0;
-        let lines = text.lines().take_while(|line| {
-            let is_needed = before < count;
+        let lines = text.lines().enumerate().map_while(|(index, line)| {
+            let is_needed = before < count || index % round != 0;
             before += line.split(", ").count();
-            is_needed
+            is_needed.then_some(line)
         });
         let first = lines.collect::<Vec<_>>().join("\n").parse::<Schedule>();
         first.map_or_else(|_| self.clone(), |first| first.with_seed(self.seed()))
@@ -86,9 +89,11 @@ mod tests {
         let text = mix.to_string();
         let round: Vec<&str> = text.lines().take(all.len()).collect();
         assert!(all.iter().all(|fault| round.contains(&&*format!("{CALM}: {fault}"))));
-        let first = mix.first_actions(10).events(3).unwrap();
-        assert!((10..13).contains(&first.len()) && mix.events(3).unwrap().starts_with(&first));
-        assert_eq!(mix.first_actions(0).end(), Duration::ZERO);
+        assert_eq!(mix.first_rounds(10).to_string(), round.join("\n"));
+        let two = mix.first_rounds(40);
+        assert_eq!(two.to_string().lines().count(), 2 * all.len());
+        assert!(mix.events(3).unwrap().starts_with(&two.events(3).unwrap()));
+        assert_eq!(mix.first_rounds(0).end(), Duration::ZERO);
         assert!(!Schedule::mix(7, 1).to_string().contains("follower"));
     }
 }

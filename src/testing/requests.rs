@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     /// Ends the streams that have such a watcher: with `etcdserver: no leader` if the stream requires a
-    /// leader, and otherwise with `etcdserver: watch canceled`.
+    /// leader, and otherwise with `etcdserver: server stopped`.
     ///
     /// # Errors
     /// Those of [`Cluster::hold_watch`].

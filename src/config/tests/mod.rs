@@ -109,11 +109,11 @@ version wal-dir warning-apply-duration warning-unary-request-duration watch-prog
 
 /// Flags that etcd does not have.
 const OWN_FLAGS: [&str; 6] = [
-    "listen-control-url",
     "in-memory",
     "value-cache-bytes",
     "listen-urls-file",
     "exit-with-parent",
+    "listen-control-url",
     "import-etcd-data",
 ];
 

@@ -110,7 +110,15 @@ const fn option(index: usize) -> Flag {
 
 /// Runs the command with these arguments.
 pub(super) fn answer(arguments: Vec<OsString>) -> Result<String, Failure> {
-    match COMMAND.parse(arguments.into_iter(), &|_| None)? {
+    let lacks_dashes =
+        arguments.first().is_some_and(|word| word == "run") && !arguments.contains(&"--".into());
+    let explain = |failure: Failure| match failure.message.lines().next() {
+        Some(first) if lacks_dashes => {
+            Failure::usage(format!("{first}; write -- before the command"))
+        }
+        _ => failure,
+    };
+    match COMMAND.parse(arguments.into_iter(), &|_| None).map_err(explain)? {
         Some(arguments) => run(&arguments),
         None => Ok(help()),
     }
@@ -154,6 +162,12 @@ fn run(arguments: &Arguments) -> Result<String, Failure> {
     if is("run") {
         only(arguments, &[&OF_START, &OF_SCHEDULE, &OF_RUN], "`run`")?;
         start(arguments, true)?;
+    } else if arguments.before_dashes == Some(0)
+        && OF_RUN.iter().any(|flag| arguments.given.contains(flag))
+    {
+        return Err(Failure::usage(
+            "`run` is missing; write `kvorum test-cluster run [flags] -- COMMAND`",
+        ));
     } else if is("report") && words.len() == 1 {
         only(arguments, &[&["control", "report"]], "a report")?;
         request::report(control, None, report(arguments)?.as_ref(), None).map_err(Failure::new)?;

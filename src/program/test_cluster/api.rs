@@ -118,6 +118,11 @@ async fn answer(
         match (&method, uri.path().trim_matches('/')) {
             (&Method::GET, "report") => report(&cluster, &context, query, None).await,
             (&Method::POST, "schedule") => report(&cluster, &context, query, Some(&body)).await,
+            _ if body.contains(&b'=') && query.is_empty() => {
+                // Options as `curl -d` sends them.
+                let form = String::from_utf8_lossy(&body);
+                Err(respond(&cluster, &context, &method, uri.path(), &form).await)
+            }
             _ => Err(respond(&cluster, &context, &method, uri.path(), query).await),
         }
     });

@@ -32,6 +32,9 @@ const WATCH: &str = r#"trap '' HUP INT TERM; read -r line; kill -9 "-$1""#;
 /// The time between two probes, unless a limit needs more precision. The processors are the program's.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
+/// A schedule without faults.
+const CALM: &str = "end at 1h";
+
 /// The signals that the program gets too. No further run begins after one of them.
 const SIGNALS: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
 
@@ -93,11 +96,14 @@ pub(super) async fn run(options: &Options, runs: &Runs) -> Result<(), Failure> {
             report.write(&timeline).unwrap_or_else(|error| say(&error));
         }
         say(timeline.summary().trim_end());
+        if verdict.has_passed {
+            say(&verdict.reason);
+        }
         if !verdict.has_passed {
             let steps: Vec<&str> = timeline.schedule().lines().collect();
             let repeat = match options.schedule {
                 _ if signals.last.is_some() || steps.is_empty() => String::new(),
-                Some(_) => format!("\nRepeat it with --seed {seed}"),
+                Some(_) => format!("\nRepeat it with the same --schedule and --seed {seed}"),
                 None => format!(
                     "\nRepeat it with --seed {seed}, or with\n--schedule '{}'",
                     steps.join("; ")
@@ -149,9 +155,14 @@ async fn once(
             () = cluster.first_request(), if !runs.waits_for_start => {}
         }
         has_begun = true;
-        let run = cluster.run(&schedule).without_keys();
-        let run = if options.max_unavailable.is_some() { run } else { run.every(PROBE_INTERVAL) };
-        scheduled = run.await.ok().map(|run| run.verdict());
+        // The probes go on after the schedule.
+        for schedule in [&schedule].into_iter().chain(CALM.parse().iter()) {
+            let run = cluster.run(schedule).without_keys();
+            let run =
+                if options.max_unavailable.is_some() { run } else { run.every(PROBE_INTERVAL) };
+            let verdict = run.await.ok().map(|run| run.verdict());
+            scheduled = scheduled.take().or(verdict);
+        }
         pending().await
     };
     let status = tokio::select! {
@@ -167,6 +178,7 @@ async fn once(
         None => format!("the command ended with {status}"),
     };
     match timeline.actions().len() {
+        0 if signals.last.is_some() => {}
         0 if runs.waits_for_start => {
             reason.push_str(" before any fault; `kvorum test-cluster start` begins them")
         }
@@ -184,7 +196,7 @@ async fn once(
     check_limit(&mut timeline, options.max_unavailable);
     // Actions that the program has caused count too, so this can be a few more than have happened.
     let count = if has_begun { timeline.actions().len() } else { 0 };
-    let first = options.schedule.is_none().then(|| schedule.first_actions(count));
+    let first = options.schedule.is_none().then(|| schedule.first_rounds(count));
     timeline.set_schedule(first.as_ref().unwrap_or(&schedule));
     let code = status.code().or(status.signal().map(|signal| EXIT_SIGNAL + signal));
     Ok((timeline, code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1).max(1)))

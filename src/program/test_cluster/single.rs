@@ -10,6 +10,7 @@ use kvorum::testing::{Cluster, State};
 use super::api::{Control, HOSTS, overview};
 use crate::program::ready_file::ReadyFile;
 use crate::program::signals::Signals;
+use crate::program::systemd;
 
 /// Serves until a signal arrives.
 ///
@@ -53,6 +54,7 @@ pub(crate) async fn serve(
             .map(|urls| urls.insert("client_urls".to_owned(), cluster.endpoints().into()));
         file.write(&urls.to_string())?;
     }
+    systemd::notify_ready();
     signals.next().await;
     // A paused member cannot shut down.
     cluster.heal().await.map_err(|error| error.to_string())?;

@@ -22,6 +22,10 @@ pub(super) struct Call {
     pub(super) ranges: Vec<(Bytes, Bytes)>,
     /// Whether it reads without asking the leader.
     pub(super) is_serializable: bool,
+    /// Whether it reads or compacts at a revision that it names.
+    pub(super) has_revision: bool,
+    /// Whether it names a lease.
+    pub(super) has_lease: bool,
     /// The lease of the lock that it asks for.
     pub(super) lock_lease: Option<i64>,
     /// The lease that it revokes, or the revision that it compacts.
@@ -69,6 +73,8 @@ impl Call {
             }
             _ => {}
         }
+        call.has_revision |= method == "compact";
+        call.has_lease |= method == "lease-revoke" || call.lock_lease.is_some();
         Some(call)
     }
 
@@ -76,11 +82,13 @@ impl Call {
         let range = match request {
             Request::RequestRange(range) => {
                 self.is_serializable &= range.serializable;
-                self.described.read.push(range.key.clone());
+                self.has_revision |= range.revision > 0;
+                self.described.read.push((range.key.clone(), range.range_end.clone()));
                 (range.key, range.range_end)
             }
             Request::RequestPut(put) => {
                 self.described.is_write = true;
+                self.has_lease |= put.lease != 0;
                 self.described.put.push(put.key.clone());
                 (put.key, Bytes::new())
             }

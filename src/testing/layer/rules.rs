@@ -41,17 +41,48 @@ pub(super) struct Rules {
     pub(super) compacted: i64,
 }
 
-/// Whether etcd returns this error only to writes (`true`) or only to reads (`false`).
-fn is_for_writes(error: &Error) -> Option<bool> {
+/// The requests to which etcd can return an error.
+#[derive(Clone, Copy, PartialEq)]
+enum Occasion {
+    Any,
+    Reads,
+    Writes,
+    /// Only a method or a content that the user must choose.
+    Special,
+}
+
+fn occasion(error: &Error) -> Occasion {
     match error {
-        Error::LeaderChanged | Error::Compacted | Error::FutureRevision => Some(false),
+        Error::NoLeader
+        | Error::Timeout
+        | Error::TimeoutWaitAppliedIndex
+        | Error::DeadlineExceeded
+        | Error::Stopped
+        | Error::Corrupt
+        | Error::UserEmpty
+        | Error::PermissionDenied
+        | Error::InvalidAuthToken
+        | Error::AuthOldRevision => Occasion::Any,
+        Error::LeaderChanged | Error::Compacted | Error::FutureRevision => Occasion::Reads,
         Error::TimeoutLeaderFail
         | Error::TimeoutConnectionLost
         | Error::NoSpace
         | Error::RequestTooLarge
         | Error::TooManyRequests
-        | Error::LeaseNotFound => Some(true),
-        _ => None,
+        | Error::LeaseNotFound => Occasion::Writes,
+        _ => Occasion::Special,
+    }
+}
+
+/// Whether etcd can return this error to this request.
+fn is_possible(error: &Error, call: &Call) -> bool {
+    let request = &call.described;
+    match error {
+        Error::LeaderChanged => !request.is_write && !call.is_serializable,
+        Error::Compacted | Error::FutureRevision => call.has_revision,
+        Error::NoSpace => !request.put.is_empty() || request.method == "lease-grant",
+        Error::LeaseNotFound => call.has_lease,
+        _ => request.is_write || occasion(error) != Occasion::Writes,
     }
 }
 
@@ -64,13 +95,22 @@ impl Rules {
         text: String,
     ) -> Result<(), String> {
         selector.check_method()?;
-        if let (Fault::FailRequest(error), Some(method)) = (&fault, selector.method.as_deref())
-            && let Some(for_writes) = is_for_writes(error)
-            && !["any", "txn"].contains(&method)
-            && for_writes == (method == "read" || READ_METHODS.contains(&method))
-        {
-            let kind = if for_writes { "writes" } else { "reads" };
-            return Err(format!("etcd returns \"{error}\" only to {kind}; leave out the method"));
+        if let Fault::FailRequest(error) = &fault {
+            let is_read = |method| method == "read" || READ_METHODS.contains(&method);
+            let only = match (occasion(error), selector.method.as_deref()) {
+                (Occasion::Special, None | Some("any" | "read" | "write")) => {
+                    Some("certain methods; name one")
+                }
+                (_, None | Some("any" | "txn" | "compact")) => None,
+                (Occasion::Reads, Some(method)) if !is_read(method) => {
+                    Some("reads; leave out the method")
+                }
+                (Occasion::Writes, Some(method)) if is_read(method) => {
+                    Some("writes; leave out the method")
+                }
+                _ => None,
+            };
+            only.map_or(Ok(()), |only| Err(format!("etcd returns \"{error}\" only to {only}")))?;
         }
         if self.rules.len() >= RULES_MAX {
             return Err(format!("{RULES_MAX} faults of requests have not ended; use heal"));
@@ -112,22 +152,21 @@ impl Rules {
 impl Rule {
     fn meets(&mut self, client: &str, call: &Call) -> bool {
         let is_write = call.described.is_write;
-        let only_writes = match &self.fault {
-            Fault::HoldWatch | Fault::DelayWatch(_) => return false,
-            // These do not ask the leader.
-            Fault::FailRequest(Error::LeaderChanged) if call.is_serializable => return false,
-            Fault::FailRequest(error) => is_for_writes(error),
-            Fault::LoseResponse | Fault::DelayRequest(_) => None,
+        let prefers_reads = match &self.fault {
+            Fault::FailRequest(error) if is_possible(error, call) => {
+                occasion(error) == Occasion::Reads
+            }
+            Fault::LoseResponse | Fault::DelayRequest(_) => false,
+            _ => return false,
         };
         let is_read = !is_write && ["range", "txn"].contains(&call.described.method);
         let is_method = match self.selector.method.as_deref() {
-            None if only_writes == Some(false) => is_read,
+            None if prefers_reads => is_read,
             None | Some("write") => is_write,
             Some("read") => is_read,
             Some(method) => method == "any" || method == call.described.method,
         };
         is_method
-            && only_writes.is_none_or(|only_writes| only_writes == is_write)
             && self.selector.concerns(client, &call.ranges)
             && self
                 .selector

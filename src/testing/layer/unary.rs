@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt as _;
 use futures_util::stream::iter;
 use http_body::Frame;
-use http_body_util::{BodyExt as _, StreamBody};
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use tonic::{Code, Status};
 
 use super::Passing;
@@ -104,6 +104,14 @@ async fn answer(passing: &Passing, call: &Call, mut request: Request) -> Result<
     if error_in(response.headers()).is_some() {
         return Ok(response);
     }
+    // etcd with TLS sends its errors in the trailers.
+    let (head, mut body) = response.into_parts();
+    let first = body.frame().await.transpose().map_err(|_| of(Error::Stopped))?;
+    if let Some(error) = first.as_ref().and_then(Frame::trailers_ref).and_then(error_in) {
+        return Err(error);
+    }
+    let frames = iter(first.map(Ok)).chain(BodyStream::new(body));
+    let response = Response::from_parts(head, Body::new(StreamBody::new(frames)));
     let response = note_effect(passing, call, response).await?;
     if fault == Some(Fault::LoseResponse) { Err(of(Error::Timeout)) } else { Ok(response) }
 }

@@ -153,12 +153,9 @@ impl Stream {
         }
     }
 
-    /// The errors with which etcd ends a stream while its connection stays open.
+    /// The errors with which etcd ends a stream while its connection is open.
     fn cancellation(&self) -> Status {
-        match self.requires_leader {
-            true => status(Error::NoLeader),
-            false => Status::cancelled("etcdserver: watch canceled"),
-        }
+        status(if self.requires_leader { Error::NoLeader } else { Error::Stopped })
     }
 
     fn end_with(&mut self, last: Frame<Bytes>) -> Frame<Bytes> {
@@ -181,7 +178,9 @@ impl Stream {
             return Some(frame);
         }
         if id == ALL_WATCHERS {
-            return self.behind.is_empty().then_some(frame);
+            let progress = response.header.filter(|_| self.behind.is_empty())?.revision;
+            self.watchers.values_mut().for_each(|one| one.seen = one.seen.max(progress));
+            return Some(frame);
         }
         let Some(watcher) = self.watchers.get_mut(&id) else { return Some(frame) };
         if response.canceled && response.compact_revision == 0 {

@@ -49,6 +49,7 @@ const STYLE: &str = "<style>\
 .chart .on-leader{fill:var(--on-leader)}.chart .on-down{fill:var(--on-down)}\
 .action{stroke:var(--text);stroke-dasharray:2 3;opacity:.55}.grid{stroke:var(--line)}\
 .number{fill:var(--text)}.chart .on-number{fill:var(--page);font-size:9px;font-weight:600}\
+.chart .tiny{font-size:6.5px}\
 </style>";
 
 /// Returns a file that a browser can show, and that an HTML page can contain.
@@ -140,10 +141,11 @@ impl Chart<'_> {
                 if is_at_the_right { (x - 11.0, "end") } else { (x + 11.0, "start") };
             actions.labels.push_str(&format!(
                 "<g><title>{}: {}</title><circle class=\"number\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"8\"/>\
-                 <text class=\"on-number\" x=\"{x:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{}</text>\
+                 <text class=\"on-number{}\" x=\"{x:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{}</text>\
                  <text x=\"{text_x:.1}\" y=\"{:.1}\" text-anchor=\"{anchor}\">{}</text></g>",
                 seconds(action.at),
                 escaped(&action_text(action)),
+                if index + 1 < 100 { "" } else { " tiny" },
                 y + 3.2,
                 index + 1,
                 y + 4.0,

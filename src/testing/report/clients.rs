@@ -56,7 +56,8 @@ fn counts(client: &Client) -> String {
         let spans = || client.spans.iter().filter(|span| span.kind == kind);
         if spans().next().is_some() {
             let lost = spans().filter(|span| span.lost.is_some()).count();
-            text.push_str(&format!("; {lost} of {} {name} not ended by it", spans().count()));
+            let how = if kind == Held::Watch { "interrupted" } else { "expired" };
+            text.push_str(&format!("; {name}: {}, {lost} {how}", spans().count()));
         }
     }
     text

@@ -140,6 +140,19 @@ impl fmt::Display for Timeline {
             header.extend(self.kinds().map(|kind| format!("{kind} unavailable")));
             header.push("new leader".to_owned());
         }
+        let before = |kind| {
+            let outages = self.outages(kind).iter().filter(|outage| outage.action.is_none());
+            outages.map(|outage| outage.length()).sum::<Duration>()
+        };
+        if self.kinds().any(|kind| !before(kind).is_zero()) {
+            let names = [seconds(Duration::ZERO), "(before any action)".to_owned()].into_iter();
+            rows.push(
+                names
+                    .chain(self.kinds().map(before).map(unavailable))
+                    .chain([String::new()])
+                    .collect(),
+            );
+        }
         for (index, action) in self.actions().iter().enumerate() {
             let mut row = vec![seconds(action.at), action_text(action)];
             row.extend(self.unavailable(index).iter().map(|of| unavailable(of.cluster)));

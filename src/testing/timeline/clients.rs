@@ -22,8 +22,9 @@ pub(in crate::testing) struct Request {
     pub(in crate::testing) method: &'static str,
     pub(in crate::testing) is_write: bool,
     pub(in crate::testing) has_comparison: bool,
-    /// Its keys, or the first keys of its ranges.
-    pub(in crate::testing) read: Vec<Bytes>,
+    /// The keys that it reads, and the ends of their ranges.
+    pub(in crate::testing) read: Vec<(Bytes, Bytes)>,
+    /// The keys that it writes, or the first keys of their ranges.
     pub(in crate::testing) put: Vec<Bytes>,
     pub(in crate::testing) deleted: Vec<Bytes>,
 }
@@ -222,7 +223,7 @@ impl Client {
         for key in written() {
             // Deleting twice does no harm.
             if self.uncertain.remove(key) && !request.has_comparison && request.put.contains(key) {
-                self.hint(now, format!(
+                self.hint(now.saturating_sub(took), format!(
                     "wrote {} without a comparison after a write of it with an unknown result. Both may \
                      have happened, in any order",
                     text(key)
@@ -235,7 +236,9 @@ impl Client {
         };
         if is_ambiguous {
             self.ambiguous += 1;
-            self.uncertain.extend(written().take(ENTRIES_MAX - self.uncertain.len()).cloned());
+            let keys = written().take(ENTRIES_MAX - self.uncertain.len());
+            // A key refers to the buffer of its whole request.
+            self.uncertain.extend(keys.map(|key| Bytes::copy_from_slice(key)));
         } else {
             self.failed += 1;
         }
@@ -262,8 +265,10 @@ impl Client {
     }
 
     fn succeeded(&mut self, now: Duration, request: &Request, took: Duration) {
-        for key in &request.read {
-            self.interrupted.remove(key);
+        for (first, end) in &request.read {
+            let is_read =
+                |key: &Bytes| key == first || key > first && (end[..] == [0] || key < end);
+            self.interrupted.retain(|key, _| !is_read(key));
         }
         if !request.deleted.is_empty() {
             self.end(now, None, |span| {
@@ -273,13 +278,15 @@ impl Client {
         }
         let Some((lock, key)) = self.lost_lock.as_ref().zip(request.put.first()) else { return };
         // A write that was sent before the loss was seen may have been in time.
-        let lost = self.spans.iter().rev().find(|span| span.key == *lock).and_then(|span| span.to);
-        if !request.has_comparison && lost.is_some_and(|lost| lost + took <= now) {
+        let span = self.spans.iter().rev().find(|span| span.key == *lock);
+        let Some((lost, lease)) = span.and_then(|span| Some((span.to?, span.id))) else { return };
+        if !request.has_comparison && lost + took <= now {
             self.hint(now, format!(
                 "wrote {} without a comparison after its lock {} had expired. Compare the lock's key in \
                  the same transaction",
                 text(key),
-                text(lock)
+                // The key of a lock ends with its lease, which differs each time.
+                text(lock.strip_suffix(format!("/{lease:x}").as_bytes()).unwrap_or(lock))
             ));
             self.lost_lock = None;
         }
@@ -293,7 +300,6 @@ impl Client {
         let name = if kind == Held::Session { format!("{id:x}") } else { text(&key) };
         if self.spans.len() < ENTRIES_MAX {
             self.open.insert(self.spans.len());
-            // A key refers to the buffer of its whole request.
             let key = Bytes::copy_from_slice(&key);
             self.spans.push(Span { kind, name, from, to: None, lost: None, key, id });
         }
@@ -389,7 +395,7 @@ mod tests {
             let hints = hints(|record| {
                 record(Some(Seen::Watching { number: 1, key: &KEY, after: 2 }));
                 record(Some(Seen::WatchEnded { number: 1, seen: 5, reason: Some("error") }));
-                let read = if reads { vec![KEY] } else { Vec::new() };
+                let read = if reads { vec![("a".into(), "z".into())] } else { Vec::new() };
                 record(call(&Request { read, ..Request::default() }, None));
                 record(Some(Seen::Watching { number: 2, key: &KEY, after }));
             });

@@ -7,8 +7,8 @@ use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::watch_client::WatchClient;
 use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
 use kvorum::pb::etcdserverpb::{
-    MemberListRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchProgressRequest,
-    WatchRequest, WatchResponse,
+    DeleteRangeRequest, MemberListRequest, PutRequest, RangeRequest, WatchCreateRequest,
+    WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use kvorum::pb::v3lockpb::LockRequest;
 use kvorum::pb::v3lockpb::lock_client::LockClient;
@@ -64,7 +64,13 @@ async fn watch(
 }
 
 async fn next(responses: &mut Streaming<WatchResponse>) -> WatchResponse {
-    soon("a response", responses.message()).await.unwrap().unwrap()
+    loop {
+        let response = soon("a response", responses.message()).await.unwrap().unwrap();
+        // A slow server can answer a request for progress after the hold.
+        if response.watch_id != -1 {
+            return response;
+        }
+    }
 }
 
 async fn faults_meet_only_their_client(builder: Builder) {
@@ -86,6 +92,9 @@ async fn faults_meet_only_their_client(builder: Builder) {
 
     apply(&cluster, "fail-request leader-changed count=2").await;
     apply(&cluster, "fail-request space-exceeded").await;
+    // etcd never refuses a delete for lack of space.
+    let delete = DeleteRangeRequest { key: "missing".into(), ..DeleteRangeRequest::default() };
+    KvClient::new(two.clone()).delete_range(delete).await.unwrap();
     assert_eq!(put(&one, "refused").await.unwrap_err().code(), Code::ResourceExhausted);
     assert_eq!(has(&two, "refused").await.unwrap_err().message(), "etcdserver: leader changed");
     // The same layer serves JSON.
@@ -95,9 +104,9 @@ async fn faults_meet_only_their_client(builder: Builder) {
     assert!(http::get(address, "/version").unwrap().text().contains("etcdserver"));
     assert!(!has(&one, "refused").await.unwrap());
 
-    apply(&cluster, "delay-request 1s").await;
+    apply(&cluster, "delay-request 3s").await;
     let mut late = tonic::Request::new(PutRequest { key: "late".into(), ..PutRequest::default() });
-    late.set_timeout(SILENCE * 3);
+    late.set_timeout(SILENCE * 5);
     KvClient::new(one.clone()).put(late).await.unwrap_err();
     soon("the late write", async {
         while !has(&one, "late").await.unwrap() {
@@ -184,7 +193,7 @@ async fn a_held_watcher_is_behind_as_in_etcd() {
     assert_eq!(revision(next(&mut responses).await), (1, 8));
     assert!(began.elapsed() >= SILENCE);
     apply(&cluster, "cancel-watch").await;
-    assert_eq!(soon("the end", responses.message()).await.unwrap_err().code(), Code::Cancelled);
+    assert_eq!(soon("the end", responses.message()).await.unwrap_err().code(), Code::Unavailable);
 }
 
 #[tokio::test]

@@ -35,12 +35,13 @@ fn a_failed_command_gives_its_exit_code_and_the_schedule_that_repeats_it() {
     let directory = tempfile::tempdir().unwrap();
     // The second run fails after its first fault.
     let script = r#"[ -e once ] || exec touch once; ctl get "" --prefix
-        until "$KVORUM" test-cluster report | grep -q '^[0-9]'; do sleep 0.1; done; exit 7"#;
+        until "$KVORUM" test-cluster report | grep -q '^[0-9].* s  [a-z]'; do sleep 0.1; done; exit 7"#;
     let output = run(directory.path(), &["--runs=5", "--seed=10", "--report=report.json"], script);
     let error = text(&output.stderr);
     assert!(output.status.code() == Some(7) && output.stdout.is_empty(), "{output:?}");
     assert!(error.contains("run 2 of 5, seed 11") && !error.contains("run 3"), "{error}");
-    let first = kvorum::testing::Schedule::mix(11, 3).first_actions(1).to_string();
+    let first =
+        kvorum::testing::Schedule::mix(11, 3).first_rounds(1).to_string().replace('\n', "; ");
     assert!(error.contains(&format!("--schedule '{first}")), "{error}");
     let report = json_file(&directory.path().join("report.json"));
     assert!(report["has_passed"] == false && report["clients"][0]["name"] == "command", "{report}");
@@ -103,6 +104,7 @@ fn members_have_flags_tls_and_authentication() {
             matches!(errors[..], ["too many requests", _, "request is too large"]),
             "{output:?}"
         );
+        assert!(text(&output.stderr).contains("requests, 3 failed"), "{output:?}");
     }
 }
 
