@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs Patroni with two PostgreSQL servers on a kvorum: patroni.sh SERVER
+# Runs Patroni with two PostgreSQL servers on a kvorum, and then on a test cluster: patroni.sh SERVER
 # Prints a line for each check. Needs root, for a network of its own, and the programs of
 # PostgreSQL, python3 and the Python package index.
 set -eu
@@ -47,12 +47,13 @@ start_server() {
     kvorum=$!
 }
 
+# A name, a number, and the addresses of the store.
 start_node() {
     cat >"$directory/$1.yml" <<EOF
 scope: demo
 name: $1
 restapi: {listen: "127.0.0.1:800$2", connect_address: "127.0.0.1:800$2"}
-etcd3: {host: "127.0.0.1:2379"}
+etcd3: {hosts: "${3:-127.0.0.1:2379}"}
 bootstrap:
   dcs: {ttl: 20, loop_wait: 1, retry_timeout: 3}
   initdb: [{encoding: UTF8}, data-checksums]
@@ -94,3 +95,27 @@ ctl pause demo --wait && ctl resume demo --wait
 until_true "the first node still is a replica" role 1 replica
 until_true "the row is there" has_row 1
 ctl list demo
+
+# Only the primary loses its store.
+pkill -f "$environment/bin/patroni"
+kill $kvorum && wait
+rm -rf "$directory/one" "$directory/two"
+export KVORUM_TEST_CLUSTER="$directory/cluster.json"
+"$server" test-cluster --errors etcd --output "$KVORUM_TEST_CLUSTER" 2>>"$directory/kvorum.log" &
+until_true "a test cluster starts" test -e "$KVORUM_TEST_CLUSTER"
+hosts() { "$server" test-cluster add-client "$1" | grep -o '127[0-9.:]*' | paste -sd,; }
+start_node one 1 "$(hosts one)"
+until_true "the first node becomes the leader" role 1 primary
+start_node two 2 "$(hosts two)"
+until_true "the second node becomes a replica" role 2 replica
+query 1 "create table example (value text); insert into example values ('kept')"
+until_true "the replica has the row" has_row 2
+"$server" test-cluster isolate-client one >/dev/null
+until_true "the second node takes over from the isolated one" role 2 primary
+is_read_only() { [ "$(query "$1" 'select pg_is_in_recovery()')" = t ]; }
+until_true "the isolated node takes no writes" is_read_only 1
+"$server" test-cluster heal >/dev/null
+until_true "the first node becomes a replica" role 1 replica
+"$server" test-cluster report
+pkill -f "$environment/bin/patroni"
+until_true "the nodes stop" sh -c '! pgrep -x postgres'
