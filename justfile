@@ -122,7 +122,7 @@ kubeadm:
     cargo build --release
     tests/kubernetes/kubeadm.sh target/release/kvorum
 
-# Run Patroni with two PostgreSQL servers on kvorum. Needs root.
+# Run Patroni with two PostgreSQL servers on kvorum, and isolate its primary. Needs root.
 patroni:
     cargo build --release
     tests/compat/replace/patroni.sh target/release/kvorum

@@ -6,12 +6,12 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from typing import NoReturn
+from typing import NoReturn, TypeAlias
 
 import grpc
 import pyetcd
 
-Client = pyetcd.MultiEndpointEtcd3Client
+Client: TypeAlias = pyetcd.MultiEndpointEtcd3Client
 
 # The client has exceptions of its own for only some of gRPC's codes.
 ERRORS = (pyetcd.Etcd3Exception, grpc.RpcError)
@@ -53,7 +53,7 @@ def run(*loops: Callable[[], None]) -> NoReturn:
     """Runs each loop in a thread until the time is over, or until one of them has an exception."""
 
     def crash(thread: threading.ExceptHookArgs) -> None:
-        sys.excepthook(thread.exc_type, thread.exc_value, thread.exc_traceback)
+        threading.__excepthook__(thread)
         os._exit(2)
 
     threading.excepthook = crash

@@ -7,7 +7,6 @@ import time
 from functools import partial
 
 import grpc
-
 from common import ENDPOINTS, ERRORS, FIXED, PAUSE, check, connect, run
 
 TEMPORARY = ["request timed out", "no leader", "server stopped"]  # BUG: one is missing.
