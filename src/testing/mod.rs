@@ -132,7 +132,6 @@ pub struct Cluster {
     journal: Journal,
     /// What has happened since the start.
     history: Arc<Recording>,
-    /// Dropped before the directory, which its tasks may still use.
     runtime: OwnRuntime,
     directory: Arc<Directory>,
 }
@@ -269,6 +268,8 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.members.read().iter().for_each(|member| member.kill_blocking());
+        // A member that is stopping or starting would notice the loss of its files, and save them elsewhere.
+        self.runtime.end();
         // An error is reported when the last member is gone, and with it the directory.
         let _ = self.directory.remove();
     }

@@ -16,7 +16,7 @@ const WORKERS_MAX: usize = 4;
 /// Time for blocking tasks when the cluster ends.
 const END_MAX: Duration = Duration::from_secs(5);
 
-/// See the module documentation. Dropping it ends its tasks, and waits for its threads.
+/// See the module documentation.
 pub(super) struct OwnRuntime {
     handle: Handle,
     /// A thread owns the runtime, because a task of another runtime must not drop it.
@@ -59,13 +59,18 @@ impl OwnRuntime {
             Err(_) => Err(Error::Nobody("the cluster has ended")),
         }
     }
-}
 
-impl Drop for OwnRuntime {
-    fn drop(&mut self) {
+    /// Ends its tasks, and waits for its threads.
+    pub(super) fn end(&mut self) {
         if let Some((end, thread)) = self.owner.take() {
             drop(end);
             let _ = thread.join();
         }
+    }
+}
+
+impl Drop for OwnRuntime {
+    fn drop(&mut self) {
+        self.end();
     }
 }
