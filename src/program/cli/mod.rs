@@ -336,7 +336,10 @@ mod tests {
         assert_eq!(printed("help snapshot save"), printed("snapshot save --help"));
         assert_eq!(printed("help version"), printed("version --help"));
         assert_eq!(printed("help test-cluster"), printed("test-cluster --help"));
-        assert!(printed("test-cluster -h").contains("\n  delay-disk MEMBER DURATION\n"));
+        assert!(
+            printed("test-cluster -h")
+                .contains("\n  delay-disk MEMBER DURATION        delays each sync")
+        );
         for (text, expected, code) in [
             ("help snapshto", "Did you mean this?\n\tsnapshot", EXIT_ERROR),
             ("help gateway", "Use etcd's own gateway", EXIT_ERROR),
@@ -349,7 +352,7 @@ mod tests {
             ("test-cluster --members 0", "1 to 9 members, not 0", EXIT_USAGE),
             ("test-cluster members --output x.json", "remove one of them", EXIT_USAGE),
             ("test-cluster --program etcd members", "remove one of them", EXIT_USAGE),
-            ("test-cluster nosuch", "advance-clock, members, leader", EXIT_ERROR),
+            ("test-cluster nosuch", "expire-lease, members, leader", EXIT_ERROR),
             ("test-cluster membrs", "did you mean members?", EXIT_ERROR),
             ("test-cluster --log-level warm", "Did you mean this?\n\twarn", EXIT_USAGE),
             ("test-cluster kil leader", "did you mean kill?", EXIT_ERROR),
