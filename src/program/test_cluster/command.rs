@@ -4,7 +4,6 @@
 //! standard error, so standard output is the program's.
 
 use std::ffi::OsString;
-use std::future::pending;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::pin::pin;
@@ -17,6 +16,7 @@ use futures_util::future::select_all;
 use kvorum::testing::{Cluster, Schedule, Timeline};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::signal::unix::{self, SignalKind};
+use tokio::sync::watch;
 
 use super::api::Control;
 use super::report::check_limit;
@@ -148,27 +148,27 @@ async fn once(
     let given = options.schedule.clone().map(|schedule| schedule.with_seed(seed));
     let schedule = given.unwrap_or_else(|| Schedule::mix(seed, endpoints.len()));
 
+    let program = watch::Sender::new(false);
+    let ended = || async { drop(program.subscribe().wait_for(|has_ended| *has_ended).await) };
     let (mut has_begun, mut scheduled) = (false, None);
     let faults = async {
         tokio::select! {
             () = control.started() => {}
             () = cluster.first_request(), if !runs.waits_for_start => {}
+            () = ended() => return,
         }
         has_begun = true;
         // The probes go on after the schedule.
         for schedule in [&schedule].into_iter().chain(CALM.parse().iter()) {
-            let run = cluster.run(schedule).without_keys();
+            let run = cluster.run(schedule).without_keys().until(ended());
             let run =
                 if options.max_unavailable.is_some() { run } else { run.every(PROBE_INTERVAL) };
             let verdict = run.await.ok().map(|run| run.verdict());
             scheduled = scheduled.take().or(verdict);
         }
-        pending().await
     };
-    let status = tokio::select! {
-        status = supervise(command, signals) => status?,
-        never = faults => never,
-    };
+    let supervised = supervise(command, signals).inspect(|_| program.send_modify(|is| *is = true));
+    let status = tokio::join!(supervised, faults).0?;
 
     let mut timeline = cluster.report();
     // An action of the mix can be impossible, for example if the program has removed a member.

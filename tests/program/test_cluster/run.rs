@@ -62,6 +62,17 @@ fn faults_can_begin_on_request_and_probes_write_nothing() {
 }
 
 #[test]
+fn a_failed_action_fails_the_run_although_the_command_ends_before_the_schedule() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = r#"ctl put a 1
+        until "$KVORUM" test-cluster report | grep -q '^[0-9].*compact'; do sleep 0.1; done"#;
+    let schedule = "--schedule=at 0s: no-leader 1s; then: compact; end at 1h";
+    let output = run(directory.path(), &["--members=1", schedule], script);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(text(&output.stderr).contains("`no-leader 1s` of the schedule failed"), "{output:?}");
+}
+
+#[test]
 fn signals_reach_the_command_and_nothing_is_left() {
     for signal in [Signal::TERM, Signal::KILL] {
         let directory = tempfile::tempdir().unwrap();
