@@ -415,7 +415,11 @@ impl Settings {
             return Ok(config);
         }
         match config::parse([config.arguments(), self.flags.clone()].concat(), []) {
-            Outcome::Run { config, .. } => Ok(*config),
+            // This field has no flag.
+            Outcome::Run { config: parsed, .. } => Ok(Config {
+                snapshot_send_bytes_per_sec: config.snapshot_send_bytes_per_sec,
+                ..*parsed
+            }),
             // The program decides whether it knows them.
             _ if self.processes.is_some() => Ok(config),
             Outcome::Fail { message, .. } | Outcome::Print(message) => Err(Error::Invalid(
