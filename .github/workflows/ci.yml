@@ -1,5 +1,5 @@
-# Checks each pull request and each push to main: `.ci/run`, the rules of deny.toml, and the files of a
-# release for all four targets.
+# Checks each pull request and each push to main: `.ci/run`, the links of the documentation, the rules of
+# deny.toml, and the files of a release for all four targets.
 name: ci
 
 on:
@@ -46,6 +46,18 @@ jobs:
       # sudo replaces PATH even with --preserve-env.
       - name: Run .ci/run as root
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" CI=true .ci/run
+
+  doc:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+      - run: cargo doc --locked --workspace --no-deps
+        env:
+          RUSTDOCFLAGS: -D warnings
 
   # .ci/run skips this check if cargo-deny is not installed.
   deny:

@@ -27,11 +27,12 @@ pub(crate) fn cargo_in_place(command: &str) -> Option<Command> {
         eprintln!("skipped: {missing}");
         return None;
     }
-    // The packages share this directory and their settings, so that common dependencies compile once.
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("apart");
+    // With the directory and the settings of the workspace, common dependencies compile once. .ci/run
+    // builds these packages in advance, with the same settings.
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args([command, "--locked"]).env("CARGO_TARGET_DIR", &target);
-    cargo.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0");
+    cargo.args([command, "--locked"]).env("CARGO_TARGET_DIR", target);
+    cargo.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0").env_remove("RUSTC_WORKSPACE_WRAPPER");
     Some(cargo)
 }
 
