@@ -513,6 +513,9 @@ flags! {
         /// For tests only: serve the HTTP API of `kvorum test-cluster` at this URL of 127.0.0.1. Every
         /// local program can then cause faults in this server, without authentication.
         "listen-control-url" listen_control_url: String = String::new(), Same, Works;
+        /// Start a member without data from this snapshot file, also with --in-memory. All members of a
+        /// new cluster need the same file. A member that has data, or joins a cluster, ignores it.
+        "initial-snapshot" initial_snapshot: Option<PathBuf> = None, Same, Works;
         /// Accepted, and not needed: the data directory of a stopped etcd is opened without it.
         "import-etcd-data" import_etcd_data: bool = false, Same,
             Nothing("the data directory of a stopped etcd is opened without it");

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use super::force::ForceError;
 use super::import::ImportError;
 use super::join::JoinError;
+use super::stage::StageError;
 use crate::advice::{RESCUE, RESTORE, re_add};
 use crate::log::LogError;
 use crate::snapshot::records::RecoverError;
@@ -70,6 +71,11 @@ pub enum OpenError {
     /// Prepare the data of an etcd for the import.
     #[error("--data-dir holds the data of an etcd member, which cannot be taken over: {0}")]
     Import(#[from] ImportError),
+    /// Correct the file of `--initial-snapshot`.
+    #[error(
+        "cannot start from --initial-snapshot, which needs a file of `kvorum snapshot save`: {0}"
+    )]
+    InitialSnapshot(StageError),
     /// Run `kvorum snapshot restore` again.
     #[error(
         "a restore was cut short and left {}: run `kvorum snapshot restore` again, or remove that \

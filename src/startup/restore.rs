@@ -9,13 +9,11 @@
 use std::path::{Path, PathBuf};
 
 use super::claim::Claim;
+pub use super::stage::RESTORED;
 use super::stage::{self, NewMember, Source, StageError, StagingDirectory};
-use crate::log::{BOOTSTRAP, HardState, Identity, Log, Mark};
+use crate::log::{Identity, Log};
 use crate::mvcc::Revision;
 use crate::state::members::{Members, member_id};
-
-/// Where the raft logs of restored members begin.
-pub const RESTORED: Mark = Mark { index: BOOTSTRAP.index + 1, term: BOOTSTRAP.term };
 
 /// The options of a restore.
 #[derive(Debug, Clone)]
@@ -101,15 +99,8 @@ pub fn restore(
         cluster_id: members.cluster_id(),
         member_id: member_id(urls, &restore.cluster_token),
     };
-    let member = NewMember {
-        identity,
-        members: members.records(),
-        removed_members: Vec::new(),
-        mark: RESTORED,
-        hard_state: HardState::of_start(RESTORED),
-        bumped: bumped(source.contents.last, restore.bump_revision)?,
-        entries: Vec::new(),
-    };
+    let bumped = bumped(source.contents.last, restore.bump_revision)?;
+    let member = NewMember { bumped, ..NewMember::restored(identity, members.records()) };
     let records = source.contents.records;
     let mut staging = StagingDirectory::begin(&claim)?;
     let log_dir = restore.wal_dir.as_deref();

@@ -127,6 +127,14 @@ async fn find_cluster(config: &Config, bootstrap: &mut Bootstrap) -> Result<(), 
 
 /// Warns about flags that do not have the effect that the operator may expect.
 fn warn_of_flags(config: &Config, state: &StateMachine, is_new: bool) {
+    let joins = config.initial_cluster_state == ClusterState::Existing;
+    if config.initial_snapshot.is_some() && (joins || !is_new) {
+        tracing::warn!(
+            data_dir = %config.data_dir.display(),
+            "ignored --initial-snapshot, because this member has data or joins a cluster. To start from \
+             the file, use an empty --data-dir and --initial-cluster-state=new"
+        );
+    }
     if is_new && config.force_new_cluster {
         tracing::warn!(
             data_dir = %config.data_dir.display(),
@@ -233,5 +241,6 @@ fn bootstrap(config: &Config) -> Bootstrap {
         running: None,
         max_learners: config.max_learners,
         force_new_cluster: config.force_new_cluster,
+        initial_snapshot: config.initial_snapshot.clone(),
     }
 }

@@ -85,6 +85,7 @@ pub(super) fn bootstrap(members: usize, name: usize) -> Bootstrap {
         running: None,
         max_learners: 1,
         force_new_cluster: false,
+        initial_snapshot: None,
     }
 }
 

@@ -22,9 +22,12 @@ use crate::snapshot::records;
 use crate::startup::directories::OnDisk;
 use crate::startup::error::{Lost, OpenError};
 use crate::startup::join;
+use crate::startup::stage::{NewMember, RESTORED, Source};
 use crate::state::StateMachine;
 use crate::state::members::{Members, member_id};
-use crate::storage::{DiskGenerations, Generations as _, MemoryGenerations, MemoryStorage};
+use crate::storage::{
+    DiskGenerations, Generations as _, MemoryGenerations, MemoryStorage, Storage,
+};
 
 /// The names of a new directory and of its parent are always synced: an earlier start may have
 /// created them just before a power failure.
@@ -44,6 +47,8 @@ impl OnDisk<'_> {
         }
         let begun = if has_log { Some(self.begun_log(checkpoint)?) } else { None };
         let mut state = first_state(bootstrap, self.data_dir)?;
+        let snapshot = initial_snapshot(bootstrap)?;
+        let mark = if snapshot.is_some() { RESTORED } else { state.applied() };
         let make = |dir: &Path, flag| {
             let made = files::create_directory_durably(dir, self.fsync, SYNCED_MIN);
             made.map_err(|error| OpenError::Directory { path: dir.to_owned(), flag, error })
@@ -57,17 +62,23 @@ impl OnDisk<'_> {
             Some(begun) => begun,
             None => Log::open(self.log_options(identity, 0))?,
         };
-        let starts_later = recovered.start.index > state.applied().index;
+        let starts_later = recovered.start.index > mark.index;
         if recovered.identity != identity || starts_later {
             return Err(OpenError::CorrectFlags(format!(
                 "the data directory {} was created for another member or cluster, and is empty: remove \
-                 it, or set --name, --initial-cluster, --initial-cluster-state and \
-                 --initial-cluster-token as they were",
+                 it, or set --name, --initial-cluster, --initial-cluster-state, \
+                 --initial-cluster-token and --initial-snapshot as they were",
                 self.data_dir.display()
             )));
         }
-        begin_log(&mut log, &mut recovered, state.applied())?;
+        begin_log(&mut log, &mut recovered, mark)?;
         let (mut generations, mut storage) = DiskGenerations::begin_first(&self.member_dir)?;
+        if let Some(snapshot) = snapshot {
+            copy(&snapshot, &state, &mut storage)?;
+            generations.switch()?;
+            drop((log, storage, generations));
+            return Ok(Recovery { is_new: true, ..self.recover(bootstrap)? });
+        }
         records::fill(&mut storage, &state.take_delta())?;
         generations.switch()?;
         log.rename_old_segments()?;
@@ -116,7 +127,12 @@ impl OnDisk<'_> {
 pub(super) fn in_memory(bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
     let mut storage = MemoryStorage::new();
     let mut state = first_state(bootstrap, Path::new("(memory)"))?;
-    records::fill(&mut storage, &state.take_delta())?;
+    if let Some(snapshot) = initial_snapshot(bootstrap)? {
+        copy(&snapshot, &state, &mut storage)?;
+        state = StateMachine::restore(records::recover(&storage)?);
+    } else {
+        records::fill(&mut storage, &state.take_delta())?;
+    }
     let identity = identity(&state);
     let (mut log, mut recovered) = MemoryLog::open(&MemoryDisk::new(identity));
     begin_log(&mut log, &mut recovered, state.applied())?;
@@ -129,6 +145,22 @@ pub(super) fn in_memory(bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
         identity,
         is_new: true,
     })
+}
+
+/// Reads and checks the file of `--initial-snapshot`. A joining member gets its data from the leader.
+fn initial_snapshot(bootstrap: &Bootstrap) -> Result<Option<Source>, OpenError> {
+    let path = bootstrap.initial_snapshot.as_ref().filter(|_| !bootstrap.joins);
+    path.map(|path| Source::open(path, false)).transpose().map_err(OpenError::InitialSnapshot)
+}
+
+/// Writes the first checkpoint from a snapshot file and the members of the first state.
+fn copy(
+    snapshot: &Source,
+    first: &StateMachine,
+    storage: &mut dyn Storage,
+) -> Result<(), OpenError> {
+    let member = NewMember::restored(identity(first), first.members().records());
+    member.copy(snapshot, storage, &mut drop).map_err(OpenError::InitialSnapshot)
 }
 
 /// Returns the first state of a new or joining member.

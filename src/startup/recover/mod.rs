@@ -13,7 +13,8 @@
 //! - A **joining** member has an empty log and an empty raft configuration until it receives a
 //!   snapshot.
 //! - A **new** member founds a cluster with the other members in `--initial-cluster`. Its log
-//!   starts at [`BOOTSTRAP`](crate::log::BOOTSTRAP).
+//!   starts at [`BOOTSTRAP`](crate::log::BOOTSTRAP), or as that of a restored member if it has an
+//!   `--initial-snapshot`.
 //!
 //! Before this decision, `open` completes an interrupted restore ([`super::stage`]) and imports the
 //! data of an etcd (`super::import`). Both result in a returning member.
@@ -94,6 +95,8 @@ pub struct Bootstrap {
     pub max_learners: u64,
     /// `--force-new-cluster`: a returning member continues without the other members.
     pub force_new_cluster: bool,
+    /// `--initial-snapshot`: a new member starts with the data of this file.
+    pub initial_snapshot: Option<PathBuf>,
 }
 
 impl Bootstrap {
@@ -245,6 +248,11 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
                 refuse_if_saved(data_dir, &disk.member_dir)?;
                 disk.begin(wal_dir.is_some(), bootstrap)
             } else {
+                tracing::info!(
+                    data_dir = %data_dir.display(),
+                    dir_type = "member",
+                    "server has already been initialized; the flags --initial-* are ignored"
+                );
                 disk.recover(bootstrap)
             };
             let recovery = match opened {
@@ -274,11 +282,6 @@ fn refuse_if_saved(data_dir: &Path, member_dir: &Path) -> Result<(), OpenError> 
 impl OnDisk<'_> {
     /// Opens a returning member.
     fn recover(&self, bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
-        tracing::info!(
-            data_dir = %self.data_dir.display(),
-            dir_type = "member",
-            "server has already been initialized; the flags --initial-* are ignored"
-        );
         let (mut generations, storage) = DiskGenerations::open(&self.member_dir)?;
         let restored = records::recover_in_parallel(&storage)?;
         let installed = restored.head.installed;

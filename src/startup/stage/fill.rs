@@ -7,14 +7,17 @@ use super::{StageError, StagingDirectory, names};
 use crate::etcd_files::decode::{self, Contents, DecodeError};
 use crate::etcd_files::marker;
 use crate::log::{
-    Entry, HardState, Identity, Log, LogStore as _, Mark, Options, SEGMENT_BYTES_DEFAULT,
+    BOOTSTRAP, Entry, HardState, Identity, Log, LogStore as _, Mark, Options, SEGMENT_BYTES_DEFAULT,
 };
 use crate::mvcc::Revision;
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::snapshot::records;
 use crate::state::{AuthRow, Delta, Dirty};
-use crate::storage::{DiskGenerations, Generations as _, Storage as _, StorageError};
+use crate::storage::{DiskGenerations, Generations as _, Storage, StorageError};
 use crate::version::ETCD_STORAGE_VERSION;
+
+/// Where the raft logs of restored members begin.
+pub const RESTORED: Mark = Mark { index: BOOTSTRAP.index + 1, term: BOOTSTRAP.term };
 
 /// Key versions are written in batches of at most this many bytes or records.
 const RUN_BYTES: usize = 8 << 20;
@@ -41,6 +44,66 @@ pub struct NewMember {
 }
 
 impl NewMember {
+    /// A member of a new cluster, whose log has no entries.
+    pub fn restored(identity: Identity, members: Vec<MemberRecord>) -> NewMember {
+        NewMember {
+            identity,
+            members,
+            removed_members: Vec::new(),
+            mark: RESTORED,
+            hard_state: HardState::of_start(RESTORED),
+            bumped: None,
+            entries: Vec::new(),
+        }
+    }
+
+    /// Writes its first checkpoint. `progress` receives the number of key versions that were written.
+    pub(crate) fn copy(
+        &self,
+        source: &Source,
+        storage: &mut dyn Storage,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<(), StageError> {
+        let Source { file, database, contents } = source;
+        let (mut run, mut run_bytes, mut count) = (Vec::new(), 0, 0);
+        let read = decode::read(database, |revision, tombstone, kv| {
+            run.push((records::key(revision), records::value(tombstone, kv)));
+            run_bytes += kv.len();
+            if run_bytes >= RUN_BYTES || run.len() >= RUN_RECORDS {
+                storage.append_versions(&mut run.drain(..)).map_err(Carry::Storage)?;
+                run_bytes = 0;
+            }
+            count += 1;
+            if count % RECORDS_PER_PROGRESS == 0 {
+                progress(count);
+            }
+            Ok(())
+        });
+        let read = match read {
+            Ok(read) => read,
+            Err(Carry::Storage(error)) => return Err(error.into()),
+            Err(Carry::Decode(error)) => return Err(file.content_error(error).into()),
+        };
+        if (read.rolling, read.records) != (contents.rolling, contents.records) {
+            return Err(StageError::Changed(file.path().to_owned()));
+        }
+        if let Some(bumped) = self.bumped {
+            run.push((records::key(bumped), records::value(false, b"")));
+        }
+        storage.append_versions(&mut run.into_iter())?;
+        let leases = contents.leases.iter().map(|lease| (lease.id, Some(*lease)));
+        let auth = contents.auth.iter().cloned();
+        let auth = auth.map(|row| ((row.table, row.key), Some(row.value)));
+        let rest = Delta {
+            head: self.head(contents),
+            members: self.members.clone(),
+            dirty: Dirty { leases: leases.collect(), auth: auth.collect(), ..Dirty::default() },
+        };
+        records::fill(storage, &rest)?;
+        progress(count);
+        Ok(())
+    }
+
     /// The head of the checkpoint. Its rolling hash covers everything that all members restored
     /// from one file have in common. So a member that was restored from another file is detected at
     /// once.
@@ -100,43 +163,7 @@ impl StagingDirectory {
         progress: &mut dyn FnMut(u64),
     ) -> Result<(), StageError> {
         let (mut generations, mut storage) = DiskGenerations::begin_first(&self.dir)?;
-        let Source { file, database, contents } = source;
-        let (mut run, mut run_bytes, mut count) = (Vec::new(), 0, 0);
-        let read = decode::read(database, |revision, tombstone, kv| {
-            run.push((records::key(revision), records::value(tombstone, kv)));
-            run_bytes += kv.len();
-            if run_bytes >= RUN_BYTES || run.len() >= RUN_RECORDS {
-                storage.append_versions(&mut run.drain(..)).map_err(Carry::Storage)?;
-                run_bytes = 0;
-            }
-            count += 1;
-            if count % RECORDS_PER_PROGRESS == 0 {
-                progress(count);
-            }
-            Ok(())
-        });
-        let read = match read {
-            Ok(read) => read,
-            Err(Carry::Storage(error)) => return Err(error.into()),
-            Err(Carry::Decode(error)) => return Err(file.content_error(error).into()),
-        };
-        if (read.rolling, read.records) != (contents.rolling, contents.records) {
-            return Err(StageError::Changed(file.path().to_owned()));
-        }
-        if let Some(bumped) = member.bumped {
-            run.push((records::key(bumped), records::value(false, b"")));
-        }
-        storage.append_versions(&mut run.into_iter())?;
-        let leases = contents.leases.iter().map(|lease| (lease.id, Some(*lease)));
-        let auth = contents.auth.iter().cloned();
-        let auth = auth.map(|row| ((row.table, row.key), Some(row.value)));
-        let rest = Delta {
-            head: member.head(contents),
-            members: member.members.clone(),
-            dirty: Dirty { leases: leases.collect(), auth: auth.collect(), ..Dirty::default() },
-        };
-        records::fill(&mut storage, &rest)?;
-        progress(count);
+        member.copy(source, &mut storage, progress)?;
         self.begin_log(member, log_dir, fsync)?;
         drop(storage);
         generations.switch()?;
