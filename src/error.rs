@@ -257,7 +257,7 @@ pub enum Error {
     #[error("{0}")]
     Unimplemented(&'static str),
     /// A server in another process returned an error that is not in this list. The text is the
-    /// server's. Only clients of a test cluster get this error.
+    /// server's. Only test clusters and saved states return this error.
     #[error("{0}")]
     Other(String),
 }

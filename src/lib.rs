@@ -106,6 +106,7 @@
 //!
 //! [`testing::Cluster`] runs several members in your test's process, and causes faults on demand: it
 //! kills or pauses the leader, cuts the network, fills a disk, or lets leases expire.
+//! [`saved_state`] gives each test the same keys, without a restart.
 //!
 //! # Supported features
 //!
@@ -136,6 +137,7 @@ pub mod config;
 pub mod engine;
 pub mod error;
 pub mod pb;
+pub mod saved_state;
 pub mod server;
 pub mod testing;
 pub mod version;

@@ -1,6 +1,6 @@
 //! Where the calls of a client go: directly to the engine of a server in this process, or over a gRPC
-//! channel. Only [`testing`](crate::testing) creates clients with a channel, for members that are
-//! processes of their own.
+//! channel. Only [`testing`](crate::testing) and [`saved_state`](crate::saved_state) create clients with a
+//! channel, for servers in other processes.
 
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -30,7 +30,7 @@ const CALL_MAX: Duration = Duration::from_secs(10);
 
 /// See the module documentation.
 #[derive(Debug, Clone)]
-pub(super) enum Connection {
+pub(crate) enum Connection {
     Engine(Engine),
     Channel(Channel),
 }
@@ -39,7 +39,7 @@ pub(super) enum Connection {
 macro_rules! calls {
     ($($name:ident($request:ty) -> $response:ty, $client:ident;)+) => {
         impl Connection {$(
-            pub(super) async fn $name(&self, request: $request) -> Result<$response, Error> {
+            pub(crate) async fn $name(&self, request: $request) -> Result<$response, Error> {
                 match self {
                     Connection::Engine(engine) => engine.$name(request).await,
                     Connection::Channel(channel) => {

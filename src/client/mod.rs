@@ -114,7 +114,7 @@ use crate::pb::etcdserverpb::{
 /// client can outlive the server; its calls then fail with [`Error::Stopped`].
 #[derive(Debug, Clone)]
 pub struct Client {
-    connection: Connection,
+    pub(crate) connection: Connection,
 }
 
 impl Client {

@@ -47,6 +47,9 @@ pub(super) const USAGE: &str = "Usage:
   kvorum snapshot save|status|restore
     Save, inspect or restore a snapshot, like etcdctl and etcdutl.
 
+  kvorum state save|diff|reset FILE
+    Save the keys of a running server, show what has changed since, or put them back.
+
   kvorum etcdctl COMMAND [flags]
     Send requests to a server, like etcdctl. `kvorum etcdctl help` lists the commands.
 

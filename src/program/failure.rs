@@ -8,6 +8,10 @@ pub(crate) const EXIT_BAD_FEATURE: u8 = 4;
 pub(crate) const EXIT_SERVER: u8 = 5;
 /// The usual exit code for invalid arguments.
 pub(crate) const EXIT_USAGE: u8 = 2;
+/// etcdctl's exit code if no connection could be made.
+pub(crate) const EXIT_BAD_CONNECTION: u8 = 2;
+/// etcdctl's exit code for invalid arguments.
+const EXIT_BAD_ARGUMENTS: u8 = 128;
 
 /// Why a command failed.
 #[derive(Debug)]
@@ -28,4 +32,9 @@ impl Failure {
     pub(crate) fn usage(message: impl ToString) -> Failure {
         Failure { message: message.to_string(), exit_code: EXIT_USAGE }
     }
+}
+
+/// The arguments of etcdctl are invalid.
+pub(crate) fn bad_arguments(message: impl ToString) -> Failure {
+    Failure { message: message.to_string(), exit_code: EXIT_BAD_ARGUMENTS }
 }

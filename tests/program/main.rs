@@ -15,4 +15,5 @@ mod log_output;
 mod log_rotation;
 mod memory_lock;
 mod signals;
+mod state;
 mod test_cluster;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use kvorum::config::{FlagHelp, Values, flags};
 
 use super::arguments::{Flag, SHORT_NAMES};
-use super::{COMMANDS, Failure, TOPICS, test_cluster};
+use super::{COMMANDS, Failure, GROUPS, TOPICS, commands_of, test_cluster};
 
 /// Generates the script of one shell.
 type Writer = fn(&str, &[Context]) -> String;
@@ -108,12 +108,12 @@ fn contexts() -> Vec<Context> {
         flags: flags().chain([help()]).collect(),
         has_short_flags: false,
     };
-    let snapshot = Context {
-        words: "snapshot".to_owned(),
-        commands: COMMANDS.iter().map(|command| (command.name, command.help)).collect(),
+    let [snapshot, state] = GROUPS.map(|group| Context {
+        words: group.to_owned(),
+        commands: commands_of(group).map(|command| (command.name, command.help)).collect(),
         flags: vec![help()],
         has_short_flags: true,
-    };
+    });
     let help_of = Context {
         words: "help".to_owned(),
         commands: TOPICS.map(|(name, _, help)| (name, help)).to_vec(),
@@ -131,9 +131,9 @@ fn contexts() -> Vec<Context> {
             true => test_cluster::actions().collect(),
             false => Vec::new(),
         };
-        Context::new(command.path, below, command.flags.iter())
+        Context::new(command.path, below, command.flags())
     });
-    [server, snapshot, help_of, completion].into_iter().chain(commands).collect()
+    [server, snapshot, state, help_of, completion].into_iter().chain(commands).collect()
 }
 
 fn names(context: &Context) -> String {

@@ -1,8 +1,8 @@
-//! The commands that do not start a server: `kvorum help`, `version`, `completion`, `test-cluster` and
-//! `kvorum snapshot …`. The latter have the flags and the output of `etcdctl snapshot` and
+//! The commands that do not start a server: `kvorum help`, `version`, `completion`, `test-cluster`,
+//! `kvorum state …` and `kvorum snapshot …`. The latter have the flags and the output of `etcdctl snapshot` and
 //! `etcdutl snapshot`.
 //!
-//! Each command below `snapshot` is a [`Command`]: its name, its flags and the function that runs
+//! Each command below `state` and `snapshot` is a [`Command`]: its name, its flags and the function that runs
 //! it. The syntax is that of etcd's tools: `--flag=v`, `--flag v`, `-w v`, and `--flag` alone for a
 //! boolean. Flags may stand before the command and anywhere between the arguments. `--` ends the
 //! flags. The flags of etcdctl's commands can also be set by environment variables:
@@ -17,15 +17,19 @@
 //! | 4 | unknown output format |
 //! | 5 | no server was reached, or it returned an error |
 //!
-//! These are etcd's codes, except for 2 and 3. etcd uses 128, which shells take for a signal.
+//! These are etcd's codes, except for 2 and 3. etcd uses 128, which shells take for a signal. The commands
+//! below `state` have the codes of diff(1).
 
 pub(crate) mod arguments;
+pub(crate) mod client;
 pub(crate) mod completion;
 pub(crate) mod connection;
+mod encoded;
 pub(crate) mod password;
 mod rescue;
 mod restore;
 pub(crate) mod save;
+mod state;
 mod status;
 pub(crate) mod table;
 mod test_cluster;
@@ -39,7 +43,7 @@ use kvorum::config::{self, Outcome};
 use self::arguments::{Arguments, Flag, WRITE_OUT, did_you_mean, name_and_value};
 pub(crate) use super::failure::{EXIT_BAD_FEATURE, EXIT_ERROR, EXIT_SERVER, EXIT_USAGE, Failure};
 
-/// A command below `kvorum snapshot`, or `kvorum test-cluster`.
+/// A command below `kvorum snapshot` or `kvorum state`, or `kvorum test-cluster`.
 pub(crate) struct Command {
     name: &'static str,
     /// The words that call it.
@@ -48,26 +52,29 @@ pub(crate) struct Command {
     arguments: &'static str,
     /// A one-line description.
     help: &'static str,
-    flags: &'static [Flag],
-    /// Prefix of the environment variables for its flags. Empty if it has none.
-    variables: &'static str,
+    /// Its flags in groups, each with the prefix of its environment variables, which is empty if it has none.
+    flags: &'static [(&'static [Flag], &'static str)],
     /// Runs the command and returns the text to print.
     run: fn(&Arguments) -> Result<String, Failure>,
 }
 
 impl Command {
+    fn flags(&self) -> impl Iterator<Item = &'static Flag> + Clone + use<> {
+        self.flags.iter().flat_map(|(flags, _)| *flags)
+    }
+
     /// Parses its arguments. Returns `None` if they ask for help.
     fn parse(
         &self,
         arguments: impl Iterator<Item = OsString>,
         variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Option<Arguments>, Failure> {
-        arguments::parse(&[(self.flags, self.variables)], &|| help_of(self), arguments, variable)
+        arguments::parse(self.flags, &|| help_of(self), arguments, variable)
     }
 }
 
 /// The commands of the program: name, arguments and a one-line description.
-const TOPICS: [(&str, &str, &str); 5] = [
+const TOPICS: [(&str, &str, &str); 6] = [
     ("help", "[command]", "Shows the flags of the server, or the help of a command"),
     ("version", "", "Shows the version of kvorum, and of etcd whose behaviour it implements"),
     ("completion", "bash|fish|zsh", "Prints a script for shell completion of commands and flags"),
@@ -76,8 +83,18 @@ const TOPICS: [(&str, &str, &str); 5] = [
         "save|status|restore|rescue",
         "Saves, shows and restores snapshots of a server's data",
     ),
+    (
+        "state",
+        "save|diff|reset",
+        "Saves the keys of a running server, shows what has changed, and puts them back",
+    ),
     (test_cluster::COMMAND.name, test_cluster::COMMAND.arguments, test_cluster::COMMAND.help),
 ];
+
+/// The topics that have several commands.
+const GROUPS: [&str; 2] = ["snapshot", "state"];
+
+const CONNECTION: (&[Flag], &str) = (connection::FLAGS, "ETCDCTL_");
 
 const COMMANDS: &[Command] = &[
     Command {
@@ -85,8 +102,7 @@ const COMMANDS: &[Command] = &[
         path: "snapshot save",
         arguments: "<filename> [options]",
         help: "Saves a snapshot of a server to a file",
-        flags: connection::FLAGS,
-        variables: "ETCDCTL_",
+        flags: &[CONNECTION],
         run: save::run,
     },
     Command {
@@ -94,8 +110,7 @@ const COMMANDS: &[Command] = &[
         path: "snapshot status",
         arguments: "<filename>",
         help: "Shows the hash, the revision, the number of keys and the size of a snapshot file or data directory",
-        flags: &[WRITE_OUT],
-        variables: "",
+        flags: &[(&[WRITE_OUT], "")],
         run: status::run,
     },
     Command {
@@ -103,8 +118,7 @@ const COMMANDS: &[Command] = &[
         path: "snapshot restore",
         arguments: "<filename> --data-dir {output dir} [options]",
         help: "Creates the data directory of a member of a new cluster from a snapshot file or data directory",
-        flags: restore::FLAGS,
-        variables: "",
+        flags: &[(restore::FLAGS, "")],
         run: restore::run,
     },
     Command {
@@ -112,11 +126,39 @@ const COMMANDS: &[Command] = &[
         path: "snapshot rescue",
         arguments: "<data-dir> <filename> [options]",
         help: "Saves what is intact in a stopped or damaged data directory, and lists what is missing",
-        flags: rescue::FLAGS,
-        variables: "",
+        flags: &[(rescue::FLAGS, "")],
         run: rescue::run,
     },
+    Command {
+        name: "save",
+        path: "state save",
+        arguments: "<filename> [options]",
+        help: "Saves the keys of a running kvorum or etcd to a file",
+        flags: &[(state::FLAGS, ""), CONNECTION],
+        run: state::save,
+    },
+    Command {
+        name: "diff",
+        path: "state diff",
+        arguments: "<filename> [options]",
+        help: "Shows the keys that differ from the file. Exits with 0 if none does, with 1 if some do, and with 2 after an error",
+        flags: &[(state::FLAGS, ""), CONNECTION],
+        run: state::diff,
+    },
+    Command {
+        name: "reset",
+        path: "state reset",
+        arguments: "<filename> [options]",
+        help: "Deletes the keys that were added since the save, and restores those that were changed or deleted",
+        flags: &[(state::FLAGS, ""), (state::RESET_FLAGS, ""), CONNECTION],
+        run: state::reset,
+    },
 ];
+
+/// The commands below one of [`GROUPS`].
+fn commands_of(group: &str) -> impl Iterator<Item = &'static Command> {
+    COMMANDS.iter().filter(move |command| command.path.split(' ').next() == Some(group))
+}
 
 /// Lists the commands of `etcdctl` for shell completion. That module uses this one.
 type Etcdctl = fn() -> Vec<completion::Context>;
@@ -132,14 +174,14 @@ pub(crate) fn etcdutl(arguments: impl Iterator<Item = OsString>, etcdctl: Etcdct
     let arguments: Vec<OsString> = arguments.collect();
     let unknown = || {
         let written = arguments.first().map_or_else(String::new, |word| format!(" {word:?}"));
-        let help = help_of_all();
+        let help = help_of_all("snapshot");
         Err(Failure::new(format!("unknown command{written} for \"etcdutl\"\n\n{help}")))
     };
     let is_help = arguments
         .first()
         .is_none_or(|word| ["help", "--help", "-h"].iter().any(|help| word == *help));
     print(if is_help {
-        Ok(help_of_all())
+        Ok(help_of_all("snapshot"))
     } else {
         answer(&arguments, etcdctl).unwrap_or_else(unknown)
     })
@@ -154,7 +196,9 @@ fn print(result: Result<String, Failure>) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(Failure { message, exit_code }) => {
-            let _ = writeln!(io::stderr(), "Error: {message}");
+            if !message.is_empty() {
+                let _ = writeln!(io::stderr(), "Error: {message}");
+            }
             ExitCode::from(exit_code)
         }
     }
@@ -167,12 +211,13 @@ fn answer(arguments: &[OsString], etcdctl: Etcdctl) -> Option<Result<String, Fai
         let rest = rest.iter().cloned().map(without_line_end).collect::<Result<_, _>>();
         return Some(rest.and_then(test_cluster::answer));
     }
-    let topic = TOPICS.into_iter().find(|(name, ..)| *first == **name && *name != "snapshot");
+    let topic = TOPICS.into_iter().find(|(name, ..)| *first == **name && !GROUPS.contains(name));
     let Some(topic) = topic else {
-        return command_first(arguments).map(|arguments| {
+        return command_first(arguments).map(|(group, arguments)| {
             let arguments: Result<Vec<OsString>, Failure> =
-                arguments.map(without_line_end).collect();
-            dispatch(arguments?.into_iter())
+                arguments.into_iter().map(without_line_end).collect();
+            let result = arguments.and_then(|arguments| dispatch(group, arguments.into_iter()));
+            if group == "state" { result.map_err(state::with_code_of_diff) } else { result }
         });
     };
     let words: Vec<&str> = rest.iter().filter_map(|word| word.to_str()).map(str::trim).collect();
@@ -203,9 +248,11 @@ fn server(arguments: &[&str]) -> Result<String, Failure> {
 fn help_on(words: &[&str]) -> Result<String, Failure> {
     match words {
         [] | ["--help" | "-h"] => server(&["--help"]),
-        ["snapshot"] => Ok(help_of_all()),
+        [group] if GROUPS.contains(group) => Ok(help_of_all(group)),
         ["test-cluster", ..] => Ok(test_cluster::help()),
-        ["snapshot", name, ..] => dispatch([*name, "--help"].map(OsString::from).into_iter()),
+        [group, name, ..] if GROUPS.contains(group) => {
+            dispatch(group, [*name, "--help"].map(OsString::from).into_iter())
+        }
         [command @ ("gateway" | "grpc-proxy"), ..] => server(&[command]),
         [name, ..] => match TOPICS.into_iter().find(|topic| topic.0 == *name) {
             Some(topic) => Ok(help_of_topic(topic)),
@@ -235,17 +282,17 @@ fn without_line_end(argument: OsString) -> Result<OsString, Failure> {
     }
 }
 
-/// Returns the arguments after `snapshot`, with the name of the command first, or `None` if
-/// `snapshot` is not called. Flags of the commands may stand before both words, as in `etcdctl`.
+/// Returns one of [`GROUPS`] and the arguments after it, with the name of the command first, or `None` if
+/// no group is called. Flags of the commands may stand before both words, as in `etcdctl`.
 /// Any other flag belongs to the server, and so do the arguments after it.
-fn command_first(arguments: &[OsString]) -> Option<impl Iterator<Item = OsString>> {
-    let flags_len =
-        |arguments| flags_len(arguments, &|| COMMANDS.iter().flat_map(|command| command.flags));
+fn command_first(arguments: &[OsString]) -> Option<(&'static str, Vec<OsString>)> {
+    let flags_len = |arguments| flags_len(arguments, &|| COMMANDS.iter().flat_map(Command::flags));
     let (flags, rest) = arguments.split_at_checked(flags_len(arguments))?;
-    let (_, rest) = rest.split_first().filter(|(first, _)| *first == "snapshot")?;
+    let (first, rest) = rest.split_first()?;
+    let group = GROUPS.into_iter().find(|group| first == *group)?;
     let (more_flags, rest) = rest.split_at_checked(flags_len(rest))?;
     let (name, rest) = rest.split_at_checked(1).unwrap_or_default();
-    Some([name, flags, more_flags, rest].concat().into_iter())
+    Some((group, [name, flags, more_flags, rest].concat()))
 }
 
 /// Returns how many arguments at the start are these flags or their values. The result exceeds the
@@ -265,17 +312,17 @@ pub(crate) fn flags_len<F: Iterator<Item = &'static Flag>>(
     at
 }
 
-fn dispatch(mut arguments: impl Iterator<Item = OsString>) -> Result<String, Failure> {
+fn dispatch(group: &str, mut arguments: impl Iterator<Item = OsString>) -> Result<String, Failure> {
     let name = arguments.next().unwrap_or_default();
     if ["", "-h", "--help", "help"].iter().any(|help| name == *help) {
-        return Ok(help_of_all());
+        return Ok(help_of_all(group));
     }
-    let command = COMMANDS.iter().find(|command| name == *command.name).ok_or_else(|| {
+    let command = commands_of(group).find(|command| name == *command.name).ok_or_else(|| {
         Failure::new(format!(
-            "unknown command {:?} for \"kvorum snapshot\"{}\n\n{}",
+            "unknown command {:?} for \"kvorum {group}\"{}\n\n{}",
             name,
-            did_you_mean(&name.to_string_lossy(), COMMANDS.iter().map(|command| command.name)),
-            help_of_all()
+            did_you_mean(&name.to_string_lossy(), commands_of(group).map(|command| command.name)),
+            help_of_all(group)
         ))
     })?;
     match command.parse(arguments, &variable)? {
@@ -290,25 +337,27 @@ pub(crate) fn variable(name: &str) -> Option<String> {
     Some(value.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-fn help_of_all() -> String {
-    let mut text = "Usage:\n  kvorum snapshot <command>\n\nCommands:\n".to_owned();
-    for command in COMMANDS {
+fn help_of_all(group: &str) -> String {
+    let mut text = format!("Usage:\n  kvorum {group} <command>\n\nCommands:\n");
+    for command in commands_of(group) {
         text.push_str(&format!("  {:<10}{}\n", command.name, command.help));
     }
-    text.push_str("\n`kvorum snapshot <command> --help` shows a command's flags.\n");
-    text
+    text + &format!("\n`kvorum {group} <command> --help` shows a command's flags.\n")
 }
 
 fn help_of(command: &Command) -> String {
-    let Command { path, arguments, help, flags, .. } = command;
-    format!("{help}\n\nUsage:\n  kvorum {path} {arguments}\n\nFlags:\n{}", help_of_flags(flags))
+    let Command { path, arguments, help, .. } = command;
+    format!(
+        "{help}\n\nUsage:\n  kvorum {path} {arguments}\n\nFlags:\n{}",
+        help_of_flags(command.flags())
+    )
 }
 
 /// Describes flags, one per line.
-pub(crate) fn help_of_flags(flags: &[Flag]) -> String {
+pub(crate) fn help_of_flags(flags: impl IntoIterator<Item = &'static Flag> + Clone) -> String {
     let mut text = String::new();
     let signature = |flag: &Flag| format!("--{} {}", flag.name, flag.kind);
-    let width = flags.iter().map(|flag| signature(flag).len()).max().unwrap_or(0);
+    let width = flags.clone().into_iter().map(|flag| signature(flag).len()).max().unwrap_or(0);
     for flag in flags {
         let default = match flag.default {
             "" => String::new(),
@@ -334,6 +383,8 @@ mod tests {
         assert_eq!(printed("version"), server(&["--version"]).unwrap());
         assert_eq!(printed("help snapshot"), printed("snapshot --help"));
         assert_eq!(printed("help snapshot save"), printed("snapshot save --help"));
+        assert_eq!(printed("help state reset"), printed("state reset --help"));
+        assert!(printed("state").contains("\n  diff ") && !printed("snapshot").contains("diff"));
         assert_eq!(printed("help version"), printed("version --help"));
         assert_eq!(printed("help test-cluster"), printed("test-cluster --help"));
         assert!(
@@ -392,7 +443,7 @@ mod tests {
             ("--listen-client-urls=a snapshot", None),
             ("", None),
         ] {
-            let first = command_first(&split(arguments)).map(Iterator::collect::<Vec<_>>);
+            let first = command_first(&split(arguments)).map(|(_, arguments)| arguments);
             assert_eq!(first, expected.map(split), "{arguments}");
         }
         let failure =

@@ -18,8 +18,7 @@ pub(super) const COMMAND: Command = Command {
     path: "test-cluster",
     arguments: "[--members 3] [--output FILE] [--schedule TEXT] | run [flags] -- COMMAND | ACTION",
     help: "Starts a cluster for tests, with faults on demand, runs a command on it, or applies an action to it",
-    flags: FLAGS,
-    variables: "",
+    flags: &[(FLAGS, "")],
     run,
 };
 

@@ -16,8 +16,6 @@
 //! | 128 | wrong arguments |
 
 mod acquire;
-mod client;
-mod encoded;
 mod endpoint;
 mod fields;
 mod json;
@@ -41,21 +39,18 @@ use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
-use self::client::Client;
 use self::output::{Output, Reply};
 pub(crate) use self::utility::contexts;
 use super::cli::arguments::{self, Arguments, Flag, did_you_mean};
-use super::cli::connection::{self, Settings};
+use super::cli::client::{self, Client};
+use super::cli::connection;
 use super::cli::{EXIT_USAGE, Failure, flags_len, help_of_flags, variable};
+use super::failure::{EXIT_BAD_CONNECTION, bad_arguments};
 
-/// No connection could be made.
-const EXIT_BAD_CONNECTION: u8 = 2;
 /// The input of `txn` or `watch -i` is invalid.
 const EXIT_INVALID_INPUT: u8 = 3;
 /// The server ended the command.
 const EXIT_INTERRUPTED: u8 = 5;
-/// The arguments are invalid.
-const EXIT_BAD_ARGUMENTS: u8 = 128;
 
 /// A command.
 struct Command {
@@ -101,11 +96,6 @@ impl Call {
     fn print(&self, reply: &impl Reply) -> Result<(), Failure> {
         self.output.print(reply)
     }
-}
-
-/// The arguments are invalid.
-fn bad_arguments(message: impl ToString) -> Failure {
-    Failure { message: message.to_string(), exit_code: EXIT_BAD_ARGUMENTS }
 }
 
 /// Gives a failure of code that is shared with `kvorum snapshot` the exit code of etcdctl.
@@ -229,7 +219,7 @@ fn help_of(command: &Command) -> String {
     let usage = format!("etcdctl {words} {arguments}");
     let mut text = format!("{help}\n\nUsage:\n  {}\n", usage.trim_end());
     if !flags.is_empty() {
-        text.push_str(&format!("\nFlags:\n{}", help_of_flags(flags)));
+        text.push_str(&format!("\nFlags:\n{}", help_of_flags(*flags)));
     }
     text + "\nUse \"etcdctl --help\" for the flags of all commands.\n"
 }

@@ -30,12 +30,13 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+use super::arguments::Arguments;
+use super::connection::{Credentials, Settings, is_unsent, transport_error};
 use super::encoded::Encoded;
-use super::{Arguments, EXIT_BAD_CONNECTION, Failure, Settings, bad_arguments};
-use crate::program::cli::connection::{Credentials, is_unsent, transport_error};
+use crate::program::failure::{EXIT_BAD_CONNECTION, Failure, bad_arguments};
 
 /// Pause after no endpoint could be reached.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Time for the answer to a health check. It grows by this much after each round of all endpoints.
 const CHECK_PATIENCE: Duration = Duration::from_millis(500);
 /// Requests of a stream that wait for the connection.
@@ -65,7 +66,7 @@ const REPEATABLE: &[&str] = &[
 ];
 
 /// The requests and the responses of a stream.
-pub(super) type Stream<Q, A> = (mpsc::Sender<Q>, Streaming<A>);
+pub(crate) type Stream<Q, A> = (mpsc::Sender<Q>, Streaming<A>);
 
 type Sender = Grpc<InterceptedService<Channel, Token>>;
 
@@ -83,9 +84,9 @@ impl Interceptor for Token {
 }
 
 /// A connection to the servers of `--endpoints`.
-pub(super) struct Client {
+pub(crate) struct Client {
     runtime: Rc<Runtime>,
-    pub(super) settings: Settings,
+    pub(crate) settings: Settings,
     /// The endpoints as URLs, with their channels.
     endpoints: Vec<(String, Channel)>,
     /// The endpoint that answered last.
@@ -97,7 +98,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(arguments: &Arguments) -> Result<Client, Failure> {
+    pub(crate) fn new(arguments: &Arguments) -> Result<Client, Failure> {
         let no_connection = |message: String| Failure { message, exit_code: EXIT_BAD_CONNECTION };
         let mut settings = Settings::from(arguments)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -150,7 +151,7 @@ impl Client {
 
     /// Returns a client for one endpoint, with the same settings. Both can run in one
     /// [`Client::block_on`].
-    pub(super) fn only(&self, endpoint: &str) -> Result<Client, Failure> {
+    pub(crate) fn only(&self, endpoint: &str) -> Result<Client, Failure> {
         let mut settings = self.settings.clone();
         settings.endpoints = vec![endpoint.to_owned()];
         let runtime = Rc::clone(&self.runtime);
@@ -158,12 +159,12 @@ impl Client {
     }
 
     /// Runs a future of a command.
-    pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+    pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         self.runtime.block_on(future)
     }
 
     /// Sends a request to a method, such as `/etcdserverpb.KV/Put`, and waits for the response.
-    pub(super) fn call<Q, A>(&self, method: &'static str, request: Q) -> Result<A, Failure>
+    pub(crate) fn call<Q, A>(&self, method: &'static str, request: Q) -> Result<A, Failure>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
@@ -172,7 +173,7 @@ impl Client {
     }
 
     /// [`Client::call`] within [`Client::block_on`].
-    pub(super) async fn send<Q, A>(&self, method: &'static str, request: Q) -> Result<A, Failure>
+    pub(crate) async fn send<Q, A>(&self, method: &'static str, request: Q) -> Result<A, Failure>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
@@ -203,7 +204,7 @@ impl Client {
     }
 
     /// Sends a request and returns the stream of responses. Run it within [`Client::block_on`].
-    pub(super) async fn download<Q, A>(
+    pub(crate) async fn download<Q, A>(
         &self,
         method: &'static str,
         request: Q,
@@ -227,7 +228,7 @@ impl Client {
     /// Opens a stream in both directions, which begins with the requests `first`. It ends if the
     /// cluster loses its leader. Without a server this waits, and reports that once. Run it within
     /// [`Client::block_on`].
-    pub(super) async fn open<Q, A>(
+    pub(crate) async fn open<Q, A>(
         &self,
         method: &'static str,
         first: &[Q],
@@ -380,11 +381,11 @@ impl Client {
 }
 
 /// Whether the connection broke, or the server cannot answer now.
-pub(super) fn is_lost(status: &Status) -> bool {
+pub(crate) fn is_lost(status: &Status) -> bool {
     status.code() == Code::Unavailable || std::error::Error::source(status).is_some()
 }
 
-pub(super) fn decode<A: Message + Default>(response: Bytes) -> Result<A, Failure> {
+pub(crate) fn decode<A: Message + Default>(response: Bytes) -> Result<A, Failure> {
     A::decode(response).map_err(|error| {
         Failure::new(format!(
             "invalid response: {error}; check that --endpoints names an etcd server"
@@ -393,7 +394,7 @@ pub(super) fn decode<A: Message + Default>(response: Bytes) -> Result<A, Failure
 }
 
 /// Returns the text of an error, as Go's client shows it.
-pub(super) fn message(url: &str, status: &Status) -> String {
+pub(crate) fn message(url: &str, status: &Status) -> String {
     let text = status.message();
     match transport_error(url, status) {
         Some(error) => error,

@@ -1,0 +1,145 @@
+//! `kvorum state save|diff|reset FILE`: the commands for [`kvorum::saved_state`].
+
+use std::path::Path;
+
+use kvorum::Error;
+use kvorum::pb::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+};
+use kvorum::saved_state::{SavedState, Selection, Store};
+use serde_json::{Value, json};
+
+use super::Failure;
+use super::arguments::{Arguments, Flag, list, switch};
+use super::client::Client;
+
+/// The flags of all three commands. They have no variables.
+pub(super) const FLAGS: &[Flag] = &[
+    list("prefix", "", "Select only keys with one of these prefixes, separated by commas"),
+    list("exclude", "", "Leave out keys with one of these prefixes, separated by commas"),
+];
+
+/// The further flags of `reset`.
+pub(super) const RESET_FLAGS: &[Flag] = &[switch(
+    "allow-other-cluster",
+    "Replace the keys although the file was saved from another cluster",
+)];
+
+/// The exit codes of `diff`, as in diff(1).
+const EXIT_DIFFERS: u8 = 1;
+const EXIT_TROUBLE: u8 = 2;
+
+/// What the commands have in common.
+struct Call<'a> {
+    file: &'a Path,
+    selection: Selection,
+    is_json: bool,
+    client: Client,
+}
+
+impl Call<'_> {
+    fn new(arguments: &Arguments) -> Result<Call<'_>, Failure> {
+        let file = Path::new(arguments.only("give one argument: the file of the state")?);
+        let prefixes = |flag: &str| {
+            let all = arguments.given(flag).into_iter().flat_map(|all| all.split(','));
+            let all: Vec<String> = all.map(str::to_owned).collect();
+            // It is usually a variable that is not set, and it would match all keys.
+            match all.iter().find(|prefix| prefix.is_empty() || prefix.starts_with(' ')) {
+                Some(_) => Err(Failure::usage(format!(
+                    "--{flag} has a prefix that is empty or begins with a space: write it like /a/,/b/"
+                ))),
+                None => Ok(all.into_iter()),
+            }
+        };
+        let selection = prefixes("prefix")?.fold(Selection::default(), Selection::prefix);
+        let selection = prefixes("exclude")?.fold(selection, Selection::exclude);
+        let is_json = match arguments.get("write-out").to_lowercase().as_str() {
+            "json" => true,
+            "simple" => false,
+            other => {
+                return Err(Failure::new(format!(
+                    "unsupported output format {other:?}: use simple or json"
+                )));
+            }
+        };
+        Ok(Call { file, selection, is_json, client: Client::new(arguments)? })
+    }
+
+    fn read(&self) -> Result<SavedState, Failure> {
+        Ok(SavedState::read(self.file).map_err(Failure::new)?.select(self.selection.clone()))
+    }
+
+    fn output(&self, text: impl ToString, json: impl FnOnce() -> Value) -> String {
+        if self.is_json { format!("{}\n", json()) } else { text.to_string() }
+    }
+}
+
+pub(super) fn save(arguments: &Arguments) -> Result<String, Failure> {
+    let call = Call::new(arguments)?;
+    let saved = call.client.block_on(SavedState::save(&call.client, call.selection.clone()));
+    let saved = saved.map_err(Failure::new)?;
+    saved.write(call.file).map_err(Failure::new)?;
+    let (keys, revision) = (saved.key_count(), saved.revision());
+    let plural = if keys == 1 { "" } else { "s" };
+    let text =
+        format!("Saved {keys} key{plural} at revision {revision} in {}\n", call.file.display());
+    Ok(call.output(text, || json!({"keys": keys, "revision": revision})))
+}
+
+pub(super) fn reset(arguments: &Arguments) -> Result<String, Failure> {
+    let call = Call::new(arguments)?;
+    let mut saved = call.read()?;
+    if arguments.is_set("allow-other-cluster") {
+        saved = saved.allow_other_cluster();
+    }
+    let reset = call.client.block_on(saved.reset(&call.client)).map_err(Failure::new)?;
+    Ok(call.output(&reset, || reset.to_json()))
+}
+
+/// If keys differ, this prints them itself and fails without a message.
+pub(super) fn diff(arguments: &Arguments) -> Result<String, Failure> {
+    let call = Call::new(arguments)?;
+    let diff = call.client.block_on(call.read()?.diff(&call.client)).map_err(Failure::new)?;
+    let output = call.output(&diff, || diff.to_json());
+    if diff.changes.is_empty() {
+        return Ok(output);
+    }
+    super::print(Ok(output));
+    Err(Failure { message: String::new(), exit_code: EXIT_DIFFERS })
+}
+
+/// Gives each failure with a message the same exit code.
+pub(super) fn with_code_of_diff(failure: Failure) -> Failure {
+    if failure.message.is_empty() {
+        failure
+    } else {
+        Failure { exit_code: EXIT_TROUBLE, ..failure }
+    }
+}
+
+impl Store for Client {
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        self.send("/etcdserverpb.KV/Range", request).await.map_err(error_of)
+    }
+
+    async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
+        self.send("/etcdserverpb.KV/Txn", request).await.map_err(error_of)
+    }
+
+    async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Error> {
+        self.send("/etcdserverpb.Lease/LeaseGrant", request).await.map_err(error_of)
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: LeaseTimeToLiveRequest,
+    ) -> Result<LeaseTimeToLiveResponse, Error> {
+        self.send("/etcdserverpb.Lease/LeaseTimeToLive", request).await.map_err(error_of)
+    }
+}
+
+fn error_of(Failure { message, .. }: Failure) -> Error {
+    let mut known = [Error::Compacted, Error::LeaseExists, Error::LeaseNotFound].into_iter();
+    known.find(|error| error.to_string() == message).unwrap_or(Error::Other(message))
+}

@@ -1,0 +1,122 @@
+//! Finds the keys that differ from a saved state.
+//!
+//! A key whose revision is the saved one is unchanged, so only keys and revisions are listed. Of the other
+//! keys the values are read, because an earlier reset has written saved values at new revisions. Only the
+//! current revision is read, so compactions do not matter.
+//!
+//! Revisions prove nothing in another cluster. Its ID can be the same, because the ID depends only on the
+//! peer URLs and the token. So the keys that are older than the saved state must also agree with it.
+
+use bytes::Bytes;
+
+use super::store::{self, Store};
+use super::{SavedState, StateError};
+use crate::error::Error;
+use crate::pb::etcdserverpb::RangeRequest;
+use crate::pb::mvccpb::KeyValue;
+
+/// Of so many keys with the saved revisions, the values are compared too.
+const SAMPLES_MAX: usize = 8;
+
+/// A key in the saved state, in the store, or in both.
+pub(super) struct Pair<'a> {
+    pub(super) saved: Option<&'a KeyValue>,
+    pub(super) current: Option<KeyValue>,
+}
+
+/// What the differences are needed for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Any cluster is compared, and added keys have their values.
+    Diff,
+    /// Another cluster must be allowed, and added keys have no values.
+    Reset,
+}
+
+impl Pair<'_> {
+    pub(super) fn key(&self) -> Bytes {
+        self.saved.or(self.current.as_ref()).map(|kv| kv.key.clone()).unwrap_or_default()
+    }
+
+    fn both(&self) -> Option<(&KeyValue, &KeyValue)> {
+        self.saved.zip(self.current.as_ref())
+    }
+
+    fn has_saved_revisions(&self) -> bool {
+        let revisions = |kv: &KeyValue| (kv.create_revision, kv.mod_revision);
+        self.both().is_some_and(|(saved, current)| revisions(saved) == revisions(current))
+    }
+
+    fn differs(&self) -> bool {
+        self.both().is_none_or(|(one, other)| one.value != other.value || one.lease != other.lease)
+    }
+}
+
+/// Returns the keys that differ at the current revision, in order.
+pub(super) async fn differences<'a>(
+    state: &'a SavedState,
+    store: &impl Store,
+    purpose: Purpose,
+) -> Result<Vec<Pair<'a>>, StateError> {
+    store::despite_compaction(|| once(state, store, purpose)).await
+}
+
+async fn once<'a>(
+    state: &'a SavedState,
+    store: &impl Store,
+    purpose: Purpose,
+) -> Result<Vec<Pair<'a>>, StateError> {
+    let saved = &state.contents;
+    let (header, keys) = store::list(store, &saved.selections, true).await?;
+    let (mut samples, mut pairs): (Vec<Pair>, Vec<Pair>) =
+        join(&saved.kvs, keys).partition(Pair::has_saved_revisions);
+    let step = samples.len().div_ceil(SAMPLES_MAX).max(1);
+    samples = samples.into_iter().step_by(step).collect();
+    read_values(store, &mut samples, header.revision, purpose).await?;
+    let is_older =
+        |pair: &Pair| pair.current.as_ref().is_some_and(|kv| kv.mod_revision <= saved.revision);
+    let is_same_cluster = header.cluster_id == saved.cluster_id
+        && header.revision >= saved.revision
+        && !pairs.iter().any(is_older)
+        && !samples.iter().any(Pair::differs);
+    if is_same_cluster {
+        read_values(store, &mut pairs, header.revision, purpose).await?;
+    } else if purpose == Purpose::Diff || state.allows_other_cluster {
+        let (_, kvs) = store::list(store, &saved.selections, false).await?;
+        pairs = join(&saved.kvs, kvs).collect();
+    } else {
+        return Err(StateError::OtherCluster { saved: saved.cluster_id, found: header.cluster_id });
+    }
+    pairs.retain(Pair::differs);
+    Ok(pairs)
+}
+
+/// Joins two lists that are in the order of their keys.
+fn join(saved: &[KeyValue], current: Vec<KeyValue>) -> impl Iterator<Item = Pair<'_>> {
+    let (mut saved, mut current) = (saved.iter().peekable(), current.into_iter().peekable());
+    std::iter::from_fn(move || {
+        let old = saved.next_if(|old| current.peek().is_none_or(|new| old.key <= new.key));
+        let new = current.next_if(|new| old.is_none_or(|old| old.key == new.key));
+        (old.is_some() || new.is_some()).then_some(Pair { saved: old, current: new })
+    })
+}
+
+/// Adds the values and leases to the current keys.
+async fn read_values(
+    store: &impl Store,
+    pairs: &mut [Pair<'_>],
+    revision: i64,
+    purpose: Purpose,
+) -> Result<(), Error> {
+    let needed = pairs.iter_mut().filter(|pair| pair.saved.is_some() || purpose == Purpose::Diff);
+    let kvs: Vec<&mut KeyValue> = needed.filter_map(|pair| pair.current.as_mut()).collect();
+    let keys: Vec<Bytes> = kvs.iter().map(|kv| kv.key.clone()).collect();
+    let get = |key| store.range(RangeRequest { key, revision, ..RangeRequest::default() });
+    for (kv, mut response) in
+        kvs.into_iter().zip(store::pipelined(keys.into_iter().map(get)).await?)
+    {
+        // The key was listed at this revision. A compaction that runs may have removed it.
+        *kv = store::decode(response.kvs.pop().ok_or(Error::Compacted)?)?;
+    }
+    Ok(())
+}

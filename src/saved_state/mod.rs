@@ -1,0 +1,189 @@
+//! Saves the keys of a store, shows what has changed since, and puts them back while the store and its
+//! clients run. `kvorum state` does the same.
+//!
+//! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! use kvorum::saved_state::{SavedState, Selection};
+//!
+//! let server = kvorum::Server::start(kvorum::Config::in_memory()).await?;
+//! let client = server.client();
+//! client.put("colour", "red").await?;
+//! let saved = SavedState::save(&client, Selection::default()).await?;
+//!
+//! client.put("colour", "green").await?;
+//! assert_eq!(saved.diff(&client).await?.to_string(), "~ colour\n    value: \"red\" -> \"green\"\n");
+//! saved.reset(&client).await?;
+//! assert!(saved.diff(&client).await?.changes.is_empty());
+//! # server.shutdown().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Only etcd's API is used, so the [`Store`] can also be a cluster or an etcd. A reset makes ordinary
+//! writes: revisions increase, and watchers get events. It is safe under a running Kubernetes API server;
+//! `docs/kubernetes.md` in the repository has the rules.
+
+mod compare;
+mod diff;
+mod file;
+mod kubernetes;
+mod reset;
+mod selection;
+mod store;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::{fmt, io};
+
+pub use self::diff::{Change, ChangeKind, Diff, Field};
+pub use self::kubernetes::Object;
+pub use self::reset::Reset;
+pub use self::selection::Selection;
+pub use self::store::Store;
+use crate::pb::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
+use crate::pb::mvccpb::KeyValue;
+
+/// A saved state is held in memory, and can have this size.
+const BYTES_MAX: usize = 1 << 30;
+
+/// The selected keys of a store at one revision, with their values and leases.
+#[derive(Clone)]
+pub struct SavedState {
+    contents: Contents,
+    allows_other_cluster: bool,
+}
+
+/// What a file contains.
+#[derive(Clone, prost::Message)]
+struct Contents {
+    #[prost(uint64, tag = "1")]
+    cluster_id: u64,
+    #[prost(int64, tag = "2")]
+    revision: i64,
+    /// A key must be in each of them.
+    #[prost(message, repeated, tag = "3")]
+    selections: Vec<Selection>,
+    /// In the order of their keys.
+    #[prost(message, repeated, tag = "4")]
+    kvs: Vec<KeyValue>,
+    #[prost(message, repeated, tag = "5")]
+    leases: Vec<LeaseGrantRequest>,
+}
+
+/// Why a state was not saved, read, compared or reset.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StateError {
+    /// A request failed. A reset may be incomplete; the next one completes it.
+    #[error(transparent)]
+    Store(#[from] crate::Error),
+    /// The selection cannot match any key.
+    #[error("no key can be selected: check --prefix and --exclude, also those of `state save`")]
+    NothingSelected,
+    /// The selected keys are too large.
+    #[error("the state is larger than 1 GiB: select fewer keys with --prefix or --exclude")]
+    TooLarge,
+    /// The file cannot be read or written.
+    #[error("cannot {action} {}: {error}; check the path and its permissions", path.display())]
+    Io {
+        /// `read` or `write`.
+        action: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+    /// The file is not a complete saved state in a known format.
+    #[error("{} {problem}", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong, and what to do.
+        problem: &'static str,
+    },
+    /// The state was saved from another cluster. Nothing was written.
+    #[error(
+        "the state was saved from cluster {saved:x}, and this is {}. A reset would delete its data: \
+         check --endpoints, or set --allow-other-cluster",
+        if saved == found { "a new or restored cluster with the same ID".to_owned() } else { format!("cluster {found:x}") }
+    )]
+    OtherCluster {
+        /// The ID of the cluster that was saved.
+        saved: u64,
+        /// The ID of the cluster that answered.
+        found: u64,
+    },
+    /// These keys changed again after each pass of the reset.
+    #[error(
+        "the reset did not finish, because another client keeps changing these keys: {}. Stop that \
+         client, or leave the keys out with --exclude",
+        reset::first_of(.0)
+    )]
+    KeepsChanging(Vec<bytes::Bytes>),
+}
+
+impl SavedState {
+    /// Reads the selected keys at one revision. Writes nothing.
+    ///
+    /// # Errors
+    /// [`StateError::Store`], [`StateError::NothingSelected`], [`StateError::TooLarge`].
+    pub async fn save(store: &impl Store, selection: Selection) -> Result<SavedState, StateError> {
+        let selections = vec![selection];
+        let list = || store::list(store, &selections, false);
+        let (header, mut kvs) = store::despite_compaction(list).await?;
+        let ids: BTreeSet<i64> = kvs.iter().map(|kv| kv.lease).filter(|id| *id != 0).collect();
+        let ask = |id| store.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false });
+        let leases: Vec<LeaseGrantRequest> = store::pipelined(ids.into_iter().map(ask))
+            .await?
+            .into_iter()
+            .filter(|lease| lease.granted_ttl > 0)
+            .map(|lease| LeaseGrantRequest { id: lease.id, ttl: lease.granted_ttl })
+            .collect();
+        // A lease that has ended meanwhile has deleted its keys.
+        let has = |id: i64| leases.binary_search_by_key(&id, |lease| lease.id).is_ok();
+        kvs.retain(|kv| kv.lease == 0 || has(kv.lease));
+        let (cluster_id, revision) = (header.cluster_id, header.revision);
+        let contents = Contents { cluster_id, revision, selections, kvs, leases };
+        Ok(SavedState { contents, allows_other_cluster: false })
+    }
+
+    /// Limits [`diff`](SavedState::diff) and [`reset`](SavedState::reset) to a part of what was selected.
+    #[must_use]
+    pub fn select(mut self, selection: Selection) -> SavedState {
+        self.contents.kvs.retain(|kv| selection.contains(&kv.key));
+        self.contents.selections.push(selection);
+        self
+    }
+
+    /// Lets [`reset`](SavedState::reset) replace the keys of a cluster other than the saved one.
+    #[must_use]
+    pub fn allow_other_cluster(self) -> SavedState {
+        SavedState { allows_other_cluster: true, ..self }
+    }
+
+    /// The number of saved keys.
+    pub fn key_count(&self) -> usize {
+        self.contents.kvs.len()
+    }
+
+    /// The revision at which the keys were read.
+    pub fn revision(&self) -> i64 {
+        self.contents.revision
+    }
+}
+
+/// Shows no values, because they may be secrets.
+impl fmt::Debug for SavedState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SavedState({} keys at revision {})", self.key_count(), self.revision())
+    }
+}
+
+/// A key or a name as text. What would disturb a terminal or a line is escaped.
+fn text(bytes: &[u8]) -> String {
+    match str::from_utf8(bytes) {
+        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
+        _ => bytes.escape_ascii().to_string(),
+    }
+}

@@ -1,0 +1,163 @@
+//! Writes a saved state back.
+//!
+//! A reset keeps no state of its own: each pass compares, and writes what differs. So the next reset
+//! completes one that was interrupted.
+//!
+//! Each key gets a revision of its own. The watch cache of Kubernetes counts a revision as reached at its
+//! first event, so it would serve stale lists during a transaction of many keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use super::compare::{Pair, Purpose, differences};
+use super::store::{Store, pipelined};
+use super::{SavedState, StateError, kubernetes, text};
+use crate::error::Error;
+use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::pb::etcdserverpb::request_op::Request;
+use crate::pb::etcdserverpb::{
+    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest,
+};
+
+/// Passes that write. The controllers of Kubernetes usually cause a second one.
+const PASSES_MAX: usize = 20;
+/// An error names so many keys.
+const NAMED_MAX: usize = 10;
+
+/// What a reset has written. `Display` gives the text of `kvorum state reset`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Reset {
+    /// Keys that are not in the saved state.
+    pub deleted: BTreeSet<Bytes>,
+    /// Keys that have their saved values again.
+    pub restored: BTreeSet<Bytes>,
+    /// How often keys differed. It is 0 if nothing had changed, and above 1 if another client wrote.
+    pub passes: usize,
+}
+
+impl SavedState {
+    /// Deletes the keys that were added, and restores those that were changed or deleted, until nothing
+    /// differs. A lease of a saved key that has ended is granted again, with its ID and its whole TTL.
+    /// Other leases stay, because their clients may use them again.
+    ///
+    /// # Errors
+    /// [`StateError::OtherCluster`], [`StateError::KeepsChanging`], [`StateError::Store`].
+    pub async fn reset(&self, store: &impl Store) -> Result<Reset, StateError> {
+        let mut reset = Reset::default();
+        loop {
+            let pairs = differences(self, store, Purpose::Reset).await?;
+            if pairs.is_empty() {
+                return Ok(reset);
+            }
+            if reset.passes == PASSES_MAX {
+                return Err(StateError::KeepsChanging(pairs.iter().map(Pair::key).collect()));
+            }
+            reset.passes += 1;
+            pipelined(self.leases_of(&pairs).into_iter().map(|lease| grant(store, lease))).await?;
+            for phase in phases(&pairs) {
+                pipelined(phase.into_iter().map(|txn| write(store, txn))).await?;
+            }
+            for pair in pairs {
+                let keys =
+                    if pair.saved.is_some() { &mut reset.restored } else { &mut reset.deleted };
+                // A copy, because the key shares its memory with the whole state.
+                keys.insert(Bytes::copy_from_slice(&pair.key()));
+            }
+        }
+    }
+
+    fn leases_of(&self, pairs: &[Pair]) -> Vec<LeaseGrantRequest> {
+        let ids: BTreeSet<i64> = pairs.iter().filter_map(|pair| Some(pair.saved?.lease)).collect();
+        self.contents.leases.iter().filter(|lease| ids.contains(&lease.id)).copied().collect()
+    }
+}
+
+/// The writes of a pass, in groups that follow each other: first the deletes, then the puts.
+fn phases(pairs: &[Pair]) -> Vec<Vec<TxnRequest>> {
+    let mut phases: BTreeMap<i8, Vec<TxnRequest>> = BTreeMap::new();
+    for pair @ Pair { saved, current } in pairs {
+        let (key, rank) = (pair.key(), kubernetes::rank(&pair.key()));
+        let mut revision = current.as_ref().map_or(0, |current| current.mod_revision);
+        if let Some(current) = current
+            && saved.is_none_or(|saved| kubernetes::is_other_object(saved, current))
+        {
+            let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
+            let delete = if_unchanged(key.clone(), revision, Request::RequestDeleteRange(delete));
+            phases.entry(-rank).or_default().push(delete);
+            revision = 0;
+        }
+        if let Some(saved) = saved {
+            let (value, lease) = (saved.value.clone(), saved.lease);
+            let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
+            phases.entry(rank).or_default().push(if_unchanged(
+                key,
+                revision,
+                Request::RequestPut(put),
+            ));
+        }
+    }
+    phases.into_values().collect()
+}
+
+/// A write that has no effect if another client was faster. The next pass then decides again.
+fn if_unchanged(key: Bytes, mod_revision: i64, request: Request) -> TxnRequest {
+    let compare = Compare {
+        key,
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(mod_revision)),
+        ..Compare::default()
+    };
+    let success = vec![RequestOp { request: Some(request) }];
+    TxnRequest { compare: vec![compare], success, failure: Vec::new() }
+}
+
+async fn grant(store: &impl Store, lease: LeaseGrantRequest) -> Result<(), Error> {
+    match store.lease_grant(lease).await {
+        Ok(_) | Err(Error::LeaseExists) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+async fn write(store: &impl Store, txn: TxnRequest) -> Result<(), Error> {
+    match store.txn(txn).await {
+        // The lease has just ended. The next pass grants it.
+        Ok(_) | Err(Error::LeaseNotFound) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// The first keys, for an error.
+pub(super) fn first_of(keys: &[Bytes]) -> String {
+    let named: Vec<String> = keys.iter().take(NAMED_MAX).map(|key| text(key)).collect();
+    match keys.len() - named.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}
+
+impl Reset {
+    /// The output of `kvorum state reset -w json`.
+    pub fn to_json(&self) -> Value {
+        let texts = |keys: &BTreeSet<Bytes>| keys.iter().map(|key| text(key)).collect::<Value>();
+        json!({"deleted": texts(&self.deleted), "restored": texts(&self.restored), "passes": self.passes})
+    }
+}
+
+impl fmt::Display for Reset {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Reset { deleted, restored, passes } = self;
+        deleted.iter().try_for_each(|key| writeln!(f, "deleted {}", text(key)))?;
+        restored.iter().try_for_each(|key| writeln!(f, "restored {}", text(key)))?;
+        let (deleted, restored) = (deleted.len(), restored.len());
+        match passes {
+            0 => writeln!(f, "Nothing had changed"),
+            1 => writeln!(f, "Reset: {deleted} deleted, {restored} restored"),
+            _ => writeln!(f, "Reset in {passes} passes: {deleted} deleted, {restored} restored"),
+        }
+    }
+}

@@ -1,0 +1,415 @@
+//! `kvorum state`, the same functions in the library, and `--initial-snapshot`.
+//! `examples/envtest/controller` tests them below a Kubernetes API server.
+
+use std::cell::Cell;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use kvorum::client::Event;
+use kvorum::pb::etcdserverpb::kv_client::KvClient;
+use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
+use kvorum::pb::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse,
+    LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, RangeRequest,
+    RangeResponse, TxnRequest, TxnResponse,
+};
+use kvorum::pb::mvccpb::KeyValue;
+use kvorum::random::Rng;
+use kvorum::saved_state::{SavedState, Selection, StateError, Store};
+use kvorum::testing::Cluster;
+use kvorum::{Client, Config, Error, Server};
+use prost::Message as _;
+use serde_json::{Value, json};
+use tonic::transport::Channel;
+
+use crate::common::judge;
+use crate::common::server::{TestServer, kvorum};
+
+/// Runs kvorum in a directory. Returns its exit code, and all that it has printed.
+fn run(directory: &Path, endpoint: &str, words: &str) -> (i32, String) {
+    let mut command = Command::new(kvorum());
+    command.args(words.split(' ')).current_dir(directory).env("ETCDCTL_ENDPOINTS", endpoint);
+    let output = command.output().unwrap();
+    (
+        output.status.code().unwrap(),
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+    )
+}
+
+fn on(server: &TestServer, words: &str) -> (i32, String) {
+    run(server.directory(), &server.client_url(), words)
+}
+
+#[track_caller]
+fn ok(server: &TestServer, words: &str) -> String {
+    let (code, printed) = on(server, words);
+    assert_eq!(code, 0, "{words}: {printed}");
+    printed
+}
+
+#[track_caller]
+fn refused(server: &TestServer, words: &str, expected: &str) {
+    let (code, printed) = on(server, words);
+    assert!(code == 2 && printed.contains(expected), "{words}: {code}: {printed}");
+}
+
+async fn embedded() -> (Server, Client) {
+    let server = Server::start(Config::in_memory()).await.unwrap();
+    let client = server.client();
+    (server, client)
+}
+
+/// Random puts, deletes, grants, revocations and compactions.
+async fn change(channel: &Channel, rng: &mut Rng) {
+    let (mut kv, mut leases) = (KvClient::new(channel.clone()), LeaseClient::new(channel.clone()));
+    for _ in 0..rng.below(60) {
+        let key =
+            |rng: &mut Rng| format!("{}{}", ["/registry/pods/", "k"][rng.below(2)], rng.below(10));
+        let id = 1 + rng.below(3) as i64;
+        // Some fail, because a lease exists or does not, or because the revision is compacted.
+        match rng.below(12) {
+            0 => drop(leases.lease_revoke(LeaseRevokeRequest { id }).await),
+            1 | 2 => drop(leases.lease_grant(LeaseGrantRequest { id, ttl: 600 }).await),
+            3 => {
+                let revision = everything(channel).await.0;
+                drop(kv.compact(CompactionRequest { revision, physical: true }).await);
+            }
+            4 | 5 => {
+                let range_end = if rng.below(4) == 0 { key(rng) } else { String::new() }.into();
+                let delete = DeleteRangeRequest { key: key(rng).into(), range_end, prev_kv: false };
+                kv.delete_range(delete).await.unwrap();
+            }
+            _ => {
+                let (value, lease) = ("v".repeat(rng.below(3)).into(), id * rng.below(2) as i64);
+                drop(
+                    kv.put(PutRequest { key: key(rng).into(), value, lease, ..Default::default() })
+                        .await,
+                );
+            }
+        }
+    }
+}
+
+/// The revision, and all keys without their revisions.
+async fn everything(store: &impl Store) -> (i64, Vec<KeyValue>) {
+    let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+    let RangeResponse { header, kvs, .. } = store.range(all).await.unwrap();
+    let kvs = kvs.into_iter().map(|kv| KeyValue::decode(kv).unwrap());
+    let kvs = kvs.map(|kv| KeyValue { create_revision: 0, mod_revision: 0, version: 0, ..kv });
+    (header.unwrap().revision, kvs.collect())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_differs_after_random_changes_and_a_reset() {
+    let etcd = judge::find("a reset of etcd").map(|judges| (judges.etcd, 3));
+    for (program, seeds) in [(kvorum(), 15)].into_iter().chain(etcd) {
+        let server = TestServer::start(&program, &["--unsafe-no-fsync"]);
+        let channel = server.channel();
+        for seed in 0..seeds {
+            eprintln!("{}: seed {seed}", program.display());
+            let mut rng = Rng::new(seed);
+            change(&channel, &mut rng).await;
+            ok(&server, "state save file");
+            let saved = SavedState::read(server.directory().join("file")).unwrap();
+            let expected = everything(&channel).await.1;
+            for round in 0..3 {
+                change(&channel, &mut rng).await;
+                let is_same = everything(&channel).await.1 == expected;
+                assert_eq!(saved.diff(&channel).await.unwrap().changes.is_empty(), is_same);
+                if round == 0 {
+                    ok(&server, "state reset file");
+                } else {
+                    let (saved, channel) = (saved.clone(), channel.clone());
+                    tokio::spawn(async move { saved.reset(&channel).await })
+                        .await
+                        .unwrap()
+                        .unwrap();
+                }
+                assert_eq!(everything(&channel).await.1, expected);
+                assert_eq!(saved.diff(&channel).await.unwrap().changes, []);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_commands_print_what_differs_and_what_they_did() {
+    let server = TestServer::start(&kvorum(), &[]);
+    let widget = |size: u8, manager: &str| {
+        let entries = json!([{"manager": "first", "time": "2026-01-01T00:00:00Z"}, {"manager": manager, "time": "2026-01-01T00:00:00Z"}]);
+        let metadata = json!({"namespace": "shop", "name": "lamp", "managedFields": entries});
+        json!({"apiVersion": "v1", "kind": "Widget", "metadata": metadata, "spec": {"sizes": [1, size]}})
+    };
+    let put = |key: &str, value: &str| ok(&server, &format!("etcdctl put {key} {value}"));
+    put("a/gone", "1");
+    put("a/widget", &widget(1, "first").to_string());
+    put("a/Secrets/db", "swordfish");
+    put("a/log/1", "1");
+    assert_eq!(
+        ok(&server, "state save f --prefix a/ --exclude=a/log/"),
+        "Saved 3 keys at revision 5 in f\n"
+    );
+    let mode = fs::metadata(server.directory().join("f")).unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o600);
+    assert_eq!(ok(&server, "state diff f"), "");
+
+    ok(&server, "etcdctl del a/gone");
+    put("a/widget", &widget(2, "second").to_string());
+    put("a/Secrets/db", "hunter2");
+    put("a/new\x1b", "1");
+    put("a/log/2", "2");
+    put("b", "2");
+    let expected = "~ a/Secrets/db\n    value: (hidden) -> (hidden)\n- a/gone\n+ a/new\\x1b\n\
+                    ~ a/widget (Widget shop/lamp, last written by second)\n    .spec.sizes[1]: 1 -> 2\n";
+    assert_eq!(on(&server, "state diff f"), (1, expected.to_owned()));
+    let (code, printed) = on(&server, "-w json state diff f");
+    assert!(
+        code == 1 && !printed.contains("swordfish") && !printed.contains("hunter2"),
+        "{printed}"
+    );
+    let object =
+        json!({"kind": "Widget", "namespace": "shop", "name": "lamp", "managers": ["second"]});
+    let fields = json!([{"path": ".spec.sizes[1]", "saved": 1, "current": 2}]);
+    let change =
+        json!({"key": "a/widget", "change": "changed", "object": object, "fields": fields});
+    assert_eq!(serde_json::from_str::<Value>(&printed).unwrap()["changes"][3], change);
+
+    assert_eq!(
+        ok(&server, "state reset f --prefix=a/g,a/n,b"),
+        "deleted a/new\\x1b\nrestored a/gone\nReset: 1 deleted, 1 restored\n"
+    );
+    let printed: Value = serde_json::from_str(&ok(&server, "state reset f -w json")).unwrap();
+    assert_eq!(
+        printed,
+        json!({"deleted": [], "restored": ["a/Secrets/db", "a/widget"], "passes": 1})
+    );
+    assert_eq!(ok(&server, "state reset f"), "Nothing had changed\n");
+    assert_eq!(ok(&server, "etcdctl get a/log/2 c --keys-only"), "a/log/2\n\na/widget\n\nb\n\n");
+
+    refused(&server, "state diff none", "cannot read none");
+    refused(&server, "state diff f --prefx=a", "unknown flag");
+    refused(&server, "state reset f --prefix=", "empty");
+    refused(&server, "state reset f --prefix=b", "no key can be selected");
+    refused(&server, "state save .", "not a regular file");
+    refused(&server, "state diff data.log", "is not a file of `kvorum state save`");
+}
+
+#[test]
+fn a_user_needs_permission_only_for_the_selected_keys() {
+    let server = TestServer::start(&kvorum(), &["--bcrypt-cost=4"]);
+    for words in [
+        "user add root:r",
+        "user grant-role root root",
+        "user add ann:a",
+        "role add own",
+        "role grant-permission own readwrite own/ --prefix",
+        "user grant-role ann own",
+        "auth enable",
+    ] {
+        ok(&server, &format!("etcdctl {words}"));
+    }
+    refused(&server, "state save f --user=ann:a", "permission denied");
+    ok(&server, "state save f --user=ann:a --prefix=own/");
+    ok(&server, "etcdctl put own/key 1 --user=ann:a");
+    refused(&server, "state reset f", "user name is empty");
+    assert!(ok(&server, "state reset f --user=ann:a").starts_with("deleted own/key\n"));
+}
+
+#[test]
+fn another_cluster_is_refused_even_with_the_same_id() {
+    let mut server = TestServer::start(&kvorum(), &["--in-memory"]);
+    ok(&server, "etcdctl put key saved");
+    ok(&server, "state save f");
+    for (flag, writes, expected) in [
+        ("--in-memory", &[][..], "a new or restored cluster"),
+        ("--in-memory", &["key other"], "a new or restored cluster"),
+        ("--in-memory", &["own 1", "key other"], "a new or restored cluster"),
+        ("--initial-cluster-token=other", &["key other"], "and this is cluster "),
+    ] {
+        server.flags.push(flag.to_owned());
+        server.restart();
+        writes.iter().for_each(|write| drop(ok(&server, &format!("etcdctl put {write}"))));
+        refused(&server, "state reset f", expected);
+        assert_eq!(on(&server, "state diff f").0, 1);
+        ok(&server, "state reset f --allow-other-cluster");
+        assert_eq!(ok(&server, "etcdctl get a z"), "key\nsaved\n");
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_or_cut_file_is_refused() {
+    let (_server, client) = embedded().await;
+    client.put("key", "value").await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("file");
+    SavedState::save(&client, Selection::default()).await.unwrap().write(&path).unwrap();
+    let whole = fs::read(&path).unwrap();
+    let error_of = |bytes: &[u8]| {
+        fs::write(&path, bytes).unwrap();
+        SavedState::read(&path).unwrap_err().to_string()
+    };
+    for at in 0..whole.len() {
+        assert!(error_of(&whole[..at]).contains("damaged or incomplete"), "cut at {at}");
+        let mut flipped = whole.clone();
+        flipped[at] ^= 1;
+        assert!(error_of(&flipped).contains("/file is "), "flipped at {at}");
+    }
+    assert!(error_of(&[&whole, &b"\n"[..]].concat()).contains("damaged"));
+    assert!(error_of(b"kvorum state 2\nnew").contains("newer format"));
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+}
+
+#[tokio::test]
+async fn kubernetes_gets_one_key_per_revision_in_the_order_of_dependencies() {
+    let (_server, client) = embedded().await;
+    let put = async |name: &str, uid: u8, size: u8| {
+        let value = json!({"metadata": {"uid": uid}, "size": size}).to_string();
+        client.put(format!("/registry/{name}"), value).await.unwrap().revision
+    };
+    let kinds =
+        ["namespaces", "apiextensions.k8s.io/customresourcedefinitions", "pods", "services/specs"];
+    for kind in kinds {
+        put(&format!("{kind}/again"), 1, 1).await;
+    }
+    put("ranges/updated", 1, 1).await;
+    let saved = SavedState::save(&client, Selection::default()).await.unwrap();
+    for kind in kinds {
+        put(&format!("{kind}/again"), 2, 1).await;
+    }
+    client.put("compact_rev_key", "1").await.unwrap();
+    for own in ["masterleases/a", "peerserverleases/a", "leases/kube-system/apiserver-a"] {
+        put(own, 1, 1).await;
+    }
+    let mut revision = put("ranges/updated", 1, 2).await;
+    client.compact(revision).await.unwrap();
+    let mut watcher = client.watch_prefix("").start_revision(revision + 1).await.unwrap();
+    assert_eq!(saved.reset(&client).await.unwrap().passes, 1);
+
+    let mut events = Vec::new();
+    let last = everything(&client).await.0;
+    while revision < last {
+        for event in watcher.recv().await.unwrap().events {
+            revision += 1;
+            let (sign, key) = match event {
+                Event::Put { kv, .. } => ("+", kv.key),
+                Event::Delete { key, .. } => ("-", key),
+            };
+            events.push(format!("{sign}{}", &String::from_utf8_lossy(&key)[10..13]));
+        }
+    }
+    // As many events as revisions, and each write has a revision.
+    assert_eq!(events.join(" "), "-ser -pod -api -nam +nam +ran +api +pod +ser");
+    assert_eq!(revision, last);
+}
+
+/// A store in which something happens before each request, which gets `true` for a write.
+struct Disturbed<F>(Client, F);
+
+impl<F: AsyncFn(bool) -> Result<(), Error>> Store for Disturbed<F> {
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        self.1(false).await.and(self.0.range(request).await)
+    }
+    async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
+        self.1(true).await?;
+        Store::txn(&self.0, request).await
+    }
+    async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Error> {
+        Store::lease_grant(&self.0, request).await
+    }
+    async fn lease_time_to_live(
+        &self,
+        request: LeaseTimeToLiveRequest,
+    ) -> Result<LeaseTimeToLiveResponse, Error> {
+        self.0.lease_time_to_live(request).await
+    }
+}
+
+#[tokio::test]
+async fn a_reset_survives_interruptions_and_compactions_and_names_keys_that_keep_changing() {
+    let (_server, client) = embedded().await;
+    // More than a page.
+    for number in 0..600 {
+        client.put(format!("key{number}"), "saved").await.unwrap();
+    }
+    let calls = Cell::new(0);
+    let compacting = Disturbed(client.clone(), async |_| {
+        if calls.replace(calls.get() + 1) == 1 {
+            client.compact(client.put("key0", "saved").await?.revision).await?;
+        }
+        Ok(())
+    });
+    let saved = SavedState::save(&compacting, Selection::default()).await.unwrap();
+    let expected = everything(&client).await.1;
+    assert_eq!(saved.key_count(), 600);
+
+    client.delete_prefix("key1").await.unwrap();
+    calls.set(0);
+    let failing = Disturbed(client.clone(), async |is_write| {
+        if is_write && calls.replace(calls.get() + 1) >= 70 { Err(Error::Stopped) } else { Ok(()) }
+    });
+    assert!(matches!(saved.reset(&failing).await, Err(StateError::Store(Error::Stopped))));
+    calls.set(0);
+    assert!((1..111).contains(&saved.reset(&compacting).await.unwrap().restored.len()));
+    assert_eq!(everything(&client).await.1, expected);
+
+    let writing = Disturbed(client.clone(), async |_| client.put("busy", "").await.map(drop));
+    let error = saved.reset(&writing).await.unwrap_err().to_string();
+    assert!(error.contains("keeps changing these keys: busy. "), "{error}");
+}
+
+/// Returns a server with a key, a history and a lease, and the flag for its snapshot.
+fn with_snapshot() -> (TestServer, String) {
+    let source = TestServer::start(&kvorum(), &[]);
+    let lease = ok(&source, "etcdctl lease grant 600").split(' ').nth(1).unwrap().to_owned();
+    ok(&source, "etcdctl put key old");
+    ok(&source, &format!("etcdctl put key saved --lease={lease}"));
+    ok(&source, "snapshot save first.db");
+    let flag = format!("--initial-snapshot={}", source.directory().join("first.db").display());
+    (source, flag)
+}
+
+#[test]
+fn only_a_member_without_data_starts_from_the_initial_snapshot() {
+    let (source, flag) = with_snapshot();
+    ok(&source, "state save f");
+    let diff = format!("state diff {}", source.directory().join("f").display());
+    for (place, after_restart) in [("--in-memory", "saved"), ("--in-memory=false", "new")] {
+        let mut server = TestServer::start(&kvorum(), &[place, &flag]);
+        ok(&server, &diff);
+        assert_eq!(ok(&server, "etcdctl get key --rev=2"), "key\nold\n");
+        assert_eq!(ok(&server, "etcdctl lease list"), ok(&source, "etcdctl lease list"));
+        assert!(ok(&server, "etcdctl member list").contains(&server.peer_url()));
+        ok(&server, "etcdctl put key new");
+        ok(&server, "etcdctl defrag");
+        server.restart();
+        assert_eq!(ok(&server, "etcdctl get key"), format!("key\n{after_restart}\n"));
+        assert_eq!(server.log().contains("ignored --initial-snapshot"), after_restart == "new");
+    }
+
+    // A wrong file leaves no empty member, which would ignore the correct one.
+    let mut server = TestServer::new(&kvorum(), source.directory(), "other", &[]);
+    server.spawn_with(&[&flag.replace("first.db", "f")]);
+    assert!(server.healthy_or_ended().is_err());
+    assert!(server.log().contains("cannot start from --initial-snapshot"), "{}", server.log());
+    server.kill();
+    server.spawn_with(&[&flag]);
+    server.wait_until_healthy();
+    ok(&server, &diff);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_starts_from_the_initial_snapshot_and_gets_a_new_member() {
+    let (source, flag) = with_snapshot();
+    let cluster = Cluster::builder().flags([flag]).start().await.unwrap();
+    cluster.client(0).put("other", "1").await.unwrap();
+    cluster.add_member().await.unwrap();
+    let endpoints = cluster.endpoints().join(",");
+    assert_eq!(run(source.directory(), &endpoints, "state save f").0, 0);
+    cluster.client(3).delete("key").await.unwrap();
+    cluster.kill(0).await.unwrap();
+    cluster.wait_for_leader_other_than(0).await.unwrap();
+    assert_eq!(run(source.directory(), &endpoints, "state reset f").0, 0);
+    assert_eq!(cluster.client(3).get("key").await.unwrap().unwrap().value, "saved");
+}
