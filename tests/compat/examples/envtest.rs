@@ -1,28 +1,89 @@
-//! The test with the envtest of controller-runtime, which starts a kube-apiserver on kvorum.
+//! The examples that start a kube-apiserver on kvorum: with the envtest of controller-runtime, and with a
+//! script.
 
 use std::env;
 use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use super::{common, go, passes};
+use super::{common, go, run};
 
 /// Where envtest finds the kube-apiserver.
 const KUBE_APISERVER: &str = "TEST_ASSET_KUBE_APISERVER";
 
-#[test]
-fn envtest_starts_and_stops_kvorum() {
-    const WHAT: &str = "the example with envtest";
-    if env::var_os(KUBE_APISERVER).is_none() {
-        return common::skip(WHAT, &format!("set {KUBE_APISERVER} to a kube-apiserver"));
+/// The directory of the kube-apiserver, or `None` after printing that `what` is skipped.
+fn assets(what: &str) -> Option<PathBuf> {
+    let assets =
+        env::var_os(KUBE_APISERVER).and_then(|path| Some(Path::new(&path).parent()?.to_owned()));
+    if assets.is_none() {
+        common::skip(what, &format!("set {KUBE_APISERVER} to a kube-apiserver, beside a kubectl"));
     }
-    if !go::is_installed(WHAT) {
-        return;
-    }
+    assets
+}
+
+/// Runs a command in a directory of `examples`. It must leave no temporary file.
+fn run_in(example: &str, command: impl Fn() -> Command) -> (bool, String) {
     let temporary = tempfile::tempdir().unwrap();
-    passes("envtest", |_| {
-        let mut command = go::test();
-        command.env("TEST_ASSET_ETCD", common::server::kvorum()).env("TMPDIR", temporary.path());
+    let result = run(&Path::new(env!("CARGO_MANIFEST_DIR")).join("examples").join(example), |_| {
+        let mut command = command();
+        command.env("TMPDIR", temporary.path());
         command
     });
     let left: Vec<_> = fs::read_dir(temporary.path()).unwrap().map(Result::unwrap).collect();
-    assert!(left.is_empty(), "envtest left {left:?}");
+    assert!(left.is_empty(), "{example} left {left:?}:\n{}", result.1);
+    result
+}
+
+#[test]
+fn envtest_runs_on_kvorum_with_resets_and_faults() {
+    const WHAT: &str = "the example with envtest";
+    if assets(WHAT).is_none() || !go::is_installed(WHAT) {
+        return;
+    }
+    let (passed, output) = run_in("envtest", || {
+        let mut command = go::test();
+        command.env("TEST_ASSET_ETCD", common::server::kvorum());
+        command
+    });
+    assert!(passed, "{output}");
+
+    // Linking takes longer than the second run.
+    let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("controller.test");
+    let (is_built, output) = run_in("envtest/controller", || {
+        let mut command = go::go();
+        command.args(["test", "-vet=off", "-c", "-o"]).arg(&program);
+        command
+    });
+    assert!(is_built, "{output}");
+    let test = |flags: &[&str]| {
+        run_in("envtest/controller", || {
+            let mut command = Command::new(&program);
+            command.arg("-test.timeout=10m").args(flags);
+            command
+        })
+    };
+    let (passed, output) = test(&[]);
+    assert!(passed, "{output}");
+    let (_, output) = test(&["-test.run=StaleCache", "-test.count=3", "-trusts-cache"]);
+    for line in ["--- FAIL", "the test has changed:", "(Widget default/lamp, last written by "] {
+        assert_eq!(output.matches(line).count(), 3, "{line}: {output}");
+    }
+    assert!(output.matches("(ConfigMap default/lamp-").count() >= 6, "{output}");
+}
+
+#[test]
+fn the_script_starts_a_control_plane_that_can_be_reset() {
+    let Some(assets) = assets("the script for Kubernetes") else { return };
+    let script = r#"set -e; state=$(dirname "$KUBECONFIG")/state; kvorum state save "$state"
+        kubectl create namespace shop; kubectl delete namespace shop --wait=false
+        kvorum state diff "$state" || kvorum state reset "$state"; kubectl create namespace shop"#;
+    let (passed, output) = run_in("kubernetes", || {
+        let mut command = Command::new("bash");
+        command.args(["up.sh", "sh", "-c", script]).env("KUBEBUILDER_ASSETS", &assets);
+        // kubectl writes its cache there.
+        command.env("HOME", env!("CARGO_TARGET_TMPDIR"));
+        command
+    });
+    let added = "+ /registry/namespaces/shop (Namespace shop, last written by kubectl-create)";
+    assert!(passed && output.contains(added), "{output}");
 }

@@ -1,0 +1,207 @@
+// Package controlplane gives each test of an envtest suite the same Kubernetes objects, without a restart.
+//
+//	plane := controlplane.New(environment)         // before environment.Start
+//	options.Cache.NewInformer = plane.NewInformer  // in the options of a manager
+//	err := plane.Save()                            // after the CRDs and fixtures exist
+//	plane.Reset(t)                                 // at the beginning of each test
+//
+// It runs the program in $KVORUM, or else the kvorum in $PATH. Tests that share a Plane must not run in
+// parallel. docs/kubernetes.md says what a reset does not change.
+package controlplane
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"sigs.k8s.io/controller-runtime/pkg/envtest"
+)
+
+const (
+	// Save, Reset and the other methods fail after this time.
+	timeout = 30 * time.Second
+	// Save waits until nothing has changed for this time.
+	quiet = 200 * time.Millisecond
+)
+
+// T is the part of testing.TB that this package needs. GinkgoT() has it too.
+type T interface {
+	Helper()
+	Cleanup(func())
+	Failed() bool
+	Logf(format string, args ...any)
+	Fatalf(format string, args ...any)
+}
+
+// Plane is the control plane of one envtest environment.
+type Plane struct {
+	// Exclude has the prefixes of keys that are not saved and not reset. Set it before Save.
+	Exclude []string
+
+	environment *envtest.Environment
+	program     string
+	// The store writes the URL of its control API to this file. It is empty if the store is an etcd.
+	urlsFile string
+	// The file of the saved state. It is empty before Save.
+	stateFile string
+	hasFaults atomic.Bool
+
+	mutex     sync.Mutex
+	informers []informer
+}
+
+// New makes kvorum the store of an environment that has not started yet. If Etcd.Path or $TEST_ASSET_ETCD
+// names an etcd, that is the store, and everything works except for Fault.
+func New(environment *envtest.Environment) *Plane {
+	plane := &Plane{environment: environment, program: cmp.Or(os.Getenv("KVORUM"), "kvorum")}
+	if environment.ControlPlane.Etcd == nil {
+		environment.ControlPlane.Etcd = &envtest.Etcd{}
+	}
+	store := environment.ControlPlane.Etcd
+	store.Path = cmp.Or(store.Path, os.Getenv("TEST_ASSET_ETCD"), plane.program)
+	// If the store cannot run, environment.Start says so.
+	if help, _ := exec.Command(store.Path, "--help").Output(); bytes.Contains(help, []byte("--listen-control-url")) {
+		plane.program = store.Path
+		plane.urlsFile = filepath.Join(os.TempDir(), "kvorum-"+rand.Text()+".json")
+		store.Configure().Set("listen-control-url", "http://127.0.0.1:0").Set("listen-urls-file", plane.urlsFile)
+	}
+	return plane
+}
+
+// Save records the state with which each test begins. It first waits until the API server and the
+// controllers have finished their work.
+func (p *Plane) Save() error {
+	if p.environment.Config == nil || p.environment.ControlPlane.Etcd.URL == nil {
+		return errors.New("the store does not run: call Save after environment.Start, and do not use an existing cluster")
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	// envtest removes this directory.
+	p.stateFile = filepath.Join(p.environment.ControlPlane.Etcd.DataDir, "saved.state")
+	arguments := []string{"state", "save", p.stateFile}
+	for _, prefix := range p.Exclude {
+		arguments = append(arguments, "--exclude="+prefix)
+	}
+	for began := time.Now(); ; {
+		if _, err := p.run(ctx, arguments...); err != nil {
+			return err
+		}
+		time.Sleep(quiet)
+		changes, err := p.Diff()
+		if err != nil || changes == "" {
+			return err
+		}
+		if time.Since(began) > timeout/2 {
+			return fmt.Errorf("objects keep changing; stop their controller, or add them to Exclude:\n%s", changes)
+		}
+	}
+}
+
+// SaveSnapshot writes a file for --initial-snapshot, with which other control planes can start.
+func (p *Plane) SaveSnapshot(file string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	_, err := p.run(ctx, "snapshot", "save", file)
+	return err
+}
+
+// Reset ends all faults and puts the saved state back. It returns when the informers of NewInformer have
+// that state. If the test fails, its log gets the objects that it has changed.
+func (p *Plane) Reset(t T) {
+	t.Helper()
+	p.Heal(t)
+	if err := p.reset(); err != nil {
+		t.Fatalf("cannot reset the control plane: %v", err)
+	}
+	t.Cleanup(func() {
+		t.Helper()
+		if !t.Failed() {
+			return
+		}
+		if changes, err := p.Diff(); err != nil {
+			t.Logf("cannot show what the test has changed: %v", err)
+		} else {
+			t.Logf("the test has changed:\n%s", cmp.Or(changes, "nothing"))
+		}
+	})
+}
+
+// reset repeats the reset until the controllers have seen it and have written nothing in response.
+func (p *Plane) reset() error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	var lists []list
+	for began, first := time.Now(), true; ; first = false {
+		output, err := p.state(ctx, "reset", "--write-out=json")
+		if err != nil {
+			return err
+		}
+		var written struct{ Deleted, Restored []string }
+		if err := json.Unmarshal([]byte(output), &written); err != nil {
+			return fmt.Errorf("cannot read the output of %s: %w", p.program, err)
+		}
+		keys := append(written.Deleted, written.Restored...)
+		if !first && len(keys) == 0 && behind(lists) == nil {
+			return nil
+		}
+		if len(keys) > 0 && time.Since(began) > timeout/2 {
+			return fmt.Errorf("a controller keeps changing %v; call Save after it has started, or use Exclude", keys)
+		}
+		if lists, err = p.catchUp(ctx); err != nil {
+			return err
+		}
+		waitForWorkers()
+	}
+}
+
+// Diff returns the objects that differ from the saved state, one per line. It is empty if none does.
+func (p *Plane) Diff() (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	changes, err := p.state(ctx, "diff", "--write-out=simple")
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == 1 {
+		err = nil
+	}
+	return changes, err
+}
+
+func (p *Plane) state(ctx context.Context, command, flag string) (string, error) {
+	if p.stateFile == "" {
+		return "", errors.New("no state is saved: call Save after environment.Start")
+	}
+	return p.run(ctx, "state", command, p.stateFile, flag)
+}
+
+// run runs a command of kvorum on the store, and returns its standard output.
+func (p *Plane) run(ctx context.Context, arguments ...string) (string, error) {
+	store := p.environment.ControlPlane.Etcd.URL
+	if store == nil {
+		return "", errors.New("the store does not run: call environment.Start first")
+	}
+	command := exec.CommandContext(ctx, p.program, arguments...)
+	// The user's ETCDCTL_* variables are meant for another cluster.
+	command.Env = []string{"ETCDCTL_ENDPOINTS=" + store.String()}
+	for _, variable := range os.Environ() {
+		if !strings.HasPrefix(variable, "ETCDCTL_") {
+			command.Env = append(command.Env, variable)
+		}
+	}
+	output, err := command.Output()
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		err = fmt.Errorf("%s: %w: %s", command, cmp.Or(ctx.Err(), err), bytes.TrimSpace(exit.Stderr))
+	} else if err != nil {
+		err = fmt.Errorf("cannot run kvorum: %w; install it in $PATH, or set $KVORUM", err)
+	}
+	return string(output), err
+}

@@ -1,0 +1,147 @@
+package controlplane
+
+// This file waits until the caches and the controllers of managers have caught up with the store.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/client-go/tools/cache"
+	"sigs.k8s.io/controller-runtime/pkg/metrics"
+)
+
+const (
+	poll = time.Millisecond
+	// After this time an informer is compared with a new list, because a controller may have written.
+	listAge = 100 * time.Millisecond
+	// A reset waits at most this long for running reconciles. A controller can be busy all the time.
+	reconcileMax = 2 * time.Second
+)
+
+type informer struct {
+	cache.SharedIndexInformer
+	lister cache.ListerWithContext
+	kind   string
+}
+
+// list has what an informer must contain: the resourceVersion of each object.
+type list struct {
+	informer informer
+	// It is nil if the resource does not exist, because its CRD was deleted.
+	versions map[string]string
+}
+
+// NewInformer is client-go's NewSharedIndexInformer, for an informer that Reset waits for. Use it as
+// cache.Options.NewInformer of a manager.
+func (p *Plane) NewInformer(source cache.ListerWatcher, example runtime.Object, resync time.Duration, indexers cache.Indexers) cache.SharedIndexInformer {
+	created := cache.NewSharedIndexInformer(source, example, resync, indexers)
+	kind := example.GetObjectKind().GroupVersionKind().Kind
+	if kind == "" {
+		kind = fmt.Sprintf("%T", example)
+	}
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	p.informers = append(p.informers, informer{created, cache.ToListerWithContext(source), kind})
+	return created
+}
+
+// catchUp waits until each informer equals a new list, and returns the lists.
+func (p *Plane) catchUp(ctx context.Context) ([]list, error) {
+	p.mutex.Lock()
+	p.informers = slices.DeleteFunc(p.informers, informer.IsStopped)
+	informers := slices.Clone(p.informers)
+	p.mutex.Unlock()
+	lists, errs := make([]list, len(informers)), make([]error, len(informers))
+	var group sync.WaitGroup
+	for at, one := range informers {
+		group.Go(func() { lists[at], errs[at] = one.catchUp(ctx) })
+	}
+	group.Wait()
+	return lists, errors.Join(errs...)
+}
+
+func (i informer) catchUp(ctx context.Context) (list, error) {
+	var cause error
+	for ctx.Err() == nil {
+		listed, err := i.list(ctx)
+		if err == nil || ctx.Err() == nil {
+			cause = err
+		}
+		for end := time.Now().Add(listAge); time.Now().Before(end); time.Sleep(poll) {
+			if err == nil {
+				if cause = behind([]list{listed}); cause == nil {
+					return listed, nil
+				}
+			}
+		}
+	}
+	return list{}, fmt.Errorf("the informer of %s does not catch up; check that its manager runs: %w", i.kind, errors.Join(cause, ctx.Err()))
+}
+
+func (i informer) list(ctx context.Context) (list, error) {
+	objects, err := i.lister.ListWithContext(ctx, metav1.ListOptions{})
+	if apierrors.IsNotFound(err) {
+		return list{informer: i}, nil
+	} else if err != nil {
+		return list{}, err
+	}
+	listed := list{i, map[string]string{}}
+	return listed, meta.EachListItem(objects, func(object runtime.Object) error {
+		return addVersion(listed.versions, object)
+	})
+}
+
+func addVersion(versions map[string]string, object any) error {
+	metadata, err := meta.Accessor(object)
+	if err == nil {
+		versions[metadata.GetNamespace()+"/"+metadata.GetName()] = metadata.GetResourceVersion()
+	}
+	return err
+}
+
+// behind returns nil if all informers equal their lists.
+func behind(lists []list) error {
+	for _, listed := range lists {
+		if listed.versions == nil || listed.informer.IsStopped() {
+			continue
+		}
+		cached := map[string]string{}
+		for _, object := range listed.informer.GetStore().List() {
+			if err := addVersion(cached, object); err != nil {
+				return err
+			}
+		}
+		if !listed.informer.HasSynced() || !maps.Equal(cached, listed.versions) {
+			return fmt.Errorf("its %d objects differ from the %d of the API server", len(cached), len(listed.versions))
+		}
+	}
+	return nil
+}
+
+// waitForWorkers waits until no reconcile of this process runs, because it may have read an earlier state.
+func waitForWorkers() {
+	for end := time.Now().Add(reconcileMax); time.Now().Before(end); time.Sleep(poll) {
+		// After an error, the other metrics are returned.
+		families, _ := metrics.Registry.Gather()
+		workers := 0.0
+		for _, family := range families {
+			if family.GetName() == "controller_runtime_active_workers" {
+				for _, metric := range family.GetMetric() {
+					workers += metric.GetGauge().GetValue()
+				}
+			}
+		}
+		if workers == 0 {
+			return
+		}
+	}
+}
