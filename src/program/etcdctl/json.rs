@@ -3,24 +3,24 @@
 //! Fields have the names of the protobuf files and their order. Fields with default values are left
 //! out. Bytes are base64, and enums are numbers.
 
+use std::sync::LazyLock;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage as _, Value};
 
+/// Decoding these takes longer than most commands, so only those that print JSON do it.
+static MESSAGES: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(kvorum::pb::DESCRIPTORS).unwrap_or_default());
+
 /// Writes messages as JSON.
 pub(super) struct Json {
-    messages: DescriptorPool,
     /// `--hex`, which some responses heed.
     pub(super) is_hex: bool,
 }
 
 impl Json {
-    pub(super) fn new(is_hex: bool) -> Json {
-        let messages = DescriptorPool::decode(kvorum::pb::DESCRIPTORS).unwrap_or_default();
-        Json { messages, is_hex }
-    }
-
     /// Returns a message of `etcdserverpb` as an object. `name` is its name there, such as
     /// `PutResponse`.
     pub(super) fn message(&self, name: &str, message: &impl Message) -> String {
@@ -29,7 +29,7 @@ impl Json {
 
     /// Returns an encoded message as an object. `name` is its full name, such as `mvccpb.Event`.
     pub(super) fn encoded(&self, name: &str, bytes: &[u8]) -> String {
-        let kind = self.messages.get_message_by_name(name);
+        let kind = MESSAGES.get_message_by_name(name);
         let message = kind.and_then(|kind| DynamicMessage::decode(kind, bytes).ok());
         message.map_or_else(|| "null".to_owned(), |message| members(&message))
     }

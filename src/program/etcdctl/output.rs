@@ -81,7 +81,6 @@ pub(super) struct Output {
     pub(super) format: Format,
     is_hex: bool,
     is_value_only: bool,
-    json: Json,
 }
 
 impl Output {
@@ -92,7 +91,7 @@ impl Output {
         let (_, format) = format.ok_or_else(|| unsupported("unsupported output format"))?;
         let is_hex = arguments.is_set("hex");
         let is_value_only = arguments.is_set("print-value-only");
-        Ok(Output { format, is_hex, is_value_only, json: Json::new(is_hex) })
+        Ok(Output { format, is_hex, is_value_only })
     }
 
     /// Prints a response.
@@ -106,7 +105,7 @@ impl Output {
             }
             Format::Fields => reply.fields(&mut text),
             Format::Json => {
-                text.line(reply.json(&self.json));
+                text.line(reply.json(&Json { is_hex: self.is_hex }));
                 Some(())
             }
             Format::Protobuf => reply.protobuf().map(|bytes| text.bytes = bytes),
