@@ -490,8 +490,9 @@ fn begin_segment(
         start: bounds.start,
         file_bytes,
     };
-    let mut page = header.encode();
-    page.resize(written_bytes as usize, 0);
+    let header_page = header.encode();
+    let zeros = vec![0; (written_bytes as usize).saturating_sub(header_page.len())];
+    let page = [header_page, zeros].concat();
     file.write_all_at(&page, 0).map_err(|e| LogError::io("write", &unnamed, e))?;
     dir.step(Step::HeaderWritten);
     dir.sync_file(&file, &unnamed)?;

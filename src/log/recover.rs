@@ -269,7 +269,6 @@ impl Reader {
             .and_then(|skip| self.window.len().checked_sub(usize::try_from(skip).ok()?))
             .unwrap_or(0);
         if have < wanted {
-            self.window.clear();
             self.window.resize(wanted.max(READ_BYTES).min(left), 0);
             self.file
                 .read_exact_at(&mut self.window, offset)
