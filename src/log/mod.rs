@@ -250,8 +250,12 @@ impl Recovered {
 
     /// Whether the log contains anything except the start of a new cluster.
     pub fn was_written_to(&self) -> bool {
-        let is_begun = [Mark::default(), BOOTSTRAP].contains(&self.start);
-        !is_begun || self.hard_state != HardState::of_start(self.start) || self.last() != self.start
+        !self.is_empty_at(Mark::default()) && !self.is_empty_at(BOOTSTRAP)
+    }
+
+    /// Whether the log begins at `start`, and has neither an entry nor a vote.
+    pub(crate) fn is_empty_at(&self, start: Mark) -> bool {
+        self.start == start && self.hard_state == HardState::of_start(start) && self.last() == start
     }
 }
 

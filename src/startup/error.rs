@@ -72,9 +72,7 @@ pub enum OpenError {
     #[error("--data-dir holds the data of an etcd member, which cannot be taken over: {0}")]
     Import(#[from] ImportError),
     /// Correct the file of `--initial-snapshot`.
-    #[error(
-        "cannot start from --initial-snapshot, which needs a file of `kvorum snapshot save`: {0}"
-    )]
+    #[error("cannot start from --initial-snapshot: {0}")]
     InitialSnapshot(StageError),
     /// Run `kvorum snapshot restore` again.
     #[error(

@@ -135,7 +135,7 @@ fn warn_of_flags(config: &Config, state: &StateMachine, is_new: bool) {
              the file, use an empty --data-dir and --initial-cluster-state=new"
         );
     }
-    if is_new && config.force_new_cluster {
+    if is_new && config.force_new_cluster && config.initial_snapshot.is_none() {
         tracing::warn!(
             data_dir = %config.data_dir.display(),
             "--force-new-cluster creates an empty cluster because the data directory has no data. \

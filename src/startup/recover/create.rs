@@ -6,11 +6,14 @@
 //! directories ─▶ empty log ─▶ start of the log ─▶ first checkpoint ─▶ CURRENT
 //! ```
 //!
-//! After a crash before the last step, the log has no entries yet, and the next start continues.
+//! After a crash before the last step, the log has no entries yet, and the next start continues. With
+//! `--initial-snapshot`, the checkpoint comes before the start of the log, so that a start without the
+//! flag can follow an interrupted copy.
 
 use std::path::{Path, PathBuf};
 
 use super::{Bootstrap, Recovery, identity, start};
+use crate::etcd_files::file::FileError;
 use crate::log::{
     HardState, Identity, Log, LogError, LogStore, Mark, MemoryDisk, MemoryLog, REACHES_UNKNOWN,
     Recovered,
@@ -22,7 +25,7 @@ use crate::snapshot::records;
 use crate::startup::directories::OnDisk;
 use crate::startup::error::{Lost, OpenError};
 use crate::startup::join;
-use crate::startup::stage::{NewMember, RESTORED, Source};
+use crate::startup::stage::{NewMember, RESTORED, Source, StageError};
 use crate::state::StateMachine;
 use crate::state::members::{Members, member_id};
 use crate::storage::{
@@ -45,7 +48,7 @@ impl OnDisk<'_> {
         if !has_log && let Some(checkpoint) = &checkpoint {
             return Err(self.current_missing(Lost::CurrentAndMore, checkpoint));
         }
-        let begun = if has_log { Some(self.begun_log(checkpoint)?) } else { None };
+        let begun = if has_log { Some(self.begun_log(checkpoint, bootstrap)?) } else { None };
         let mut state = first_state(bootstrap, self.data_dir)?;
         let snapshot = initial_snapshot(bootstrap)?;
         let mark = if snapshot.is_some() { RESTORED } else { state.applied() };
@@ -66,19 +69,21 @@ impl OnDisk<'_> {
         if recovered.identity != identity || starts_later {
             return Err(OpenError::CorrectFlags(format!(
                 "the data directory {} was created for another member or cluster, and is empty: remove \
-                 it, or set --name, --initial-cluster, --initial-cluster-state, \
-                 --initial-cluster-token and --initial-snapshot as they were",
+                 it, or set --name, --initial-cluster, --initial-cluster-state and \
+                 --initial-cluster-token as they were",
                 self.data_dir.display()
             )));
         }
-        begin_log(&mut log, &mut recovered, mark)?;
-        let (mut generations, mut storage) = DiskGenerations::begin_first(&self.member_dir)?;
         if let Some(snapshot) = snapshot {
+            let (mut generations, mut storage) = DiskGenerations::begin_first(&self.member_dir)?;
             copy(&snapshot, &state, &mut storage)?;
+            begin_log(&mut log, &mut recovered, mark)?;
             generations.switch()?;
             drop((log, storage, generations));
             return Ok(Recovery { is_new: true, ..self.recover(bootstrap)? });
         }
+        begin_log(&mut log, &mut recovered, mark)?;
+        let (mut generations, mut storage) = DiskGenerations::begin_first(&self.member_dir)?;
         records::fill(&mut storage, &state.take_delta())?;
         generations.switch()?;
         log.rename_old_segments()?;
@@ -95,12 +100,18 @@ impl OnDisk<'_> {
 
     /// Opens the log of a member whose creation was interrupted. Refuses a log with entries or a
     /// vote, because that member has run before.
-    fn begun_log(&self, checkpoint: Option<PathBuf>) -> Result<(Log, Recovered), OpenError> {
+    fn begun_log(
+        &self,
+        checkpoint: Option<PathBuf>,
+        bootstrap: &Bootstrap,
+    ) -> Result<(Log, Recovered), OpenError> {
         // If there is a checkpoint, a record that looks torn may have been acknowledged.
         let reaches = if checkpoint.is_some() { REACHES_UNKNOWN } else { 0 };
         // An existing log keeps its own identity.
         let opened = Log::open_unread(self.log_options(Identity::default(), reaches));
+        let has_snapshot = bootstrap.initial_snapshot.is_some();
         match (checkpoint, opened) {
+            (_, Ok(opened)) if has_snapshot && opened.1.is_empty_at(RESTORED) => Ok(opened),
             (Some(checkpoint), Err(LogError::Damaged { .. })) => {
                 Err(self.current_missing(Lost::Current, &checkpoint))
             }
@@ -150,7 +161,15 @@ pub(super) fn in_memory(bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
 /// Reads and checks the file of `--initial-snapshot`. A joining member gets its data from the leader.
 fn initial_snapshot(bootstrap: &Bootstrap) -> Result<Option<Source>, OpenError> {
     let path = bootstrap.initial_snapshot.as_ref().filter(|_| !bootstrap.joins);
-    path.map(|path| Source::open(path, false)).transpose().map_err(OpenError::InitialSnapshot)
+    path.map(|path| Source::open(path, false)).transpose().map_err(|error| match error {
+        // Its own text names a flag that the server does not have.
+        StageError::File(FileError::HashMissing { path, .. }) => OpenError::CorrectFlags(format!(
+            "cannot start from --initial-snapshot: {} is incomplete, or is not a snapshot file. Give a \
+             file of `kvorum snapshot save`; one of `kvorum state save` is for `kvorum state reset`",
+            path.display()
+        )),
+        error => OpenError::InitialSnapshot(error),
+    })
 }
 
 /// Writes the first checkpoint from a snapshot file and the members of the first state.
