@@ -2,10 +2,11 @@
 //!
 //! A key whose revision is the saved one is unchanged, so only keys and revisions are listed. Of the other
 //! keys the values are read, because an earlier reset has written saved values at new revisions. Only the
-//! current revision is read, so compactions do not matter.
+//! current revision is needed, so compactions do not matter.
 //!
 //! Revisions prove nothing in another cluster. Its ID can be the same, because the ID depends only on the
-//! peer URLs and the token. So the keys that are older than the saved state must also agree with it.
+//! peer URLs and the token. So the keys that are older than the saved state must also agree with it, and
+//! if none is left, the history must.
 
 use bytes::Bytes;
 
@@ -47,6 +48,15 @@ impl Pair<'_> {
         self.both().is_some_and(|(saved, current)| revisions(saved) == revisions(current))
     }
 
+    /// Whether the key says that it was different at the saved revision. It lacks the saved revisions.
+    fn contradicts(&self, saved_revision: i64) -> bool {
+        self.current.as_ref().is_some_and(|kv| {
+            let is_saved =
+                self.saved.is_some_and(|saved| saved.create_revision == kv.create_revision);
+            kv.mod_revision <= saved_revision || (kv.create_revision <= saved_revision && !is_saved)
+        })
+    }
+
     fn differs(&self) -> bool {
         self.both().is_none_or(|(one, other)| one.value != other.value || one.lease != other.lease)
     }
@@ -73,12 +83,11 @@ async fn once<'a>(
     let step = samples.len().div_ceil(SAMPLES_MAX).max(1);
     samples = samples.into_iter().step_by(step).collect();
     read_values(store, &mut samples, header.revision, purpose).await?;
-    let is_older =
-        |pair: &Pair| pair.current.as_ref().is_some_and(|kv| kv.mod_revision <= saved.revision);
     let is_same_cluster = header.cluster_id == saved.cluster_id
         && header.revision >= saved.revision
-        && !pairs.iter().any(is_older)
-        && !samples.iter().any(Pair::differs);
+        && !pairs.iter().any(|pair| pair.contradicts(saved.revision))
+        && !samples.iter().any(Pair::differs)
+        && (!samples.is_empty() || history_agrees(state, store).await?);
     if is_same_cluster {
         read_values(store, &mut pairs, header.revision, purpose).await?;
     } else if purpose == Purpose::Diff || state.allows_other_cluster {
@@ -89,6 +98,19 @@ async fn once<'a>(
     }
     pairs.retain(Pair::differs);
     Ok(pairs)
+}
+
+/// Whether the store had the first saved key at the saved revision, as far as it still knows.
+async fn history_agrees(state: &SavedState, store: &impl Store) -> Result<bool, Error> {
+    let Some(saved) = state.contents.kvs.first() else { return Ok(true) };
+    let (key, revision) = (saved.key.clone(), state.revision());
+    match store.range(RangeRequest { key, revision, ..RangeRequest::default() }).await {
+        Ok(mut response) => {
+            Ok(response.kvs.pop().map(store::decode).transpose()?.as_ref() == Some(saved))
+        }
+        Err(Error::Compacted) => Ok(true),
+        Err(error) => Err(error),
+    }
 }
 
 /// Joins two lists that are in the order of their keys.

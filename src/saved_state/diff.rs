@@ -17,6 +17,8 @@ const SHOWN_CHARS_MAX: usize = 120;
 
 /// Stands for a value of a secret.
 const HIDDEN: &str = "(hidden)";
+/// A key with one of these words has a secret, unless it is a Kubernetes object of another kind.
+const SECRET_WORDS: [&str; 3] = ["secret", "password", "token"];
 
 /// The keys that differ from a saved state. `Display` gives the text of `kvorum state diff`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +38,7 @@ pub struct Change {
     pub kind: ChangeKind,
     /// The Kubernetes object, if the value is one.
     pub object: Option<Object>,
-    /// What differs in a changed key. Of a Kubernetes object in protobuf, only metadata is compared.
+    /// What differs in a changed key.
     pub fields: Vec<Field>,
 }
 
@@ -51,12 +53,13 @@ pub enum ChangeKind {
     Deleted,
 }
 
-/// A part of a key that differs. For a Secret, and for any key with `secret` in its name, the values are
-/// the text `(hidden)`.
+/// A part of a key that differs. The values are the text `(hidden)` for a Kubernetes Secret, and for other
+/// data with `secret`, `password` or `token` in its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Field {
-    /// `lease`, `value`, or a field in a JSON value, such as `.spec.ports[0].name`.
+    /// `lease`, `value`, a field in a JSON value such as `.spec.ports[0].name`, or `other fields` for all
+    /// that follows the metadata of a Kubernetes object in protobuf.
     pub path: String,
     /// `None` if it did not exist.
     pub saved: Option<Value>,
@@ -88,19 +91,26 @@ impl Change {
                 return Change { key, kind, object, fields: Vec::new() };
             }
         };
-        let is_secret = key.windows(6).any(|part| part.eq_ignore_ascii_case(b"secret"))
-            || [&old, &new]
-                .into_iter()
-                .flatten()
-                .any(|value| value.get("kind") == Some(&json!("Secret")));
+        let is_secret = match &object {
+            Some(object) => object.kind.contains("Secret"),
+            None => SECRET_WORDS.iter().any(|word| text(&key).to_lowercase().contains(word)),
+        };
         let mut fields = Vec::new();
-        match (old, new) {
-            (Some(old @ Value::Object(_)), Some(new @ Value::Object(_)))
-            | (Some(old @ Value::Array(_)), Some(new @ Value::Array(_))) => {
-                compare(String::new(), Some(&old), Some(&new), &mut fields);
+        // In a secret that is no Kubernetes object, the names of fields may be secret too.
+        if let (Some(old @ Value::Object(_)), Some(new @ Value::Object(_)))
+        | (Some(old @ Value::Array(_)), Some(new @ Value::Array(_))) = (&old, &new)
+            && (object.is_some() || !is_secret)
+        {
+            compare(String::new(), Some(old), Some(new), &mut fields);
+        }
+        match kubernetes::body(&saved.value).zip(kubernetes::body(&current.value)) {
+            Some((old, new)) if old != new => {
+                fields.push(field("other fields".to_owned(), Some(&size(&old)), Some(&size(&new))));
             }
-            _ if saved.value == current.value => {}
-            _ => fields.push(field("value".to_owned(), Some(&plain(saved)), Some(&plain(current)))),
+            _ if fields.is_empty() && saved.value != current.value => {
+                fields.push(field("value".to_owned(), Some(&plain(saved)), Some(&plain(current))));
+            }
+            _ => {}
         }
         if is_secret {
             let values = fields.iter_mut().flat_map(|field| [&mut field.saved, &mut field.current]);
@@ -116,8 +126,12 @@ impl Change {
 fn plain(kv: &KeyValue) -> Value {
     match str::from_utf8(&kv.value) {
         Ok(text) if !text.contains('\0') => text.into(),
-        _ => format!("({} bytes)", kv.value.len()).into(),
+        _ => size(&kv.value),
     }
+}
+
+fn size(bytes: &[u8]) -> Value {
+    format!("({} bytes)", bytes.len()).into()
 }
 
 fn field(path: String, saved: Option<&Value>, current: Option<&Value>) -> Field {
@@ -145,7 +159,14 @@ fn compare(path: String, saved: Option<&Value>, current: Option<&Value>, fields:
 impl Diff {
     /// The output of `kvorum state diff -w json`.
     pub fn to_json(&self) -> Value {
-        let field = |Field { path, saved, current }: &Field| json!({"path": path, "saved": saved, "current": current});
+        let field = |Field { path, saved, current }: &Field| -> Value {
+            let members = [
+                ("path", Some(json!(path))),
+                ("saved", saved.clone()),
+                ("current", current.clone()),
+            ];
+            members.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+        };
         let object = |Object { kind, namespace, name, managers }: &Object| json!({"kind": kind, "namespace": namespace, "name": name, "managers": managers});
         let change = |change: &Change| {
             json!({
@@ -176,7 +197,7 @@ impl fmt::Display for Diff {
             }
             writeln!(f)?;
             for Field { path, saved, current } in fields.iter().take(SHOWN_FIELDS_MAX) {
-                let [saved, current] = [saved, current].map(|value| shown(value.as_ref()));
+                let [saved, current] = shown([saved, current]);
                 writeln!(f, "    {}: {saved} -> {current}", text(path.as_bytes()))?;
             }
             if fields.len() > SHOWN_FIELDS_MAX {
@@ -187,14 +208,22 @@ impl fmt::Display for Diff {
     }
 }
 
-fn shown(value: Option<&Value>) -> String {
-    let mut shown = match value {
-        None => return "(none)".to_owned(),
-        Some(value) if value == HIDDEN => return HIDDEN.to_owned(),
+/// Both values of a field. Long ones begin shortly before they differ.
+fn shown(values: [&Option<Value>; 2]) -> [String; 2] {
+    let [saved, current] = values.map(|value| match value {
+        None => "(none)".to_owned(),
+        // It stands for a value.
+        Some(Value::String(note)) if note.starts_with('(') && note.ends_with(')') => {
+            text(note.as_bytes())
+        }
         Some(value) => text(value.to_string().as_bytes()),
-    };
-    if let Some((end, _)) = shown.char_indices().nth(SHOWN_CHARS_MAX) {
-        shown.replace_range(end.., "...");
-    }
-    shown
+    });
+    let equal = saved.chars().zip(current.chars()).take_while(|(one, other)| one == other).count();
+    let skipped = if equal > SHOWN_CHARS_MAX / 2 { equal - SHOWN_CHARS_MAX / 4 } else { 0 };
+    let dots = |is_cut: bool| if is_cut { "..." } else { "" };
+    [saved, current].map(|whole| {
+        let mut chars = whole.chars().skip(skipped);
+        let part: String = chars.by_ref().take(SHOWN_CHARS_MAX).collect();
+        format!("{}{part}{}", dots(skipped > 0), dots(chars.next().is_some()))
+    })
 }

@@ -23,7 +23,8 @@ const DAMAGED: &str =
     "is damaged or incomplete: save the state again, or copy the file in binary mode";
 
 impl SavedState {
-    /// Writes the state to a file that only its owner can read. Replaces an existing file. Blocks.
+    /// Writes the state to a file that only its owner can read. Replaces an earlier saved state,
+    /// but no other data. Blocks.
     ///
     /// # Errors
     /// [`StateError::Io`], [`StateError::TooLarge`]. An existing file is unchanged then.
@@ -85,6 +86,13 @@ fn decode(bytes: &Bytes) -> Option<Contents> {
 fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
         return Err(io::Error::other("it is not a regular file"));
+    }
+    if let Ok(found) = File::open(path) {
+        let mut head = Vec::new();
+        found.take(MAGIC.len() as u64).read_to_end(&mut head)?;
+        if !MAGIC.starts_with(&head) {
+            return Err(io::Error::other("it exists, and is not a saved state"));
+        }
     }
     // A symbolic link, such as /dev/stdout, must stay one.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());

@@ -99,11 +99,10 @@ fn managed_fields(object: Option<&Value>) -> &[Value] {
 
 /// Returns a JSON value, or the kind and metadata of a protobuf object in the same form.
 pub(super) fn decode(value: &Bytes) -> Option<Value> {
-    let Some(envelope) = value.strip_prefix(ENVELOPE) else {
+    let Some((kind, metadata, _)) = open(value) else {
         return serde_json::from_slice(value).ok();
     };
-    let Envelope { kind, object } = Envelope::decode(envelope).ok()?;
-    let (kind, metadata) = (kind?, object?.metadata?);
+    let metadata = ObjectMeta::decode(metadata).ok()?;
     let entry = |entry: ManagedFields| {
         // As text of one length, times have the same order as those in JSON.
         let time = entry.time.map(|time| format!("{:020}", time.seconds));
@@ -114,7 +113,7 @@ pub(super) fn decode(value: &Bytes) -> Option<Value> {
         "namespace": metadata.namespace,
         "uid": metadata.uid,
         "generation": metadata.generation,
-        "deletionTimestamp": metadata.deletion.map(|time| time.seconds),
+        "deletionTimestamp": metadata.deletion.map(|_| "(set)"),
         "labels": metadata.labels.into_iter().collect::<Value>(),
         "annotations": metadata.annotations.into_iter().collect::<Value>(),
         "finalizers": metadata.finalizers,
@@ -124,13 +123,27 @@ pub(super) fn decode(value: &Bytes) -> Option<Value> {
     Some(json!({"apiVersion": kind.api_version, "kind": kind.kind, "metadata": decoded}))
 }
 
+/// Returns the part of a protobuf object that [`decode`] leaves out, such as its spec and status.
+pub(super) fn body(value: &Bytes) -> Option<Bytes> {
+    Some(open(value)?.2)
+}
+
+/// Splits a protobuf object into its kind, its metadata, and the fields that follow.
+fn open(value: &Bytes) -> Option<(TypeMeta, Bytes, Bytes)> {
+    let envelope = value.slice_ref(value.strip_prefix(ENVELOPE)?);
+    let Envelope { kind, object } = Envelope::decode(envelope).ok()?;
+    let first = AnyObject::decode(object.clone()).ok()?;
+    let body = object.slice_ref(object.get(first.encoded_len()..)?);
+    Some((kind?, first.metadata, body))
+}
+
 /// `runtime.Unknown`.
 #[derive(Message)]
 struct Envelope {
     #[prost(message, optional, tag = "1")]
     kind: Option<TypeMeta>,
-    #[prost(message, optional, tag = "2")]
-    object: Option<AnyObject>,
+    #[prost(bytes = "bytes", tag = "2")]
+    object: Bytes,
 }
 
 #[derive(Message)]
@@ -143,8 +156,8 @@ struct TypeMeta {
 
 #[derive(Message)]
 struct AnyObject {
-    #[prost(message, optional, tag = "1")]
-    metadata: Option<ObjectMeta>,
+    #[prost(bytes = "bytes", tag = "1")]
+    metadata: Bytes,
 }
 
 #[derive(Message)]

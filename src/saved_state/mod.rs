@@ -114,6 +114,18 @@ pub enum StateError {
         /// The ID of the cluster that answered.
         found: u64,
     },
+    /// A write of a reset failed.
+    #[error(
+        "cannot reset {}: {error}. The reset is incomplete: remove the cause, or leave the key out with \
+         --exclude, and run it again",
+        text(key)
+    )]
+    Write {
+        /// The key.
+        key: bytes::Bytes,
+        /// The error of the request.
+        error: crate::Error,
+    },
     /// These keys changed again after each pass of the reset.
     #[error(
         "the reset did not finish, because another client keeps changing these keys: {}. Stop that \

@@ -42,10 +42,11 @@ pub struct Reset {
 impl SavedState {
     /// Deletes the keys that were added, and restores those that were changed or deleted, until nothing
     /// differs. A lease of a saved key that has ended is granted again, with its ID and its whole TTL.
-    /// Other leases stay, because their clients may use them again.
+    /// No lease is renewed. Other leases stay, because their clients may use them again.
     ///
     /// # Errors
-    /// [`StateError::OtherCluster`], [`StateError::KeepsChanging`], [`StateError::Store`].
+    /// [`StateError::OtherCluster`], [`StateError::KeepsChanging`], [`StateError::Write`],
+    /// [`StateError::Store`].
     pub async fn reset(&self, store: &impl Store) -> Result<Reset, StateError> {
         let mut reset = Reset::default();
         loop {
@@ -123,11 +124,12 @@ async fn grant(store: &impl Store, lease: LeaseGrantRequest) -> Result<(), Error
     }
 }
 
-async fn write(store: &impl Store, txn: TxnRequest) -> Result<(), Error> {
+async fn write(store: &impl Store, txn: TxnRequest) -> Result<(), StateError> {
+    let key = txn.compare.first().map(|compare| compare.key.clone()).unwrap_or_default();
     match store.txn(txn).await {
         // The lease has just ended. The next pass grants it.
         Ok(_) | Err(Error::LeaseNotFound) => Ok(()),
-        Err(error) => Err(error),
+        Err(error) => Err(StateError::Write { key, error }),
     }
 }
 

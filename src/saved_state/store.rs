@@ -62,9 +62,9 @@ store! {
 }
 
 /// Sends requests without waiting for each response, and returns the responses in the same order.
-pub(super) async fn pipelined<T>(
-    requests: impl Iterator<Item: Future<Output = Result<T, Error>>>,
-) -> Result<Vec<T>, Error> {
+pub(super) async fn pipelined<T, E>(
+    requests: impl Iterator<Item: Future<Output = Result<T, E>>>,
+) -> Result<Vec<T>, E> {
     stream::iter(requests).buffered(IN_FLIGHT_MAX).try_collect().await
 }
 

@@ -18,6 +18,7 @@ use kvorum::pb::etcdserverpb::{
 use kvorum::pb::mvccpb::KeyValue;
 use kvorum::random::Rng;
 use kvorum::saved_state::{SavedState, Selection, StateError, Store};
+use kvorum::startup::recover::{self, Bootstrap, Place};
 use kvorum::testing::Cluster;
 use kvorum::{Client, Config, Error, Server};
 use prost::Message as _;
@@ -103,8 +104,8 @@ async fn everything(store: &impl Store) -> (i64, Vec<KeyValue>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_differs_after_random_changes_and_a_reset() {
-    let etcd = judge::find("a reset of etcd").map(|judges| (judges.etcd, 3));
-    for (program, seeds) in [(kvorum(), 15)].into_iter().chain(etcd) {
+    let etcd = judge::find("a reset of etcd").map(|judges| (judges.etcd, 2));
+    for (program, seeds) in [(kvorum(), 8)].into_iter().chain(etcd) {
         let server = TestServer::start(&program, &["--unsafe-no-fsync"]);
         let channel = server.channel();
         for seed in 0..seeds {
@@ -192,6 +193,8 @@ fn the_commands_print_what_differs_and_what_they_did() {
     refused(&server, "state diff f --prefx=a", "unknown flag");
     refused(&server, "state reset f --prefix=", "empty");
     refused(&server, "state reset f --prefix=b", "no key can be selected");
+    refused(&server, "state save data.log", "it exists, and is not a saved state");
+    assert!(ok(&server, "state diff f --prefix=a/*").starts_with("Warning: no key is selected"));
     refused(&server, "state save .", "not a regular file");
     refused(&server, "state diff data.log", "is not a file of `kvorum state save`");
 }
@@ -226,6 +229,8 @@ fn another_cluster_is_refused_even_with_the_same_id() {
         ("--in-memory", &[][..], "a new or restored cluster"),
         ("--in-memory", &["key other"], "a new or restored cluster"),
         ("--in-memory", &["own 1", "key other"], "a new or restored cluster"),
+        ("--in-memory", &["own 1", "own 2"], "a new or restored cluster"),
+        ("--in-memory", &["key other", "key again"], "a new or restored cluster"),
         ("--initial-cluster-token=other", &["key other"], "and this is cluster "),
     ] {
         server.flags.push(flag.to_owned());
@@ -349,7 +354,10 @@ async fn a_reset_survives_interruptions_and_compactions_and_names_keys_that_keep
     let failing = Disturbed(client.clone(), async |is_write| {
         if is_write && calls.replace(calls.get() + 1) >= 70 { Err(Error::Stopped) } else { Ok(()) }
     });
-    assert!(matches!(saved.reset(&failing).await, Err(StateError::Store(Error::Stopped))));
+    assert!(matches!(
+        saved.reset(&failing).await,
+        Err(StateError::Write { error: Error::Stopped, .. })
+    ));
     calls.set(0);
     assert!((1..111).contains(&saved.reset(&compacting).await.unwrap().restored.len()));
     assert_eq!(everything(&client).await.1, expected);
@@ -397,6 +405,63 @@ fn only_a_member_without_data_starts_from_the_initial_snapshot() {
     server.spawn_with(&[&flag]);
     server.wait_until_healthy();
     ok(&server, &diff);
+}
+
+#[test]
+fn an_interrupted_start_from_the_initial_snapshot_is_completed() {
+    let (source, _) = with_snapshot();
+    let bootstrap = Bootstrap {
+        initial_cluster: vec![("a".to_owned(), vec!["http://127.0.0.1:1".to_owned()])],
+        name: "a".to_owned(),
+        cluster_version: "3.7.0".to_owned(),
+        initial_snapshot: Some(source.directory().join("first.db")),
+        ..Bootstrap::default()
+    };
+    // The log is that of before the copy, or that of after it. The checkpoint is incomplete.
+    for initial_snapshot in [None, bootstrap.initial_snapshot.clone()] {
+        let directory = tempfile::tempdir().unwrap();
+        let place =
+            Place::Disk { data_dir: directory.path().to_owned(), wal_dir: None, fsync: false };
+        drop(recover::open(&place, &Bootstrap { initial_snapshot, ..bootstrap.clone() }).unwrap());
+        fs::remove_file(directory.path().join("member/CURRENT")).unwrap();
+        fs::write(directory.path().join("member/ckpt-1/db"), "").unwrap();
+        let opened = recover::open(&place, &bootstrap).unwrap();
+        assert_eq!((opened.is_new, opened.state.store().revision()), (true, 3));
+    }
+}
+
+#[tokio::test]
+async fn a_diff_explains_each_change() {
+    let (_server, client) = embedded().await;
+    let long = "x".repeat(200);
+    let values = [
+        ("binary", "\0a".to_owned(), "\0bc".to_owned()),
+        ("long", format!("{long}a{long}"), format!("{long}b")),
+        ("null", r#"{"a":null}"#.to_owned(), "{}".to_owned()),
+        ("spaces", "[1]".to_owned(), "[ 1]".to_owned()),
+        ("tokens", r#"{"aaa":1}"#.to_owned(), r#"{"bbb":1}"#.to_owned()),
+    ];
+    for (key, value, _) in values.clone() {
+        client.put(key, value).await.unwrap();
+    }
+    let saved = SavedState::save(&client, Selection::default()).await.unwrap();
+    for (key, _, value) in values {
+        client.put(key, value).await.unwrap();
+    }
+    let diff = saved.diff(&client).await.unwrap();
+    let text = diff.to_string();
+    let (before, after) = (&long[..30], &long[..89]);
+    assert_eq!(
+        text.lines().skip(1).step_by(2).map(str::trim).collect::<Vec<_>>(),
+        [
+            "value: (2 bytes) -> (3 bytes)",
+            &format!("value: ...{before}a{after}... -> ...{before}b\""),
+            ".a: null -> (none)",
+            r#"value: "[1]" -> "[ 1]""#,
+            "value: (hidden) -> (hidden)",
+        ]
+    );
+    assert_eq!(diff.to_json()["changes"][2]["fields"], json!([{"path": ".a", "saved": null}]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -65,6 +65,9 @@ pub(crate) const FLAGS: &[Flag] = &[
     switch("debug", "Print the values of these flags"),
 ];
 
+/// [`FLAGS`] without the last three, which are about the output.
+pub(crate) const WITHOUT_OUTPUT: &[Flag] = FLAGS.split_at(FLAGS.len() - 3).0;
+
 /// Who a command is for the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Credentials {

@@ -94,7 +94,7 @@ const TOPICS: [(&str, &str, &str); 6] = [
 /// The topics that have several commands.
 const GROUPS: [&str; 2] = ["snapshot", "state"];
 
-const CONNECTION: (&[Flag], &str) = (connection::FLAGS, "ETCDCTL_");
+const CONNECTION: (&[Flag], &str) = (connection::WITHOUT_OUTPUT, "ETCDCTL_");
 
 const COMMANDS: &[Command] = &[
     Command {
@@ -102,7 +102,7 @@ const COMMANDS: &[Command] = &[
         path: "snapshot save",
         arguments: "<filename> [options]",
         help: "Saves a snapshot of a server to a file",
-        flags: &[CONNECTION],
+        flags: &[(connection::FLAGS, "ETCDCTL_")],
         run: save::run,
     },
     Command {

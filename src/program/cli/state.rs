@@ -1,5 +1,6 @@
 //! `kvorum state save|diff|reset FILE`: the commands for [`kvorum::saved_state`].
 
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use kvorum::Error;
@@ -11,13 +12,14 @@ use kvorum::saved_state::{SavedState, Selection, Store};
 use serde_json::{Value, json};
 
 use super::Failure;
-use super::arguments::{Arguments, Flag, list, switch};
+use super::arguments::{Arguments, Flag, list, string, switch};
 use super::client::Client;
 
 /// The flags of all three commands. They have no variables.
 pub(super) const FLAGS: &[Flag] = &[
     list("prefix", "", "Select only keys with one of these prefixes, separated by commas"),
     list("exclude", "", "Leave out keys with one of these prefixes, separated by commas"),
+    string("write-out", "simple", "Print results as simple or json; -w for short"),
 ];
 
 /// The further flags of `reset`.
@@ -70,6 +72,14 @@ impl Call<'_> {
         Ok(SavedState::read(self.file).map_err(Failure::new)?.select(self.selection.clone()))
     }
 
+    /// A prefix with a typing error would look like a state without changes.
+    fn warn_if(&self, has_no_keys: bool) {
+        if has_no_keys && self.selection != Selection::default() {
+            let warning = "Warning: no key is selected. A prefix is the beginning of a key, such as /registry/pods/";
+            let _ = writeln!(io::stderr(), "{warning}");
+        }
+    }
+
     fn output(&self, text: impl ToString, json: impl FnOnce() -> Value) -> String {
         if self.is_json { format!("{}\n", json()) } else { text.to_string() }
     }
@@ -81,6 +91,7 @@ pub(super) fn save(arguments: &Arguments) -> Result<String, Failure> {
     let saved = saved.map_err(Failure::new)?;
     saved.write(call.file).map_err(Failure::new)?;
     let (keys, revision) = (saved.key_count(), saved.revision());
+    call.warn_if(keys == 0);
     let plural = if keys == 1 { "" } else { "s" };
     let text =
         format!("Saved {keys} key{plural} at revision {revision} in {}\n", call.file.display());
@@ -94,13 +105,16 @@ pub(super) fn reset(arguments: &Arguments) -> Result<String, Failure> {
         saved = saved.allow_other_cluster();
     }
     let reset = call.client.block_on(saved.reset(&call.client)).map_err(Failure::new)?;
+    call.warn_if(saved.key_count() == 0 && reset.passes == 0);
     Ok(call.output(&reset, || reset.to_json()))
 }
 
 /// If keys differ, this prints them itself and fails without a message.
 pub(super) fn diff(arguments: &Arguments) -> Result<String, Failure> {
     let call = Call::new(arguments)?;
-    let diff = call.client.block_on(call.read()?.diff(&call.client)).map_err(Failure::new)?;
+    let saved = call.read()?;
+    let diff = call.client.block_on(saved.diff(&call.client)).map_err(Failure::new)?;
+    call.warn_if(saved.key_count() == 0 && diff.changes.is_empty());
     let output = call.output(&diff, || diff.to_json());
     if diff.changes.is_empty() {
         return Ok(output);
