@@ -76,8 +76,12 @@ END
         --service-account-issuer=https://kubernetes.default.svc --service-account-key-file="$dir/accounts.key" \
         --service-account-signing-key-file="$dir/accounts.key" 2>"$dir/kube-apiserver.log" &
     if wait_for kubectl --request-timeout=5s get --raw /readyz; then
-        [ $# -gt 0 ] || echo "Kubernetes is ready. Try \`kubectl get namespaces\`. \`exit\` ends it." >&2
-        "${@:-${SHELL:-bash}}"
+        if [ $# = 0 ]; then
+            echo "Kubernetes is ready. Try \`kubectl get namespaces\`. \`exit\` ends it." >&2
+            # The user's startup files may set KUBECONFIG or ETCDCTL_ENDPOINTS to another cluster.
+            set -- env 'PS1=kvorum \W \$ ' bash --norc
+        fi
+        "$@"
         exit
     fi
     grep -q 'address already in use' "$dir/kube-apiserver.log" || break

@@ -17,6 +17,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -48,6 +49,9 @@ type T interface {
 type Plane struct {
 	// Exclude has the prefixes of keys that are not saved and not reset. Set it before Save.
 	Exclude []string
+	// ReconcileTimeout is how long Reset waits for running reconciles. The default is 2 seconds. Reset then
+	// logs that one still runs, and continues, because a controller can be busy all the time.
+	ReconcileTimeout time.Duration
 
 	environment *envtest.Environment
 	program     string
@@ -62,9 +66,13 @@ type Plane struct {
 }
 
 // New makes kvorum the store of an environment that has not started yet. If Etcd.Path or $TEST_ASSET_ETCD
-// names an etcd, that is the store, and everything works except for Fault.
+// names an etcd, or with DownloadBinaryAssets, etcd is the store, and everything works except for Fault.
 func New(environment *envtest.Environment) *Plane {
 	plane := &Plane{environment: environment, program: cmp.Or(os.Getenv("KVORUM"), "kvorum")}
+	if environment.DownloadBinaryAssets {
+		// envtest replaces Etcd.Path.
+		return plane
+	}
 	if environment.ControlPlane.Etcd == nil {
 		environment.ControlPlane.Etcd = &envtest.Etcd{}
 	}
@@ -79,10 +87,10 @@ func New(environment *envtest.Environment) *Plane {
 	return plane
 }
 
-// Save records the state with which each test begins. It first waits until the API server and the
-// controllers have finished their work.
+// Save records the state with which each test begins. It first waits until nothing is written for 200 ms.
+// Call it when the caches of the manager have synced.
 func (p *Plane) Save() error {
-	if p.environment.Config == nil || p.environment.ControlPlane.Etcd.URL == nil {
+	if p.store() == nil {
 		return errors.New("the store does not run: call Save after environment.Start, and do not use an existing cluster")
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
@@ -121,7 +129,7 @@ func (p *Plane) SaveSnapshot(file string) error {
 func (p *Plane) Reset(t T) {
 	t.Helper()
 	p.Heal(t)
-	if err := p.reset(); err != nil {
+	if err := p.reset(t); err != nil {
 		t.Fatalf("cannot reset the control plane: %v", err)
 	}
 	t.Cleanup(func() {
@@ -138,8 +146,10 @@ func (p *Plane) Reset(t T) {
 }
 
 // reset repeats the reset until the controllers have seen it and have written nothing in response.
-func (p *Plane) reset() error {
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+func (p *Plane) reset(t T) error {
+	t.Helper()
+	patience := cmp.Or(p.ReconcileTimeout, 2*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout+2*patience)
 	defer cancel()
 	var lists []list
 	for began, first := time.Now(), true; ; first = false {
@@ -155,13 +165,15 @@ func (p *Plane) reset() error {
 		if !first && len(keys) == 0 && behind(lists) == nil {
 			return nil
 		}
-		if len(keys) > 0 && time.Since(began) > timeout/2 {
+		if len(keys) > 0 && time.Since(began) > timeout/2+patience {
 			return fmt.Errorf("a controller keeps changing %v; call Save after it has started, or use Exclude", keys)
 		}
 		if lists, err = p.catchUp(ctx); err != nil {
 			return err
 		}
-		waitForWorkers()
+		if !waitForWorkers(patience) {
+			t.Logf("a reconcile still runs after %v, and may change the state of this test; raise ReconcileTimeout", patience)
+		}
 	}
 }
 
@@ -183,9 +195,17 @@ func (p *Plane) state(ctx context.Context, command, flag string) (string, error)
 	return p.run(ctx, "state", command, p.stateFile, flag)
 }
 
+// store returns the URL of the store, or nil if it has not started.
+func (p *Plane) store() *url.URL {
+	if p.environment.ControlPlane.Etcd == nil {
+		return nil
+	}
+	return p.environment.ControlPlane.Etcd.URL
+}
+
 // run runs a command of kvorum on the store, and returns its standard output.
 func (p *Plane) run(ctx context.Context, arguments ...string) (string, error) {
-	store := p.environment.ControlPlane.Etcd.URL
+	store := p.store()
 	if store == nil {
 		return "", errors.New("the store does not run: call environment.Start first")
 	}

@@ -27,16 +27,20 @@ var otherKeys = map[string]string{
 // Fault causes a fault of requests for one resource, until Heal or the end of the test.
 //
 // The action is one of `kvorum test-cluster`, with its flags: "hold-watch", "delay-watch 1s",
-// "lose-response --count 3", "fail-request leader-changed". The resource is written as for kubectl:
-// "configmaps", "widgets.example.com".
+// "lose-response --count 3", "fail-request too-many-requests". The resource is written as for kubectl:
+// "configmaps", "widgets.example.com". An empty one means all, which "compact" needs.
 func (p *Plane) Fault(t T, action, resource string) {
 	t.Helper()
-	prefix, err := p.prefix(resource)
-	if err == nil {
-		err = p.control(append(strings.Fields(action), "--prefix="+prefix)...)
+	words := strings.Fields(action)
+	if resource != "" {
+		prefix, err := p.prefix(resource)
+		if err != nil {
+			t.Fatalf("cannot find the resource %q: %v", resource, err)
+		}
+		words = append(words, "--prefix="+prefix)
 	}
-	if err != nil {
-		t.Fatalf("cannot cause %s for %s: %v", action, resource, err)
+	if err := p.control(words...); err != nil {
+		t.Fatalf("cannot cause %q: %v", action, err)
 	}
 	p.hasFaults.Store(true)
 	t.Cleanup(func() { p.Heal(t) })
@@ -54,7 +58,7 @@ func (p *Plane) Heal(t T) {
 
 func (p *Plane) control(action ...string) error {
 	if p.urlsFile == "" {
-		return errors.New("the store is not a kvorum; unset TEST_ASSET_ETCD and Etcd.Path")
+		return errors.New("the store is not a kvorum; unset TEST_ASSET_ETCD, Etcd.Path and DownloadBinaryAssets")
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()

@@ -23,8 +23,6 @@ const (
 	poll = time.Millisecond
 	// After this time an informer is compared with a new list, because a controller may have written.
 	listAge = 100 * time.Millisecond
-	// A reset waits at most this long for running reconciles. A controller can be busy all the time.
-	reconcileMax = 2 * time.Second
 )
 
 type informer struct {
@@ -128,8 +126,9 @@ func behind(lists []list) error {
 }
 
 // waitForWorkers waits until no reconcile of this process runs, because it may have read an earlier state.
-func waitForWorkers() {
-	for end := time.Now().Add(reconcileMax); time.Now().Before(end); time.Sleep(poll) {
+// It returns false if one still runs after the timeout.
+func waitForWorkers(timeout time.Duration) bool {
+	for end := time.Now().Add(timeout); time.Now().Before(end); time.Sleep(poll) {
 		// After an error, the other metrics are returned.
 		families, _ := metrics.Registry.Gather()
 		workers := 0.0
@@ -141,7 +140,8 @@ func waitForWorkers() {
 			}
 		}
 		if workers == 0 {
-			return
+			return true
 		}
 	}
+	return false
 }

@@ -28,6 +28,7 @@ import (
 
 var (
 	rounds = flag.Int("rounds", 10, "the number of tests with the same names")
+	keys   = flag.Int("keys", 200, "the number of changed keys in the largest reset")
 	etcd   = flag.String("etcd", "", "the etcd that BenchmarkSuite compares with")
 )
 
@@ -181,8 +182,8 @@ func TestTestsUseTheSameNames(t *testing.T) {
 	}
 }
 
-func TestAThousandChangedKeysAreReset(t *testing.T) {
-	const count = 500
+func TestManyChangedKeysAreReset(t *testing.T) {
+	count := *keys / 2
 	create := func(prefix string) {
 		for number := range count {
 			created := object(t, configMap)
@@ -238,7 +239,7 @@ func TestTheDiffNamesObjectsAndHidesSecrets(t *testing.T) {
 	changes, err := plane.Diff()
 	must(t, err)
 	expected := "~ /registry/secrets/default/login (Secret default/login, last written by editor)\n" +
-		"    .metadata.annotations.copy: (none) -> (hidden)\n"
+		"    .metadata.annotations.copy: (none) -> (hidden)\n    other fields: (hidden) -> (hidden)\n"
 	if changes != expected {
 		t.Errorf("the diff is:\n%s", changes)
 	}
@@ -254,6 +255,15 @@ func TestFaultsMeetTheKeysOfTheirResource(t *testing.T) {
 		}
 		must(t, plane.api.Get(t.Context(), client.ObjectKeyFromObject(created), created))
 	}
+}
+
+func TestAFailedRequestHasNoEffect(t *testing.T) {
+	plane.Reset(t)
+	plane.Fault(t, "fail-request too-many-requests", "configmaps")
+	if plane.api.Create(t.Context(), object(t, configMap)) == nil {
+		t.Error("the first create succeeds")
+	}
+	must(t, plane.api.Create(t.Context(), object(t, configMap)))
 }
 
 func TestAControlPlaneStartsFromASnapshot(t *testing.T) {

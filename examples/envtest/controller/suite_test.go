@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/go-logr/logr"
+	corev1 "k8s.io/api/core/v1"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/envtest"
 	ctrllog "sigs.k8s.io/controller-runtime/pkg/log"
@@ -72,5 +73,12 @@ func start(environment *envtest.Environment) (*suite, error) {
 		cancel()
 		return errors.Join(<-ended, environment.Stop())
 	}
+	// A fault must not meet the first lists of the informers.
+	for _, kind := range []client.Object{NewWidget("", ""), &corev1.ConfigMap{}} {
+		if _, err := s.manager.GetCache().GetInformer(ctx, kind); err != nil {
+			return s, err
+		}
+	}
+	s.manager.GetCache().WaitForCacheSync(ctx)
 	return s, nil
 }
