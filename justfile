@@ -75,6 +75,10 @@ test-clusters *flags: contestants
     tests/judge/build.sh target/judge clusters
     target/release/examples/kvorum-bench test-clusters {{flags}}
 
+# Measure `kvorum state reset`, on etcd and on kvorum.
+state-reset *flags: contestants
+    bench/state-reset.sh target/release/kvorum target/judge/etcd {{flags}}
+
 # Restart members in turn under load from etcd's Go client, and show which requests fail.
 rolling *flags: contestants
     target/release/examples/kvorum-bench rolling {{flags}}
