@@ -59,7 +59,7 @@ openssl req -x509 -newkey rsa:2048 -nodes -days 365 -subj /CN=kube-apiserver -ad
 
 # The API server cannot choose a free port itself. It ends if this one is in use.
 for _ in 1 2 3; do
-    port=$((20000 + RANDOM % 10000))
+    port=$((32000 + RANDOM % 768))
     cat >"$KUBECONFIG" <<END
 apiVersion: v1
 kind: Config

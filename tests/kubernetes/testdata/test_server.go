@@ -98,8 +98,8 @@ func run(t testing.TB, flags []string) {
 }
 
 // The ports of servers are below those that the kernel gives to outgoing connections, so nothing
-// takes one before its server starts.
-const firstPort, ports = 10000, 22000
+// takes one before its server starts. They are also below those of the Rust tests, which run meanwhile.
+const firstPort, ports = 6000, 4000
 
 var (
 	portOffset = rand.Intn(ports)
