@@ -1,0 +1,186 @@
+/** The flags of `kvorum test-cluster`, and a timeout. */
+export interface Options {
+  /** The default is 3. */
+  members?: number;
+  /** "etcd": requests that meet a change of leader fail as in etcd. "kvorum": they are repeated. */
+  errors?: 'etcd' | 'kvorum';
+  /** Flags for each member, such as "--max-txn-ops=10". */
+  memberFlags?: readonly string[];
+  /** Clients need TLS and a certificate. */
+  tls?: boolean;
+  /** Adds the user root with this password, and enables authentication. */
+  rootPassword?: string;
+  /** Runs each member as a process of this program, such as etcd. */
+  program?: string;
+  logLevel?: 'debug' | 'info' | 'warn' | 'error';
+  /** Milliseconds for the start and for each call. The default is one minute. */
+  timeout?: number;
+}
+
+/** Which requests or watchers a fault meets. The default is the next write, or all watchers. */
+export interface Selector {
+  prefix?: string;
+  client?: string;
+  method?: string;
+  count?: number;
+  probability?: number;
+}
+
+export type Format = 'json' | 'html' | 'svg' | 'text';
+
+export interface ScheduleOptions {
+  /** The default is "json". */
+  format?: Format;
+  /** The schedule fails if writes or reads are unavailable for longer than this duration. */
+  maxUnavailable?: string;
+  /** Milliseconds for the whole schedule. The default is ten minutes. */
+  timeout?: number;
+}
+
+/** A member, with its active faults. */
+export interface Member {
+  name: string;
+  id: string;
+  client_url: string;
+  state: string;
+  is_leader: boolean;
+  term: number;
+  faults: string[];
+}
+
+/** A start, an action or a command has failed or timed out. The text includes that of the server. */
+export class KvorumError extends Error {
+  /** The report of a schedule that has failed. */
+  report?: string;
+}
+
+/** Returns the binary in $KVORUM, or else that of this platform's package, or else the one in $PATH. */
+export function findBinary(): string;
+
+/** Starts a cluster, by default of three members. It ends with `close`, or with this process. */
+export function startCluster(options?: Options): Promise<Cluster>;
+
+/** Starts one server, which is a cluster of one member. */
+export function startServer(options?: Omit<Options, 'members'>): Promise<Cluster>;
+
+/** Returns the cluster of the `kvorum test-cluster run` that has started this program. */
+export function attachCluster(options?: Pick<Options, 'rootPassword' | 'timeout'>): Promise<Cluster>;
+
+/**
+ * A running cluster. An action resolves when it has taken effect. Each failure is a KvorumError.
+ *
+ * A member is "m1", "m2", ..., "leader", "follower" or "all". A duration is a text such as "200ms".
+ */
+export interface Cluster {
+  /** The client URLs at the start. `members` also has those of added members. */
+  readonly endpoints: string[];
+  /** The URL of the HTTP API. */
+  readonly control: string;
+  readonly pid: number;
+  /** With `tls`, this, `cert` and `key` are the paths of the files that a client needs. */
+  readonly cacert?: string;
+  readonly cert?: string;
+  readonly key?: string;
+  /** Each call fails after so many milliseconds. */
+  timeout: number;
+
+  /** Ends the cluster, unless it is attached, and writes its log to standard error. */
+  close(): Promise<void>;
+  /** Returns the last 64 KiB of the members' log. It is empty if the cluster is attached or closed. */
+  log(): string;
+
+  // Keys. These commands go to the leader.
+
+  /** Writes a key. */
+  put(key: string, value: string): Promise<void>;
+  /** Returns the value of a key, or undefined if there is no such key. */
+  get(key: string): Promise<string | undefined>;
+  /** Runs `kvorum etcdctl` and returns its output. */
+  etcdctl(...args: string[]): Promise<string>;
+  /** Saves the keys in a file. The flags are those of `kvorum state`, such as "--prefix=/jobs/". */
+  saveState(file: string, ...flags: string[]): Promise<void>;
+  /** Returns the keys that differ from the saved ones, as text. It is empty if none does. */
+  diffState(file: string, ...flags: string[]): Promise<string>;
+  /** Puts the saved keys back, and deletes the added ones. */
+  resetState(file: string, ...flags: string[]): Promise<void>;
+
+  // Queries, reports and schedules.
+
+  /** Returns the members. */
+  members(): Promise<Member[]>;
+  /** Waits for a leader that a majority follows. Fails at once if there can be none. */
+  leader(): Promise<Member>;
+  /** Returns what has happened since the start. The default format is "json". */
+  report(format?: Format): Promise<string>;
+  /** Runs a fault schedule and returns its report. Fails if the report's verdict is a failure. */
+  schedule(text: string, options?: ScheduleOptions): Promise<string>;
+
+  // Actions.
+
+  /** Applies any action. A word such as "count=2" is an option. */
+  do(...words: string[]): Promise<void>;
+  /** Begins the faults of `kvorum test-cluster run --start request`. */
+  start(): Promise<void>;
+  /** Returns endpoints for this named client only. */
+  addClient(client: string): Promise<string[]>;
+  /** Ends the lease of this key, the lease with this ID, or "all". */
+  expireLease(lease: string): Promise<void>;
+  /** Ends a member at once, as SIGKILL does. */
+  kill(member: string): Promise<void>;
+  /** Shuts a member down gracefully. */
+  stop(member: string): Promise<void>;
+  /** Starts a member again. "all" starts those that are down. */
+  restart(member: string): Promise<void>;
+  /** Makes a member hang with open connections, as SIGSTOP does. */
+  pause(member: string): Promise<void>;
+  /** Ends a pause. */
+  resume(member: string): Promise<void>;
+  /** Lets nothing pass from one member to another. The other direction still works. */
+  cut(sender: string, receiver: string): Promise<void>;
+  /** Cuts a member off from all others. */
+  isolate(member: string): Promise<void>;
+  /** Cuts the network between groups, such as "m1,m2" and "m3". */
+  partition(...groups: string[]): Promise<void>;
+  /** Delays what a member sends to others and gets from them. */
+  delayNetwork(member: string, duration: string): Promise<void>;
+  /** Returns when no member has a leader, and keeps it so for the duration. */
+  noLeader(duration: string): Promise<void>;
+  /** Ends all faults. Members that are down stay down. */
+  heal(): Promise<void>;
+  /** Delays each sync of a member's log. */
+  delayDisk(member: string, duration: string): Promise<void>;
+  /** Makes a member's next sync fail, so that it stops. */
+  failDisk(member: string): Promise<void>;
+  /** Makes a member refuse writes, as with a full disk. */
+  fillDisk(member: string): Promise<void>;
+  /** Makes a member with a full disk accept writes again. */
+  freeDisk(member: string): Promise<void>;
+  /** Transfers leadership to a member. */
+  moveLeader(member: string): Promise<void>;
+  /** Adds a member and starts it. */
+  addMember(): Promise<void>;
+  /** Removes a member from the cluster. */
+  removeMember(member: string): Promise<void>;
+  /** Lets leases expire as if the duration had passed. */
+  advanceClock(duration: string): Promise<void>;
+  /** Lets nothing pass between a named client and the members. */
+  isolateClient(client: string): Promise<void>;
+  /** Delays what a named client sends and gets. */
+  delayClient(client: string, duration: string): Promise<void>;
+  /** Breaks the connections of a named client. */
+  dropConnections(client: string): Promise<void>;
+  /** Applies a write, and answers that it timed out. */
+  loseResponse(selector?: Selector): Promise<void>;
+  /** Refuses a request with an error of etcd, such as "leader-changed". */
+  failRequest(error: string, selector?: Selector): Promise<void>;
+  /** Applies a request late, even if its client has given up. */
+  delayRequest(duration: string, selector?: Selector): Promise<void>;
+  /** Holds back the events of watchers until the faults are healed. */
+  holdWatch(selector?: Selector): Promise<void>;
+  /** Delays the events of watchers. */
+  delayWatch(duration: string, selector?: Selector): Promise<void>;
+  /** Ends the streams of watchers with an error. */
+  cancelWatch(selector?: Selector): Promise<void>;
+  /** Compacts up to the current revision. */
+  compact(): Promise<void>;
+}

@@ -1,0 +1,240 @@
+// A test cluster: the HTTP API of `kvorum test-cluster`, and the commands that use its members.
+// index.d.ts describes each function.
+
+const http = require('node:http');
+const querystring = require('node:querystring');
+const { text: readText } = require('node:stream/consumers');
+const { KvorumError, Process, findBinary, run } = require('./process.js');
+
+// Longer than the cluster waits for a leader, so that its own error arrives first.
+const TIMEOUT_MS = 60_000;
+const SCHEDULE_TIMEOUT_MS = 600_000;
+
+// Each of these is a method in camel case. It takes the words of the action, and then its options.
+const ACTIONS = [
+  'start',
+  'kill',
+  'stop',
+  'restart',
+  'pause',
+  'resume',
+  'cut',
+  'isolate',
+  'partition',
+  'delay-network',
+  'no-leader',
+  'heal',
+  'delay-disk',
+  'fail-disk',
+  'fill-disk',
+  'free-disk',
+  'move-leader',
+  'add-member',
+  'remove-member',
+  'advance-clock',
+  'isolate-client',
+  'delay-client',
+  'drop-connections',
+  'lose-response',
+  'fail-request',
+  'delay-request',
+  'hold-watch',
+  'delay-watch',
+  'cancel-watch',
+  'compact',
+];
+
+/** @param {import('./index.js').Options} options */
+async function startCluster({ timeout = TIMEOUT_MS, ...options } = {}) {
+  const binary = findBinary();
+  const flags = optionWords(options).map((option) => `--${option}`);
+  const child = new Process(binary, flags);
+  return new Cluster(await child.ready(timeout), binary, options.rootPassword, timeout, child);
+}
+
+/** @param {import('./index.js').Options} options */
+function startServer(options = {}) {
+  return startCluster({ ...options, members: 1 });
+}
+
+/** @param {import('./index.js').Options} options */
+async function attachCluster({ rootPassword, timeout = TIMEOUT_MS } = {}) {
+  const control = process.env.KVORUM_TEST_CLUSTER ?? '';
+  if (!control.startsWith('http://')) {
+    throw new KvorumError('$KVORUM_TEST_CLUSTER has no URL; run this program with `kvorum test-cluster run`');
+  }
+  return new Cluster(JSON.parse(await request(control, 'GET', '/', timeout)), findBinary(), rootPassword, timeout);
+}
+
+/**
+ * Returns `name=value` for each option that has a value.
+ * @param {object} options
+ */
+function optionWords(options) {
+  return Object.entries(options)
+    .filter(([, value]) => value !== undefined)
+    .map(([name, value]) => `${name.replace(/[A-Z]/g, '-$&').toLowerCase()}=${[value].flat().join(' ')}`);
+}
+
+/** @param {string} control @param {string} method @param {string} path @param {number} timeout */
+async function request(control, method, path, timeout, body = '') {
+  const name = `${method} ${path}`;
+  const signal = AbortSignal.timeout(timeout);
+  /** @type {http.IncomingMessage} */
+  let response;
+  let text;
+  try {
+    response = await new Promise((resolve, reject) => {
+      // Unlike the global agent, a new one uses no proxy.
+      http.request(control, { method, path, signal, agent: false }, resolve).on('error', reject).end(body);
+    });
+    text = await readText(response);
+  } catch (error) {
+    if (signal.aborted) throw new KvorumError(`${name} has no answer after ${timeout} ms; raise the timeout`);
+    throw new KvorumError(`${name}: ${error}; the cluster has probably ended, see its log`);
+  }
+  if (response.statusCode !== 200) {
+    const isJson = response.headers['content-type'] === 'application/json';
+    throw new KvorumError(`${name}: ${isJson ? JSON.parse(text).error : text}`);
+  }
+  const verdict = response.headers['kvorum-failed'];
+  if (method === 'POST' && verdict) {
+    // The header does not encode "%", so decodeURIComponent could refuse it.
+    const reason = querystring.unescape(String(verdict));
+    throw Object.assign(new KvorumError(`the schedule has failed: ${reason}`), { report: text });
+  }
+  return text;
+}
+
+class Cluster {
+  #binary;
+  #rootPassword;
+  #process;
+
+  /**
+   * @param {import('./index.js').Cluster} ready
+   * @param {string} binary
+   * @param {string | undefined} rootPassword
+   * @param {number} timeout
+   * @param {InstanceType<typeof Process>} [child]
+   */
+  constructor(ready, binary, rootPassword, timeout, child) {
+    this.endpoints = ready.endpoints;
+    this.control = ready.control;
+    this.pid = ready.pid;
+    this.cacert = ready.cacert;
+    this.cert = ready.cert;
+    this.key = ready.key;
+    this.timeout = timeout;
+    this.#binary = binary;
+    this.#rootPassword = rootPassword;
+    this.#process = child;
+  }
+
+  async close() {
+    const child = this.#process;
+    this.#process = undefined;
+    if (child) process.stderr.write(await child.end(this.timeout));
+  }
+
+  log() {
+    return this.#process?.log() ?? '';
+  }
+
+  /** @param {string} key @param {string} value */
+  async put(key, value) {
+    // Standard input can be longer than an argument, but not empty.
+    await this.#run(['etcdctl', 'put', '--', key, ...(value ? [] : [''])], value);
+  }
+
+  /** @param {string} key */
+  async get(key) {
+    const { kvs } = JSON.parse(await this.etcdctl('get', '--write-out=json', '--', key));
+    return kvs && Buffer.from(kvs[0].value ?? '', 'base64').toString();
+  }
+
+  /** @param {string[]} args */
+  etcdctl(...args) {
+    return this.#run(['etcdctl', ...args]);
+  }
+
+  /** @param {string} file @param {string[]} flags */
+  async saveState(file, ...flags) {
+    await this.#run(['state', 'save', ...flags, '--', file]);
+  }
+
+  /** @param {string} file @param {string[]} flags */
+  diffState(file, ...flags) {
+    return this.#run(['state', 'diff', ...flags, '--', file]);
+  }
+
+  /** @param {string} file @param {string[]} flags */
+  async resetState(file, ...flags) {
+    await this.#run(['state', 'reset', ...flags, '--', file]);
+  }
+
+  /** @param {string[]} args */
+  async #run(args, stdin = '') {
+    const variables = {
+      ETCDCTL_ENDPOINTS: (await this.leader()).client_url,
+      ETCDCTL_CACERT: this.cacert,
+      ETCDCTL_CERT: this.cert,
+      ETCDCTL_KEY: this.key,
+      ETCDCTL_USER: this.#rootPassword && `root:${this.#rootPassword}`,
+    };
+    return run(this.#binary, args, variables, stdin, this.timeout);
+  }
+
+  async members() {
+    return JSON.parse(await this.#request('GET', '/members')).members;
+  }
+
+  async leader() {
+    return JSON.parse(await this.#request('GET', '/leader'));
+  }
+
+  report(format = 'json') {
+    return this.#request('GET', `/report?${new URLSearchParams({ format })}`);
+  }
+
+  /** @param {string} text @param {import('./index.js').ScheduleOptions} options */
+  schedule(text, { format = 'json', maxUnavailable, timeout = SCHEDULE_TIMEOUT_MS } = {}) {
+    const query = new URLSearchParams({ format, ...(maxUnavailable && { 'max-unavailable': maxUnavailable }) });
+    return request(this.control, 'POST', `/schedule?${query}`, timeout, text);
+  }
+
+  /** @param {string} method @param {string} path */
+  #request(method, path) {
+    return request(this.control, method, path, this.timeout);
+  }
+
+  /** @param {string[]} words */
+  async do(...words) {
+    const path = words.filter((word) => !word.includes('=')).map(encodeURIComponent);
+    const options = words.filter((word) => word.includes('='));
+    const query = options.map((option) => encodeURIComponent(option).replace('%3D', '=')).join('&');
+    await this.#request('POST', `/${path.join('/')}${query && '?'}${query}`);
+  }
+
+  /** @param {string} client */
+  async addClient(client) {
+    return JSON.parse(await this.#request('POST', `/add-client/${encodeURIComponent(client)}`)).endpoints;
+  }
+
+  /** @param {string} lease */
+  expireLease(lease) {
+    return this.do('expire-lease', `key=${lease}`);
+  }
+}
+
+for (const action of ACTIONS) {
+  const name = action.replace(/-(.)/g, (_, letter) => letter.toUpperCase());
+  /** @this {Cluster} @param {(string | object | undefined)[]} args */
+  const method = function (...args) {
+    const words = args.flatMap((word = {}) => (typeof word === 'object' ? optionWords(word) : String(word)));
+    return this.do(action, ...words);
+  };
+  Object.assign(Cluster.prototype, { [name]: method });
+}
+
+module.exports = { KvorumError, attachCluster, findBinary, startCluster, startServer };
