@@ -21,12 +21,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"sigs.k8s.io/controller-runtime/pkg/envtest"
+
+	"kvorum/internal/command"
 )
 
 const (
@@ -68,7 +69,7 @@ type Plane struct {
 // New makes kvorum the store of an environment that has not started yet. If Etcd.Path or $TEST_ASSET_ETCD
 // names an etcd, or with DownloadBinaryAssets, etcd is the store, and everything works except for Fault.
 func New(environment *envtest.Environment) *Plane {
-	plane := &Plane{environment: environment, program: cmp.Or(os.Getenv("KVORUM"), "kvorum")}
+	plane := &Plane{environment: environment, program: command.Binary()}
 	if environment.DownloadBinaryAssets {
 		// envtest replaces Etcd.Path.
 		return plane
@@ -181,18 +182,14 @@ func (p *Plane) reset(t T) error {
 func (p *Plane) Diff() (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	changes, err := p.state(ctx, "diff", "--write-out=simple")
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == 1 {
-		err = nil
-	}
-	return changes, err
+	return p.state(ctx, "diff", "--write-out=simple")
 }
 
-func (p *Plane) state(ctx context.Context, command, flag string) (string, error) {
+func (p *Plane) state(ctx context.Context, name, flag string) (string, error) {
 	if p.stateFile == "" {
 		return "", errors.New("no state is saved: call Save after environment.Start")
 	}
-	return p.run(ctx, "state", command, p.stateFile, flag)
+	return p.run(ctx, "state", name, p.stateFile, flag)
 }
 
 // store returns the URL of the store, or nil if it has not started.
@@ -209,19 +206,5 @@ func (p *Plane) run(ctx context.Context, arguments ...string) (string, error) {
 	if store == nil {
 		return "", errors.New("the store does not run: call environment.Start first")
 	}
-	command := exec.CommandContext(ctx, p.program, arguments...)
-	// The user's ETCDCTL_* variables are meant for another cluster.
-	command.Env = []string{"ETCDCTL_ENDPOINTS=" + store.String()}
-	for _, variable := range os.Environ() {
-		if !strings.HasPrefix(variable, "ETCDCTL_") {
-			command.Env = append(command.Env, variable)
-		}
-	}
-	output, err := command.Output()
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		err = fmt.Errorf("%s: %w: %s", command, cmp.Or(ctx.Err(), err), bytes.TrimSpace(exit.Stderr))
-	} else if err != nil {
-		err = fmt.Errorf("cannot run kvorum: %w; install it in $PATH, or set $KVORUM", err)
-	}
-	return string(output), err
+	return command.Run(ctx, p.program, []string{"ETCDCTL_ENDPOINTS=" + store.String()}, "", arguments...)
 }
