@@ -2,7 +2,10 @@ module example.com/service
 
 go 1.26.0
 
-require go.etcd.io/etcd/client/v3 v3.7.5
+require (
+	go.etcd.io/etcd/client/v3 v3.7.5
+	kvorum v0.0.0
+)
 
 require (
 	github.com/coreos/go-semver v0.3.1 // indirect
@@ -21,3 +24,8 @@ require (
 	google.golang.org/grpc v1.83.2 // indirect
 	google.golang.org/protobuf v1.36.11 // indirect
 )
+
+replace kvorum => ../../clients/go
+
+// Only kvorum/controlplane needs this version. The example stays on the release that etcd's client uses.
+exclude google.golang.org/protobuf v1.36.12-0.20260120151049-f2248ac996af

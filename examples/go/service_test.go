@@ -1,12 +1,17 @@
 package service
 
-import "testing"
+import (
+	"testing"
+	"time"
+
+	"kvorum"
+)
 
 func TestOnlyOneWorks(t *testing.T) {
-	cluster := startCluster(t)
-	steps := cluster.watch(t, "service/worker")
+	cluster := kvorum.StartCluster(t, kvorum.Options{})
+	steps := watch(t, cluster.Endpoints, "service/worker")
 	for range 2 {
-		client := cluster.connect(t)
+		client := connect(t, cluster.Endpoints)
 		go func() {
 			for client.Ctx().Err() == nil {
 				_ = Work(client) // After an error, it waits for the lock again.
@@ -15,14 +20,14 @@ func TestOnlyOneWorks(t *testing.T) {
 	}
 
 	first := <-steps
-	cluster.do(t, "kill-leader")
+	cluster.Kill(t, "leader")
 	for range 50 {
 		if <-steps != first {
 			t.Fatal("the worker lost its lock with the leader")
 		}
 	}
 
-	cluster.do(t, "advance-clock/1m") // The lease of the lock expires.
+	cluster.AdvanceClock(t, time.Minute) // The lease of the lock expires.
 	second := <-steps
 	for second == first {
 		second = <-steps

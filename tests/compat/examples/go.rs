@@ -2,12 +2,17 @@
 
 use std::process::Command;
 
-use super::{check, common};
+use super::{check, common, install};
 
 #[test]
 fn the_go_service_stops_when_its_lock_is_lost() {
     if is_installed("the service in Go") {
-        check("go", |_| test());
+        check("go", |copy| {
+            // The relative path in go.mod is wrong for a copy.
+            let replace = concat!("-replace=kvorum=", env!("CARGO_MANIFEST_DIR"), "/clients/go");
+            install(go().args(["mod", "edit", replace]).current_dir(copy)).unwrap();
+            test()
+        });
     }
 }
 

@@ -10,9 +10,13 @@ use super::{check, common, install};
 #[test]
 fn the_node_service_stops_when_its_lock_is_lost() {
     // Kept between runs: only the first one downloads the packages.
-    let packages = Path::new(env!("CARGO_TARGET_TMPDIR")).join("node-example");
-    let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/node");
+    let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join("node-example");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let (packages, example) = (root.join("examples/node"), source.join("examples/node"));
     fs::create_dir_all(&packages).unwrap();
+    // package.json has the relative path of the package kvorum. An earlier run may have left this link.
+    let _ = fs::remove_file(root.join("clients"));
+    symlink(source.join("clients"), root.join("clients")).unwrap();
     for file in ["package.json", "package-lock.json"] {
         fs::copy(example.join(file), packages.join(file)).unwrap();
     }

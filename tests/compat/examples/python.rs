@@ -23,12 +23,13 @@ pub(super) fn environment(what: &str) -> Option<PathBuf> {
     // Kept between runs: only the first one downloads the packages.
     let environment = Path::new(env!("CARGO_TARGET_TMPDIR")).join("python-example");
     let installed = INSTALLED.get_or_init(|| {
-        let requirements =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/python/requirements.txt");
+        let source = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let requirements = source.join("examples/python/requirements.txt");
         install(Command::new("python3").args(["-m", "venv"]).arg(&environment))?;
         let mut pip = Command::new(environment.join("bin/python"));
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r"]);
-        install(pip.arg(requirements))
+        // pip installs a directory again each time.
+        install(pip.arg(requirements).arg(source.join("clients/python")))
     });
     if let Err(why) = installed {
         common::skip(what, why);
