@@ -62,6 +62,13 @@ pub enum Error {
     /// The TTL exceeds 9,000,000,000 seconds.
     #[error("etcdserver: too large lease TTL")]
     LeaseTtlTooLarge,
+    /// A [`Session`](crate::client::Session) is lost, or its key in a lock or an election was deleted. Only
+    /// the library returns this error.
+    #[error(
+        "kvorum: the session is lost: its lease was revoked or not renewed in time, or its key was \
+         deleted. Create a new session and try again"
+    )]
+    SessionLost,
 
     // Space, corruption and load.
     /// The storage quota is used up. Compact, then run `etcdctl alarm disarm`.
@@ -257,7 +264,7 @@ pub enum Error {
     #[error("{0}")]
     Unimplemented(&'static str),
     /// A server in another process returned an error that is not in this list. The text is the
-    /// server's. Only test clusters and saved states return this error.
+    /// server's. Only test clusters, saved states and watches that are refused return this error.
     #[error("{0}")]
     Other(String),
 }

@@ -96,6 +96,7 @@ pub(crate) fn code(error: &Error) -> Code {
         | Error::NoPasswordUser
         | Error::PasswordTooLong
         | Error::VerifyOnlyKey
+        | Error::SessionLost
         | Error::Other(_) => Code::Unknown,
 
         Error::StreamSortUnsupported | Error::StreamFilterUnsupported | Error::Unimplemented(_) => {
@@ -309,6 +310,12 @@ mod tests {
                 "kvorum: the write was applied, but it is large. Read the keys in pages with a limit \
                  or with RangeStream, and delete them without prev_kv",
             ),
+            (
+                Error::SessionLost,
+                Unknown,
+                "kvorum: the session is lost: its lease was revoked or not renewed in time, or its key \
+                 was deleted. Create a new session and try again",
+            ),
             (Error::Other("new".to_owned()), Unknown, "new"),
         ]
     }
@@ -389,10 +396,11 @@ mod tests {
             | Error::MemberCannotDowngrade(_)
             | Error::MemberTooOld(_)
             | Error::ResponseTooLarge { .. }
+            | Error::SessionLost
             | Error::Other(_) => (),
         }
     }
-    const VARIANTS: usize = 73;
+    const VARIANTS: usize = 74;
 
     #[test]
     fn every_error_has_etcds_code_and_text() {

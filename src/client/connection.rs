@@ -2,15 +2,18 @@
 //! channel. Only [`testing`](crate::testing) and [`saved_state`](crate::saved_state) create clients with a
 //! channel, for servers in other processes.
 
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream as _, once};
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::engine::{Engine, Snapshot, WatchStream};
 use crate::error::Error;
@@ -79,20 +82,42 @@ impl Connection {
         }
     }
 
+    /// Waits until the server has stopped for good. A member in another process can start again.
+    pub(super) async fn stopped(&self) {
+        match self {
+            // An error means that the sender was dropped, which also means stop.
+            Connection::Engine(engine) => drop(engine.stopping().wait_for(|stops| *stops).await),
+            Connection::Channel(_) => std::future::pending().await,
+        }
+    }
+
     /// Opens a watch stream with one watch.
-    pub(super) async fn watch(&self, create: WatchRequest) -> Result<Responses, Error> {
+    pub(super) async fn watch(
+        &self,
+        create: WatchRequest,
+        requires_leader: bool,
+    ) -> Result<Responses, Error> {
         match self {
             Connection::Engine(engine) => {
                 let stream = engine.watch()?;
+                let mut leader_lost = JoinSet::new();
+                if requires_leader {
+                    engine.has_leader().then_some(()).ok_or(Error::NoLeader)?;
+                    leader_lost.spawn(engine.clone().leader_lost());
+                }
                 stream.requests.send(create).await.map_err(|_| Error::Stopped)?;
-                Ok(Responses::Engine(stream))
+                Ok(Responses::Engine { stream, leader_lost })
             }
             Connection::Channel(channel) => {
                 let client = WatchClient::new(channel.clone());
                 let mut client = client.max_decoding_message_size(usize::MAX);
                 let (requests, queue) = mpsc::channel(1);
                 requests.send(create).await.map_err(|_| Error::Stopped)?;
-                let responses = answer(client.watch(ReceiverStream::new(queue))).await?;
+                let mut request = Request::new(ReceiverStream::new(queue));
+                if requires_leader {
+                    request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+                }
+                let responses = answer(client.watch(request)).await?;
                 Ok(Responses::Channel { responses: Box::new(responses), _requests: requests })
             }
         }
@@ -112,7 +137,11 @@ impl Connection {
 /// The responses of a watch stream.
 #[derive(Debug)]
 pub(super) enum Responses {
-    Engine(WatchStream),
+    Engine {
+        stream: WatchStream,
+        /// Has a task if the watch requires a leader.
+        leader_lost: JoinSet<()>,
+    },
     Channel {
         responses: Box<Streaming<WatchResponse>>,
         /// The stream ends when this is dropped.
@@ -121,13 +150,29 @@ pub(super) enum Responses {
 }
 
 impl Responses {
-    /// Returns the next response; `None` if the server has stopped.
-    pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchResponse>> {
+    /// Returns the next response, or why the stream has ended.
+    pub(super) fn poll_next(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<WatchResponse, Error>> {
         match self {
-            Responses::Engine(stream) => stream.responses.poll_recv(context),
+            Responses::Engine { stream, leader_lost } => {
+                if let Poll::Ready(next) = stream.responses.poll_recv(context) {
+                    return Poll::Ready(next.ok_or(Error::Stopped));
+                }
+                match leader_lost.poll_join_next(context) {
+                    Poll::Ready(Some(_)) => Poll::Ready(Err(Error::NoLeader)),
+                    Poll::Ready(None) | Poll::Pending => Poll::Pending,
+                }
+            }
             Responses::Channel { responses, .. } => {
-                let next = ready!(std::pin::Pin::new(&mut **responses).poll_next(context));
-                Poll::Ready(next.and_then(Result::ok))
+                Poll::Ready(match ready!(Pin::new(&mut **responses).poll_next(context)) {
+                    Some(Ok(response)) => Ok(response),
+                    Some(Err(status)) if error_of(&status) == Error::NoLeader => {
+                        Err(Error::NoLeader)
+                    }
+                    Some(Err(_)) | None => Err(Error::Stopped),
+                })
             }
         }
     }

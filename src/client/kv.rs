@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::connection::Connection;
 use super::revision;
 use crate::error::Error;
+pub use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::etcdserverpb::{self as pb, DeleteRangeRequest, PutRequest, RangeRequest};
 use crate::pb::mvccpb::KeyValue;
 
@@ -29,17 +31,28 @@ impl Get {
         self
     }
 
+    /// Returns the whole response, which has the store's revision, also if the key does not exist.
+    pub fn response(self) -> GetPrefix {
+        GetPrefix { connection: self.connection, request: self.request }
+    }
+
     async fn run(self) -> Result<Option<KeyValue>, Error> {
         Ok(GetResponse::decode(self.connection.range(self.request).await?)?.kvs.pop())
     }
 }
 
 request! {
-    /// The request of [`Client::get_prefix`](super::Client::get_prefix).
+    /// The request of [`Client::get_prefix`](super::Client::get_prefix) and
+    /// [`Client::get_range`](super::Client::get_range).
     GetPrefix(RangeRequest) -> GetResponse
 }
 
 impl GetPrefix {
+    pub(super) fn new(connection: &Connection, (key, range_end): (Bytes, Bytes)) -> GetPrefix {
+        let request = RangeRequest { key, range_end, ..RangeRequest::default() };
+        GetPrefix { connection: connection.clone(), request }
+    }
+
     /// Reads the keys at this revision; 0 is the newest.
     ///
     /// The call fails with [`Error::Compacted`] or [`Error::FutureRevision`] if the history does
@@ -56,7 +69,7 @@ impl GetPrefix {
     }
 
     /// Returns at most this many keys; 0 means no limit. [`GetResponse::more`] tells whether there
-    /// are more keys, and [`GetPrefix::after`] reads the next page.
+    /// are more keys. [`GetPrefix::pages`] reads all of them.
     pub fn limit(mut self, keys: u32) -> GetPrefix {
         self.request.limit = keys.into();
         self
@@ -76,8 +89,85 @@ impl GetPrefix {
         self
     }
 
+    /// Returns only [`GetResponse::count`], and no keys.
+    pub fn count_only(mut self) -> GetPrefix {
+        self.request.count_only = true;
+        self
+    }
+
+    /// Sorts the keys before the limit applies. The default is by key, ascending.
+    pub fn sort(mut self, by: SortTarget, order: SortOrder) -> GetPrefix {
+        (self.request.sort_target, self.request.sort_order) = (by.into(), order.into());
+        self
+    }
+
+    /// Returns only keys that were created at this revision or later.
+    pub fn min_create_revision(mut self, revision: i64) -> GetPrefix {
+        self.request.min_create_revision = revision;
+        self
+    }
+
+    /// Returns only keys that were created at this revision or earlier.
+    pub fn max_create_revision(mut self, revision: i64) -> GetPrefix {
+        self.request.max_create_revision = revision;
+        self
+    }
+
+    /// Returns only keys that were last put at this revision or later.
+    pub fn min_mod_revision(mut self, revision: i64) -> GetPrefix {
+        self.request.min_mod_revision = revision;
+        self
+    }
+
+    /// Returns only keys that were last put at this revision or earlier.
+    pub fn max_mod_revision(mut self, revision: i64) -> GetPrefix {
+        self.request.max_mod_revision = revision;
+        self
+    }
+
+    /// Reads the keys in pages of this many, all at the revision of the first page.
+    pub fn pages(self, keys: u32) -> Pages {
+        Pages { next: Some(self.limit(keys)) }
+    }
+
     async fn run(self) -> Result<GetResponse, Error> {
         GetResponse::decode(self.connection.range(self.request).await?)
+    }
+}
+
+/// The result of [`GetPrefix::pages`].
+#[derive(Debug, Clone)]
+#[must_use = "pages are read by `next`"]
+pub struct Pages {
+    next: Option<GetPrefix>,
+}
+
+impl Pages {
+    /// Reads the next page, or returns `None` after the last one. The first page can be empty. The `revision`
+    /// of each page is the one at which it was read, and its `count` includes the later pages. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`Error::Compacted`]: begin again. [`Error::Unimplemented`] if the keys are not sorted by key. After
+    /// other errors, the next call reads the same page.
+    pub async fn next(&mut self) -> Result<Option<GetResponse>, Error> {
+        let Some(mut get) = self.next.clone() else { return Ok(None) };
+        if get.request.sort_target() != SortTarget::Key {
+            return Err(Error::Unimplemented(
+                "pages can be sorted only by key; use limit, or sort the keys after reading them",
+            ));
+        }
+        let mut page = get.clone().await?;
+        if get.request.revision > 0 {
+            page.revision = get.request.revision;
+        }
+        self.next = page.kvs.last().filter(|_| page.more).map(|last| {
+            if get.request.sort_order() != SortOrder::Descend {
+                return get.after(&last.key).revision(page.revision);
+            }
+            get.request.range_end = last.key.clone();
+            get.revision(page.revision)
+        });
+        Ok(Some(page))
     }
 }
 
@@ -121,6 +211,19 @@ impl Put {
         self
     }
 
+    /// Keeps the key's lease. The call fails with [`Error::KeyNotFound`] if the key does not exist.
+    pub fn ignore_lease(mut self) -> Put {
+        self.request.ignore_lease = true;
+        self
+    }
+
+    /// Keeps the key's value, to change only its lease. The value of the put must be empty. The call fails
+    /// with [`Error::KeyNotFound`] if the key does not exist.
+    pub fn ignore_value(mut self) -> Put {
+        self.request.ignore_value = true;
+        self
+    }
+
     /// Returns the previous key-value pair.
     pub fn prev_kv(mut self) -> Put {
         self.request.prev_kv = true;
@@ -152,8 +255,9 @@ impl PutResponse {
 }
 
 request! {
-    /// The request of [`Client::delete`](super::Client::delete) and
-    /// [`Client::delete_prefix`](super::Client::delete_prefix).
+    /// The request of [`Client::delete`](super::Client::delete),
+    /// [`Client::delete_prefix`](super::Client::delete_prefix) and
+    /// [`Client::delete_range`](super::Client::delete_range).
     Delete(DeleteRangeRequest) -> DeleteResponse
 }
 

@@ -45,8 +45,11 @@
 //!
 //! [`Client::put`] and the other methods return a request. Methods of the request set its options,
 //! and `.await` sends it. A request that is not awaited does nothing; it can be added to a [`Txn`]
-//! instead. Keys and values can be anything that converts to [`Bytes`]: `"literals"`, `String`,
-//! `Vec<u8>`, `Bytes`.
+//! instead. Keys and values can be `"literals"`, `String`, `Vec<u8>` or `Bytes`. Pass any other
+//! `&str` or `&[u8]` as `&key`: see [`Data`].
+//!
+//! [`Session`], [`Mutex`] and [`Election`] coordinate programs, and a [`View`] keeps a copy of some keys.
+//! They repeat requests after temporary errors; the other calls return these errors.
 //!
 //! **Durability.** When a write returns `Ok`, it is on disk (in a cluster, on a majority of the
 //! members), every later read sees it, and watchers will get it. With `--unsafe-no-fsync` and for
@@ -60,6 +63,8 @@
 //!
 //! **Errors.** An [`Error`] means that nothing was changed, unless [`Error::is_ambiguous`] returns
 //! true. After the server has stopped, every call fails with [`Error::Stopped`].
+//!
+//! **Authentication.** The program that embeds the server may do everything, without a user.
 //!
 //! For calls that have no method here, use [`Client::engine`] with etcd's messages.
 
@@ -86,29 +91,52 @@ macro_rules! request {
     };
 }
 
+mod concurrency;
 mod connection;
+mod data;
 mod kv;
 mod lease;
+mod queue;
+mod session;
 #[cfg(test)]
 mod tests;
 mod txn;
+mod view;
 mod watch;
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use tonic::transport::Channel;
 
+pub use self::concurrency::{Election, Mutex, Observer};
 use self::connection::Connection;
 pub(crate) use self::connection::{ERRORS, error_of};
-pub use self::kv::{Delete, DeleteResponse, Get, GetPrefix, GetResponse, Put, PutResponse};
+use self::data::copy;
+pub use self::data::{Copied, Data, Moved};
+pub use self::kv::{
+    Delete, DeleteResponse, Get, GetPrefix, GetResponse, Pages, Put, PutResponse, SortOrder,
+    SortTarget,
+};
 pub use self::lease::{Lease, LeaseTimeToLive};
+pub use self::queue::Guard;
+use self::queue::Queue;
+pub use self::session::Session;
 pub use self::txn::{Compare, Comparison, Op, OpResponse, Txn, TxnResponse};
+pub use self::view::View;
 pub use self::watch::{Changes, Event, Watch, Watcher};
 use crate::engine::{Engine, Snapshot};
 use crate::error::Error;
 use crate::pb::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
-    ResponseHeader, TxnRequest, WatchCreateRequest,
+    ResponseHeader, TxnRequest,
 };
+pub use crate::pb::mvccpb::KeyValue;
+
+/// Pause before a session, a lock or a view repeats a request.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// In the protocol, this is the first key, and as the end of a range it means no upper limit.
+const ZERO: Bytes = Bytes::from_static(b"\0");
 
 /// A handle to a server in this process. See the [module](self). Clones use the same server. A
 /// client can outlive the server; its calls then fail with [`Error::Stopped`].
@@ -147,35 +175,47 @@ impl Client {
     }
 
     /// Reads a key. Returns `None` if the key does not exist.
-    pub fn get(&self, key: impl Into<Bytes>) -> Get {
-        let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
+    pub fn get<K>(&self, key: impl Data<K>) -> Get {
+        let request = RangeRequest { key: key.into_data(), ..RangeRequest::default() };
         Get { connection: self.connection.clone(), request }
     }
 
     /// Reads all keys that begin with `prefix`, in order and at one revision. An empty prefix reads
     /// all keys.
-    pub fn get_prefix(&self, prefix: impl Into<Bytes>) -> GetPrefix {
-        let (key, range_end) = prefix_range(prefix.into());
-        let request = RangeRequest { key, range_end, ..RangeRequest::default() };
-        GetPrefix { connection: self.connection.clone(), request }
+    pub fn get_prefix<K>(&self, prefix: impl Data<K>) -> GetPrefix {
+        GetPrefix::new(&self.connection, prefix_range(prefix.into_data()))
+    }
+
+    /// Reads the keys from `from` up to, but not including, `to`. As in etcd, a `to` of `"\0"` means no
+    /// upper limit.
+    pub fn get_range(&self, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> GetPrefix {
+        GetPrefix::new(&self.connection, range(copy(from), copy(to)))
     }
 
     /// Writes a key.
-    pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put {
-        let request = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
+    pub fn put<K, V>(&self, key: impl Data<K>, value: impl Data<V>) -> Put {
+        let (key, value) = (key.into_data(), value.into_data());
+        let request = PutRequest { key, value, ..PutRequest::default() };
         Put { connection: self.connection.clone(), request }
     }
 
     /// Deletes a key if it exists.
-    pub fn delete(&self, key: impl Into<Bytes>) -> Delete {
-        let request = DeleteRangeRequest { key: key.into(), ..DeleteRangeRequest::default() };
-        Delete { connection: self.connection.clone(), request }
+    pub fn delete<K>(&self, key: impl Data<K>) -> Delete {
+        self.delete_keys((key.into_data(), Bytes::new()))
     }
 
     /// Deletes all keys that begin with `prefix`, in one revision. An empty prefix deletes all
     /// keys.
-    pub fn delete_prefix(&self, prefix: impl Into<Bytes>) -> Delete {
-        let (key, range_end) = prefix_range(prefix.into());
+    pub fn delete_prefix<K>(&self, prefix: impl Data<K>) -> Delete {
+        self.delete_keys(prefix_range(prefix.into_data()))
+    }
+
+    /// Deletes the keys that [`Client::get_range`] reads, in one revision.
+    pub fn delete_range(&self, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> Delete {
+        self.delete_keys(range(copy(from), copy(to)))
+    }
+
+    fn delete_keys(&self, (key, range_end): (Bytes, Bytes)) -> Delete {
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
         Delete { connection: self.connection.clone(), request }
     }
@@ -186,16 +226,47 @@ impl Client {
     }
 
     /// Watches a key.
-    pub fn watch(&self, key: impl Into<Bytes>) -> Watch {
-        let request = WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() };
-        Watch { connection: self.connection.clone(), request }
+    pub fn watch<K>(&self, key: impl Data<K>) -> Watch {
+        Watch::new(&self.connection, (key.into_data(), Bytes::new()))
     }
 
     /// Watches all keys that begin with `prefix`. An empty prefix watches all keys.
-    pub fn watch_prefix(&self, prefix: impl Into<Bytes>) -> Watch {
-        let (key, range_end) = prefix_range(prefix.into());
-        let request = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
-        Watch { connection: self.connection.clone(), request }
+    pub fn watch_prefix<K>(&self, prefix: impl Data<K>) -> Watch {
+        Watch::new(&self.connection, prefix_range(prefix.into_data()))
+    }
+
+    /// Watches the keys that [`Client::get_range`] reads.
+    pub fn watch_range(&self, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> Watch {
+        Watch::new(&self.connection, range(copy(from), copy(to)))
+    }
+
+    /// Reads all keys that begin with `prefix` into a view, which follows their changes. [`Watch::view`]
+    /// has options.
+    ///
+    /// # Errors
+    /// Those of a read.
+    pub async fn view(&self, prefix: impl AsRef<[u8]>) -> Result<View, Error> {
+        self.watch_prefix(copy(prefix)).view().await
+    }
+
+    /// Starts a session whose lease has a TTL of `ttl_secs` seconds. Others wait that long for the locks of
+    /// a program that has crashed. With less than about five election timeouts, the loss of a leader can
+    /// end the session.
+    ///
+    /// # Errors
+    /// Those of [`Client::lease_grant`].
+    pub async fn session(&self, ttl_secs: i64) -> Result<Session, Error> {
+        Session::open(self, ttl_secs).await
+    }
+
+    /// The lock with this name. Its keys begin with the name and a slash.
+    pub fn mutex(&self, name: impl AsRef<[u8]>) -> Mutex {
+        Mutex(Queue::new(self, name.as_ref()))
+    }
+
+    /// The election with this name. Its keys begin with the name and a slash.
+    pub fn election(&self, name: impl AsRef<[u8]>) -> Election {
+        Election(Queue::new(self, name.as_ref()))
     }
 
     /// Compacts the history before `revision`: it can no longer be read or watched. Keys keep their
@@ -256,8 +327,6 @@ impl Client {
 
 /// Returns the key and the range end that select all keys that begin with `prefix`, as in etcd.
 pub fn prefix_range(prefix: Bytes) -> (Bytes, Bytes) {
-    // In the protocol an empty key means no key, and a range end of "\0" means no upper limit.
-    const ZERO: Bytes = Bytes::from_static(b"\0");
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if let Some(next) = last.checked_add(1) {
@@ -266,6 +335,33 @@ pub fn prefix_range(prefix: Bytes) -> (Bytes, Bytes) {
         }
     }
     (if prefix.is_empty() { ZERO } else { prefix }, ZERO)
+}
+
+/// Returns the key and the range end for `from..to`. In the protocol, an empty key is an error, and an empty
+/// range end means only the key.
+fn range(from: Bytes, to: Bytes) -> (Bytes, Bytes) {
+    if to.is_empty() {
+        // No key is in this range.
+        return (Bytes::from_static(b"\x01"), Bytes::from_static(b"\x01"));
+    }
+    (from.max(ZERO), to)
+}
+
+/// Whether the same request can succeed later. A member in another process can start again.
+fn is_temporary(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::NoLeader
+            | Error::NotLeader
+            | Error::LeaderChanged
+            | Error::DeadlineExceeded
+            | Error::Timeout
+            | Error::TimeoutLeaderFail
+            | Error::TimeoutConnectionLost
+            | Error::TimeoutWaitAppliedIndex
+            | Error::TooManyRequests
+            | Error::Stopped
+    )
 }
 
 fn revision(header: Option<ResponseHeader>) -> i64 {

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
+use super::data::{Data, copy};
 use super::kv::{Delete, DeleteResponse, Get, GetPrefix, GetResponse, Put, PutResponse};
-use super::revision;
+use super::{prefix_range, range, revision};
 use crate::error::Error;
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::request_op::Request;
@@ -127,67 +128,82 @@ pub struct Compare(pb::Compare);
 #[must_use = "a comparison needs something to compare with"]
 pub struct Comparison<T> {
     key: Bytes,
+    range_end: Bytes,
     target: CompareTarget,
     union: fn(T) -> TargetUnion,
 }
 
 impl Compare {
     /// The key's value.
-    pub fn value(key: impl Into<Bytes>) -> Comparison<Bytes> {
-        Comparison { key: key.into(), target: CompareTarget::Value, union: TargetUnion::Value }
+    pub fn value<K>(key: impl Data<K>) -> Comparison<Bytes> {
+        Comparison::new(key.into_data(), CompareTarget::Value, TargetUnion::Value)
     }
 
     /// The number of puts since the key was created.
-    pub fn version(key: impl Into<Bytes>) -> Comparison<i64> {
-        Comparison { key: key.into(), target: CompareTarget::Version, union: TargetUnion::Version }
+    pub fn version<K>(key: impl Data<K>) -> Comparison<i64> {
+        Comparison::new(key.into_data(), CompareTarget::Version, TargetUnion::Version)
     }
 
     /// The revision that created the key, or 0 if the key does not exist.
-    pub fn create_revision(key: impl Into<Bytes>) -> Comparison<i64> {
-        let union = TargetUnion::CreateRevision;
-        Comparison { key: key.into(), target: CompareTarget::Create, union }
+    pub fn create_revision<K>(key: impl Data<K>) -> Comparison<i64> {
+        Comparison::new(key.into_data(), CompareTarget::Create, TargetUnion::CreateRevision)
     }
 
     /// The revision of the last put of the key.
-    pub fn mod_revision(key: impl Into<Bytes>) -> Comparison<i64> {
-        let union = TargetUnion::ModRevision;
-        Comparison { key: key.into(), target: CompareTarget::Mod, union }
+    pub fn mod_revision<K>(key: impl Data<K>) -> Comparison<i64> {
+        Comparison::new(key.into_data(), CompareTarget::Mod, TargetUnion::ModRevision)
     }
 
     /// The lease that the key is attached to.
-    pub fn lease(key: impl Into<Bytes>) -> Comparison<i64> {
-        Comparison { key: key.into(), target: CompareTarget::Lease, union: TargetUnion::Lease }
+    pub fn lease<K>(key: impl Data<K>) -> Comparison<i64> {
+        Comparison::new(key.into_data(), CompareTarget::Lease, TargetUnion::Lease)
     }
 }
 
 impl<T> Comparison<T> {
+    fn new(key: Bytes, target: CompareTarget, union: fn(T) -> TargetUnion) -> Comparison<T> {
+        Comparison { key, range_end: Bytes::new(), target, union }
+    }
+
+    /// Compares each key that begins with this one. If there is none, compares a key that does not exist.
+    pub fn prefix(mut self) -> Comparison<T> {
+        (self.key, self.range_end) = prefix_range(self.key);
+        self
+    }
+
+    /// Like [`Comparison::prefix`], for the keys from this one up to, but not including, `to`.
+    pub fn up_to(mut self, to: impl AsRef<[u8]>) -> Comparison<T> {
+        (self.key, self.range_end) = range(self.key, copy(to));
+        self
+    }
+
     /// True if the attribute equals `to`.
-    pub fn equal(self, to: impl Into<T>) -> Compare {
-        self.compare(CompareResult::Equal, to)
+    pub fn equal<V>(self, to: impl Data<V, T>) -> Compare {
+        self.compare(CompareResult::Equal, to.into_data())
     }
 
     /// True if the attribute differs from `to`.
-    pub fn not_equal(self, to: impl Into<T>) -> Compare {
-        self.compare(CompareResult::NotEqual, to)
+    pub fn not_equal<V>(self, to: impl Data<V, T>) -> Compare {
+        self.compare(CompareResult::NotEqual, to.into_data())
     }
 
     /// True if the attribute is greater than `than`.
-    pub fn greater(self, than: impl Into<T>) -> Compare {
-        self.compare(CompareResult::Greater, than)
+    pub fn greater<V>(self, than: impl Data<V, T>) -> Compare {
+        self.compare(CompareResult::Greater, than.into_data())
     }
 
     /// True if the attribute is less than `than`.
-    pub fn less(self, than: impl Into<T>) -> Compare {
-        self.compare(CompareResult::Less, than)
+    pub fn less<V>(self, than: impl Data<V, T>) -> Compare {
+        self.compare(CompareResult::Less, than.into_data())
     }
 
-    fn compare(self, result: CompareResult, with: impl Into<T>) -> Compare {
+    fn compare(self, result: CompareResult, with: T) -> Compare {
         Compare(pb::Compare {
             result: result.into(),
             target: self.target.into(),
             key: self.key,
-            target_union: Some((self.union)(with.into())),
-            ..pb::Compare::default()
+            range_end: self.range_end,
+            target_union: Some((self.union)(with)),
         })
     }
 }

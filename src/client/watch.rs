@@ -9,47 +9,91 @@ use bytes::Bytes;
 use prost::Message as _;
 use tokio_stream::Stream;
 
-use super::connection::Responses;
+use super::connection::{Connection, Responses};
+use super::kv::{GetPrefix, GetResponse};
 use super::revision;
 use crate::error::Error;
+use crate::pb::etcdserverpb::watch_create_request::FilterType;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::pb::mvccpb::event::EventType;
 use crate::pb::mvccpb::{self, KeyValue};
 
 request! {
-    /// The request of [`Client::watch`](super::Client::watch) and
-    /// [`Client::watch_prefix`](super::Client::watch_prefix).
-    Watch(WatchCreateRequest) -> Watcher
+    /// The request of [`Client::watch`](super::Client::watch),
+    /// [`Client::watch_prefix`](super::Client::watch_prefix) and
+    /// [`Client::watch_range`](super::Client::watch_range).
+    Watch(Options) -> Watcher
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Options {
+    pub(super) create: WatchCreateRequest,
+    pub(super) requires_leader: bool,
 }
 
 impl Watch {
+    pub(super) fn new(connection: &Connection, (key, range_end): (Bytes, Bytes)) -> Watch {
+        let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
+        Watch {
+            connection: connection.clone(),
+            request: Options { create, requires_leader: false },
+        }
+    }
+
     /// Starts with the changes of this revision, which can be in the past or in the future. 0, the
     /// default, starts with the next revision.
     pub fn start_revision(mut self, revision: i64) -> Watch {
-        self.request.start_revision = revision;
+        self.request.create.start_revision = revision;
         self
     }
 
     /// Returns the previous key-value pair with every event.
     pub fn prev_kv(mut self) -> Watch {
-        self.request.prev_kv = true;
+        self.request.create.prev_kv = true;
         self
     }
 
     /// While there are no events, periodically (`--watch-progress-notify-interval`) reports the
     /// revision up to which all events were sent, as [`Changes`] without events.
     pub fn progress_notify(mut self) -> Watch {
-        self.request.progress_notify = true;
+        self.request.create.progress_notify = true;
         self
     }
 
+    /// Leaves out puts.
+    pub fn no_put(mut self) -> Watch {
+        self.request.create.filters.push(FilterType::Noput.into());
+        self
+    }
+
+    /// Leaves out deletes.
+    pub fn no_delete(mut self) -> Watch {
+        self.request.create.filters.push(FilterType::Nodelete.into());
+        self
+    }
+
+    /// Fails with [`Error::NoLeader`] if the member has no leader, and ends with that error when it has had
+    /// none for three election timeouts. Otherwise a watch on an isolated member just gets no events.
+    pub fn require_leader(mut self) -> Watch {
+        self.request.requires_leader = true;
+        self
+    }
+
+    /// Reads the keys that it watches.
+    pub(super) async fn keys(&self) -> Result<GetResponse, Error> {
+        let WatchCreateRequest { key, range_end, .. } = &self.request.create;
+        GetPrefix::new(&self.connection, (key.clone(), range_end.clone())).await
+    }
+
     async fn run(self) -> Result<Watcher, Error> {
-        let create =
-            WatchRequest { request_union: Some(RequestUnion::CreateRequest(self.request)) };
-        let mut responses = self.connection.watch(create).await?;
-        let created =
-            poll_fn(|context| responses.poll_next(context)).await.ok_or(Error::Stopped)?;
+        let Options { create, requires_leader } = self.request;
+        let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let mut responses = self.connection.watch(create, requires_leader).await?;
+        let created = poll_fn(|context| responses.poll_next(context)).await?;
+        if created.canceled {
+            return Err(Error::Other(created.cancel_reason));
+        }
         let revision = revision(created.header);
         Ok(Watcher { responses, revision, ready: VecDeque::new(), end: None, is_told: false })
     }
@@ -132,7 +176,7 @@ impl Watcher {
     /// # Errors
     /// The watch has ended; every further call returns the same error. [`Error::Compacted`]: the
     /// start revision is compacted. Read the keys again, and watch from the next revision.
-    /// [`Error::Stopped`]: the server has stopped.
+    /// [`Error::Stopped`]: the server has stopped. [`Error::NoLeader`]: see [`Watch::require_leader`].
     pub async fn recv(&mut self) -> Result<Changes, Error> {
         poll_fn(|context| self.poll_recv(context)).await
     }
@@ -146,15 +190,14 @@ impl Watcher {
                 return Poll::Ready(Err(end.clone()));
             }
             let response = ready!(self.responses.poll_next(context));
-            if let Err(end) = self.take(response) {
+            if let Err(end) = response.and_then(|response| self.take(response)) {
                 self.end = Some(end);
             }
         }
     }
 
     /// Splits a response, which can contain the events of several revisions.
-    fn take(&mut self, response: Option<WatchResponse>) -> Result<(), Error> {
-        let response = response.ok_or(Error::Stopped)?;
+    fn take(&mut self, response: WatchResponse) -> Result<(), Error> {
         if response.canceled {
             let is_compacted = response.compact_revision > 0;
             return Err(if is_compacted { Error::Compacted } else { Error::Stopped });

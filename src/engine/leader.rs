@@ -12,7 +12,24 @@ use crate::state::Access;
 /// Pause before a failed call to the leader is retried; etcd's value.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
+/// Watches of the library that require a leader end after so many election timeouts without one, as gRPC
+/// streams do.
+const LEADERLESS_TIMEOUTS: u32 = 3;
+
 impl Engine {
+    /// Waits until this member has had no leader for [`LEADERLESS_TIMEOUTS`].
+    pub(crate) async fn leader_lost(self) {
+        let patience = self.limits().election_timeout * LEADERLESS_TIMEOUTS;
+        let mut role = self.parts.shared.published.role.subscribe();
+        // The sender lives as long as the engine.
+        while role.wait_for(|role| role.leader == 0).await.is_ok() {
+            let found = role.wait_for(|role| role.leader != 0);
+            if tokio::time::timeout(patience, found).await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// Has the leader answer a request: with `here` if this member is the leader, otherwise with
     /// `there`, on behalf of `identity`. Waits for a leader and retries as soon as there is another one,
     /// up to the request timeout.

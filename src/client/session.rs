@@ -1,0 +1,200 @@
+//! Sessions: leases that renew themselves.
+//!
+//! The leader counts a lease's TTL from the arrival of the last renewal, and a new leader never counts
+//! less. A session counts from the moment at which it *sent* that renewal, so its time ends earlier. To
+//! notice this, it needs no answer from anyone. A session that is lost stays lost.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{Mutex as AsyncMutex, watch};
+use tokio::time::{sleep, timeout};
+
+use super::lease::Lease;
+use super::{Client, RETRY_PAUSE, is_temporary};
+use crate::error::Error;
+use crate::os::boot_clock::BootClock;
+
+/// Renewals per TTL, as in etcd's client.
+const RENEWALS: u32 = 3;
+/// A session ends by this part of its TTL before its lease can, so that its holder has time to stop.
+const MARGIN_PART: u32 = 10;
+/// Timers stand still while the machine is suspended. So no wait for the deadline is longer than this.
+const SLEEP_MAX: Duration = Duration::from_millis(100);
+
+/// A lease that renews itself, for [locks](super::Mutex), [elections](super::Election) and keys that
+/// must not outlive the program. [`Client::session`] creates it.
+///
+/// Clones are the same session. When all clones and [guards](super::Guard) are dropped, a task revokes the
+/// lease. Before the program ends, call [`Session::close`] instead: otherwise others may wait for the TTL.
+#[derive(Debug, Clone)]
+pub struct Session {
+    lease: Lease,
+    deadline: Deadline,
+    /// The task renews the lease while there is a receiver.
+    _in_use: watch::Receiver<Duration>,
+    turns: Arc<Mutex<BTreeMap<Bytes, Weak<AsyncMutex<()>>>>>,
+}
+
+impl Session {
+    pub(super) async fn open(client: &Client, ttl_secs: i64) -> Result<Session, Error> {
+        let sent = now();
+        let lease = client.lease_grant(ttl_secs).await?;
+        let (deadline, in_use) = watch::channel(sent + lifetime(&lease));
+        let deadline = Deadline(deadline);
+        tokio::spawn(keep(lease.clone(), deadline.clone(), sent));
+        Ok(Session { lease, deadline, _in_use: in_use, turns: Arc::default() })
+    }
+
+    /// The ID of its lease, for [`Put::lease`](super::Put::lease).
+    pub fn lease_id(&self) -> i64 {
+        self.lease.id
+    }
+
+    /// The granted TTL in seconds.
+    pub fn ttl_secs(&self) -> i64 {
+        self.lease.ttl_secs
+    }
+
+    /// Whether the session is [lost](Session::lost). This reads the clock, so it is also correct
+    /// directly after a pause of the process.
+    pub fn is_lost(&self) -> bool {
+        self.deadline.left().is_zero()
+    }
+
+    /// Waits until the session is lost. It is then no longer renewed: create a new one. Cancel-safe.
+    ///
+    /// If renewals fail, for example on an isolated member, this returns a tenth of the TTL before the
+    /// lease can expire. If the server stops, it returns at once. If somebody else revokes the lease, it
+    /// returns with the next renewal; [`Guard::lost`](super::Guard::lost) notices that sooner.
+    pub async fn lost(&self) {
+        self.deadline.reached().await;
+    }
+
+    /// Ends the session and revokes its lease, which releases its locks and deletes its keys.
+    ///
+    /// # Errors
+    /// The cluster did not confirm the revocation. The lease then expires after its TTL.
+    pub async fn close(self) -> Result<(), Error> {
+        self.end();
+        match self.lease.revoke().await {
+            Ok(_) | Err(Error::LeaseNotFound) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Stops the renewals.
+    pub(super) fn end(&self) {
+        self.deadline.end();
+    }
+
+    pub(super) fn ttl(&self) -> Duration {
+        ttl(&self.lease)
+    }
+
+    /// A session has one key in each queue. Its tasks use that key one after the other, in the order of
+    /// this lock.
+    pub(super) fn turn(&self, key: &Bytes) -> Arc<AsyncMutex<()>> {
+        let mut turns = self.turns.lock();
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let turn = turns.get(key).and_then(Weak::upgrade).unwrap_or_default();
+        turns.insert(key.clone(), Arc::downgrade(&turn));
+        turn
+    }
+}
+
+/// When the session is lost, by [`now`].
+#[derive(Debug, Clone)]
+struct Deadline(watch::Sender<Duration>);
+
+impl Deadline {
+    fn left(&self) -> Duration {
+        // The clock is read under the lock, so that `extend` cannot undo a result of zero.
+        let deadline = self.0.borrow();
+        deadline.saturating_sub(now())
+    }
+
+    fn extend(&self, until: Duration) {
+        self.0.send_modify(|deadline| {
+            if *deadline > now() {
+                *deadline = until;
+            }
+        });
+    }
+
+    fn end(&self) {
+        self.0.send_replace(Duration::ZERO);
+    }
+
+    async fn reached(&self) {
+        let mut changes = self.0.subscribe();
+        while let Some(left) = Some(self.left()).filter(|left| !left.is_zero()) {
+            // After a timeout and after a change, look again.
+            let _ = timeout(left.min(SLEEP_MAX), changes.changed()).await;
+        }
+    }
+}
+
+/// The task of a session. `sent` is the time of its grant.
+async fn keep(lease: Lease, deadline: Deadline, sent: Duration) {
+    tokio::select! {
+        () = renew(&lease, &deadline, sent) => {}
+        () = lease.connection.stopped() => {}
+        () = deadline.0.closed() => {}
+    }
+    deadline.end();
+    // While a handle exists, its holder may still be stopping its work.
+    deadline.0.closed().await;
+    // After an error, the lease expires.
+    let _ = lease.revoke().await;
+}
+
+/// Renews the lease until the session is lost.
+async fn renew(lease: &Lease, deadline: &Deadline, mut sent: Duration) {
+    loop {
+        sleep((sent + ttl(lease) / RENEWALS).saturating_sub(now())).await;
+        let (attempt, left) = (now(), deadline.left());
+        if left.is_zero() {
+            return;
+        }
+        match timeout(left, lease.keep_alive()).await {
+            Ok(Ok(_)) => {
+                sent = attempt;
+                deadline.extend(sent + lifetime(lease));
+            }
+            Ok(Err(error)) if is_temporary(&error) => sleep(RETRY_PAUSE).await,
+            Ok(Err(_)) | Err(_) => return,
+        }
+    }
+}
+
+fn now() -> Duration {
+    BootClock::System.now()
+}
+
+fn ttl(lease: &Lease) -> Duration {
+    Duration::from_secs(lease.ttl_secs.unsigned_abs())
+}
+
+fn lifetime(lease: &Lease) -> Duration {
+    ttl(lease) - ttl(lease) / MARGIN_PART
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_answer_does_not_bring_a_lost_session_back() {
+        let minute = Duration::from_secs(60);
+        let running = Deadline(watch::Sender::new(now() + minute));
+        running.extend(now() + 3 * minute);
+        assert!(running.left() > minute);
+        let over = Deadline(watch::Sender::new(now()));
+        over.extend(now() + minute);
+        assert_eq!(over.left(), Duration::ZERO);
+    }
+}

@@ -1,0 +1,144 @@
+//! Views: copies of some keys that follow their changes.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use tokio::time::sleep;
+
+use super::watch::{Changes, Event, Watch, Watcher};
+use super::{RETRY_PAUSE, is_temporary};
+use crate::error::Error;
+use crate::pb::mvccpb::KeyValue;
+
+/// A copy of some keys at one revision. [`Client::view`](super::Client::view) and [`Watch::view`] create
+/// it, and [`View::recv`] moves it to the next change.
+///
+/// It resumes a broken watch, and reads the keys again after a compaction.
+#[derive(Debug)]
+pub struct View {
+    keys: BTreeMap<Bytes, KeyValue>,
+    revision: i64,
+    watch: Watch,
+    step: Step,
+    /// Whether [`Error::NoLeader`] was returned, and there has been no watch since.
+    lacks_leader: bool,
+}
+
+/// What a view does next.
+#[derive(Debug)]
+enum Step {
+    List,
+    Watch,
+    Receive(Watcher),
+}
+
+impl Watch {
+    /// Reads the keys of this watch, and returns a view of them. Of the options, only
+    /// [`require_leader`](Watch::require_leader) and [`progress_notify`](Watch::progress_notify) apply.
+    ///
+    /// # Errors
+    /// Those of a read.
+    pub async fn view(mut self) -> Result<View, Error> {
+        self.request.create.filters.clear();
+        self.request.create.prev_kv = false;
+        let keys = BTreeMap::new();
+        let mut view =
+            View { keys, revision: 0, watch: self, step: Step::List, lacks_leader: false };
+        view.advance().await?;
+        Ok(view)
+    }
+}
+
+impl View {
+    /// The revision at which the keys were like this.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// One key.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Option<&KeyValue> {
+        self.keys.get(key.as_ref())
+    }
+
+    /// All keys, in order.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &KeyValue> + DoubleEndedIterator {
+        self.keys.values()
+    }
+
+    /// Waits for the next changes, applies them and returns them. Events have their `prev_kv`. Cancel-safe.
+    ///
+    /// If a compaction has removed changes that the view lacks, the events are the differences between the
+    /// view and the current keys.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`] if the server has stopped. With [`Watch::require_leader`], [`Error::NoLeader`] once
+    /// for each loss of the leader: the view may be stale, and the next call waits for a leader.
+    pub async fn recv(&mut self) -> Result<Changes, Error> {
+        loop {
+            let error = match self.advance().await {
+                Ok(Some(changes)) => return Ok(changes),
+                Ok(None) => continue,
+                Err(error) => error,
+            };
+            if error == Error::Compacted {
+                self.step = Step::List;
+                continue;
+            }
+            if matches!(self.step, Step::Receive(_)) {
+                self.step = Step::Watch;
+            }
+            let is_news = error == Error::NoLeader
+                && self.watch.request.requires_leader
+                && !std::mem::replace(&mut self.lacks_leader, true);
+            if is_news || !is_temporary(&error) {
+                return Err(error);
+            }
+            tokio::select! {
+                () = self.watch.connection.stopped() => return Err(Error::Stopped),
+                () = sleep(RETRY_PAUSE) => {}
+            }
+        }
+    }
+
+    /// Does the next step.
+    async fn advance(&mut self) -> Result<Option<Changes>, Error> {
+        let mut changes = match &mut self.step {
+            Step::Receive(watcher) => watcher.recv().await?,
+            Step::Watch => {
+                let watcher = self.watch.clone().start_revision(self.revision + 1).await?;
+                (self.step, self.lacks_leader) = (Step::Receive(watcher), false);
+                return Ok(None);
+            }
+            Step::List => {
+                let list = self.watch.keys().await?;
+                (self.step, self.revision) = (Step::Watch, list.revision);
+                let events = self.differences(list.kvs);
+                if events.is_empty() {
+                    return Ok(None);
+                }
+                Changes { revision: list.revision, events }
+            }
+        };
+        for event in &mut changes.events {
+            match event {
+                Event::Put { kv, prev_kv } => {
+                    *prev_kv = self.keys.insert(kv.key.clone(), kv.clone())
+                }
+                Event::Delete { key, prev_kv } => *prev_kv = self.keys.remove(key),
+            }
+        }
+        self.revision = self.revision.max(changes.revision);
+        Ok(Some(changes))
+    }
+
+    /// The events that lead to these keys, which are in order.
+    fn differences(&self, current: Vec<KeyValue>) -> Vec<Event> {
+        let is_gone = |key: &&Bytes| current.binary_search_by(|kv| kv.key.cmp(key)).is_err();
+        let gone = self.keys.keys().filter(is_gone);
+        let mut events: Vec<Event> =
+            gone.map(|key| Event::Delete { key: key.clone(), prev_kv: None }).collect();
+        let changed = current.into_iter().filter(|kv| self.keys.get(&kv.key) != Some(kv));
+        events.extend(changed.map(|kv| Event::Put { kv, prev_kv: None }));
+        events
+    }
+}
