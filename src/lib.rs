@@ -27,7 +27,7 @@
 //!
 //! | Access | Use it for |
 //! |---|---|
-//! | [`Server::client`] | Rust code that works with [keys, values and events](client). |
+//! | [`Server::client`] | Rust code that works with [keys, watches, locks and elections](client). |
 //! | [`Server::engine`] | Rust code that uses [etcd's messages](pb::etcdserverpb). |
 //! | [`Server::channel`] | An etcd client crate built on tonic, without a socket. |
 //! | [`Server::client_urls`] | Other clients: gRPC, JSON, `/health`, `/metrics` on one port. |
@@ -36,8 +36,9 @@
 //!
 //! A [`Config`] has a field for every etcd flag. [`Config::in_memory`] uses no files and listens on
 //! any free port. [`Config::on_disk`] does the same, but stores data in a directory.
+//! [`Config::member`] is for a member of a cluster, and [`Config::without_sockets`] turns off all listeners.
 //! [`Config::default`] has etcd's defaults. [`config::parse`] reads a command line, `ETCD_*`
-//! variables and etcd's YAML file.
+//! variables and etcd's YAML file. `docs/embedding.md` in the repository is the guide.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), kvorum::StartError> {
@@ -197,3 +198,8 @@ pub use server::{Fatal, Server, StartError};
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
+
+/// Compiles and runs the examples in docs/embedding.md.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/embedding.md")]
+struct Embedding;

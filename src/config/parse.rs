@@ -15,7 +15,7 @@ use super::builder::Builder;
 use super::command_line::{self, ScanEnd, scan};
 use super::environment::{Environment, beside_file};
 use super::flag::Config;
-use super::report::{ConfigErrors, Notice, Origin};
+use super::report::{ConfigErrors, Notice, Origin, Problem};
 use super::{default_host, help};
 use crate::version;
 
@@ -130,7 +130,7 @@ fn conclude(builder: Builder, is_new: bool) -> Outcome {
     if problems.is_empty() {
         return Outcome::Run { config: Box::new(config), notices };
     }
-    let place = |origin: &Origin| match origin {
+    let place = |problem: &Problem| match &problem.origin {
         Origin::File { path, key } if let Some(line) = lines.get(key) => {
             format!("file {}, line {line}, key {key}", path.display())
         }

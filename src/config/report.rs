@@ -52,24 +52,35 @@ pub struct Problem {
 
 impl Problem {
     /// Formats the mistake. `place` formats the source of the value.
-    fn text(&self, place: impl Fn(&Origin) -> String) -> String {
-        let Problem { flag, value, origin, message, fix } = self;
+    fn text(&self, place: impl Fn(&Problem) -> String) -> String {
+        let Problem { flag, value, message, fix, .. } = self;
         let place = match flag.as_str() {
             "" => String::new(),
-            _ => format!("\n    where: --{flag}={value} ({})", place(origin)),
+            _ => format!("\n    where: --{flag}={value} ({})", place(self)),
         };
         format!("{message}{place}\n    fix:   {fix}")
+    }
+
+    /// The source of the value, for a program that embeds the server.
+    fn field(&self) -> String {
+        let field = self.flag.replace('-', "_");
+        match &self.origin {
+            Origin::Program => format!("Config::{field}"),
+            Origin::Default => format!("the default of Config::{field}"),
+            origin => origin.to_string(),
+        }
     }
 }
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text(Origin::to_string))
+        f.write_str(&self.text(Problem::field))
     }
 }
 
-/// All mistakes of a configuration. Never empty.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// All mistakes of a configuration. Never empty. `Debug` gives the same text as `Display`, because a `main`
+/// that returns an error prints that.
+#[derive(Clone, PartialEq, Eq)]
 pub struct ConfigErrors {
     /// The mistakes, in the order of the checks.
     pub problems: Vec<Problem>,
@@ -77,7 +88,7 @@ pub struct ConfigErrors {
 
 impl ConfigErrors {
     /// Formats the mistakes. `place` formats the source of a value.
-    pub(super) fn text(&self, place: impl Fn(&Origin) -> String) -> String {
+    pub(super) fn text(&self, place: impl Fn(&Problem) -> String) -> String {
         let (count, noun) =
             (self.problems.len(), if self.problems.len() == 1 { "error" } else { "errors" });
         let mut text = format!(
@@ -94,7 +105,13 @@ impl ConfigErrors {
 
 impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text(Origin::to_string))
+        f.write_str(&self.text(Problem::field))
+    }
+}
+
+impl fmt::Debug for ConfigErrors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }
 

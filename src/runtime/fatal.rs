@@ -10,11 +10,18 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
 /// Why the member cannot continue. The text names what failed and where.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 #[error("{text}")]
 pub struct Fatal {
     text: Arc<str>,
     is_removal: bool,
+}
+
+/// The text, because a `main` that returns an error prints this.
+impl std::fmt::Debug for Fatal {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.text)
+    }
 }
 
 /// The message of a member that was removed from its cluster.

@@ -125,8 +125,14 @@ impl<'a> PeerListeners<'a> {
     }
 
     /// Binds the listeners if necessary and returns them.
-    pub(super) fn take(mut self) -> Result<Vec<Listener>, StartError> {
+    pub(super) fn take(mut self, engine: &Engine) -> Result<Vec<Listener>, StartError> {
         self.bind()?;
+        if self.bound().is_empty() && !engine.peers().is_empty() {
+            return Err(StartError::Listen(std::io::Error::other(
+                "the cluster has other members, but listen_peer_urls is empty; set it, and do not use \
+                 Config::without_sockets",
+            )));
+        }
         Ok(self.bound.unwrap_or_default())
     }
 }

@@ -40,6 +40,7 @@ mod peer_service;
 #[doc(hidden)]
 pub mod repair;
 mod sockets;
+mod status;
 mod stop;
 #[cfg(test)]
 mod version_tests;
@@ -78,6 +79,7 @@ pub use self::open_sockets::OpenSockets;
 pub use self::own_urls::NotAdvertised;
 #[doc(inline)]
 pub use self::repair::NotHealed;
+pub use self::status::{Status, StatusChanges};
 #[doc(inline)]
 pub use crate::auth::tokens::TokenOptionError;
 #[doc(inline)]
@@ -88,8 +90,9 @@ pub use crate::tls::TlsError;
 #[doc(hidden)]
 pub use repair as heal;
 
-/// Why a server does not start. Each text names what to change.
-#[derive(Debug, thiserror::Error)]
+/// Why a server does not start. Each text names what to change. `Debug` gives the same text, because
+/// a `main` that returns an error prints that.
+#[derive(thiserror::Error)]
 pub enum StartError {
     /// The configuration is invalid. The error lists every mistake.
     #[error(transparent)]
@@ -143,6 +146,23 @@ pub enum StartError {
     Publish(Error),
 }
 
+impl std::fmt::Debug for StartError {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Display::fmt(self, formatter)
+    }
+}
+
+/// When a start returns, and from when the client listeners serve.
+pub(crate) enum Start {
+    /// Both when the member is ready.
+    WhenReady,
+    /// It returns at once. The listeners serve when the member is ready: before, its users, roles and alarms
+    /// can be out of date.
+    Early,
+    /// Both at once, and a test cluster can cause faults in the server.
+    InTest(Hooks),
+}
+
 /// A running server. Dropping it also stops it, but does not wait. [`Server::shutdown`] stops it
 /// and waits.
 pub struct Server {
@@ -153,6 +173,7 @@ pub struct Server {
     peer_urls: Vec<url::Url>,
     router: axum::Router,
     fatal: FatalCell,
+    status: StatusChanges,
     stop: Stop,
     listeners: Vec<JoinHandle<()>>,
     /// Stops the peer listeners. They stop after the client listeners, because client calls in
@@ -173,7 +194,19 @@ impl Server {
     /// Returns a [`StartError`]; nothing is left running. If a first start fails because of the
     /// configuration, a certificate or a listener, it leaves nothing in the data directory.
     pub async fn start(config: Config) -> Result<Server, StartError> {
-        Server::start_with(config, OpenSockets::default(), None).await
+        Server::start_with(config, OpenSockets::default(), Start::WhenReady).await
+    }
+
+    /// Like [`Server::start`], but returns when the data is loaded, even if no majority of the members runs.
+    /// [`Server::ready`] waits for the rest. Until then, requests of [`Server::client`] wait for a leader or
+    /// time out, serializable reads can be stale, and clients on sockets get no answer.
+    ///
+    /// A member that joins a running cluster still needs that cluster for its first start.
+    ///
+    /// # Errors
+    /// The same as [`Server::start`].
+    pub async fn start_early(config: Config) -> Result<Server, StartError> {
+        Server::start_with(config, OpenSockets::default(), Start::Early).await
     }
 
     /// Like [`Server::start`], on sockets that already listen. Clients that connect before the server
@@ -182,16 +215,16 @@ impl Server {
     /// # Errors
     /// The same as [`Server::start`].
     pub async fn start_on(sockets: OpenSockets, config: Config) -> Result<Server, StartError> {
-        Server::start_with(config, sockets, None).await
+        Server::start_with(config, sockets, Start::WhenReady).await
     }
 
-    /// Starts a server, and lets a test cluster cause faults in it. With `hooks`, the server accepts
-    /// connections before it has a leader, and this method does not wait for one.
     pub(crate) async fn start_with(
         config: Config,
         sockets: OpenSockets,
-        hooks: Option<Hooks>,
+        start: Start,
     ) -> Result<Server, StartError> {
+        let waits = matches!(start, Start::WhenReady);
+        let hooks = if let Start::InTest(hooks) = start { Some(hooks) } else { None };
         let began = Instant::now();
         for notice in config.validate()? {
             notice.log();
@@ -212,7 +245,7 @@ impl Server {
             member.stop.finish().await;
             return Err(error);
         }
-        let peers = match peers.take() {
+        let peers = match peers.take(&engine) {
             Ok(peers) => peers,
             Err(error) => {
                 member.stop.finish().await;
@@ -234,31 +267,43 @@ impl Server {
             peer_listeners.push(listener::serve(listener, router, options, stopped));
         }
         let mut listeners = Vec::new();
-        let mut serve = |served: Vec<Listener>, routes: listener::Routes, options: ServeOptions| {
-            for listener in served {
-                let options = ServeOptions { gate: gate.clone(), ..options.clone() };
-                listeners.push(listener::serve(
-                    listener,
-                    routes.clone(),
-                    options,
-                    member.stop.stopped(),
-                ));
-            }
-        };
+        let (readiness, is_ready) = watch::channel(waits);
+        let mut serve =
+            |served: Vec<Listener>, routes: listener::Routes, options, is_for_clients| {
+                let options = ServeOptions { gate: gate.clone(), ..options };
+                for listener in served {
+                    let stopped = member.stop.stopped();
+                    let serving = listener::run(listener, routes.clone(), options.clone(), stopped);
+                    let (mut is_ready, is_held) =
+                        (is_ready.clone(), is_for_clients && gate.is_none());
+                    listeners.push(tokio::spawn(async move {
+                        if !is_held || is_ready.wait_for(|is_ready| *is_ready).await.is_ok() {
+                            serving.await;
+                        }
+                    }));
+                }
+            };
         // Serve the metrics before there is a leader: they help to find out why there is none.
         metrics.iter().for_each(events::serving_metrics);
-        serve(metrics, monitoring_router(&engine).into(), serve_options(&config));
+        serve(metrics, monitoring_router(&engine).into(), serve_options(&config), false);
         let advertised = advertised(&config, &client_urls);
         events::listening(&config, &engine, &advertised);
         let closing = events::Closing::new(&config, advertised.clone());
         let mut waiting = None;
-        let ready = if gate.is_none() {
+        let ready = if waits {
             member.ready(&config, advertised).await
         } else {
-            let (readiness, config) = (member.readiness(), config.clone());
-            // An error is a fatal one, which the test cluster sees too.
-            let reached = async move { drop(readiness.reached(&config, advertised).await) };
-            waiting = Some(tokio::spawn(reached));
+            let (member, stopped) = (member.readiness(), member.stop.stopped());
+            let config = config.clone();
+            waiting = Some(tokio::spawn(async move {
+                // Without `true`, the end of this task tells that the server has failed or stopped.
+                tokio::select! {
+                    reached = member.reached(&config, advertised) => {
+                        readiness.send_replace(reached.is_ok());
+                    }
+                    () = stopped => {}
+                }
+            }));
             Ok(())
         };
         let routers = match ready {
@@ -282,12 +327,15 @@ impl Server {
         let traffic = if http_only.is_empty() { "grpc+http" } else { "grpc" };
         clients.iter().for_each(|listener| events::serving_clients(listener, traffic));
         http_only.iter().for_each(|listener| events::serving_clients(listener, "http"));
-        serve(clients, listener::Routes { router, ..grpc }, grpc_serve_options(&config));
-        serve(http_only, http.into(), serve_options(&config));
-        tracing::info!(took = ?began.elapsed(), "ready to serve client requests");
+        serve(clients, listener::Routes { router, ..grpc }, grpc_serve_options(&config), true);
+        serve(http_only, http.into(), serve_options(&config), true);
+        if waits || gate.is_some() {
+            tracing::info!(took = ?began.elapsed(), "ready to serve client requests");
+        }
         let Member { fatal, mut stop, .. } = member;
         stop.tasks.extend(waiting);
         Ok(Server {
+            status: StatusChanges::new(&engine, is_ready),
             engine,
             client_urls,
             metrics_urls,
@@ -301,6 +349,25 @@ impl Server {
             peer_listeners,
             closing,
         })
+    }
+
+    /// Waits without a time limit until the member has a leader, has applied what was committed before its
+    /// start, and serves clients. After [`Server::start`] it is ready already.
+    ///
+    /// # Errors
+    /// The server has failed or was stopped before it was ready.
+    pub fn ready(&self) -> impl Future<Output = Result<(), Fatal>> + Send + use<> {
+        self.status.clone().ready(self.fatal.clone())
+    }
+
+    /// Whether the member is ready, and who leads the cluster.
+    pub fn status(&self) -> Status {
+        self.status.current()
+    }
+
+    /// Follows [`Server::status`], for example to learn of each new leader.
+    pub fn status_changes(&self) -> StatusChanges {
+        self.status.clone()
     }
 
     /// The handle for etcd's request messages. It needs no socket.

@@ -21,7 +21,7 @@ use crate::faults::{Disk, Faults, Gate, Passage};
 use crate::pb::etcdserverpb::{
     LeaseTimeToLiveRequest, MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest,
 };
-use crate::server::{Hooks, OpenSockets, Server};
+use crate::server::{Hooks, OpenSockets, Server, Start};
 use crate::transport::in_process::Restartable;
 
 /// Time until a member must have noticed that its disk is full, or no longer is. It looks ten times
@@ -175,7 +175,8 @@ impl Member for InProcess {
             layer: Arc::new(move |services| layer.wrap(services)),
         };
         let started =
-            Server::start_with(self.config.clone(), OpenSockets::default(), Some(hooks)).await;
+            Server::start_with(self.config.clone(), OpenSockets::default(), Start::InTest(hooks))
+                .await;
         let started = started.map_err(|error| Error::Start {
             member: self.identity.name.clone(),
             error: Box::new(error),

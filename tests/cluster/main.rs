@@ -19,6 +19,7 @@ mod faults;
 mod forwarded;
 mod hand_over;
 mod large;
+mod library;
 mod membership;
 mod peer_log;
 mod repair;

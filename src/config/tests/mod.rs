@@ -1022,10 +1022,7 @@ fn a_new_member_must_be_in_its_cluster() {
         let error = config(args).validate_new_member().expect_err("must be refused");
         assert!(error.to_string().contains(expected), "{args:?}\n{error}");
         let (message, exit_code) = refused(run_member(args, &[], None, false));
-        assert!(
-            message.contains(expected) && !message.contains("the program's Config"),
-            "{args:?}\n{message}"
-        );
+        assert!(message.contains(expected) && !message.contains("Config::"), "{args:?}\n{message}");
         assert_eq!(exit_code, 1);
     }
     assert_eq!(

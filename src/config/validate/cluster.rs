@@ -47,7 +47,8 @@ impl Check<'_> {
                 );
             }
         }
-        if config.listen_client_urls.is_empty() {
+        // A program that embeds the server needs no listener.
+        if config.listen_client_urls.is_empty() && self.origins.contains_key("listen-client-urls") {
             self.problem(
                 "listen-client-urls",
                 "--listen-client-urls is empty",

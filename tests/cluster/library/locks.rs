@@ -1,0 +1,154 @@
+//! Sessions, locks and elections. `tests/compat/locks.rs` tests them together with etcd's Go client.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use kvorum::testing::Cluster;
+use kvorum::{Client, Error};
+use tokio::time::timeout;
+
+use super::single;
+use crate::common::wait::{soon, until};
+
+/// Waits until so many keys are in the queue `name`.
+async fn queued(client: &Client, name: &str, keys: i64) {
+    let count = || client.get_prefix(format!("{name}/")).count_only();
+    until("the keys of a queue", || async { (count().await.unwrap().count == keys).then_some(()) })
+        .await;
+}
+
+#[tokio::test]
+async fn an_isolated_holder_knows_of_its_loss_before_the_next_one_has_the_lock() {
+    // With authentication, followers forward renewals for a program that has no user.
+    let cluster = Cluster::builder().root_password("secret").start().await.unwrap();
+    for isolates_leader in [true, false] {
+        let leader = cluster.leader().await.unwrap();
+        let member = if isolates_leader { leader } else { (leader + 1) % 3 };
+        let (first, second) = (cluster.client(member), cluster.client((leader + 2) % 3));
+        let guard = first.mutex("jobs").lock(&first.session(3).await.unwrap()).await.unwrap();
+        if !isolates_leader {
+            let lost = timeout(Duration::from_secs(4), guard.lost()).await;
+            assert!(lost.is_err(), "the session was not renewed");
+        }
+        let (mutex, session) = (second.mutex("jobs"), second.session(60).await.unwrap());
+        let mut next = pin!(mutex.lock(&session));
+        cluster.isolate(member).await.unwrap();
+        tokio::select! {
+            biased;
+            () = soon("the loss", guard.lost()) => {}
+            next = &mut next => panic!("two holders: {guard:?}, {next:?}"),
+        }
+        let next = soon("the lock", next).await.unwrap();
+        assert!(next.revision() > guard.revision());
+        assert!(!second.txn().when(guard.is_held()).await.unwrap().succeeded);
+        assert!(second.txn().when(next.is_held()).await.unwrap().succeeded);
+        cluster.heal().await.unwrap();
+        assert!(guard.is_lost());
+        next.release().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_lock_survives_the_leader_but_not_its_own_member() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let leader = cluster.leader().await.unwrap();
+    let client = cluster.client((leader + 1) % 3);
+    let session = client.session(600).await.unwrap();
+    let guard = client.mutex("jobs").lock(&session).await.unwrap();
+    cluster.kill(leader).await.unwrap();
+    cluster.wait_for_leader_other_than(leader).await.unwrap();
+    assert!(client.txn().when(guard.is_held()).await.unwrap().succeeded && !guard.is_lost());
+    cluster.kill((leader + 1) % 3).await.unwrap();
+    soon("the loss", guard.lost()).await;
+    assert_eq!(guard.release().await, Err(Error::Stopped));
+}
+
+#[tokio::test]
+async fn dropping_a_guard_a_waiter_or_a_session_leaves_nothing() {
+    let (_server, client) = single().await;
+    let (one, other) = (client.session(600).await.unwrap(), client.session(600).await.unwrap());
+    let mutex = client.mutex("jobs");
+    let guard = mutex.lock(&one).await.unwrap();
+    assert_eq!(*guard.key(), format!("jobs/{:x}", one.lease_id()));
+    tokio::select! {
+        _ = mutex.lock(&other) => panic!("two holders"),
+        () = queued(&client, "jobs", 2) => {}
+    }
+    queued(&client, "jobs", 1).await;
+    // This one is dropped while its key is being put. The next one of its session waits for the cleanup.
+    assert!(mutex.lock(&other).now_or_never().is_none());
+    drop(guard);
+    let guard = soon("the lock", mutex.lock(&other)).await.unwrap();
+    assert!(client.txn().when(guard.is_held()).await.unwrap().succeeded);
+    drop(guard);
+    soon("the lock", mutex.lock(&one)).await.unwrap().release().await.unwrap();
+    assert!(mutex.try_lock(&one).await.unwrap().is_some());
+
+    let lease = client.lease(one.lease_id());
+    drop(one);
+    until("the end of the lease", || async { lease.time_to_live().await.err() }).await;
+    queued(&client, "jobs", 0).await;
+}
+
+#[tokio::test]
+async fn tasks_of_one_session_exclude_each_other() {
+    let (_server, client) = single().await;
+    let session = client.session(600).await.unwrap();
+    client.put("count", "0").await.unwrap();
+    let increment = async || {
+        let _guard = client.mutex("jobs").lock(&session).await.unwrap();
+        assert!(client.mutex("jobs").try_lock(&session).await.unwrap().is_none());
+        let count = client.get("count").await.unwrap().unwrap().value;
+        client.put("count", vec![count[0] + 1]).await.unwrap();
+    };
+    soon("all tasks", futures_util::future::join_all((0..9).map(|_| increment()))).await;
+    assert_eq!(client.get("count").await.unwrap().unwrap().value, "9");
+}
+
+#[tokio::test]
+async fn a_candidate_whose_lease_or_key_has_ended_is_not_elected() {
+    let (_server, client) = single().await;
+    let election = client.election("primary");
+    for revokes in [true, false] {
+        let (one, other) = (client.session(600).await.unwrap(), client.session(600).await.unwrap());
+        let elected = election.campaign(&one, "one").await.unwrap();
+        let mut waiting = pin!(election.campaign(&other, "other"));
+        tokio::select! {
+            _ = &mut waiting => panic!("two leaders"),
+            () = queued(&client, "primary", 2) => {}
+        }
+        if revokes {
+            client.lease(other.lease_id()).revoke().await.unwrap();
+        }
+        client.delete_prefix("primary/").await.unwrap();
+        assert_eq!(soon("the result", waiting).await.unwrap_err(), Error::SessionLost);
+        soon("the loss", elected.lost()).await;
+        assert_eq!(elected.proclaim("late").await, Err(Error::SessionLost));
+        let again = election.campaign(&other, "other").await;
+        assert_eq!((again.is_err(), other.is_lost()), (revokes, revokes));
+        other.clone().close().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn observers_get_each_leader_and_its_values() {
+    let (_server, client) = single().await;
+    let (one, other) = (client.session(600).await.unwrap(), client.session(600).await.unwrap());
+    let election = client.election("primary");
+    let mut observer = election.observe().await.unwrap();
+    let first = election.campaign(&one, "a").await.unwrap();
+    let resign = async {
+        queued(&client, "primary", 2).await;
+        first.proclaim("b").await.unwrap();
+        assert_eq!(election.leader().await.unwrap().unwrap().value, "b");
+        one.close().await.unwrap();
+        assert!(first.is_lost());
+    };
+    let (second, ()) = tokio::join!(election.campaign(&other, "c"), resign);
+    second.unwrap().release().await.unwrap();
+    for expected in [None, Some("a"), Some("b"), Some("c"), None] {
+        let leader = soon("a change", observer.recv()).await.unwrap();
+        assert_eq!(leader.map(|leader| leader.value), expected.map(Into::into));
+    }
+}

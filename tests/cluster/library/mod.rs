@@ -1,0 +1,14 @@
+//! What a service uses that embeds a member: `kvorum::Client`, and the start and status of its server.
+
+mod keys;
+mod locks;
+mod member;
+mod views;
+
+use kvorum::{Client, Config, Server};
+
+async fn single() -> (Server, Client) {
+    let server = Server::start(Config::in_memory().without_sockets()).await.unwrap();
+    let client = server.client();
+    (server, client)
+}

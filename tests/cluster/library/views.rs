@@ -1,0 +1,67 @@
+//! Views, and watches that require a leader.
+
+use kvorum::Error;
+use kvorum::client::{Event, View};
+use kvorum::testing::Cluster;
+
+use super::single;
+use crate::common::server::kvorum;
+use crate::common::wait::soon;
+
+/// The next events as text: key, previous value and value.
+async fn next(view: &mut View) -> Vec<String> {
+    let text = |event: &Event| {
+        let (before, now) = match event {
+            Event::Put { kv, prev_kv } => (prev_kv, kv.value.escape_ascii().to_string()),
+            Event::Delete { prev_kv, .. } => (prev_kv, String::new()),
+        };
+        let before = before.clone().unwrap_or_default().value;
+        format!("{} {}>{now}", event.key().escape_ascii(), before.escape_ascii())
+    };
+    soon("changes", view.recv()).await.unwrap().events.iter().map(text).collect()
+}
+
+#[tokio::test]
+async fn a_view_reports_the_differences_after_a_compaction() {
+    let (server, client) = single().await;
+    for key in ["v/changed", "v/deleted", "v/same", "other"] {
+        client.put(key, "1").await.unwrap();
+    }
+    let mut view = client.view("v/").await.unwrap();
+    assert_eq!((view.iter().len(), view.revision()), (3, 5));
+    for (key, value) in [("v/changed", "2"), ("v/changed", "3"), ("v/new", "1")] {
+        client.put(key, value).await.unwrap();
+    }
+    let revision = client.delete("v/deleted").await.unwrap().revision;
+    client.compact(revision).await.unwrap();
+    assert_eq!(next(&mut view).await, ["v/deleted 1>", "v/changed 1>3", "v/new >1"]);
+    assert_eq!(view.revision(), revision);
+
+    client.put("v/new", "2").await.unwrap();
+    assert_eq!(next(&mut view).await, ["v/new 1>2"]);
+    assert!(view.iter().eq(&client.get_prefix("v/").await.unwrap().kvs));
+    assert_eq!(view.get("v/new").unwrap().value, "2");
+    server.shutdown().await.unwrap();
+    assert_eq!(soon("the end", view.recv()).await, Err(Error::Stopped));
+}
+
+#[tokio::test]
+async fn a_view_that_requires_a_leader_reports_its_loss_once_and_resumes() {
+    for builder in [Cluster::builder(), Cluster::builder().program(kvorum())] {
+        let cluster = builder.start().await.unwrap();
+        let leader = cluster.leader().await.unwrap();
+        let follower = (leader + 1) % 3;
+        let watch = || cluster.client(follower).watch_prefix("v/").require_leader();
+        cluster.client(follower).put("other", "1").await.unwrap();
+        let (mut watcher, mut view) = (watch().await.unwrap(), watch().view().await.unwrap());
+        cluster.isolate(follower).await.unwrap();
+        assert_eq!(soon("the end", watcher.recv()).await, Err(Error::NoLeader));
+        assert_eq!(soon("the error", view.recv()).await, Err(Error::NoLeader));
+        assert_eq!(watch().await.unwrap_err(), Error::NoLeader);
+
+        cluster.client(leader).put("v/key", "1").await.unwrap();
+        let (events, healed) = tokio::join!(biased; next(&mut view), cluster.heal());
+        healed.unwrap();
+        assert_eq!(events, ["v/key >1"]);
+    }
+}
