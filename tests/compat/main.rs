@@ -11,6 +11,7 @@ mod common;
 mod chaos;
 mod differential;
 mod examples;
+mod locks;
 mod replace;
 mod snapshot_files;
 mod third_party;

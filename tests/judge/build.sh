@@ -34,9 +34,9 @@ build() {
 
 cd "$here"
 build "$out"
-if ! { [ -x "$out/client" ] && cmp -s client/main.go "$out/client.go"; }; then
+if ! { [ -x "$out/client" ] && cat client/*.go | cmp -s - "$out/client.go"; }; then
     go build -mod=readonly -trimpath -o "$out/client" ./client
-    cp client/main.go "$out/client.go"
+    cat client/*.go >"$out/client.go"
 fi
 for wanted in "$@"; do
     cd "$here/$wanted"

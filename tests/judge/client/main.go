@@ -6,6 +6,7 @@
 //
 // It prints "ready" when every goroutine has had a success, and at the end a line
 // "requests <n>" and one line "failed <n> <operation>: <error>" for each kind of error.
+// With -lock, it contends for a lock instead: see lock.go.
 package main
 
 import (
@@ -46,6 +47,7 @@ func main() {
 	endpoints := flag.String("endpoints", "127.0.0.1:2379", "comma separated")
 	goroutines := flag.Int("goroutines", 20, "how many put and get")
 	timeout := flag.Duration("timeout", 5*time.Second, "of every request")
+	lock := flag.String("lock", "", "the name of a lock to contend for")
 	flag.Parse()
 
 	client, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(*endpoints, ",")})
@@ -54,6 +56,11 @@ func main() {
 		os.Exit(1)
 	}
 	defer client.Close()
+	if *lock != "" {
+		go contend(client, *lock, *timeout)
+		_, _ = io.Copy(io.Discard, os.Stdin)
+		return
+	}
 
 	stop := make(chan struct{})
 	counts := &tally{failed: make(map[string]int)}
