@@ -10,29 +10,32 @@ import io
 import os
 import sys
 import tarfile
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+Entry = tuple[tarfile.TarInfo, bytes]
 
-def directory(name, mode=0o755, owner=0):
+
+def directory(name: str, mode: int = 0o755, owner: int = 0) -> Entry:
     """Returns an entry for a directory."""
     return _entry(name, tarfile.DIRTYPE, mode, owner), b""
 
 
-def file(name, content, mode=0o644):
+def file(name: str, content: bytes, mode: int = 0o644) -> Entry:
     """Returns an entry for a file with this content."""
     entry = _entry(name, tarfile.REGTYPE, mode, 0)
     entry.size = len(content)
     return entry, content
 
 
-def link(name, target):
+def link(name: str, target: str) -> Entry:
     """Returns an entry for a symbolic link."""
     entry = _entry(name, tarfile.SYMTYPE, 0o777, 0)
     entry.linkname = target
     return entry, b""
 
 
-def _entry(name, kind, mode, owner):
+def _entry(name: str, kind: bytes, mode: int, owner: int) -> tarfile.TarInfo:
     entry = tarfile.TarInfo(name)
     entry.type = kind
     entry.mode = mode
@@ -41,12 +44,12 @@ def _entry(name, kind, mode, owner):
     return entry
 
 
-def epoch():
+def epoch() -> int:
     """Returns the time of the release, in seconds."""
     return int(os.environ["SOURCE_DATE_EPOCH"])
 
 
-def pack(entries):
+def pack(entries: Iterable[Entry]) -> bytes:
     """Returns a tar archive with these entries, in this order."""
     output = io.BytesIO()
     with tarfile.open(fileobj=output, mode="w", format=tarfile.USTAR_FORMAT) as archive:
@@ -55,12 +58,12 @@ def pack(entries):
     return output.getvalue()
 
 
-def compress(content):
+def compress(content: bytes, level: int = 9) -> bytes:
     """Compresses with gzip, without a time and a name in the header."""
-    return gzip.compress(content, compresslevel=9, mtime=0)
+    return gzip.compress(content, compresslevel=level, mtime=0)
 
 
-def tree(root, name):
+def tree(root: Path, name: str) -> Iterator[Entry]:
     """Returns entries for a directory and all that is in it, with `name` as its path."""
     yield directory(name)
     for path in sorted(root.iterdir()):

@@ -4,8 +4,8 @@
 #     packaging/release.sh [TARGET]
 #
 # The default target is this machine; on Linux, a static binary for it. Linux gets an archive, packages
-# for Debian and RPM, and a container image. macOS gets an archive. Every target gets a software bill of
-# materials and SHA-256 checksums.
+# for Debian and RPM, and a container image. macOS gets an archive. Every target gets packages for Python,
+# Node.js and Go, a software bill of materials and SHA-256 checksums.
 #
 # The script needs Rust, a C compiler and Python 3.9. On Linux it also needs Go 1.25 for nfpm, which
 # writes the packages. It runs the new binary, so it does not build for another processor or system.
@@ -78,6 +78,9 @@ export RUSTFLAGS="${mappings[*]/#/--remap-path-prefix=}"
 export CFLAGS="${mappings[*]/#/-ffile-prefix-map=}"
 case $target in
 *-musl) command -v musl-gcc >/dev/null || fail "there is no musl-gcc: install musl-tools" ;;
+# The oldest macOS that the binary runs on, as in the tag of the wheel. Without it, C code is built for
+# the version of this machine.
+*-darwin) export MACOSX_DEPLOYMENT_TARGET=11.0 ;;
 *-gnu)
     echo "release.sh: note: the binary contains glibc, whose licence is the LGPL. For musl, install" \
         "musl-tools and run rustup target add ${target%gnu}musl" >&2
@@ -99,7 +102,7 @@ ln -s kvorum "$staging/etcd"
 ln -s kvorum "$staging/etcdctl"
 install -m 644 LICENSE config/kvorum.service config/kvorum.env "$staging"
 # The manual, and the files that it links to.
-git ls-files ':(glob)*.md' config docs examples | while IFS= read -r file; do
+git ls-files ':(glob)*.md' clients config docs examples | while IFS= read -r file; do
     mkdir -p "$staging/$(dirname "$file")"
     install -m "$([ -x "$file" ] && echo 755 || echo 644)" "$file" "$staging/$file"
 done
@@ -112,6 +115,8 @@ done
 python3 packaging/materials.py "$target" "$version" \
     "$artifacts/$name.cdx.json" "$staging/THIRD-PARTY-LICENSES"
 python3 packaging/archive.py "$staging" "$artifacts/$name.tar.gz"
+wheel=$(python3 packaging/clients.py --licences "$staging/THIRD-PARTY-LICENSES" \
+    "$binary" "$system-$arch" "$artifacts" | grep '\.whl$')
 
 if [ $system = linux ]; then
     python3 packaging/image.py "$staging" "$version" "$arch" "$artifacts/$name-image.tar"
@@ -134,6 +139,9 @@ fi
 
 sums=SHA256SUMS-$system-$arch
 sha256() { if command -v sha256sum >/dev/null; then sha256sum "$@"; else shasum -a 256 "$@"; fi; }
-(cd "$artifacts" && sha256 "$name"?* >"$sums")
+cd "$artifacts"
+sha256 "$name"?* "$wheel" >"$sums"
+# Every target writes these files. A release takes them and their checksums from one target.
+sha256 "kvorum-$version-any-"* >SHA256SUMS-any
 echo "$artifacts:"
-cat "$artifacts/$sums"
+cat "$sums" SHA256SUMS-any
