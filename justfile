@@ -1,6 +1,6 @@
 # `just check` does not change source files. `just fix` does.
 
-# Run the checks of CI, except kubernetes-storage and readme.
+# Run the checks of CI, except clients, kubernetes-storage and readme.
 check: fmt lint features doc deny test
 
 # Check the formatting (rustfmt.toml).
@@ -41,6 +41,11 @@ fix:
 readme:
     tests/readme.sh
 
+# Build the packages for Python, Node.js and Go, and test them in empty projects.
+clients:
+    cargo build
+    tests/clients.sh "${CARGO_TARGET_DIR:-target}/debug/kvorum"
+
 # Build the files of a release, in target/release-artifacts. packaging/release.sh lists what it needs.
 release *target:
     packaging/release.sh {{target}}
@@ -48,6 +53,7 @@ release *target:
 # Test the files of `just release`, the packaged crate, and the README's installation. Needs root.
 release-test: readme
     packaging/test.sh
+    tests/clients.sh "${CARGO_TARGET_DIR:-target}/release-artifacts"
     cargo test --test project package -- --ignored
 
 # Build the release again in another directory, and compare the checksums. Takes ten minutes.
