@@ -1,5 +1,5 @@
-# Builds the files of `just release` for each of the four targets, tests them on Linux, and keeps them
-# as artifacts of the run. It publishes nothing.
+# Builds the files of `just release` for each of the four targets, tests them, and keeps them as artifacts
+# of the run. On macOS it tests only the packages for Python, Node.js and Go. It publishes nothing.
 name: build
 
 on:
@@ -24,8 +24,6 @@ jobs:
           - { runner: macos-26, target: aarch64-apple-darwin }
     env:
       TARGET: ${{ matrix.target }}
-      # The oldest macOS that the binary runs on. Without it, C code is built for the runner's version.
-      MACOSX_DEPLOYMENT_TARGET: "11.0"
     steps:
       - uses: actions/checkout@v7
         with:
@@ -36,7 +34,6 @@ jobs:
         with:
           target: ${{ matrix.target }}
       - uses: actions/setup-go@v7
-        if: runner.os == 'Linux'
         with:
           go-version: "1.26"
           cache: false
@@ -58,6 +55,9 @@ jobs:
       - name: Test
         if: runner.os == 'Linux'
         run: sudo packaging/test.sh
+      # The runner has Node.js and Python.
+      - name: Test the packages for Python, Node.js and Go
+        run: tests/clients.sh target/release-artifacts
       - name: Test the installation with cargo, and a project that embeds the crate
         if: matrix.target == 'x86_64-unknown-linux-musl'
         run: |
@@ -66,6 +66,11 @@ jobs:
           sudo chown -R "$USER" target "$HOME/.cargo"
       - name: Test the crate
         run: cargo publish --dry-run --locked --package kvorum
+      # The artifacts are merged, and each runner's zlib can compress the same files to other bytes.
+      - name: Keep the files for any platform from one target only
+        if: matrix.target != 'x86_64-unknown-linux-musl'
+        working-directory: target/release-artifacts
+        run: rm kvorum-*-any-* SHA256SUMS-any
       - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.target }}
