@@ -3,7 +3,8 @@
 #
 #     state-reset.sh KVORUM ETCD [--assert]
 #
-# Both servers sync their writes. With --assert, the script fails if kvorum's median exceeds its limit.
+# Both servers sync their writes. CPU is the server's time for the changes and their reset, and memory its
+# RSS at the end. With --assert, the script fails if kvorum's median exceeds its limit.
 set -euo pipefail
 export LC_ALL=C
 kvorum=$1 etcd=$2 assert=${3:-}
@@ -22,8 +23,10 @@ apply() {
     done
 }
 
+cpu_us() { awk -v ticks="$(getconf CLK_TCK)" '{ printf "%d", ($14 + $15) * 1e6 / ticks }' "/proc/$1/stat"; }
+
 status=0
-printf '%-8s %8s %10s %10s\n' server keys median slowest
+printf '%-8s %8s %10s %10s %10s %10s\n' server keys median slowest CPU memory
 for size in 200:25 20000:100; do
     keys=${size%:*} limit_ms=${size#*:}
     for server in "$etcd" "$kvorum"; do
@@ -33,6 +36,7 @@ for size in 200:25 20000:100; do
         "$kvorum" etcdctl get ready --command-timeout=30s || { cat "$dir/log" >&2 && exit 1; }
         seq -f "put /registry/configmaps/default/saved-%.0f $value" "$keys" | apply
         "$kvorum" state save "$dir/state" >/dev/null
+        before_us=$(cpu_us $!)
         for _ in $(seq $ROUNDS); do
             {
                 seq -f "put /registry/configmaps/default/saved-%.0f changed" 1 20
@@ -44,10 +48,12 @@ for size in 200:25 20000:100; do
             echo $((${EPOCHREALTIME/./} - began)) >>"$dir/times"
             grep -qx 'Reset: 20 deleted, 30 restored' "$dir/output"
         done
+        round_us=$((($(cpu_us $!) - before_us) / ROUNDS)) rss_kib=$(ps -o rss= -p $!)
         kill $! && wait $! 2>/dev/null || true
         mapfile -t times_us < <(sort -n "$dir/times")
         median_us=${times_us[ROUNDS / 2]}
-        printf '%-8s %8d %7.1f ms %7.1f ms\n' "${server##*/}" "$keys" "${median_us}e-3" "${times_us[-1]}e-3"
+        printf '%-8s %8d %7.1f ms %7.1f ms %7.1f ms %6d MiB\n' "${server##*/}" "$keys" "${median_us}e-3" "${times_us[-1]}e-3" \
+            "${round_us}e-3" $((rss_kib / 1024))
     done
     if [ "$assert" = --assert ] && [ "$median_us" -gt $((limit_ms * 1000)) ]; then
         echo "error: kvorum takes more than $limit_ms ms" >&2

@@ -16,8 +16,9 @@ use crate::error::Error;
 use crate::pb::etcdserverpb::RangeRequest;
 use crate::pb::mvccpb::KeyValue;
 
-/// Of so many keys with the saved revisions, the values are compared too.
-const SAMPLES_MAX: usize = 8;
+/// Of some keys with the saved revisions, the values are compared too: of the first so many, and of up to so
+/// many at equal distances.
+const SAMPLES: usize = 8;
 
 /// A key in the saved state, in the store, or in both.
 pub(super) struct Pair<'a> {
@@ -62,12 +63,12 @@ impl Pair<'_> {
     }
 }
 
-/// Returns the keys that differ at the current revision, in order.
+/// Returns the current revision, and the keys that differ at it, in order.
 pub(super) async fn differences<'a>(
     state: &'a SavedState,
     store: &impl Store,
     purpose: Purpose,
-) -> Result<Vec<Pair<'a>>, StateError> {
+) -> Result<(i64, Vec<Pair<'a>>), StateError> {
     store::despite_compaction(|| once(state, store, purpose)).await
 }
 
@@ -75,13 +76,22 @@ async fn once<'a>(
     state: &'a SavedState,
     store: &impl Store,
     purpose: Purpose,
-) -> Result<Vec<Pair<'a>>, StateError> {
+) -> Result<(i64, Vec<Pair<'a>>), StateError> {
     let saved = &state.contents;
-    let (header, keys) = store::list(store, &saved.selections, true).await?;
-    let (mut samples, mut pairs): (Vec<Pair>, Vec<Pair>) =
-        join(&saved.kvs, keys).partition(Pair::has_saved_revisions);
-    let step = samples.len().div_ceil(SAMPLES_MAX).max(1);
-    samples = samples.into_iter().step_by(step).collect();
+    let (mut header, keys) = store::list(store, &saved.selections, true).await?;
+    // Most keys are unchanged, and collecting them would take as long as listing them.
+    let (step, mut unchanged) = (saved.kvs.len().div_ceil(SAMPLES).max(1), 0);
+    let (mut samples, mut pairs) = (Vec::new(), Vec::new());
+    for pair in join(&saved.kvs, keys) {
+        if !pair.has_saved_revisions() {
+            pairs.push(pair);
+            continue;
+        }
+        if unchanged < SAMPLES || unchanged % step == 0 {
+            samples.push(pair);
+        }
+        unchanged += 1;
+    }
     read_values(store, &mut samples, header.revision, purpose).await?;
     let is_same_cluster = header.cluster_id == saved.cluster_id
         && header.revision >= saved.revision
@@ -91,13 +101,14 @@ async fn once<'a>(
     if is_same_cluster {
         read_values(store, &mut pairs, header.revision, purpose).await?;
     } else if purpose == Purpose::Diff || state.allows_other_cluster {
-        let (_, kvs) = store::list(store, &saved.selections, false).await?;
+        let kvs;
+        (header, kvs) = store::list(store, &saved.selections, false).await?;
         pairs = join(&saved.kvs, kvs).collect();
     } else {
         return Err(StateError::OtherCluster { saved: saved.cluster_id, found: header.cluster_id });
     }
     pairs.retain(Pair::differs);
-    Ok(pairs)
+    Ok((header.revision, pairs))
 }
 
 /// Whether the store had the first saved key at the saved revision, as far as it still knows.

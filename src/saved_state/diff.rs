@@ -73,7 +73,7 @@ impl SavedState {
     /// # Errors
     /// [`StateError::Store`].
     pub async fn diff(&self, store: &impl Store) -> Result<Diff, StateError> {
-        let pairs = differences(self, store, Purpose::Diff).await?;
+        let (_, pairs) = differences(self, store, Purpose::Diff).await?;
         Ok(Diff { changes: pairs.iter().map(Change::of).collect() })
     }
 }

@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest,
+    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
 /// Passes that write. The controllers of Kubernetes usually cause a second one.
@@ -50,23 +50,31 @@ impl SavedState {
     pub async fn reset(&self, store: &impl Store) -> Result<Reset, StateError> {
         let mut reset = Reset::default();
         loop {
-            let pairs = differences(self, store, Purpose::Reset).await?;
-            if pairs.is_empty() {
-                return Ok(reset);
-            }
+            let (mut revision, pairs) = differences(self, store, Purpose::Reset).await?;
+            let Some(key) = pairs.first().map(Pair::key) else { return Ok(reset) };
             if reset.passes == PASSES_MAX {
                 return Err(StateError::KeepsChanging(pairs.iter().map(Pair::key).collect()));
             }
             reset.passes += 1;
             pipelined(self.leases_of(&pairs).into_iter().map(|lease| grant(store, lease))).await?;
+            let mut is_complete = true;
             for phase in phases(&pairs) {
-                pipelined(phase.into_iter().map(|txn| write(store, txn))).await?;
+                for is_written in pipelined(phase.into_iter().map(|txn| write(store, txn))).await? {
+                    is_complete &= is_written;
+                    revision += 1;
+                }
             }
             for pair in pairs {
                 let keys =
                     if pair.saved.is_some() { &mut reset.restored } else { &mut reset.deleted };
                 // A copy, because the key shares its memory with the whole state.
                 keys.insert(Bytes::copy_from_slice(&pair.key()));
+            }
+            // Each write has added one revision. If there is no other, nothing differs.
+            let now =
+                store.range(RangeRequest { key, count_only: true, ..Default::default() }).await?;
+            if is_complete && now.header.is_some_and(|header| header.revision == revision) {
+                return Ok(reset);
             }
         }
     }
@@ -124,11 +132,13 @@ async fn grant(store: &impl Store, lease: LeaseGrantRequest) -> Result<(), Error
     }
 }
 
-async fn write(store: &impl Store, txn: TxnRequest) -> Result<(), StateError> {
+/// Returns whether the write had its effect.
+async fn write(store: &impl Store, txn: TxnRequest) -> Result<bool, StateError> {
     let key = txn.compare.first().map(|compare| compare.key.clone()).unwrap_or_default();
     match store.txn(txn).await {
+        Ok(response) => Ok(response.succeeded),
         // The lease has just ended. The next pass grants it.
-        Ok(_) | Err(Error::LeaseNotFound) => Ok(()),
+        Err(Error::LeaseNotFound) => Ok(false),
         Err(error) => Err(StateError::Write { key, error }),
     }
 }

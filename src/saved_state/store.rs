@@ -105,10 +105,12 @@ pub(super) async fn list(
                 return Err(StateError::TooLarge);
             }
             header = header.or(page.header);
-            let page_kvs = page.kvs.into_iter().map(decode).collect::<Result<Vec<_>, _>>()?;
-            let last = page_kvs.last().filter(|_| page.more);
+            let last = page.kvs.last().filter(|_| page.more).cloned().map(decode).transpose()?;
             let next = last.map(|kv| [&kv.key, &b"\0"[..]].concat());
-            kvs.extend(page_kvs.into_iter().filter(|kv| !kubernetes::is_left_alone(&kv.key)));
+            kvs.reserve(page.kvs.len());
+            for kv in page.kvs {
+                kvs.extend(Some(decode(kv)?).filter(|kv| !kubernetes::is_left_alone(&kv.key)));
+            }
             let Some(next) = next else { break };
             request.key = next.into();
         }
