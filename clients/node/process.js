@@ -71,7 +71,8 @@ function cannotRun(binary, code) {
  * @returns {Promise<string>}
  */
 function run(binary, args, variables, stdin, timeout) {
-  const name = ['kvorum', ...args.slice(0, 2)].join(' ');
+  // A flag can have a password.
+  const name = ['kvorum', ...args.slice(0, 2).filter((word) => !word.startsWith('-'))].join(' ');
   const inherited = Object.entries(process.env).filter(([key]) => !key.startsWith('ETCDCTL_'));
   const env = { ...Object.fromEntries(inherited), ...variables };
   return new Promise((resolve, reject) => {

@@ -33,7 +33,8 @@ func CannotRun(err error) error {
 // Run runs a command with only these ETCDCTL_* variables, and returns its standard output. The differences
 // that `state diff` finds are no error.
 func Run(ctx context.Context, binary string, variables []string, stdin string, arguments ...string) (string, error) {
-	name := "kvorum " + strings.Join(arguments[:min(2, len(arguments))], " ")
+	// A flag can have a password.
+	name, _, _ := strings.Cut("kvorum "+strings.Join(arguments[:min(2, len(arguments))], " "), " -")
 	command := exec.CommandContext(ctx, binary, arguments...)
 	// The user's variables are meant for another cluster.
 	inherited := slices.DeleteFunc(os.Environ(), func(variable string) bool {

@@ -61,7 +61,8 @@ def run(
     binary: str, arguments: Sequence[str], variables: Mapping[str, str], stdin: str, timeout: float
 ) -> str:
     """Runs a command with only these ETCDCTL_* variables, and returns its standard output."""
-    name = " ".join(["kvorum", *arguments[:2]])
+    # A flag can have a password.
+    name = " ".join(["kvorum", *(word for word in arguments[:2] if not word.startswith("-"))])
     inherited = {key: value for key, value in os.environ.items() if not key.startswith("ETCDCTL_")}
     try:
         done = subprocess.run(
