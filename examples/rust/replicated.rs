@@ -6,9 +6,9 @@
 use std::error::Error;
 use std::time::Duration;
 
-use kvorum::client::Guard;
+use kvorum::client::{Guard, Session};
 use kvorum::{Client, Config, Server};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// After a crash of the elected process, the others wait this long.
 const TTL_SECS: i64 = 5;
@@ -23,11 +23,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let server =
         Server::start_early(Config::member(name, format!("{name}.data"), members)?).await?;
     let client = server.client();
+    let mut session = None;
     let serve = async {
         server.ready().await?;
         println!("ready");
         tokio::select! {
-            () = campaign(&client, name) => {}
+            () = campaign(&client, name, &mut session) => {}
             () = print_counts(&client) => {}
         }
         Ok::<(), Box<dyn Error>>(())
@@ -37,15 +38,19 @@ async fn main() -> Result<(), Box<dyn Error>> {
         interrupted = tokio::signal::ctrl_c() => interrupted?,
         _ = server.wait_for_failure() => {} // `shutdown` returns the reason.
     }
+    if let Some(session) = session {
+        // If this fails, the others wait for the TTL.
+        let _ = timeout(STEP, session.close()).await;
+    }
     Ok(server.shutdown().await?)
 }
 
 /// Counts whenever this process is elected.
-async fn campaign(client: &Client, name: &str) {
+async fn campaign(client: &Client, name: &str, session: &mut Option<Session>) {
     loop {
         let term = async {
-            let session = client.session(TTL_SECS).await?;
-            let guard = client.election("counter").campaign(&session, name).await?;
+            let session = session.insert(client.session(TTL_SECS).await?);
+            let guard = client.election("counter").campaign(session, name).await?;
             println!("elected");
             tokio::select! {
                 () = guard.lost() => Err(kvorum::Error::SessionLost),

@@ -21,7 +21,8 @@ impl Mutex {
     /// Waits for the lock. Dropping the future leaves the queue.
     ///
     /// # Errors
-    /// [`Error::SessionLost`], and those of a put.
+    /// [`Error::SessionLost`], and those of a put. If the put of the key times out, the key may appear later.
+    /// The session is then lost, with its other locks.
     pub async fn lock(&self, session: &Session) -> Result<Guard, Error> {
         self.0.acquire(session, Bytes::new()).await
     }

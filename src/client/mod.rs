@@ -49,7 +49,7 @@
 //! `&str` or `&[u8]` as `&key`: see [`Data`].
 //!
 //! [`Session`], [`Mutex`] and [`Election`] coordinate programs, and a [`View`] keeps a copy of some keys.
-//! They repeat requests after temporary errors; the other calls return these errors.
+//! Renewals, waits and releases continue after temporary errors. All other calls return these errors.
 //!
 //! **Durability.** When a write returns `Ok`, it is on disk (in a cluster, on a majority of the
 //! members), every later read sees it, and watchers will get it. With `--unsafe-no-fsync` and for
@@ -254,7 +254,7 @@ impl Client {
     /// end the session.
     ///
     /// # Errors
-    /// Those of [`Client::lease_grant`].
+    /// Those of [`Client::lease_grant`]; [`Error::SessionLost`] if the grant took as long as the TTL.
     pub async fn session(&self, ttl_secs: i64) -> Result<Session, Error> {
         Session::open(self, ttl_secs).await
     }

@@ -79,7 +79,7 @@ impl Queue {
             Place { client: self.client.clone(), session: session.clone(), key: self.key(session) };
         let (answer, answered) = oneshot::channel();
         let (deleted, is_deleted) = watch::channel(false);
-        let task = tokio::spawn(place.clone().keep(value, answer, deleted, turn));
+        let task = session.runtime.spawn(place.clone().keep(value, answer, deleted, turn));
         let revision = answered.await.map_err(|_| Error::Stopped)??;
         Ok(Guard { place, revision, is_deleted, task })
     }
@@ -129,7 +129,8 @@ impl Guard {
     }
 
     /// A condition for [`Txn::when`](super::Txn::when) that is true only while this guard holds the lock.
-    /// It also protects a write of a process that was paused.
+    /// It also protects a write of a process that was paused. The transaction needs a write or a linearizable
+    /// read: as in etcd, one without them uses the member's own state, which can be stale.
     pub fn is_held(&self) -> Compare {
         self.place.created_at(self.revision)
     }
@@ -142,7 +143,8 @@ impl Guard {
     /// Waits until the lock is lost. Cancel-safe.
     ///
     /// This returns when [`Session::lost`] does, which is before the lease can expire. If somebody else
-    /// deletes the key or revokes the lease, it returns just after that.
+    /// deletes the key or revokes the lease, it returns when its member has learned of that, which is too
+    /// late to exclude the next holder.
     pub async fn lost(&self) {
         let mut is_deleted = self.is_deleted.clone();
         tokio::select! {
@@ -211,6 +213,7 @@ impl Place {
 
     async fn put(&self, value: Bytes) -> Result<i64, Error> {
         let put = self.client.put(&self.key, value).lease(self.session.lease_id());
+        // The key exists already if the program has also given this lease to the Lock service.
         match put.prev_kv().await {
             Ok(put) => Ok(put.prev_kv.map_or(put.revision, |earlier| earlier.create_revision)),
             // The put may still happen, also after a delete.
@@ -227,7 +230,8 @@ impl Place {
         let mut seen = created;
         while deletion(&self.client, self.key.clone(), seen).await.is_err() {
             sleep(RETRY_PAUSE).await;
-            match self.client.txn().when(self.created_at(created)).await {
+            let read = self.client.txn().when(self.created_at(created));
+            match read.then(self.client.get(&self.key)).await {
                 Ok(read) if read.succeeded => seen = read.revision,
                 Ok(_) => return,
                 // The guard knows that it is lost.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 use tokio::time::{sleep, timeout};
 
@@ -37,6 +38,8 @@ pub struct Session {
     /// The task renews the lease while there is a receiver.
     _in_use: watch::Receiver<Duration>,
     turns: Arc<Mutex<BTreeMap<Bytes, Weak<AsyncMutex<()>>>>>,
+    /// Runs the renewals. The tasks that delete its keys must run for as long.
+    pub(super) runtime: Handle,
 }
 
 impl Session {
@@ -46,7 +49,9 @@ impl Session {
         let (deadline, in_use) = watch::channel(sent + lifetime(&lease));
         let deadline = Deadline(deadline);
         tokio::spawn(keep(lease.clone(), deadline.clone(), sent));
-        Ok(Session { lease, deadline, _in_use: in_use, turns: Arc::default() })
+        let (turns, runtime) = (Arc::default(), Handle::current());
+        let session = Session { lease, deadline, _in_use: in_use, turns, runtime };
+        if session.is_lost() { Err(Error::SessionLost) } else { Ok(session) }
     }
 
     /// The ID of its lease, for [`Put::lease`](super::Put::lease).

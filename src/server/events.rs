@@ -99,3 +99,8 @@ impl Closing {
         );
     }
 }
+
+/// The member serves clients. Its start was at `began`.
+pub(super) fn ready(began: std::time::Instant) {
+    tracing::info!(took = ?began.elapsed(), "ready to serve client requests");
+}

@@ -60,6 +60,16 @@ impl<'a> PeerListeners<'a> {
             let open = self.open.iter().map(OwnedFd::try_clone).collect::<Result<_, _>>();
             self.bound = Some(bind_peers(self.config, open.map_err(StartError::Listen)?)?);
         }
+        self.check(self.config.initial_cluster.len() > 1)
+    }
+
+    fn check(&self, has_peers: bool) -> Result<(), StartError> {
+        if has_peers && self.bound().is_empty() {
+            return Err(StartError::Listen(std::io::Error::other(
+                "the cluster has other members, but listen_peer_urls is empty; set it, and do not use \
+                 Config::without_sockets",
+            )));
+        }
         Ok(())
     }
 
@@ -127,12 +137,7 @@ impl<'a> PeerListeners<'a> {
     /// Binds the listeners if necessary and returns them.
     pub(super) fn take(mut self, engine: &Engine) -> Result<Vec<Listener>, StartError> {
         self.bind()?;
-        if self.bound().is_empty() && !engine.peers().is_empty() {
-            return Err(StartError::Listen(std::io::Error::other(
-                "the cluster has other members, but listen_peer_urls is empty; set it, and do not use \
-                 Config::without_sockets",
-            )));
-        }
+        self.check(!engine.peers().is_empty())?;
         Ok(self.bound.unwrap_or_default())
     }
 }

@@ -199,7 +199,8 @@ impl Server {
 
     /// Like [`Server::start`], but returns when the data is loaded, even if no majority of the members runs.
     /// [`Server::ready`] waits for the rest. Until then, requests of [`Server::client`] wait for a leader or
-    /// time out, serializable reads can be stale, and clients on sockets get no answer.
+    /// time out, serializable reads can be stale, and clients on sockets and on
+    /// [`Server::channel`] wait.
     ///
     /// A member that joins a running cluster still needs that cluster for its first start.
     ///
@@ -294,12 +295,13 @@ impl Server {
             member.ready(&config, advertised).await
         } else {
             let (member, stopped) = (member.readiness(), member.stop.stopped());
-            let config = config.clone();
+            let (config, is_early) = (config.clone(), gate.is_none());
             waiting = Some(tokio::spawn(async move {
                 // Without `true`, the end of this task tells that the server has failed or stopped.
                 tokio::select! {
                     reached = member.reached(&config, advertised) => {
                         readiness.send_replace(reached.is_ok());
+                        (is_early && reached.is_ok()).then(|| events::ready(began));
                     }
                     () = stopped => {}
                 }
@@ -329,9 +331,12 @@ impl Server {
         http_only.iter().for_each(|listener| events::serving_clients(listener, "http"));
         serve(clients, listener::Routes { router, ..grpc }, grpc_serve_options(&config), true);
         serve(http_only, http.into(), serve_options(&config), true);
-        if waits || gate.is_some() {
-            tracing::info!(took = ?began.elapsed(), "ready to serve client requests");
-        }
+        let all = if waits || gate.is_some() {
+            events::ready(began);
+            all
+        } else {
+            when_ready(all, is_ready.clone())
+        };
         let Member { fatal, mut stop, .. } = member;
         stop.tasks.extend(waiting);
         Ok(Server {
@@ -453,6 +458,17 @@ impl Server {
             None => Ok(()),
         }
     }
+}
+
+/// Lets requests wait until the member is ready.
+fn when_ready(router: axum::Router, is_ready: watch::Receiver<bool>) -> axum::Router {
+    router.layer(axum::middleware::map_request(move |request: axum::extract::Request| {
+        let mut is_ready = is_ready.clone();
+        async move {
+            let ready = is_ready.wait_for(|is_ready| *is_ready).await;
+            ready.map(|_| request).map_err(|_| axum::http::StatusCode::SERVICE_UNAVAILABLE)
+        }
+    }))
 }
 
 /// The routes of the peer listeners.

@@ -11,7 +11,7 @@ use crate::server::{Fatal, StartError};
 #[non_exhaustive]
 pub enum Error {
     /// The cluster would have no member, or too many.
-    #[error("a test cluster has 1 to {most} members, not {members}; choose a number between")]
+    #[error("a test cluster has 1 to {most} members, not {members}; choose another number")]
     Members {
         /// The requested number.
         members: usize,

@@ -82,8 +82,11 @@ impl Readiness {
         // A failure soon after the start is not logged: it is expected when the member starts from
         // a snapshot, because the result of its proposal is then lost.
         let mut tell_at = Instant::now() + TELL_EVERY;
+        // Client URLs tell the others that this member has run, so that they refuse it if it loses its data.
+        // So a member without any publishes an empty one, which member lists leave out.
+        let urls = if client_urls.is_empty() { vec![String::new()] } else { client_urls.clone() };
         loop {
-            let published = self.engine.publish(config.name.clone(), client_urls.clone()).await;
+            let published = self.engine.publish(config.name.clone(), urls.clone()).await;
             match published {
                 // This entry is applied, so every entry from before the last stop is applied too,
                 // including a CORRUPT alarm that names this member.

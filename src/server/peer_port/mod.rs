@@ -132,7 +132,7 @@ async fn members(State(receiver): State<Arc<dyn Receiver>>, request: HttpRequest
             if !member.name.is_empty() {
                 fields.insert("name".to_owned(), member.name.into());
             }
-            if !member.client_urls.is_empty() {
+            if member.client_urls.iter().any(|url| !url.is_empty()) {
                 fields.insert("clientURLs".to_owned(), member.client_urls.into());
             }
             serde_json::Value::from(fields)

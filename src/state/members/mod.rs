@@ -232,7 +232,12 @@ impl From<&MemberRecord> for Member {
             id: member.id,
             name: member.name.clone(),
             peer_ur_ls: member.peer_urls.clone(),
-            client_ur_ls: member.client_urls.clone(),
+            client_ur_ls: member
+                .client_urls
+                .iter()
+                .filter(|url| !url.is_empty())
+                .cloned()
+                .collect(),
             is_learner: member.is_learner,
         }
     }

@@ -4,9 +4,10 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use kvorum::client::Guard;
 use kvorum::testing::Cluster;
 use kvorum::{Client, Error};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::single;
 use crate::common::wait::{soon, until};
@@ -18,6 +19,10 @@ async fn queued(client: &Client, name: &str, keys: i64) {
         .await;
 }
 
+async fn holds(client: &Client, guard: &Guard) -> bool {
+    client.txn().when(guard.is_held()).then(client.put("work", "")).await.unwrap().succeeded
+}
+
 #[tokio::test]
 async fn an_isolated_holder_knows_of_its_loss_before_the_next_one_has_the_lock() {
     // With authentication, followers forward renewals for a program that has no user.
@@ -26,9 +31,9 @@ async fn an_isolated_holder_knows_of_its_loss_before_the_next_one_has_the_lock()
         let leader = cluster.leader().await.unwrap();
         let member = if isolates_leader { leader } else { (leader + 1) % 3 };
         let (first, second) = (cluster.client(member), cluster.client((leader + 2) % 3));
-        let guard = first.mutex("jobs").lock(&first.session(3).await.unwrap()).await.unwrap();
+        let guard = first.mutex("jobs").lock(&first.session(5).await.unwrap()).await.unwrap();
         if !isolates_leader {
-            let lost = timeout(Duration::from_secs(4), guard.lost()).await;
+            let lost = timeout(Duration::from_secs(6), guard.lost()).await;
             assert!(lost.is_err(), "the session was not renewed");
         }
         let (mutex, session) = (second.mutex("jobs"), second.session(60).await.unwrap());
@@ -37,12 +42,14 @@ async fn an_isolated_holder_knows_of_its_loss_before_the_next_one_has_the_lock()
         tokio::select! {
             biased;
             () = soon("the loss", guard.lost()) => {}
-            next = &mut next => panic!("two holders: {guard:?}, {next:?}"),
+            // No later renewal has arrived, and the margin is a tenth of the TTL.
+            () = sleep(Duration::from_millis(4500)) => assert!(guard.is_lost()),
+            next = &mut next => panic!("before the loss: {next:?}"),
         }
         let next = soon("the lock", next).await.unwrap();
         assert!(next.revision() > guard.revision());
-        assert!(!second.txn().when(guard.is_held()).await.unwrap().succeeded);
-        assert!(second.txn().when(next.is_held()).await.unwrap().succeeded);
+        assert!(!holds(&second, &guard).await);
+        assert!(holds(&second, &next).await);
         cluster.heal().await.unwrap();
         assert!(guard.is_lost());
         next.release().await.unwrap();
@@ -58,7 +65,7 @@ async fn a_lock_survives_the_leader_but_not_its_own_member() {
     let guard = client.mutex("jobs").lock(&session).await.unwrap();
     cluster.kill(leader).await.unwrap();
     cluster.wait_for_leader_other_than(leader).await.unwrap();
-    assert!(client.txn().when(guard.is_held()).await.unwrap().succeeded && !guard.is_lost());
+    assert!(holds(&client, &guard).await && !guard.is_lost());
     cluster.kill((leader + 1) % 3).await.unwrap();
     soon("the loss", guard.lost()).await;
     assert_eq!(guard.release().await, Err(Error::Stopped));
@@ -80,7 +87,7 @@ async fn dropping_a_guard_a_waiter_or_a_session_leaves_nothing() {
     assert!(mutex.lock(&other).now_or_never().is_none());
     drop(guard);
     let guard = soon("the lock", mutex.lock(&other)).await.unwrap();
-    assert!(client.txn().when(guard.is_held()).await.unwrap().succeeded);
+    assert!(holds(&client, &guard).await);
     drop(guard);
     soon("the lock", mutex.lock(&one)).await.unwrap().release().await.unwrap();
     assert!(mutex.try_lock(&one).await.unwrap().is_some());
@@ -88,6 +95,21 @@ async fn dropping_a_guard_a_waiter_or_a_session_leaves_nothing() {
     let lease = client.lease(one.lease_id());
     drop(one);
     until("the end of the lease", || async { lease.time_to_live().await.err() }).await;
+    queued(&client, "jobs", 0).await;
+}
+
+#[tokio::test]
+async fn a_lock_is_released_after_the_runtime_that_took_it_has_ended() {
+    let (_server, client) = single().await;
+    let (mutex, session) = (client.mutex("jobs"), client.session(600).await.unwrap());
+    let same = session.clone();
+    let take = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(mutex.lock(&same)).unwrap()
+    };
+    let guard = tokio::task::spawn_blocking(take).await.unwrap();
+    assert!(holds(&client, &guard).await && guard.lost().now_or_never().is_none());
+    drop(guard);
     queued(&client, "jobs", 0).await;
 }
 

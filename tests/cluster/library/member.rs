@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use kvorum::config::Url;
-use kvorum::pb::etcdserverpb::RangeRequest;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
+use kvorum::pb::etcdserverpb::{MemberListRequest, RangeRequest};
 use kvorum::server::{Status, StatusChanges};
 use kvorum::{Config, Server};
 use tempfile::TempDir;
@@ -42,14 +42,17 @@ async fn members_start_one_after_the_other_and_report_their_leaders() {
     // Even a read that needs no leader waits, because users and roles may be out of date.
     let mut kv = KvClient::connect(a.client_urls()[0].to_string()).await.unwrap();
     let range = RangeRequest { key: "key".into(), serializable: true, ..RangeRequest::default() };
-    assert!(timeout(Duration::from_millis(200), kv.range(range.clone())).await.is_err());
+    for mut kv in [kv.clone(), KvClient::new(a.channel())] {
+        assert!(timeout(Duration::from_millis(200), kv.range(range.clone())).await.is_err());
+    }
 
     let (b, c) = (Server::start_early(b).await.unwrap(), Server::start_early(c).await.unwrap());
     let mut servers = vec![("a", a), ("b", b), ("c", c)];
     for (_, server) in &servers {
         soon("readiness", server.ready()).await.unwrap();
     }
-    soon("a read", kv.range(range)).await.unwrap();
+    soon("a read", kv.range(range.clone())).await.unwrap();
+    soon("a read", KvClient::new(servers[0].1.channel()).range(range)).await.unwrap();
     assert!(servers[1].1.client_urls().is_empty());
     let led = status(&mut changes, |status| status.is_ready && status.leader_id.is_some()).await;
     let leader = servers.iter().position(|(name, _)| led.leader_name.as_deref() == Some(name));
@@ -69,15 +72,34 @@ async fn members_start_one_after_the_other_and_report_their_leaders() {
 #[tokio::test]
 async fn a_member_without_a_majority_can_be_stopped() {
     let directory = tempfile::tempdir().unwrap();
-    let [alone, ..] = three(&directory);
+    let [alone, new, _] = three(&directory);
     let server = Server::start_early(alone.clone()).await.unwrap();
     let ready = server.ready();
     soon("the shutdown", server.shutdown()).await.unwrap();
     let error = soon("the error", ready).await.unwrap_err();
     assert_eq!(format!("{error:?}"), "the server was stopped before it was ready");
 
-    let deaf = Server::start_early(alone.without_sockets()).await.err().unwrap();
-    assert!(deaf.to_string().contains("listen_peer_urls is empty"), "{deaf}");
+    for config in [Config::on_disk(alone.data_dir), new.clone()] {
+        let error = Server::start_early(config.without_sockets()).await.err().unwrap();
+        assert!(error.to_string().contains("listen_peer_urls is empty"), "{error}");
+    }
+    assert!(!new.data_dir.join("member").exists());
+}
+
+/// It would vote again, and could elect a leader that lacks acknowledged writes.
+#[tokio::test]
+async fn a_member_without_client_urls_that_has_lost_its_data_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let [a, b, _] = three(&directory);
+    let (lost, other) = tokio::try_join!(Server::start(a.clone()), Server::start(b)).unwrap();
+    // After this read, the other member has applied all that the first one has published.
+    let members = other.engine().member_list(MemberListRequest { linearizable: true }).await;
+    assert!(members.unwrap().members.iter().all(|member| member.client_ur_ls.is_empty()));
+    lost.shutdown().await.unwrap();
+    std::fs::remove_dir_all(&a.data_dir).unwrap();
+    let error = Server::start_early(a).await.err().unwrap();
+    assert!(error.to_string().contains("has already been bootstrapped"), "{error}");
+    other.shutdown().await.unwrap();
 }
 
 #[tokio::test]

@@ -3,10 +3,11 @@
 use kvorum::Error;
 use kvorum::client::{Event, View};
 use kvorum::testing::Cluster;
+use tokio_stream::StreamExt as _;
 
 use super::single;
 use crate::common::server::kvorum;
-use crate::common::wait::soon;
+use crate::common::wait::{soon, until};
 
 /// The next events as text: key, previous value and value.
 async fn next(view: &mut View) -> Vec<String> {
@@ -49,19 +50,24 @@ async fn a_view_reports_the_differences_after_a_compaction() {
 async fn a_view_that_requires_a_leader_reports_its_loss_once_and_resumes() {
     for builder in [Cluster::builder(), Cluster::builder().program(kvorum())] {
         let cluster = builder.start().await.unwrap();
-        let leader = cluster.leader().await.unwrap();
-        let follower = (leader + 1) % 3;
+        let follower = (cluster.leader().await.unwrap() + 1) % 3;
+        let other = cluster.client((follower + 1) % 3);
         let watch = || cluster.client(follower).watch_prefix("v/").require_leader();
-        cluster.client(follower).put("other", "1").await.unwrap();
-        let (mut watcher, mut view) = (watch().await.unwrap(), watch().view().await.unwrap());
+        let watcher = until("a watch", || async { watch().await.ok() }).await;
+        let mut view = until("a view", || async { watch().view().await.ok() }).await;
+        until("a put", || async { other.put("v/key", "1").await.ok() }).await;
+        while view.get("v/key").is_none() {
+            let _ = soon("the put", view.recv()).await;
+        }
         cluster.isolate(follower).await.unwrap();
-        assert_eq!(soon("the end", watcher.recv()).await, Err(Error::NoLeader));
+        let mut end = watcher.filter_map(Result::err);
+        assert_eq!(soon("the end", end.next()).await, Some(Error::NoLeader));
         assert_eq!(soon("the error", view.recv()).await, Err(Error::NoLeader));
         assert_eq!(watch().await.unwrap_err(), Error::NoLeader);
 
-        cluster.client(leader).put("v/key", "1").await.unwrap();
+        until("a put", || async { other.put("v/key", "2").await.ok() }).await;
         let (events, healed) = tokio::join!(biased; next(&mut view), cluster.heal());
         healed.unwrap();
-        assert_eq!(events, ["v/key >1"]);
+        assert_eq!(events, ["v/key 1>2"]);
     }
 }
