@@ -1,6 +1,7 @@
 //! The library's locks and elections together with those of etcd's Go client and of etcdctl.
 //!
-//! `KVORUM_LOCK_SEED=7` repeats the faults of a run. `KVORUM_LOCK_HAND_OVERS` sets its length.
+//! `KVORUM_LOCK_SEED=7` repeats the faults of a run. `KVORUM_LOCK_HAND_OVERS` sets its length; the default
+//! has each kind of fault once.
 
 use std::io::{BufRead as _, BufReader, Lines};
 use std::path::Path;
@@ -130,7 +131,7 @@ async fn embedded_and_go_contenders_never_hold_one_lock_together() {
     let Some(judges) = judge::find("a lock together with etcd's Go client") else { return };
     let number = |name| std::env::var(name).ok().map(|number| number.parse::<u64>().unwrap());
     let seed = number("KVORUM_LOCK_SEED").unwrap_or_else(|| getrandom::u64().unwrap() % 1_000_000);
-    let hand_overs = number("KVORUM_LOCK_HAND_OVERS").unwrap_or(1000) as usize;
+    let hand_overs = number("KVORUM_LOCK_HAND_OVERS").unwrap_or(400) as usize;
     eprintln!("KVORUM_LOCK_SEED={seed}");
     let mut rng = Rng::new(seed);
 
@@ -151,12 +152,14 @@ async fn embedded_and_go_contenders_never_hold_one_lock_together() {
         contenders.spawn(contend(Arc::clone(&cluster), member, Arc::clone(&record)));
     }
 
+    let began = std::time::Instant::now();
     let wait = async |what: &str, condition: &dyn Fn(&Record) -> bool| {
         until(what, || std::future::ready(condition(&record.lock()).then_some(()))).await;
     };
     let (first_fault, mut of_members) = (rng.below(4), 0);
     for round in 0..hand_overs.div_ceil(HAND_OVERS_PER_FAULT) {
         let (member, fault) = (rng.below(3), (first_fault + round) % 4);
+        eprintln!("{:.1?}: fault {fault}, member {member}", began.elapsed());
         let before = record.lock().held.len();
         if fault == 3 {
             // The others go on when its lease has expired.

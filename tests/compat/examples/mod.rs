@@ -11,6 +11,7 @@ mod envtest;
 mod go;
 mod node;
 mod python;
+mod replicated;
 mod rust;
 
 use std::fs;

@@ -1,0 +1,65 @@
+//! The service of docs/embedding.md, as three processes.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Child, Command};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::apart;
+use crate::common::ports::free_port;
+use crate::common::wait::until_blocking;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+struct Service(Child);
+
+impl Drop for Service {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        self.0.wait().unwrap();
+    }
+}
+
+#[test]
+fn the_replicated_service_counts_on_after_its_elected_process_is_killed() {
+    let Some(mut build) = apart::cargo("build", "third-party") else { return };
+    build.arg("--example=replicated");
+    apart::succeeds(build);
+    let program =
+        Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("debug/examples/replicated");
+    let directory = tempfile::tempdir().unwrap();
+    let members = NAMES.map(|name| format!("{name}=http://127.0.0.1:{}", free_port())).join(",");
+    let log = |index: usize| directory.path().join(NAMES[index]);
+    let start = |index: usize| {
+        let mut command = Command::new(&program);
+        command.args([NAMES[index], &members]).current_dir(&directory);
+        Service(command.stdout(File::create(log(index)).unwrap()).spawn().unwrap())
+    };
+    let printed = |index: usize| fs::read_to_string(log(index)).unwrap();
+    let counts = |index: usize| -> Vec<u32> {
+        printed(index)
+            .lines()
+            .filter_map(|line| line.strip_prefix("count ")?.parse().ok())
+            .collect()
+    };
+
+    let mut services = [0, 1, 2].map(start);
+    let is_elected = |index: &usize| printed(*index).lines().any(|line| line == "elected");
+    let elected = until_blocking("an election", || (0..3).find(is_elected));
+    let other = (elected + 1) % 3;
+    until_blocking("a count", || counts(other).pop());
+    services[elected].0.kill().unwrap();
+    services[elected].0.wait().unwrap();
+    until_blocking("the next election", || (0..3).filter(|one| *one != elected).find(is_elected));
+    services[elected] = start(elected);
+    let resumed = until_blocking("a count after the restart", || counts(elected).pop());
+    until_blocking("the same count", || counts(other).contains(&resumed).then_some(()));
+    let all = counts(other);
+    assert!(all.len() > 1 && all.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{all:?}");
+
+    for service in &mut services {
+        kill_process(Pid::from_child(&service.0), Signal::INT).unwrap();
+        assert!(until_blocking("the exit", || service.0.try_wait().unwrap()).success());
+    }
+}
