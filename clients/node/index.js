@@ -143,6 +143,9 @@ class Cluster {
 
   /** @param {string} key @param {string} value */
   async put(key, value) {
+    if (typeof key !== 'string' || typeof value !== 'string') {
+      throw new TypeError('the key and the value must be strings');
+    }
     // Standard input can be longer than an argument, but not empty.
     await this.#run(['etcdctl', 'put', '--', key, ...(value ? [] : [''])], value);
   }

@@ -1,5 +1,8 @@
 //! The types that can be keys and values.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 /// A key or a value: anything that converts to [`Bytes`], or a reference to a string or to bytes.
@@ -45,13 +48,14 @@ macro_rules! copied {
     ($($borrowed:ty),+) => {$(
         impl Data<Copied> for &$borrowed {
             fn into_data(self) -> Bytes {
-                copy(self)
+                copy(&self[..])
             }
         }
     )+};
 }
 
-copied!(&str, &[u8], &String, &Vec<u8>, &Bytes, String, Vec<u8>, Bytes);
+copied!(&str, &String, String, Arc<str>, Box<str>, Cow<'_, str>);
+copied!(&[u8], &Vec<u8>, Vec<u8>, Arc<[u8]>, Box<[u8]>, Cow<'_, [u8]>, &Bytes, Bytes);
 
 impl<const LENGTH: usize> Data<Copied> for &[u8; LENGTH] {
     fn into_data(self) -> Bytes {

@@ -125,7 +125,7 @@ impl GetPrefix {
         self
     }
 
-    /// Reads the keys in pages of this many, all at the revision of the first page.
+    /// Reads the keys in pages of this many, all at the revision of the first page. It replaces the limit.
     pub fn pages(self, keys: u32) -> Pages {
         Pages { next: Some(self.limit(keys)) }
     }

@@ -40,6 +40,7 @@ async fn keys_and_values_can_be_borrowed_or_converted() {
     let (key, value) = (String::from("key"), vec![0, 255]);
     assert!(borrowed(&client, &key, &value).await);
     assert_eq!(client.get(&key).await.unwrap().unwrap().value, value);
+    assert!(client.get(&std::sync::Arc::<str>::from("key")).await.unwrap().is_some());
     client.put(Own, b"array").await.unwrap();
     assert_eq!(generic(&client, "own").await, "array");
 }

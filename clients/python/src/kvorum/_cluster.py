@@ -161,6 +161,8 @@ class Cluster:
 
     def put(self, key: str, value: str) -> None:
         """Writes a key."""
+        if not isinstance(key, str) or not isinstance(value, str):
+            raise TypeError("the key and the value must be str")
         # Standard input can be longer than an argument, but not empty.
         self._run(["etcdctl", "put", "--", key, *([] if value else [""])], value)
 
@@ -231,6 +233,8 @@ class Cluster:
 
     def do(self, *words: str) -> None:
         """Applies any action. A word such as "count=2" is an option."""
+        # The server explains what is wrong with a number in place of a duration.
+        words = tuple(map(str, words))
         path = "/".join(quote(word, safe="") for word in words if "=" not in word)
         query = urlencode([word.partition("=")[::2] for word in words if "=" in word])
         self._request("POST", f"/{path}?{query}" if query else f"/{path}")
