@@ -47,6 +47,7 @@ impl<T, Value: Into<T>> Data<Moved, T> for Value {
 macro_rules! copied {
     ($($borrowed:ty),+) => {$(
         impl Data<Copied> for &$borrowed {
+            #[allow(clippy::string_slice, reason = "this is the whole string")]
             fn into_data(self) -> Bytes {
                 copy(&self[..])
             }
