@@ -111,8 +111,9 @@ const COMMANDS: &[Step] = &[
     run("lease timetolive {lease} --keys"),
     run("lease keep-alive {lease} --once"),
     run("lease revoke 4d2"),
-    run("lease grant -1"),
-    run("lock other/mutex -- echo inside"),
+    // These two leave a lease. It must not expire between the `lease list` of one side and the other.
+    run("lease grant 999"),
+    run("lock other/mutex --ttl=999 -- echo inside"),
     run("compaction 2"),
     run("member list"),
     run("member remove 4d2"),
