@@ -19,6 +19,7 @@ use crate::auth::users::CHEAP;
 use crate::common::cluster::{Ask as _, Cluster};
 use crate::common::ports::free_port;
 use crate::common::server;
+use crate::common::wait::until;
 
 /// The only voter of a cluster.
 pub(crate) struct Voter {
@@ -91,9 +92,11 @@ impl StandIn {
     /// Answers at its peer URL.
     pub(crate) async fn serve(&mut self, router: Router) {
         self.stop().await;
-        let listener = Listener::bind(&self.url.parse().unwrap(), None, &SocketOptions::default());
+        // A process that another test starts has a copy of the old socket until it runs its program.
+        let bind = || Listener::bind(&self.url.parse().unwrap(), None, &SocketOptions::default());
+        let listener = until("the port to be free", || ready(bind().ok())).await;
         let (options, never) = (ServeOptions::default(), std::future::pending());
-        self.task = Some(listener::serve(listener.unwrap(), router, options, never));
+        self.task = Some(listener::serve(listener, router, options, never));
     }
 
     /// Answers as a kvorum without proofs. Only one that has authentication reports a version.
