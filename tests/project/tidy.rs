@@ -310,7 +310,7 @@ fn the_readmes_commands_are_what_ci_runs() {
         );
     }
     assert!(
-        ci.lines().any(|line| line == "cargo test --workspace --no-fail-fast"),
+        ci.lines().any(|line| line.starts_with("if ! cargo test --workspace --no-fail-fast ")),
         ".ci/run runs others"
     );
 }
