@@ -7,8 +7,7 @@
 //! step, so that a compaction does not remove it.
 
 use std::sync::Arc;
-
-use bytes::Bytes;
+use std::time::Duration;
 
 use super::Engine;
 use super::caller::check_current;
@@ -19,10 +18,12 @@ use crate::state::Access;
 use crate::state::allowance::Allowance;
 use crate::state::answer::Answer;
 use crate::state::txn::{NeededValues, Step};
-use crate::values::{self, Kv, Place, ReadCache};
+use crate::values::{self, Kv, ReadCache};
 
 /// Keys read per hold of the state's lock; takes well under a millisecond.
 pub(super) const KEYS_PER_STEP: usize = 4096;
+/// The time between two calls of [`ReadCache::free_unread`].
+const READ_CACHE_PERIOD: Duration = Duration::from_secs(60);
 
 impl Engine {
     /// Waits until a read may run.
@@ -71,25 +72,27 @@ impl Engine {
         A: Answer + Send + 'static,
         A::Response: Send + 'static,
     {
-        let (mut on_disk, mut bytes) = (0, 0);
+        let cache = &self.parts.read_cache;
+        let (mut looked_up, mut on_disk, mut bytes) = (0, 0, 0);
         answer.visit(&mut |kv| {
             if kv.in_memory().is_none() {
-                (on_disk, bytes) = (on_disk + 1, bytes + kv.len());
+                looked_up += 1;
+                if looked_up > KEYS_PER_STEP || !cache.load(kv) {
+                    (on_disk, bytes) = (on_disk + 1, bytes + kv.len());
+                }
             }
         });
-        // Lists do not pass the cache.
-        let (cache, is_short) = (&self.parts.read_cache, values::is_short_read(on_disk, bytes));
-        let mut must_wait = !is_short;
-        if on_disk > 0 && is_short {
-            answer.visit(&mut |kv| must_wait |= !load(cache, kv, Place::read_now));
+        let mut must_wait = !values::is_short_read(on_disk, bytes);
+        if on_disk > 0 && !must_wait {
+            answer.visit(&mut |kv| must_wait |= !load_now(cache, kv));
         }
         let read = if must_wait {
             let cache = Arc::clone(cache);
             let reading = tokio::task::spawn_blocking(move || {
-                if is_short {
-                    // After an error, the response reads the record again and reports it.
-                    answer.visit(&mut |kv| _ = load(&cache, kv, |place| place.read().ok()));
+                if looked_up > KEYS_PER_STEP {
+                    answer.visit(&mut |kv| _ = cache.load(kv));
                 }
+                allowance.cache = Some(cache);
                 answer.response(&mut allowance)
             });
             reading.await.map_err(|_| Error::Stopped)?
@@ -97,6 +100,16 @@ impl Engine {
             answer.response(&mut allowance)
         };
         read.inspect_err(|error| self.note_unreadable(error))
+    }
+
+    /// Frees the memory of cached values that are no longer read. Never ends.
+    pub(crate) async fn free_unread_values(self) {
+        loop {
+            tokio::time::sleep(READ_CACHE_PERIOD).await;
+            let cache = Arc::clone(&self.parts.read_cache);
+            // An error means that the runtime stops.
+            let _ = tokio::task::spawn_blocking(move || cache.free_unread()).await;
+        }
     }
 
     /// Reads the values that a transaction compares into the page cache: see [`NeededValues`].
@@ -170,9 +183,9 @@ impl Engine {
     }
 }
 
-/// Takes a record from the cache, or reads it and adds it. Returns whether it is in memory now.
-fn load(cache: &ReadCache, kv: &mut Kv, read: fn(&Place) -> Option<Bytes>) -> bool {
+/// Reads a record if it is in the page cache. Returns whether it is in memory now.
+fn load_now(cache: &ReadCache, kv: &mut Kv) -> bool {
     let Kv::Disk(place) = &*kv else { return true };
-    let read = || read(place).inspect(|read| cache.insert(place, read.clone()));
-    cache.get(place).or_else(read).map(|found| *kv = Kv::Memory(found)).is_some()
+    let read = place.read_now().inspect(|read| cache.offer(place, read));
+    read.map(|read| *kv = Kv::Memory(read)).is_some()
 }

@@ -100,6 +100,10 @@ impl LogStore for MemoryLog {
         Ok(SyncStats { bytes, ..SyncStats::default() })
     }
 
+    fn is_quick(&self, _bytes: u64) -> bool {
+        true
+    }
+
     fn truncate_prefix(&mut self, to: Mark) -> Result<(), LogError> {
         if self.bounds.check_truncate(to)? {
             self.push(Record { start: Some(to), ..Record::default() });

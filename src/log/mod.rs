@@ -321,6 +321,11 @@ pub trait LogStore: Send {
     /// Makes all appended records durable with one write and one sync. Blocks.
     fn sync(&mut self) -> Result<SyncStats, LogError>;
 
+    /// Whether a [`sync`](Self::sync) of this many bytes only copies them to memory or to the page cache.
+    fn is_quick(&self, _bytes: u64) -> bool {
+        false
+    }
+
     /// Removes everything up to and including `to`, which must be an index in the log. Has no
     /// effect if it was already removed. On return, this and all earlier appends are durable.
     /// Blocks.

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::mpsc::{self, Sender};
 use std::time::Duration;
 
 use super::apply_thread::{ApplyThread, CompactionPace};
@@ -16,6 +16,7 @@ use super::fatal::Fatal;
 use super::lease_duty::LeaseDuty;
 use super::log_thread::LogThread;
 use super::log_writer::LogWriter;
+use super::mailbox::{self, Inbox, Mailbox};
 use super::messages::{CheckpointTask, RaftInput};
 use super::proposer::{Forwarder, Proposer};
 use super::raft_thread::{Outbox, RaftParts, Replay};
@@ -80,9 +81,9 @@ pub(crate) struct Network {
     /// Whether there are other members.
     pub has_peers: Box<dyn Fn() -> bool + Send>,
     /// Sends messages to the raft thread.
-    pub to_raft: Sender<RaftInput>,
+    pub to_raft: Mailbox<RaftInput>,
     /// Receives messages for the raft thread.
-    pub mailbox: Receiver<RaftInput>,
+    pub mailbox: Inbox<RaftInput>,
 }
 
 /// The parts of a member, ready to run.
@@ -151,7 +152,7 @@ pub(crate) fn assemble(
     let node = Node::new(start).map_err(|error| Fatal::new(error.to_string()))?;
 
     let (to_log, log_tasks) = mpsc::channel();
-    let (to_apply, apply_tasks) = mpsc::channel();
+    let (to_apply, apply_tasks) = mailbox::mailbox();
     let (to_checkpoint, checkpoint_tasks) = mpsc::channel();
     let fatal = shared.fatal.clone();
     let history = StateHistory::new(&shared.state, move |error| fatal.raise("watch", error));

@@ -8,11 +8,12 @@
 //! truncation, the proof of the last write, and the report of a failure.
 
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Instant;
 
 use super::fatal::FatalCell;
 use super::log_writer::SharedLogWriter;
+use super::mailbox::Mailbox;
 use super::messages::{Flow, LogTask, RaftInput};
 use crate::log::{LogError, Mark};
 use crate::metrics::Metrics;
@@ -28,7 +29,7 @@ pub(crate) struct LogThread {
     /// The thread's mailbox.
     pub tasks: Receiver<LogTask>,
     /// Notified of persisted writes.
-    pub raft: Sender<RaftInput>,
+    pub raft: Mailbox<RaftInput>,
     /// Where a fatal error goes.
     pub fatal: FatalCell,
     /// Metrics for truncations.
@@ -93,11 +94,13 @@ impl LogThread {
                 }
             }
         }
-        if let Some(number) = persisted {
+        if persisted.is_some() {
             writer.sync()?;
-            drop(traced);
-            // The send fails only if the raft thread has stopped. Then nobody waits for it.
-            let _ = self.raft.send(RaftInput::Persisted(number));
+        }
+        drop((writer, traced));
+        if let Some(number) = persisted {
+            // This fails only if the raft thread has stopped. Then nobody waits for it.
+            let _ = self.raft.handle(vec![RaftInput::Persisted(number)]);
         }
         if let Some((start, done)) = installed {
             // The state was replaced earlier, but raft accepts an entry as applied only after it is
@@ -112,14 +115,14 @@ impl LogThread {
             let _ = done.send(());
         }
         if let Some(to) = truncate {
-            writer.change(|log| log.truncate_prefix(to))?;
+            self.writer.lock().change(|log| log.truncate_prefix(to))?;
             self.metrics.kvorum_raft_log_truncations_total.inc();
             self.tell_first_index(to);
             tracing::info!(index = to.index, term = to.term, "compacted Raft logs");
         }
         if stop {
             // Proves that everything was synced: anything missing at the next start is damage.
-            writer.change(|log| log.close())?;
+            self.writer.lock().change(|log| log.close())?;
             return Ok(Flow::Stop);
         }
         Ok(Flow::GoOn)

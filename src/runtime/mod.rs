@@ -19,8 +19,9 @@
 //!
 //! Each mutable part has one owner: the raft thread owns the node, the log thread the log, the
 //! apply thread the state (others read it under a shared lock), the checkpoint thread the store,
-//! and the hub the watchers. There is one exception: while a member is alone, its raft thread appends to
-//! the log itself, under the lock of the [`log_writer`].
+//! and the hub the watchers. There are two exceptions. While a member is alone, its raft thread appends to
+//! the log itself, under the lock of the [`log_writer`]. And while the raft thread or the apply thread
+//! sleeps, a sender may do a short turn in its place: see [`mailbox`].
 //!
 //! Threads are stopped in this order: raft, then log and apply, then checkpoint. A thread reports a
 //! fatal error to [`fatal`], which stops the server. [`file_watch`] stops it when another program
@@ -38,6 +39,7 @@ pub(crate) mod lease_duty;
 pub(crate) mod leases;
 pub(crate) mod log_thread;
 pub(crate) mod log_writer;
+pub(crate) mod mailbox;
 pub(crate) mod membership_watch;
 pub(crate) mod messages;
 pub(crate) mod outbox;

@@ -8,13 +8,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
+use super::mailbox::Mailbox;
 use super::messages::RaftInput;
 use super::raft_thread::Outbox;
 use crate::log::Mark;
@@ -31,7 +31,7 @@ pub(crate) struct PeerOutbox {
 struct Shared {
     peers: Peers,
     snapshots: Arc<OutgoingSnapshots>,
-    raft: Sender<RaftInput>,
+    raft: Mailbox<RaftInput>,
     runtime: Handle,
     /// Rate limit for snapshots, in bytes per second and member; 0: no limit.
     bytes_per_sec: u64,
@@ -51,7 +51,7 @@ impl PeerOutbox {
     pub(crate) fn new(
         peers: Peers,
         snapshots: Arc<OutgoingSnapshots>,
-        raft: Sender<RaftInput>,
+        raft: Mailbox<RaftInput>,
         bytes_per_sec: u64,
     ) -> PeerOutbox {
         let (runtime, sources) = (Handle::current(), Mutex::default());

@@ -9,7 +9,6 @@
 //! unknown result after seven seconds.
 
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use prost::Message as _;
@@ -17,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 // The same as std's, except in tests that control time.
 use tokio::time::Instant;
 
+use super::mailbox::Mailbox;
 use super::messages::{Proposal, RaftInput, Traced};
 use super::published::Published;
 use super::waiters::{Answer, PENDING_BYTES_MAX, Waiters};
@@ -53,7 +53,7 @@ pub(crate) trait Forwarder: Send + Sync {
 
 /// See the module documentation.
 pub(crate) struct Proposer {
-    pub(super) mailbox: Sender<RaftInput>,
+    pub(super) mailbox: Mailbox<RaftInput>,
     pub(super) waiters: Arc<Waiters>,
     pub(super) published: Arc<Published>,
     pub(super) forwarder: Arc<dyn Forwarder>,
@@ -157,8 +157,9 @@ impl Proposer {
             let proposal = Proposal { command: data.into(), change, sequence, traced };
             if !role.is_leader {
                 self.forwarder.forward(role.leader, role.term, proposal);
-            } else if self.mailbox.send(RaftInput::Propose { proposal, term: role.term }).is_err() {
-                return Err(Error::Stopped);
+            } else {
+                let input = RaftInput::Propose { proposal, term: role.term };
+                self.mailbox.handle(vec![input]).map_err(|_| Error::Stopped)?;
             }
             let mut answer = tokio::time::timeout_at(deadline, answer).await.map_err(drop);
             if self.has_etcd_errors
@@ -246,7 +247,7 @@ impl Proposer {
         let deadline = Instant::now() + self.request_timeout();
         let (reply, confirmed) = oneshot::channel();
         let before = self.has_etcd_errors.then(|| *self.published.role.borrow());
-        self.mailbox.send(RaftInput::ReadIndex(reply)).map_err(|_| Error::Stopped)?;
+        self.mailbox.handle(vec![RaftInput::ReadIndex(reply)]).map_err(|_| Error::Stopped)?;
         let confirmed = tokio::time::timeout_at(deadline, confirmed).await;
         if let Some(before) = before {
             // etcd gives up the reads that wait when it learns of a new leader.

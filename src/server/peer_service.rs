@@ -1,7 +1,6 @@
 //! Implements the gRPC service that the other members call.
 
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -23,6 +22,7 @@ use crate::peer::pull::{self, ImageChunks};
 use crate::peer::snapshot::{Incoming, SnapshotSource as _};
 use crate::peer::{Call, Receiver, Refusals, SnapshotReplies};
 use crate::raft::Refused;
+use crate::runtime::mailbox::Mailbox;
 use crate::runtime::messages::{Proposal, RaftInput, Traced};
 use crate::runtime::proposer::change_of;
 use crate::snapshot::transfer::OutgoingSnapshots;
@@ -39,7 +39,7 @@ pub(super) const PULLS_MAX: usize = 2;
 /// See the module documentation.
 pub(super) struct PeerService {
     pub(super) engine: Engine,
-    pub(super) raft: Sender<RaftInput>,
+    pub(super) raft: Mailbox<RaftInput>,
     pub(super) incoming: Incoming,
     /// Snapshots for members that request one.
     pub(super) snapshots: Arc<OutgoingSnapshots>,
@@ -72,29 +72,32 @@ impl Receiver for PeerService {
     }
 
     fn messages(&self, _from: u64, messages: Vec<Bytes>) {
-        for message in messages {
-            // An error means that this member is stopping. The sender notices that by other means.
-            let _ = self.raft.send(RaftInput::Message(message));
-        }
+        // An error means that this member is stopping. The sender notices that by other means.
+        let _ = self.raft.handle(messages.into_iter().map(RaftInput::Message).collect());
     }
 
     fn propose(&self, proposals: Vec<kvorumpb::Proposal>, refusals: &Refusals) {
-        for proposal in proposals {
-            let kvorumpb::Proposal { command, sequence, term, traceparent } = proposal;
+        // An error means that the sender has disconnected.
+        let refuse =
+            |sequence| _ = refusals.send(Refusal { sequence, reason: Refused::NotLeader.into() });
+        let (mut inputs, mut sequences) = (Vec::new(), Vec::new());
+        for kvorumpb::Proposal { command, sequence, term, traceparent } in proposals {
             // Reject a proposal that cannot be decoded: it would stop every member that applies it.
             // Derive the membership change from the command itself, not from what the sender says
-            // about it. A stopping member accepts no proposals.
-            let input = level::decode(&command).ok().map(|decoded| {
-                let change = decoded.request.as_ref().and_then(change_of);
-                let proposal =
-                    Proposal { command, change, sequence, traced: self.traced(&traceparent) };
-                RaftInput::Forwarded { proposal, term, refusals: refusals.clone() }
-            });
-            let is_taken = input.is_some_and(|input| self.raft.send(input).is_ok());
-            if !is_taken {
-                // An error means that the sender has disconnected.
-                let _ = refusals.send(Refusal { sequence, reason: Refused::NotLeader.into() });
-            }
+            // about it.
+            let Ok(decoded) = level::decode(&command) else {
+                refuse(sequence);
+                continue;
+            };
+            let change = decoded.request.as_ref().and_then(change_of);
+            let proposal =
+                Proposal { command, change, sequence, traced: self.traced(&traceparent) };
+            inputs.push(RaftInput::Forwarded { proposal, term, refusals: refusals.clone() });
+            sequences.push(sequence);
+        }
+        // A stopping member accepts no proposals.
+        if self.raft.handle(inputs).is_err() {
+            sequences.into_iter().for_each(refuse);
         }
     }
 

@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 use super::StartError;
 use crate::error::Error;
 use crate::runtime::fatal::FatalCell;
+use crate::runtime::mailbox::Mailbox;
 use crate::runtime::messages::{CheckpointTask, RaftInput};
 use crate::runtime::shared::Shared;
 use crate::runtime::waiters::Waiters;
@@ -90,7 +91,7 @@ impl Drop for Stop {
 
 /// The threads and the channels that tell them to stop.
 pub(super) struct Threads {
-    pub(super) raft: mpsc::Sender<RaftInput>,
+    pub(super) raft: Mailbox<RaftInput>,
     pub(super) checkpoint: mpsc::Sender<CheckpointTask>,
     pub(super) waiters: Arc<Waiters>,
     /// The raft, log and apply threads. The raft thread stops the other two.
@@ -130,7 +131,7 @@ impl Threads {
 pub(super) async fn end_on_fatal(
     shared: Shared,
     hub: HubHandle,
-    raft: mpsc::Sender<RaftInput>,
+    raft: Mailbox<RaftInput>,
     stop: watch::Sender<bool>,
 ) {
     let mut stopped = stop.subscribe();

@@ -23,6 +23,7 @@ use crate::raft::Node;
 use crate::runtime::checkpoint_thread::{CheckpointThread, UnderWay};
 use crate::runtime::log_thread::LogThread;
 use crate::runtime::log_writer::LogWriter;
+use crate::runtime::mailbox::{Inbox, mailbox};
 use crate::runtime::messages::{ApplyTask, CheckpointReason, CheckpointTask, Install, RaftInput};
 use crate::runtime::shared::Shared;
 use crate::runtime::timing::SyncTimes;
@@ -99,7 +100,7 @@ struct Bench {
     thread: CheckpointThread,
     log: Option<thread::JoinHandle<()>>,
     apply: Option<thread::JoinHandle<()>>,
-    persisted: mpsc::Receiver<RaftInput>,
+    persisted: Inbox<RaftInput>,
 }
 
 impl Bench {
@@ -122,7 +123,7 @@ impl Bench {
         let durable_revision = state.store().revision();
         let metrics = Metrics::new().expect("metrics");
         let shared = Shared::new(state, 1, BootClock::System, metrics);
-        let (raft, persisted) = mpsc::channel();
+        let (raft, persisted) = mailbox();
         let (log_sender, tasks) = mpsc::channel();
         let sync_times = SyncTimes::new(Duration::from_secs(1), Duration::from_secs(10));
         let log_thread = LogThread {
@@ -137,14 +138,18 @@ impl Bench {
             fatal: shared.fatal.clone(),
             metrics: Arc::clone(&shared.metrics),
         };
-        let (apply_sender, apply_tasks) = mpsc::channel();
+        let (apply_sender, apply_tasks) = mailbox();
         let apply = (works != Works::Nothing).then(|| {
             let state = Arc::clone(&shared.state);
             thread::spawn(move || {
-                for task in apply_tasks {
-                    if let ApplyTask::Install(replacement) = task {
-                        *state.write() = replacement.state;
-                        replacement.done.send(()).expect("it is waited for");
+                loop {
+                    match apply_tasks.next_within(Duration::MAX) {
+                        Some(ApplyTask::Install(replacement)) => {
+                            *state.write() = replacement.state;
+                            replacement.done.send(()).expect("it is waited for");
+                        }
+                        Some(ApplyTask::Stop) => return,
+                        _ => {}
                     }
                 }
             })
@@ -178,6 +183,7 @@ impl Bench {
     /// Stops all writes, like the end of the process.
     fn end(self) {
         let Bench { thread, log, apply, persisted } = self;
+        let _ = thread.apply.send(ApplyTask::Stop);
         drop((thread, persisted));
         for thread in [log, apply].into_iter().flatten() {
             thread.join().expect("no panic");

@@ -1,10 +1,12 @@
 //! Reads the records of one response, within the memory limit of the process.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::error::Error;
 use crate::os::memory::{LARGE_BYTES, Reservation, TooLarge};
-use crate::values::{Kv, ReadError, read_all, read_into};
+use crate::values::{Kv, ReadCache, ReadError, read_all, read_into};
 
 /// What a record of a response takes beside its bytes: the lists that refer to it.
 const RECORD_OVERHEAD_BYTES: usize = 48;
@@ -18,6 +20,8 @@ pub(crate) struct Allowance {
     pub(crate) is_admitted: bool,
     /// What the parts of the response have needed so far.
     needed_bytes: usize,
+    /// Is offered the records that are read from disk.
+    pub(crate) cache: Option<Arc<ReadCache>>,
 }
 
 impl Allowance {
@@ -53,6 +57,17 @@ impl Allowance {
 
     /// Returns the bytes of the records, in the same order. Blocks if some are on disk.
     pub(super) fn read(&mut self, kvs: Vec<Kv>) -> Result<Vec<Bytes>, Error> {
+        let Some(cache) = self.cache.clone() else { return self.read_uncached(kvs) };
+        let records = self.read_uncached(kvs.clone())?;
+        for (kv, record) in kvs.iter().zip(&records) {
+            if let Kv::Disk(place) = kv {
+                cache.offer(place, record);
+            }
+        }
+        Ok(records)
+    }
+
+    fn read_uncached(&mut self, kvs: Vec<Kv>) -> Result<Vec<Bytes>, Error> {
         let Some(reservation) = self.take(kvs.iter().map(Allowance::cost).sum())? else {
             return Ok(read_all(kvs)?);
         };

@@ -63,6 +63,11 @@ impl Location {
         self.offset() + self.stored_len() as u64
     }
 
+    /// Differs between the versions of a file.
+    pub(super) fn position(self) -> u64 {
+        self.position
+    }
+
     fn offset(self) -> u64 {
         self.position >> 16
     }
@@ -83,11 +88,12 @@ impl Location {
         }
     }
 
-    /// Takes the version from the result of [`Location::unpack`].
-    fn cut(self, unpacked: Bytes) -> Option<Bytes> {
-        let Some(within) = self.within() else { return Some(unpacked) };
-        // A slice would keep the whole block in memory.
-        unpacked.get(within..)?.get(..self.len as usize).map(Bytes::copy_from_slice)
+    /// Takes the version from the result of [`Location::unpack`]. Unless it `copies`, the result keeps the
+    /// whole block in memory.
+    fn cut(self, unpacked: &Bytes, copies: bool) -> Option<Bytes> {
+        let Some(within) = self.within() else { return Some(unpacked.clone()) };
+        let kv = unpacked.get(within..)?.get(..self.len as usize)?;
+        Some(if copies { Bytes::copy_from_slice(kv) } else { unpacked.slice_ref(kv) })
     }
 }
 
@@ -125,14 +131,14 @@ impl Place {
     pub fn read(&self) -> Result<Bytes, ReadError> {
         let at = self.location;
         let stored = self.file.read(at.offset(), at.stored_len())?;
-        at.unpack(stored).and_then(|unpacked| at.cut(unpacked)).ok_or_else(|| self.damaged())
+        at.unpack(stored).and_then(|unpacked| at.cut(&unpacked, true)).ok_or_else(|| self.damaged())
     }
 
     /// Reads the version if it is in the page cache. After an error too, the caller reads it again in
     /// the usual way.
     pub fn read_now(&self) -> Option<Bytes> {
         let at = self.location;
-        at.cut(at.unpack(self.file.read_now(at.offset(), at.stored_len())?)?)
+        at.cut(&at.unpack(self.file.read_now(at.offset(), at.stored_len())?)?, true)
     }
 
     fn damaged(&self) -> ReadError {
@@ -177,8 +183,11 @@ fn read_neighbours(places: &[Wanted], found: &mut [Bytes]) -> Result<(), ReadErr
     let start = first.location.offset();
     let end = places.iter().map(|(_, place)| place.location.end()).fold(start, u64::max);
     let buffer = first.file.read(start, (end - start) as usize)?;
-    // Slices keep the whole buffer in memory, so they are copied if most of it is gaps.
-    let is_sparse = places.iter().map(|(_, place)| place.len()).sum::<usize>() < buffer.len() / 2;
+    // Slices keep their whole buffer in memory, so they are copied if most of it is gaps.
+    let is_mostly_unused = |places: &[Wanted], buffer: &[u8]| {
+        places.iter().map(|(_, place)| place.len()).sum::<usize>() < buffer.len() / 2
+    };
+    let is_sparse = is_mostly_unused(places, &buffer);
     // An empty version at the end of a block has the same offset as the next block.
     let is_same = |(_, one): &Wanted, (_, next): &Wanted| {
         one.location.within().is_some() && one.location.offset() == next.location.offset()
@@ -189,9 +198,11 @@ fn read_neighbours(places: &[Wanted], found: &mut [Bytes]) -> Result<(), ReadErr
         let stored = buffer.slice((at.offset() - start) as usize..(at.end() - start) as usize);
         let stored = if is_sparse { Bytes::copy_from_slice(&stored) } else { stored };
         let unpacked = at.unpack(stored).ok_or_else(|| first.damaged())?;
+        let is_sparse = is_mostly_unused(block, &unpacked);
         for (position, place) in block {
             if let Some(found) = found.get_mut(*position) {
-                *found = place.location.cut(unpacked.clone()).ok_or_else(|| place.damaged())?;
+                let kv = place.location.cut(&unpacked, is_sparse);
+                *found = kv.ok_or_else(|| place.damaged())?;
             }
         }
     }

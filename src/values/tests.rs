@@ -70,7 +70,7 @@ fn an_empty_version_is_no_part_of_the_compressed_block_after_it() {
 }
 
 #[test]
-fn the_cache_keeps_what_is_read_often_within_its_limit() {
+fn the_cache_keeps_what_is_read_repeatedly_within_its_limit() {
     let content = Bytes::from_iter((0..200_000_u32).flat_map(u32::to_le_bytes));
     let file = Arc::new(KvFile::simulated(content.clone()));
     let place = |number: usize| {
@@ -81,14 +81,23 @@ fn the_cache_keeps_what_is_read_often_within_its_limit() {
         let (place, expected) = (place(number), place(number).read().unwrap());
         let found = cache.get(&place).inspect(|found| assert_eq!(*found, expected));
         if found.is_none() {
-            cache.insert(&place, expected);
+            cache.offer(&place, &expected);
         }
         found.is_some()
     };
-    assert_eq!([is_hit(0), is_hit(0)], [false, true]);
-    for number in 1..8000 {
+    assert_eq!([0, 0, 0, 1, 1, 1].map(is_hit), [false, false, true, false, false, true]);
+    let two_bytes = cache.size_bytes();
+    assert!(!(2..100).any(is_hit));
+    assert_eq!(cache.size_bytes(), two_bytes, "values that are read once take no memory");
+    for _ in 0..2 {
+        cache.free_unread();
+        assert!(is_hit(0));
+    }
+    assert_eq!(cache.size_bytes(), two_bytes / 2, "nobody reads the second value any more");
+    for number in 100..8000 {
         assert!(!is_hit(number));
-        assert!(number % 1000 != 0 || is_hit(0), "replaced by values that were read once");
+        is_hit(number);
+        assert!(number % 1000 != 0 || is_hit(0), "replaced by values that are read less often");
     }
     assert!((50_000..=100_000).contains(&cache.size_bytes()), "{}", cache.size_bytes());
     assert_eq!(Arc::strong_count(&file), 1, "the cache does not keep the file open");

@@ -502,6 +502,8 @@ async fn history_of_more_revisions_than_wanted_is_compacted() {
     let engine = server.engine();
     for _ in 0..50 {
         engine.put(put("k", "v")).await.unwrap();
+        // A put in memory need not let other tasks run, and the schedule must begin before the time jumps.
+        tokio::task::yield_now().await;
     }
     engine.range(RangeRequest { revision: 2, ..get("k") }).await.unwrap();
     tokio::time::advance(Duration::from_secs(301)).await;

@@ -6,18 +6,20 @@
 //!
 //! Between turns it does all other work that changes the state in memory: physical compaction in
 //! small steps, and deltas for the checkpoint.
+//!
+//! While it sleeps, whoever commits a few short commands applies them too ([`mailbox`]).
 
 mod install;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 // The same as std's, except in tests that control time.
 use tokio::time::Instant;
 
 use super::checkpoint_thread::Checkpointer;
+use super::mailbox::{self, Inbox, Mailbox, QUICK_BYTES_MAX, QUICK_ITEMS_MAX, Worker};
 use super::messages::{ApplyTask, Flow, RaftInput};
 use super::resident::{Resident, VERSIONS_PER_STEP};
 use super::shared::Shared;
@@ -33,7 +35,7 @@ use crate::snapshot::rolling_hashes::At;
 use crate::state::answer::{OpAnswer, TxnAnswer};
 use crate::state::level::{self, Unknown};
 use crate::state::txn::NeededValues;
-use crate::state::{Effects, LeaseChange, Outcome, Response};
+use crate::state::{Effects, LeaseChange, Outcome, Response, check};
 use crate::values;
 
 /// Maximum entries applied per hold of the write lock.
@@ -78,9 +80,9 @@ pub(crate) struct ApplyThread {
     /// The member's shared data. Only this thread writes to the state.
     pub shared: Shared,
     /// The thread's mailbox.
-    pub tasks: Receiver<ApplyTask>,
+    pub tasks: Inbox<ApplyTask>,
     /// Notified of applied entries.
-    pub raft: Sender<RaftInput>,
+    pub raft: Mailbox<RaftInput>,
     /// Publishes changes to the watch hub.
     pub feed: Feed,
     /// The log's last index when this member started. Compactions up to there are not hashed again,
@@ -126,6 +128,8 @@ struct Decoded {
     command: Option<Command>,
     /// Whether it also changes raft's configuration if it is accepted.
     is_change: bool,
+    /// The size of its data.
+    bytes: usize,
 }
 
 /// An applied command, with its result and the data for metrics.
@@ -138,32 +142,59 @@ struct Applied {
     changed: usize,
 }
 
+/// The thread while it runs.
+struct Running(ApplyThread, Progress);
+
+impl Running {
+    /// Stops the member after an error.
+    fn or_stop(&self, turn: Result<Flow, ApplyError>) -> Flow {
+        turn.unwrap_or_else(|error| {
+            self.0.shared.fatal.raise("apply", error);
+            Flow::Stop
+        })
+    }
+}
+
+impl Worker<ApplyTask> for Running {
+    fn turn(&mut self) -> Flow {
+        let turn = self.0.take_turn(&mut self.1);
+        self.or_stop(turn)
+    }
+
+    fn quick_turn(&mut self, tasks: Vec<ApplyTask>) -> Result<Flow, Vec<ApplyTask>> {
+        let Running(thread, progress) = self;
+        let is_free = progress.entries.is_empty() && !thread.shared.state.is_locked();
+        let [ApplyTask::Entries(entries)] = tasks.as_slice() else { return Err(tasks) };
+        let Some(decoded) = is_free.then(|| decode_if_quick(entries)).flatten() else {
+            return Err(tasks);
+        };
+        let turn = thread.apply_all(decoded, progress).map(|()| Flow::GoOn);
+        Ok(self.or_stop(turn))
+    }
+
+    fn due_at(&self) -> Option<std::time::Instant> {
+        let Running(thread, progress) = self;
+        let has_work = !progress.entries.is_empty() || thread.resident.is_over();
+        let report_at = progress.unreported.map(|(_, due)| due);
+        let due = [
+            has_work.then(Instant::now),
+            progress.compact_at,
+            thread.checkpointer.due_at(),
+            report_at,
+        ];
+        due.into_iter().flatten().min().map(Instant::into_std)
+    }
+}
+
 impl ApplyThread {
     /// Runs until told to stop, or until an entry cannot be decoded. Then all waiting callers get
     /// an error.
-    pub(crate) fn run(mut self) {
-        self.run_until_stopped();
-        // Dropping the mailbox tells the raft thread that this thread has ended, so the raft thread
-        // answers later callers.
-        drop(self.tasks);
-        self.shared.waiters.fail_all(&Error::Stopped);
-    }
-
-    fn run_until_stopped(&mut self) {
-        let mut progress = self.begin();
-        loop {
-            let received = if progress.entries.is_empty() {
-                self.receive(&mut progress)
-            } else {
-                self.receive_now(&mut progress)
-            };
-            if received == Flow::Stop {
-                return;
-            }
-            if let Err(error) = self.go_on(&mut progress) {
-                return self.shared.fatal.raise("apply", error);
-            }
-        }
+    pub(crate) fn run(self) {
+        let (waiters, progress) = (Arc::clone(&self.shared.waiters), self.begin());
+        // This drops the inbox, which tells the raft thread that this thread has ended. So the raft
+        // thread answers later callers.
+        mailbox::run(&self.tasks.mailbox(), Box::new(Running(self, progress)));
+        waiters.fail_all(&Error::Stopped);
     }
 
     /// The initial progress: see [`ApplyThread::run`].
@@ -172,8 +203,21 @@ impl ApplyThread {
         Progress { compact_at: Some(Instant::now() + self.pace.pause), ..Progress::default() }
     }
 
-    fn go_on(&mut self, progress: &mut Progress) -> Result<(), ApplyError> {
-        self.apply_some(progress)?;
+    fn take_turn(&mut self, progress: &mut Progress) -> Result<Flow, ApplyError> {
+        let mut flow = Flow::GoOn;
+        while flow == Flow::GoOn
+            && progress.entries.len() < ENTRIES_PER_LOCK
+            && let Some(task) = self.tasks.next()
+        {
+            flow = self.accept(task, progress);
+        }
+        let batch = progress.entries.drain(..progress.entries.len().min(ENTRIES_PER_LOCK));
+        let decoded = batch.map(|entry| decode(&entry)).collect::<Result<_, _>>()?;
+        self.prefetch(&decoded);
+        self.apply_all(decoded, progress)?;
+        if flow == Flow::Stop {
+            return Ok(flow);
+        }
         if progress.unreported.is_some_and(|(_, due)| due <= Instant::now()) {
             self.report_applied(progress);
         }
@@ -184,7 +228,7 @@ impl ApplyThread {
         self.resident.free_some(&self.shared.state, budget);
         self.shared.metrics.kvorum_value_cache_bytes.set(self.resident.size_bytes());
         self.checkpointer.checkpoint_if_due(&self.shared.state);
-        Ok(())
+        Ok(flow)
     }
 
     /// Handles the waiting work without waiting for more. The simulator calls this instead of
@@ -192,47 +236,14 @@ impl ApplyThread {
     #[cfg(test)]
     pub(crate) fn turn(&mut self, progress: &mut Option<Progress>) -> Result<bool, ApplyError> {
         let mut under_way = progress.take().unwrap_or_else(|| self.begin());
-        self.receive_now(&mut under_way);
-        let went = self.go_on(&mut under_way);
+        let went = self.take_turn(&mut under_way);
         let more = !under_way.entries.is_empty();
         if !more {
             // The thread would wake up for this.
             self.report_applied(&mut under_way);
         }
         *progress = Some(under_way);
-        went.map(|()| more)
-    }
-
-    /// Waits for a message, or until other work is due.
-    fn receive(&mut self, progress: &mut Progress) -> Flow {
-        let now = Instant::now();
-        let free_at = self.resident.is_over().then_some(now);
-        let report_at = progress.unreported.map(|(_, due)| due);
-        let due = [progress.compact_at, self.checkpointer.due_at(), free_at, report_at];
-        let due = due.into_iter().flatten().min();
-        let received = match due {
-            Some(due) => self.tasks.recv_timeout(due.saturating_duration_since(now)),
-            None => self.tasks.recv().map_err(|_| RecvTimeoutError::Disconnected),
-        };
-        match received {
-            Ok(task) => self.accept(task, progress),
-            Err(RecvTimeoutError::Timeout) => Flow::GoOn,
-            Err(RecvTimeoutError::Disconnected) => Flow::Stop,
-        }
-    }
-
-    fn receive_now(&mut self, progress: &mut Progress) -> Flow {
-        while progress.entries.len() < ENTRIES_PER_LOCK {
-            match self.tasks.try_recv() {
-                Ok(task) => match self.accept(task, progress) {
-                    Flow::Stop => return Flow::Stop,
-                    Flow::GoOn => {}
-                },
-                Err(TryRecvError::Empty) => break,
-                Err(TryRecvError::Disconnected) => return Flow::Stop,
-            }
-        }
-        Flow::GoOn
+        went.map(|_| more)
     }
 
     fn accept(&mut self, task: ApplyTask, progress: &mut Progress) -> Flow {
@@ -250,16 +261,13 @@ impl ApplyThread {
         Flow::GoOn
     }
 
-    /// Applies the next batch of entries and reports the results.
-    fn apply_some(&mut self, progress: &mut Progress) -> Result<(), ApplyError> {
-        let batch: Vec<Entry> =
-            progress.entries.drain(..progress.entries.len().min(ENTRIES_PER_LOCK)).collect();
-        let mut decoded = VecDeque::with_capacity(batch.len());
-        for entry in batch {
-            self.checkpointer.count(entry.data.len());
-            decoded.push_back(decode(entry)?);
-        }
-        self.prefetch(&decoded);
+    /// Applies entries and reports the results.
+    fn apply_all(
+        &mut self,
+        mut decoded: VecDeque<Decoded>,
+        progress: &mut Progress,
+    ) -> Result<(), ApplyError> {
+        self.checkpointer.count(decoded.iter().map(|decoded| decoded.bytes).sum());
         while !decoded.is_empty() {
             self.apply_under_lock(&mut decoded, progress)?;
         }
@@ -305,7 +313,7 @@ impl ApplyThread {
         let mut state = self.shared.state.write();
         let revision_before = state.store().revision();
         let mut held = began.elapsed();
-        while let Some(Decoded { entry, command, is_change }) = decoded.pop_front() {
+        while let Some(Decoded { entry, command, is_change, .. }) = decoded.pop_front() {
             last = entry;
             is_awaited |= is_change || command.is_none();
             let Some(command) = command else {
@@ -517,13 +525,28 @@ pub(crate) enum ApplyError {
     Unreadable(String),
 }
 
-fn decode(entry: Entry) -> Result<Decoded, ApplyError> {
+fn decode(entry: &Entry) -> Result<Decoded, ApplyError> {
     let mark = Mark { index: entry.index, term: entry.term };
-    let is_change = raft::is_change(&entry);
-    let command = raft::command(&entry).map(level::decode);
+    let is_change = raft::is_change(entry);
+    let command = raft::command(entry).map(level::decode);
     let command =
         command.transpose().map_err(|error| ApplyError::Corrupt { index: mark.index, error })?;
-    Ok(Decoded { entry: mark, command, is_change })
+    Ok(Decoded { entry: mark, command, is_change, bytes: entry.data.len() })
+}
+
+/// Decodes entries if they are few, and applying them takes microseconds and reads nothing from disk.
+fn decode_if_quick(entries: &[Entry]) -> Option<VecDeque<Decoded>> {
+    let is_quick = |decoded: &Decoded| match decoded.command.as_ref().map(|of| &of.request) {
+        Some(Some(Request::Put(put))) => !put.ignore_value,
+        Some(Some(Request::DeleteRange(delete))) => delete.range_end.is_empty(),
+        Some(Some(Request::Txn(txn))) => check::is_txn_quick(txn),
+        Some(Some(Request::LeaseGrant(_))) => true,
+        _ => false,
+    };
+    let is_small = entries.len() <= QUICK_ITEMS_MAX
+        && entries.iter().map(|entry| entry.data.len()).sum::<usize>() <= QUICK_BYTES_MAX;
+    let decoded = entries.iter().map(|entry| decode(entry).ok().filter(is_quick));
+    is_small.then(|| decoded.collect()).flatten()
 }
 
 /// Number of delete operations that a transaction carried out.

@@ -19,8 +19,8 @@ fn hashed(recovered_index: u64, entries: Vec<Entry>) -> usize {
     let (_hub, _handle, feed) =
         WatchHub::new(history, Arc::new(|_| Default::default()), watch_config);
     let (hashes, _work) = hasher(Arc::clone(&shared.state), Arc::default());
-    let (tasks, receiver) = mpsc::channel();
-    let (raft, _mailbox) = mpsc::channel();
+    let (tasks, receiver) = mailbox::mailbox();
+    let (raft, _mailbox) = mailbox::mailbox();
     let (checkpoint, _checkpoints) = mpsc::channel();
     let thread = ApplyThread {
         shared: shared.clone(),
@@ -69,11 +69,37 @@ fn an_entry_of_a_later_version_stops_the_member() {
     let mut data = later.data.to_vec();
     prost::encoding::bool::encode(999, &true, &mut data);
     later.data = data.into();
-    let error = decode(later).err().expect("it must not be applied in part").to_string();
+    let error = decode(&later).err().expect("it must not be applied in part").to_string();
     assert!(
         error.contains("entry 7") && error.contains("start the version that wrote it"),
         "{error}"
     );
+}
+
+#[test]
+fn a_sender_applies_only_few_entries_that_need_no_scan_and_no_value() {
+    use crate::pb::etcdserverpb::{
+        Compare, DeleteRangeRequest, TxnRequest, compare::CompareTarget,
+    };
+    let is_quick =
+        |request: Request, count| decode_if_quick(&vec![entry(1, Some(request)); count]).is_some();
+    let put = |ignore_value| Request::Put(PutRequest { ignore_value, ..PutRequest::default() });
+    let delete = |end: &'static str| {
+        Request::DeleteRange(DeleteRangeRequest { range_end: end.into(), ..Default::default() })
+    };
+    let txn = |target: CompareTarget| {
+        let compare = vec![Compare { target: target as i32, ..Compare::default() }];
+        Request::Txn(TxnRequest { compare, ..TxnRequest::default() })
+    };
+    for (quick, slow) in [
+        (put(false), put(true)),
+        (delete(""), delete("z")),
+        (txn(CompareTarget::Mod), txn(CompareTarget::Value)),
+    ] {
+        assert!(is_quick(quick.clone(), QUICK_ITEMS_MAX), "{quick:?}");
+        assert!(!is_quick(quick, QUICK_ITEMS_MAX + 1));
+        assert!(!is_quick(slow.clone(), 1), "{slow:?}");
+    }
 }
 
 #[test]

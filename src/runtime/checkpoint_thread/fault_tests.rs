@@ -4,7 +4,6 @@
 use std::cell::Cell;
 use std::io::ErrorKind;
 use std::rc::Rc;
-use std::sync::mpsc;
 use std::{fs, iter};
 
 use bytes::Bytes;
@@ -17,6 +16,7 @@ use crate::log::HardState;
 use crate::pb::etcdserverpb::{CompactionRequest, PutRequest};
 use crate::pb::kvorumpb::{Command, command::Request};
 use crate::peer::snapshot::SnapshotSource as _;
+use crate::runtime::mailbox::{Inbox, mailbox};
 use crate::runtime::messages::Install;
 use crate::runtime::resident::Resident;
 use crate::snapshot::transfer::Source;
@@ -29,7 +29,7 @@ use crate::values::{DataFile as _, Kv};
 /// A member that keeps no values in memory, and another one without a disk that applies the same entries.
 struct Rig {
     bench: Bench,
-    applies: Receiver<ApplyTask>,
+    applies: Inbox<ApplyTask>,
     leader: Arc<RwLock<StateMachine>>,
     /// The hash of the state after each entry.
     hashes: Vec<(u64, u32)>,
@@ -46,7 +46,7 @@ impl Rig {
         let (mut generations, storage) = DiskGenerations::begin_first(dir.path()).unwrap();
         generations.switch().unwrap();
         let mut bench = Bench::new(Some(Box::new(storage)), Box::new(generations));
-        let (apply, applies) = mpsc::channel();
+        let (apply, applies) = mailbox();
         (bench.thread.apply, bench.thread.full_retry) = (apply, Duration::ZERO);
         let leader = Arc::new(RwLock::new(StateMachine::of_new_member()));
         let mut rig = Rig { bench, applies, leader, hashes: Vec::new(), held: Vec::new(), dir };

@@ -44,6 +44,7 @@ use tokio::time::Instant;
 pub(crate) use self::checkpointer::{Checkpointer, large_log_mark};
 pub(crate) use self::install::Installing;
 pub(crate) use self::rewrite::Rewrite;
+use super::mailbox::Mailbox;
 use super::messages::{ApplyTask, CheckpointReason, CheckpointTask, Flow, LogTask};
 use super::shared::Shared;
 use super::space::{self, STORE_BYTES_PER_BYTE};
@@ -80,7 +81,7 @@ pub(crate) struct CheckpointThread {
     /// Tells the log thread which entries it can delete.
     pub log: Sender<LogTask>,
     /// Replaces the state.
-    pub apply: Sender<ApplyTask>,
+    pub apply: Mailbox<ApplyTask>,
     /// The applied index of the checkpoint on disk.
     pub durable_index: u64,
     /// Size of the checkpoint's data other than key versions (for example leases) at the last

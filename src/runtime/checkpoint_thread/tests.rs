@@ -51,7 +51,7 @@ impl Bench {
             shared: Shared::of_new_member(),
             tasks: receiver,
             log: log_sender,
-            apply: mpsc::channel().0,
+            apply: crate::runtime::mailbox::mailbox().0,
             durable_index: 0,
             overhead_bytes: 0,
             durable_revision: 0,

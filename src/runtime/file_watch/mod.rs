@@ -16,12 +16,13 @@ mod save;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
 use self::check::{Files, Loss};
 pub(crate) use self::save::saved_in;
+use super::mailbox::Mailbox;
 use super::messages::RaftInput;
 use super::shared::Shared;
 use crate::log::OpenSegments;
@@ -38,7 +39,7 @@ const CONFIRMATIONS_MAX: usize = 10;
 pub(crate) struct FileWatch {
     files: Files,
     shared: Shared,
-    raft: Sender<RaftInput>,
+    raft: Mailbox<RaftInput>,
 }
 
 impl FileWatch {
@@ -47,7 +48,7 @@ impl FileWatch {
         member_dir: &Path,
         segments: OpenSegments,
         shared: Shared,
-        raft: Sender<RaftInput>,
+        raft: Mailbox<RaftInput>,
     ) -> FileWatch {
         let mut watch = FileWatch { files: Files::new(member_dir, segments), shared, raft };
         watch.check();

@@ -1,5 +1,3 @@
-use std::sync::mpsc::{self, Receiver};
-
 use prost::Message as _;
 
 use super::super::proposer::Forwarder;
@@ -12,6 +10,7 @@ use crate::pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use crate::pb::kvorumpb::Command;
 use crate::raft::Role;
 use crate::runtime::lease_duty::LeaseDuty;
+use crate::runtime::mailbox::{Inbox, mailbox};
 use crate::runtime::messages::{Proposal, RaftInput};
 use crate::runtime::shared::Shared;
 use crate::state::{Effects, Response};
@@ -26,7 +25,7 @@ struct Rig {
     shared: Shared,
     proposer: Arc<Proposer>,
     /// The raft thread's mailbox. The test answers its requests.
-    mailbox: Receiver<RaftInput>,
+    mailbox: Inbox<RaftInput>,
 }
 
 const LONG: i64 = 7;
@@ -41,7 +40,7 @@ fn rig() -> Rig {
     let published = &shared.published;
     published.role.send_replace(LEADER);
     published.set_confirmed(Some(published.boot_clock().now()));
-    let (sender, mailbox) = mpsc::channel();
+    let (sender, mailbox) = mailbox();
     let proposer = Arc::new(Proposer {
         mailbox: sender,
         waiters: Arc::clone(&shared.waiters),
@@ -102,7 +101,7 @@ impl Rig {
 
     /// The next command proposed to raft, if any.
     fn proposed(&self) -> Option<Command> {
-        let RaftInput::Propose { proposal, .. } = self.mailbox.try_recv().ok()? else {
+        let RaftInput::Propose { proposal, .. } = self.mailbox.next()? else {
             panic!("unexpected request to raft")
         };
         Some(Command::decode(proposal.command).unwrap())
@@ -116,7 +115,7 @@ impl Rig {
 
     /// Answers a ReadIndex request: entries up to this index may have been acknowledged.
     fn confirm(&self, index: u64) {
-        let Ok(RaftInput::ReadIndex(reply)) = self.mailbox.try_recv() else {
+        let Some(RaftInput::ReadIndex(reply)) = self.mailbox.next() else {
             panic!("expected a ReadIndex request")
         };
         reply.send(index).unwrap();

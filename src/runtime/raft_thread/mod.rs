@@ -18,7 +18,10 @@
 //! thread writes the log itself, which saves two wake-ups per write. The proposals that arrive meanwhile
 //! form the next write. It begins to do so when reads no longer need this thread.
 //!
-//! Mailboxes are unbounded channels. Other limits bound their content:
+//! **While little is in progress,** the sender of a proposal or a message does the turn itself
+//! ([`mailbox`]), unless the turn would wait for the disk.
+//!
+//! Mailboxes are unbounded queues. Other limits bound their content:
 //! [`Waiters`](super::waiters::Waiters) limits proposals; proposals limit appends, entries and
 //! their reports; the listeners' request limit bounds reads; and the senders' in-flight limits
 //! bound messages.
@@ -35,7 +38,7 @@ mod slow_disk;
 mod traces;
 
 use std::collections::VecDeque;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 use self::reads::Reads;
@@ -43,6 +46,7 @@ pub(crate) use self::replay::Replay;
 use self::slow_disk::SlowDisk;
 use self::traces::Traces;
 use super::log_writer::SharedLogWriter;
+use super::mailbox::{self, Inbox, Mailbox, QUICK_BYTES_MAX, QUICK_ITEMS_MAX, Worker};
 use super::messages::{
     ApplyTask, CheckpointTask, Flow, Install, LogTask, Proposal, RaftInput, Traced,
 };
@@ -79,7 +83,7 @@ pub(crate) struct RaftParts {
     /// The entries to apply before the node runs.
     pub replay: Replay,
     /// The thread's mailbox.
-    pub mailbox: Receiver<RaftInput>,
+    pub mailbox: Inbox<RaftInput>,
     /// Sends messages to other members.
     pub outbox: Box<dyn Outbox>,
     /// Receives appends.
@@ -87,7 +91,7 @@ pub(crate) struct RaftParts {
     /// The log, for appends while this member is alone.
     pub writer: SharedLogWriter,
     /// Receives committed entries.
-    pub apply: Sender<ApplyTask>,
+    pub apply: Mailbox<ApplyTask>,
     /// Installs received snapshots.
     pub checkpoint: Sender<CheckpointTask>,
     /// The member's shared data.
@@ -103,7 +107,7 @@ pub(crate) struct RaftParts {
 /// continue as if this member were still the leader.
 struct End {
     log: Sender<LogTask>,
-    apply: Sender<ApplyTask>,
+    apply: Mailbox<ApplyTask>,
     shared: Shared,
 }
 
@@ -179,27 +183,21 @@ impl RaftThread {
             shared: self.parts.shared.clone(),
         };
         let mut thread = self;
-        if let Err(error) = thread.run_until_stopped() {
-            thread.parts.shared.fatal.raise("raft", error);
+        let begun = thread.replay().and_then(|flow| match flow {
+            Flow::GoOn => thread.begin(Instant::now()).map(|()| flow),
+            Flow::Stop => Ok(flow),
+        });
+        if thread.or_stop(begun) == Flow::GoOn {
+            mailbox::run(&thread.parts.mailbox.mailbox(), Box::new(thread));
         }
     }
 
-    fn run_until_stopped(&mut self) -> Result<(), RaftFailure> {
-        if self.replay()? == Flow::Stop {
-            return Ok(());
-        }
-        self.begin(Instant::now())?;
-        loop {
-            let patience = self.next_tick.saturating_duration_since(Instant::now());
-            let first = match self.parts.mailbox.recv_timeout(patience) {
-                Ok(input) => Some(input),
-                Err(RecvTimeoutError::Timeout) => None,
-                Err(RecvTimeoutError::Disconnected) => return Ok(()),
-            };
-            if self.take_turn(first, Instant::now())? == Flow::Stop {
-                return Ok(());
-            }
-        }
+    /// Stops the member after a failure.
+    fn or_stop(&self, turn: Result<Flow, RaftFailure>) -> Flow {
+        turn.unwrap_or_else(|error| {
+            self.parts.shared.fatal.raise("raft", error);
+            Flow::Stop
+        })
     }
 
     /// See [`Node::configuration`].
@@ -223,21 +221,37 @@ impl RaftThread {
     }
 
     /// Handles the waiting messages, advances the clock to `now`, and carries out the effects.
-    pub(crate) fn take_turn(
-        &mut self,
-        first: Option<RaftInput>,
-        now: Instant,
-    ) -> Result<Flow, RaftFailure> {
-        let mut next = first;
+    pub(crate) fn take_turn(&mut self, now: Instant) -> Result<Flow, RaftFailure> {
         for _ in 0..INPUTS_PER_TURN {
-            let Some(input) = next.take().or_else(|| self.parts.mailbox.try_recv().ok()) else {
-                break;
-            };
-            if let RaftInput::Stop = input {
-                return Ok(Flow::Stop);
+            match self.parts.mailbox.next() {
+                Some(RaftInput::Stop) => return Ok(Flow::Stop),
+                Some(input) => self.take(input, now)?,
+                None => break,
             }
-            self.take(input, now)?;
         }
+        self.end_turn(now)
+    }
+
+    /// Whether a turn with these inputs is short, and does not wait for the disk. It is not worth a turn
+    /// of its own while many entries are in progress.
+    fn is_quick(&self, inputs: &[RaftInput]) -> bool {
+        let RaftParts { node, writer, shared, .. } = &self.parts;
+        let bytes = inputs.iter().map(|input| match input {
+            RaftInput::Propose { proposal, .. } | RaftInput::Forwarded { proposal, .. } => {
+                Some(proposal.command.len())
+            }
+            RaftInput::Message(bytes) => Some(bytes.len()),
+            RaftInput::ReadIndex(_) | RaftInput::Persisted(_) => Some(0),
+            _ => None,
+        });
+        // None of these inputs can make this member a leader that is alone.
+        let may_write = shared.published.is_lone_leader();
+        bytes.sum::<Option<usize>>().is_some_and(|bytes| bytes <= QUICK_BYTES_MAX)
+            && node.last_index().saturating_sub(node.committed()) < QUICK_ITEMS_MAX as u64
+            && (!may_write || writer.try_lock().is_some_and(|writer| writer.is_quick()))
+    }
+
+    fn end_turn(&mut self, now: Instant) -> Result<Flow, RaftFailure> {
         self.pass_time(now);
         let RaftParts { node, shared, .. } = &mut self.parts;
         if self.reads.ask(node, now, shared.published.boot_clock()) {
@@ -472,7 +486,7 @@ impl RaftThread {
                 self.traces.committed(index);
                 self.parts.shared.published.set_committed(index);
                 self.parts.shared.metrics.server_proposals_committed_total.set(index as i64);
-                let _ = self.parts.apply.send(ApplyTask::Entries(committed));
+                let _ = self.parts.apply.handle(vec![ApplyTask::Entries(committed)]);
                 let role = *self.parts.shared.published.role.borrow();
                 // A leader knows that all its earlier entries are committed only when an entry of
                 // its own term is committed (raft paper, 5.4.2).
@@ -571,6 +585,27 @@ impl RaftThread {
                 tracing::info!("raft.node: {member} elected leader {leader} at term {}", role.term);
             }
         }
+    }
+}
+
+impl Worker<RaftInput> for RaftThread {
+    fn turn(&mut self) -> Flow {
+        let turn = self.take_turn(Instant::now());
+        self.or_stop(turn)
+    }
+
+    fn quick_turn(&mut self, inputs: Vec<RaftInput>) -> Result<Flow, Vec<RaftInput>> {
+        if !self.is_quick(&inputs) {
+            return Err(inputs);
+        }
+        let now = Instant::now();
+        let taken = inputs.into_iter().try_for_each(|input| self.take(input, now));
+        let turn = taken.and_then(|()| self.end_turn(now));
+        Ok(self.or_stop(turn))
+    }
+
+    fn due_at(&self) -> Option<Instant> {
+        Some(self.next_tick)
     }
 }
 

@@ -10,7 +10,6 @@
 //! last step. Until then it gets no tick and no message, and the other members see it as stopped.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 use super::{RaftFailure, RaftThread};
@@ -108,14 +107,13 @@ impl RaftThread {
     ) -> Result<Flow, RaftFailure> {
         let mut is_applied = false;
         while !is_applied || self.is_checkpoint_behind() {
-            match self.parts.mailbox.recv_timeout(CHECKPOINT_POLL) {
-                Ok(RaftInput::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(Flow::Stop),
-                Ok(RaftInput::Applied(index)) => is_applied = index >= last,
-                Ok(RaftInput::Connected(id)) => drop(connected.insert(id)),
+            match self.parts.mailbox.next_within(CHECKPOINT_POLL) {
+                Some(RaftInput::Stop) => return Ok(Flow::Stop),
+                Some(RaftInput::Applied(index)) => is_applied = index >= last,
+                Some(RaftInput::Connected(id)) => drop(connected.insert(id)),
                 // The sender repeats them.
-                Ok(RaftInput::Message(_) | RaftInput::Snapshot(_))
-                | Err(RecvTimeoutError::Timeout) => {}
-                Ok(input) => self.take(input, Instant::now())?,
+                Some(RaftInput::Message(_) | RaftInput::Snapshot(_)) | None => {}
+                Some(input) => self.take(input, Instant::now())?,
             }
         }
         Ok(Flow::GoOn)

@@ -17,7 +17,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-use self::settings::{limits, place, random, retention, settings, tell_settings, tracing_settings};
+use self::settings::{
+    limits, place, random, read_cache_bytes, retention, settings, tell_settings, tracing_settings,
+};
 use super::first_start::PeerListeners;
 use super::peer_service::{PULLS_MAX, PeerService};
 use super::repair;
@@ -39,6 +41,7 @@ use crate::runtime::fatal::FatalCell;
 use crate::runtime::file_watch::FileWatch;
 use crate::runtime::forwarder::PeerForwarder;
 use crate::runtime::gauges::Gauges;
+use crate::runtime::mailbox::{Mailbox, mailbox};
 use crate::runtime::membership_watch::MembershipWatch;
 use crate::runtime::messages::RaftInput;
 use crate::runtime::outbox::PeerOutbox;
@@ -97,7 +100,7 @@ impl Member {
         tell_settings(&metrics, config, &limits);
         metrics.identify(ETCD_VERSION, state.cluster_version(), state.member_id());
         let shared = Shared::new(state, random()?, BootClock::System, metrics);
-        let (to_raft, mailbox) = mpsc::channel();
+        let (to_raft, mailbox) = mailbox();
 
         let peers = {
             // Without pre-vote, an early campaign would disturb a cluster that has a leader.
@@ -140,8 +143,10 @@ impl Member {
         };
         let durable = Durable { start, log, storage, generations };
         let settings = settings(config, &limits, &place, has_etcd_errors)?;
-        tracing::info!(value_cache_bytes = settings.resident_bytes * 2, "created the value cache");
-        let read_cache = Arc::new(ReadCache::new(settings.resident_bytes));
+        let read_cache_bytes = read_cache_bytes(config);
+        let value_cache_bytes = settings.resident_bytes + read_cache_bytes;
+        tracing::info!(value_cache_bytes, "created the value cache");
+        let read_cache = Arc::new(ReadCache::new(read_cache_bytes));
         let assembled = assemble(shared.clone(), durable, network, settings)?;
 
         let signal = watch::Sender::new(false);
@@ -224,6 +229,7 @@ impl Member {
             tokio::spawn(membership.follow()),
             tokio::spawn(engine.clone().compare_states()),
             tokio::spawn(engine.clone().follow_versions()),
+            tokio::spawn(engine.clone().free_unread_values()),
         ];
         if !config.downgrade_check_time.is_zero() {
             let check = engine.clone().end_downgrades(config.downgrade_check_time);
@@ -282,7 +288,7 @@ fn tracer(config: &Config) -> Option<(Tracer, Export)> {
 /// Reports connection events of peers to raft, and refused proposals to the callers that wait for
 /// them. `is_hasty`: the first election need not wait for the election timeout.
 fn peer_events(
-    raft: mpsc::Sender<RaftInput>,
+    raft: Mailbox<RaftInput>,
     shared: &Shared,
     member_dir: Option<PathBuf>,
     is_hasty: bool,
@@ -319,7 +325,7 @@ fn peer_events(
 }
 
 /// Receives snapshots from other members and passes them to the raft thread.
-fn incoming(place: &Place, raft: &mpsc::Sender<RaftInput>) -> Result<Incoming, StartError> {
+fn incoming(place: &Place, raft: &Mailbox<RaftInput>) -> Result<Incoming, StartError> {
     let directory = place.member_dir().map(|dir| dir.join("snap"));
     let raft = raft.clone();
     let deliver = move |arrived| {

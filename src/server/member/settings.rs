@@ -1,5 +1,7 @@
 //! Converts the flags to the plain values that the modules below `server` take.
 
+use std::ops::RangeInclusive;
+
 use crate::config::{AutoCompaction, Config, Gate};
 use crate::engine::Limits;
 use crate::metrics::Metrics;
@@ -37,10 +39,11 @@ pub(super) fn limits(config: &Config) -> Limits {
     }
 }
 
-/// Without `--value-cache-bytes`, values that are also on disk take this fraction of the memory, within
-/// these limits.
-const VALUE_CACHE_PART: u64 = 2048;
-const VALUE_CACHE_BYTES: std::ops::RangeInclusive<u64> = 8 << 20..=1 << 30;
+/// Without `--value-cache-bytes`, each part of the value cache takes a fraction of the memory, within
+/// limits. The newest values always fill their part, so it is small. The other part takes only the memory
+/// for values that are read repeatedly.
+const NEWEST_VALUES: (u64, RangeInclusive<u64>) = (4096, 4 << 20..=512 << 20);
+const READ_VALUES: (u64, RangeInclusive<u64>) = (16, 4 << 20..=2 << 30);
 
 /// The settings of the member's threads, from the flags.
 pub(super) fn settings(
@@ -70,18 +73,24 @@ pub(super) fn settings(
             Place::Disk { data_dir, .. } => Some(data_dir.clone()),
             Place::Memory => None,
         },
-        // The read cache gets the other half.
-        resident_bytes: value_cache_bytes(config.value_cache_bytes, memory::limit_bytes()) / 2,
+        resident_bytes: cache_bytes(config.value_cache_bytes, memory::limit_bytes(), NEWEST_VALUES),
         full_retry: FULL_RETRY,
     })
 }
 
-/// The memory for values that are also on disk: the flag's value, or a part of the memory.
-fn value_cache_bytes(wanted: u64, memory_bytes: Option<u64>) -> usize {
-    let (min, max) = VALUE_CACHE_BYTES.into_inner();
-    let part = || (memory_bytes.unwrap_or(0) / VALUE_CACHE_PART).clamp(min, max);
-    let bytes = if wanted == 0 { part() } else { wanted };
-    usize::try_from(bytes).unwrap_or(usize::MAX)
+/// The memory for values that are read repeatedly.
+pub(super) fn read_cache_bytes(config: &Config) -> usize {
+    cache_bytes(config.value_cache_bytes, memory::limit_bytes(), READ_VALUES)
+}
+
+/// The memory for one part of the value cache: half of the flag's value, or a fraction of the memory.
+fn cache_bytes(
+    wanted: u64,
+    memory_bytes: Option<u64>,
+    (part, limits): (u64, RangeInclusive<u64>),
+) -> usize {
+    let default = (memory_bytes.unwrap_or(0) / part).clamp(*limits.start(), *limits.end());
+    usize::try_from(if wanted == 0 { default } else { wanted / 2 }).unwrap_or(usize::MAX)
 }
 
 /// A random number from the operating system.

@@ -12,7 +12,7 @@ use std::mem;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::mpsc::Sender;
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
@@ -34,6 +34,7 @@ use crate::runtime::apply_thread::{self, ApplyThread, CompactionPace};
 use crate::runtime::assemble::{Durable, Network, Settings, assemble};
 use crate::runtime::checkpoint_thread::{CheckpointThread, UnderWay};
 use crate::runtime::log_thread::LogThread;
+use crate::runtime::mailbox::{self, Inbox, Mailbox};
 use crate::runtime::messages::{ApplyTask, CheckpointTask, LogTask, Proposal, RaftInput};
 use crate::runtime::proposer::{Forwarder, Proposer};
 use crate::runtime::raft_thread::{Outbox, RaftThread};
@@ -111,10 +112,10 @@ pub(super) struct Life {
     began: Instant,
 
     pub(super) raft: RaftThread,
-    mailbox: Sender<RaftInput>,
+    mailbox: Mailbox<RaftInput>,
     /// Receives all messages to the raft thread. The raft turn passes them on.
-    pub(super) to_raft: Sender<RaftInput>,
-    raft_inputs: Receiver<RaftInput>,
+    pub(super) to_raft: Mailbox<RaftInput>,
+    raft_inputs: Inbox<RaftInput>,
     raft_next: Option<RaftInput>,
 
     log: LogThread,
@@ -123,9 +124,9 @@ pub(super) struct Life {
 
     apply: ApplyThread,
     progress: Option<apply_thread::Progress>,
-    pub(super) apply_tasks: Sender<ApplyTask>,
+    pub(super) apply_tasks: Mailbox<ApplyTask>,
     /// Messages from raft to the apply thread. The judge checks them first.
-    pub(super) committed: Receiver<ApplyTask>,
+    pub(super) committed: Inbox<ApplyTask>,
 
     checkpoint: CheckpointThread,
     checkpoint_next: Option<CheckpointTask>,
@@ -243,9 +244,9 @@ impl Life {
         let shared = Shared::new(state, boot, clock, METRICS.with(Arc::clone));
         let (sent, forwards, wanted) = (Arc::default(), Arc::default(), Arc::default());
         // The simulator passes on all messages to the raft thread and the apply thread.
-        let (to_raft, raft_inputs) = mpsc::channel();
-        let (mailbox, raft_mailbox) = mpsc::channel();
-        let (apply_tasks, apply_receiver) = mpsc::channel();
+        let (to_raft, raft_inputs) = mailbox::mailbox();
+        let (mailbox, raft_mailbox) = mailbox::mailbox();
+        let (apply_tasks, apply_receiver) = mailbox::mailbox();
         let network = Network {
             outbox: Box::new(Post { sent: Arc::clone(&sent), wanted: Arc::clone(&wanted) }),
             forwarder: Arc::new(Forwards(Arc::clone(&forwards))),

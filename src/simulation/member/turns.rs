@@ -16,7 +16,7 @@ const TASK_PASSES: usize = 4;
 impl Life {
     pub(in crate::simulation) fn raft_has_work(&mut self) -> bool {
         if self.raft_next.is_none() {
-            self.raft_next = self.raft_inputs.try_recv().ok();
+            self.raft_next = self.raft_inputs.next();
         }
         self.raft_next.is_some()
     }
@@ -53,7 +53,7 @@ impl Life {
         for input in inputs {
             let _ = self.mailbox.send(input);
         }
-        let turn = self.raft.take_turn(None, now);
+        let turn = self.raft.take_turn(now);
         turn.map(drop).map_err(|error| Failure::Violation(format!("raft thread failed: {error}")))
     }
 

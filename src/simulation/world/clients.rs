@@ -153,7 +153,7 @@ impl World {
                     Kv::Memory(kv) => kv.clone(),
                     Kv::Disk(place) => cache.get(place).unwrap_or_else(|| {
                         let kv = place.read().expect("a record that can be read");
-                        cache.insert(place, kv.clone());
+                        cache.offer(place, &kv);
                         kv
                     }),
                 };

@@ -258,7 +258,7 @@ impl World {
         let machine = &self.machines[member];
         let Some(life) = &machine.life else { return Ok(false) };
         let mut applies = false;
-        while let Ok(task) = life.committed.try_recv() {
+        while let Some(task) = life.committed.next() {
             if let ApplyTask::Entries(entries) = &task {
                 let holders = |entry: Mark| {
                     let holding = self.machines.iter().filter(|machine| machine.disk.holds(entry));

@@ -29,10 +29,11 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use bytes::Bytes;
 
 use crate::error::Error;
+use crate::pb::etcdserverpb::compare::CompareTarget;
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
 /// Maximum depth of nested transactions: the default of `--max-txn-ops`. It is less than
@@ -117,6 +118,22 @@ pub(crate) fn is_txn_serializable(request: &TxnRequest) -> bool {
 /// are refused while the NOSPACE alarm is active.
 pub(crate) fn txn_has_put(request: &TxnRequest) -> bool {
     txn_write_cost(request) > 0
+}
+
+/// Whether a transaction has few operations, each of one key, and needs no stored value.
+pub(crate) fn is_txn_quick(request: &TxnRequest) -> bool {
+    const OPERATIONS_MAX: usize = 16;
+    let is_quick = |op: &RequestOp| match &op.request {
+        Some(Request::RequestPut(put)) => !put.ignore_value,
+        Some(Request::RequestRange(range)) => range.range_end.is_empty(),
+        Some(Request::RequestDeleteRange(delete)) => delete.range_end.is_empty(),
+        Some(Request::RequestTxn(_)) | None => false,
+    };
+    let needs_little =
+        |one: &Compare| one.range_end.is_empty() && one.target != CompareTarget::Value as i32;
+    request.compare.len() + both_branches(request).count() <= OPERATIONS_MAX
+        && request.compare.iter().all(needs_little)
+        && both_branches(request).all(is_quick)
 }
 
 /// Size of a put in the quota check, in bytes.

@@ -107,6 +107,29 @@ async fn read(server: &Server, from: i64) -> Vec<String> {
     answers
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_list_stays_in_memory_from_its_second_time_on() {
+    const VALUE_BYTES: usize = 10_000;
+    let directory = tempfile::tempdir().unwrap();
+    let server = cold(directory.path()).await;
+    for number in 0..KEYS {
+        server.engine().put(put(number, VALUE_BYTES)).await.unwrap();
+    }
+    let written = server.engine().range(all()).await.unwrap().kvs;
+    forget(&server).await;
+    server.shutdown().await.unwrap();
+
+    let server = Server::start(Config::for_test(directory.path())).await.unwrap();
+    let address = server.client_urls()[0].authority().to_owned();
+    let mut cached = Vec::new();
+    for _ in 0..3 {
+        assert!(server.engine().range(all()).await.unwrap().kvs == written);
+        cached.push(Scrape::of(&address).value("kvorum_read_cache_bytes") as usize / VALUE_BYTES);
+    }
+    assert_eq!(cached, [0, KEYS, KEYS]);
+    server.shutdown().await.unwrap();
+}
+
 /// Writes in every way that needs earlier values.
 async fn write(server: &Server) -> Vec<String> {
     let engine = server.engine();

@@ -1,4 +1,4 @@
-use std::sync::mpsc::{self, Sender, sync_channel};
+use std::sync::mpsc::{self, sync_channel};
 use std::thread;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use crate::pb::kvorumpb::{Command, CommandHeader, command::Request};
 use crate::pb::mvccpb::Event;
 use crate::runtime::apply_thread::CompactionPace;
 use crate::runtime::checkpoint_thread::Checkpointer;
+use crate::runtime::mailbox::{Mailbox, mailbox};
 use crate::runtime::messages::{ApplyTask, CheckpointTask};
 use crate::runtime::resident::Resident;
 use crate::runtime::shared::Shared;
@@ -54,7 +55,7 @@ fn state_at(index: u64, compact_revision: Option<i64>) -> StateMachine {
 /// A running apply thread with a watch hub.
 struct Bench {
     shared: Shared,
-    tasks: Sender<ApplyTask>,
+    tasks: Mailbox<ApplyTask>,
     hub: HubHandle,
     checkpoints: mpsc::Receiver<CheckpointTask>,
     thread: thread::JoinHandle<()>,
@@ -74,12 +75,12 @@ impl Bench {
         let (task, hub, feed) = WatchHub::new(history, header, config);
         tokio::spawn(task.run());
         let (hashes, _work) = hasher(Arc::clone(&shared.state), Arc::default());
-        let (tasks, receiver) = mpsc::channel();
+        let (tasks, receiver) = mailbox();
         let (checkpoint, checkpoints) = mpsc::channel();
         let thread = ApplyThread {
             shared: shared.clone(),
             tasks: receiver,
-            raft: mpsc::channel().0,
+            raft: mailbox().0,
             feed,
             recovered_index: 0,
             hashes,

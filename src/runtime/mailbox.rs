@@ -1,0 +1,310 @@
+//! The mailbox of a thread whose work a sender can do while the thread sleeps.
+//!
+//! Waking a thread takes longer than proposing or applying one write. So a sleeping thread leaves its
+//! [`Worker`] in the mailbox, and [`Mailbox::handle`] runs it on the thread of the sender:
+//!
+//! ```text
+//! send ───────────────────────────────────────────────▶ queue ──▶ thread: Worker::turn
+//! handle ── thread is awake, or the work is not quick ──▶ queue
+//!        └─ otherwise ──▶ sender: Worker::quick_turn
+//! ```
+//!
+//! Inputs are handled in the order in which they were passed, and by one thread at a time. If a quick turn
+//! stops the worker or panics, the worker's thread ends in the same way.
+
+use std::collections::VecDeque;
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::Arc;
+use std::sync::mpsc::SendError;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+
+use super::messages::Flow;
+
+/// A quick turn handles at most this many messages or entries. More of them mean that the server is busy,
+/// and the threads then work in batches.
+pub(super) const QUICK_ITEMS_MAX: usize = 4;
+/// Their maximum total size, in bytes.
+pub(super) const QUICK_BYTES_MAX: usize = 64 << 10;
+
+/// What a thread does with the inputs of its mailbox.
+pub(super) trait Worker<T>: Send {
+    /// Handles inputs from the [`Inbox`], and work that is due. May block.
+    fn turn(&mut self) -> Flow;
+
+    /// Handles `inputs` on another thread, which must not wait.
+    ///
+    /// # Errors
+    /// The inputs, if they could take long.
+    fn quick_turn(&mut self, inputs: Vec<T>) -> Result<Flow, Vec<T>>;
+
+    /// When a turn is needed without an input.
+    fn due_at(&self) -> Option<Instant>;
+}
+
+/// Passes inputs to a thread.
+pub(crate) struct Mailbox<T>(Arc<Shared<T>>);
+
+/// The thread's end of a [`Mailbox`]. Dropping it drops the waiting inputs.
+pub(crate) struct Inbox<T>(Arc<Shared<T>>);
+
+struct Shared<T> {
+    queue: Mutex<Queue<T>>,
+    changed: Condvar,
+    /// `None` while the thread is awake. Locked during a quick turn.
+    asleep: Mutex<Option<Asleep<T>>>,
+}
+
+struct Queue<T> {
+    /// The senders limit them.
+    inputs: VecDeque<T>,
+    /// Whether the thread must wake up although there is no input.
+    is_needed: bool,
+    is_closed: bool,
+}
+
+struct Asleep<T> {
+    worker: Box<dyn Worker<T>>,
+    /// When the thread wakes up by itself.
+    until: Option<Instant>,
+    /// The result of the last quick turn.
+    flow: thread::Result<Flow>,
+}
+
+/// Creates both ends of a mailbox.
+pub(crate) fn mailbox<T>() -> (Mailbox<T>, Inbox<T>) {
+    let queue = Mutex::new(Queue { inputs: VecDeque::new(), is_needed: false, is_closed: false });
+    let shared = Arc::new(Shared { queue, changed: Condvar::new(), asleep: Mutex::new(None) });
+    (Mailbox(Arc::clone(&shared)), Inbox(shared))
+}
+
+impl<T> Clone for Mailbox<T> {
+    fn clone(&self) -> Mailbox<T> {
+        Mailbox(Arc::clone(&self.0))
+    }
+}
+
+impl<T> Mailbox<T> {
+    /// Queues an input for the thread.
+    ///
+    /// # Errors
+    /// The thread has ended.
+    pub(crate) fn send(&self, input: T) -> Result<(), SendError<()>> {
+        self.0.change(|queue| queue.inputs.push_back(input))
+    }
+
+    /// Handles the inputs at once if the thread sleeps and that is quick. Otherwise queues them. The caller
+    /// must not hold a lock that the worker takes.
+    ///
+    /// # Errors
+    /// The thread has ended.
+    pub(crate) fn handle(&self, inputs: Vec<T>) -> Result<(), SendError<()>> {
+        let Some(inputs) = self.try_quick_turn(inputs) else { return Ok(()) };
+        self.0.change(|queue| queue.inputs.extend(inputs))
+    }
+
+    /// Returns the inputs unless they are handled.
+    fn try_quick_turn(&self, inputs: Vec<T>) -> Option<Vec<T>> {
+        let mut asleep = self.0.asleep.try_lock();
+        let Some(Some(Asleep { worker, until, flow: flow @ Ok(Flow::GoOn) })) =
+            asleep.as_deref_mut()
+        else {
+            return Some(inputs);
+        };
+        if inputs.len() > QUICK_ITEMS_MAX || !self.0.queue.lock().inputs.is_empty() {
+            return Some(inputs);
+        }
+        *flow = match panic::catch_unwind(AssertUnwindSafe(|| worker.quick_turn(inputs))) {
+            Ok(Err(inputs)) => return Some(inputs),
+            Ok(Ok(flow)) => Ok(flow),
+            Err(panic) => Err(panic),
+        };
+        let is_sooner = |due| until.is_none_or(|until| due < until);
+        if !matches!(flow, Ok(Flow::GoOn)) || worker.due_at().is_some_and(is_sooner) {
+            drop(asleep);
+            // An error means that the thread has ended meanwhile.
+            let _ = self.0.change(|queue| queue.is_needed = true);
+        }
+        None
+    }
+}
+
+impl<T> Shared<T> {
+    fn change(&self, change: impl FnOnce(&mut Queue<T>)) -> Result<(), SendError<()>> {
+        let mut queue = self.queue.lock();
+        if queue.is_closed {
+            return Err(SendError(()));
+        }
+        change(&mut queue);
+        drop(queue);
+        self.changed.notify_one();
+        Ok(())
+    }
+
+    fn wait(&self, until: Option<Instant>) {
+        let mut queue = self.queue.lock();
+        let is_idle = |queue: &mut Queue<T>| queue.inputs.is_empty() && !queue.is_needed;
+        match until {
+            Some(until) => _ = self.changed.wait_while_until(&mut queue, is_idle, until),
+            None => self.changed.wait_while(&mut queue, is_idle),
+        }
+        queue.is_needed = false;
+    }
+}
+
+impl<T> Inbox<T> {
+    /// The next input, if one waits.
+    pub(crate) fn next(&self) -> Option<T> {
+        self.0.queue.lock().inputs.pop_front()
+    }
+
+    /// The next input, if one arrives in time. Blocks.
+    pub(crate) fn next_within(&self, patience: Duration) -> Option<T> {
+        self.0.wait(Instant::now().checked_add(patience));
+        self.next()
+    }
+
+    /// The inputs that wait.
+    #[cfg(test)]
+    pub(crate) fn try_iter(&self) -> impl Iterator<Item = T> {
+        std::iter::from_fn(|| self.next())
+    }
+
+    /// The other end.
+    pub(super) fn mailbox(&self) -> Mailbox<T> {
+        Mailbox(Arc::clone(&self.0))
+    }
+}
+
+impl<T> Drop for Inbox<T> {
+    fn drop(&mut self) {
+        let mut queue = self.0.queue.lock();
+        queue.is_closed = true;
+        let inputs = std::mem::take(&mut queue.inputs);
+        drop(queue);
+        drop(inputs);
+    }
+}
+
+/// Runs the turns of a worker that has the [`Inbox`] of `mailbox` until it stops, and drops it. Blocks.
+pub(super) fn run<T>(mailbox: &Mailbox<T>, mut worker: Box<dyn Worker<T>>) {
+    while worker.turn() == Flow::GoOn {
+        let until = worker.due_at();
+        *mailbox.0.asleep.lock() = Some(Asleep { worker, until, flow: Ok(Flow::GoOn) });
+        mailbox.0.wait(until);
+        let Some(asleep) = mailbox.0.asleep.lock().take() else { return };
+        worker = asleep.worker;
+        if asleep.flow.unwrap_or_else(|panic| panic::resume_unwind(panic)) == Flow::Stop {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{self, Receiver, Sender};
+    use std::thread::{JoinHandle, ThreadId};
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    #[derive(Debug, PartialEq)]
+    enum Input {
+        Quick(usize),
+        Slow(usize),
+        SetTimer,
+        Timer,
+        Stop,
+        Panic,
+    }
+
+    /// Reports each input with the thread that handles it.
+    struct Reporter {
+        inbox: Inbox<Input>,
+        handled: Sender<(Input, ThreadId)>,
+        has_timer: bool,
+    }
+
+    impl Reporter {
+        fn take(&mut self, input: Input) -> Flow {
+            assert_ne!(input, Input::Panic, "on purpose");
+            self.has_timer |= input == Input::SetTimer;
+            let flow = if input == Input::Stop { Flow::Stop } else { Flow::GoOn };
+            self.handled.send((input, thread::current().id())).unwrap();
+            flow
+        }
+    }
+
+    impl Worker<Input> for Reporter {
+        fn turn(&mut self) -> Flow {
+            let timer = std::mem::take(&mut self.has_timer).then_some(Input::Timer);
+            timer.or_else(|| self.inbox.next()).map_or(Flow::GoOn, |input| self.take(input))
+        }
+
+        fn quick_turn(&mut self, mut inputs: Vec<Input>) -> Result<Flow, Vec<Input>> {
+            let input = inputs.pop_if(|input| !matches!(input, Input::Slow(_)));
+            input.map(|input| self.take(input)).ok_or(inputs)
+        }
+
+        fn due_at(&self) -> Option<Instant> {
+            self.has_timer.then(Instant::now)
+        }
+    }
+
+    /// A thread that sleeps.
+    fn start() -> (Mailbox<Input>, Receiver<(Input, ThreadId)>, JoinHandle<()>) {
+        let ((mailbox, inbox), (handled, reports)) = (mailbox(), mpsc::channel());
+        let thread = thread::spawn(move || {
+            run(&inbox.mailbox(), Box::new(Reporter { inbox, handled, has_timer: false }));
+        });
+        let began = Instant::now();
+        while mailbox.0.asleep.lock().is_none() {
+            assert!(began.elapsed() < PATIENCE);
+            thread::yield_now();
+        }
+        (mailbox, reports, thread)
+    }
+
+    #[test]
+    fn a_sender_does_quick_work_and_the_thread_does_what_becomes_due() {
+        let (mailbox, reports, thread) = start();
+        mailbox.handle(vec![Input::SetTimer]).unwrap();
+        assert_eq!(reports.try_recv(), Ok((Input::SetTimer, thread::current().id())));
+        assert_eq!(reports.recv_timeout(PATIENCE), Ok((Input::Timer, thread.thread().id())));
+        mailbox.handle(vec![Input::Slow(0)]).unwrap();
+        assert_eq!(reports.recv_timeout(PATIENCE), Ok((Input::Slow(0), thread.thread().id())));
+        mailbox.send(Input::Stop).unwrap();
+        thread.join().unwrap();
+    }
+
+    #[test]
+    fn quick_inputs_do_not_overtake_others() {
+        const INPUTS: usize = 5_000;
+        let (mailbox, reports, thread) = start();
+        let input =
+            |number| if number % 3 == 0 { Input::Slow(number) } else { Input::Quick(number) };
+        for number in 0..INPUTS {
+            mailbox.handle(vec![input(number)]).unwrap();
+            (0..number % 200).for_each(|_| std::hint::spin_loop());
+        }
+        mailbox.send(Input::Stop).unwrap();
+        thread.join().unwrap();
+        let handled = reports.iter().map(|(input, _)| input);
+        assert!(handled.eq((0..INPUTS).map(input).chain([Input::Stop])));
+    }
+
+    #[test]
+    fn the_end_of_a_quick_turn_is_the_end_of_the_thread() {
+        for (last, panics) in [(Input::Stop, false), (Input::Panic, true)] {
+            let (mailbox, reports, thread) = start();
+            mailbox.handle(vec![last]).unwrap();
+            let _ = mailbox.handle(vec![Input::Quick(0)]);
+            assert_eq!(thread.join().is_err(), panics);
+            assert!(mailbox.handle(vec![Input::Quick(1)]).is_err());
+            assert!(reports.iter().all(|(input, _)| input == Input::Stop));
+        }
+    }
+}
