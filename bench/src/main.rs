@@ -70,10 +70,11 @@ flags of these commands
   --assert           end with an error if a target is missed or cannot be compared
 
 groups of compare
-  physical           fdatasync and an empty tonic server; also runs with put
-  put                puts by 1 to 1,000 clients
+  physical           an empty tonic server; also runs with small
+  one-client         gets, puts and transactions of one client, with and without fsync
+  put                puts by 10 to 1,000 clients on 1 to 1,000 connections
   small              gets, transactions, leases and watches with 10,000 keys
-  large              memory, lists and gets with 100,000 keys of 1 KiB
+  lists              lists and memory with 50,000 and 100,000 keys of 1 KiB
   watch              1,000 watchers at 50,000 events/s
   cluster            three members
   million            1,000,000 keys of 1 KiB: memory, starts, and puts during a compaction

@@ -21,6 +21,9 @@ const DIGITS: usize = 10;
 /// The size of every key.
 pub const KEY_BYTES: usize = 32;
 
+/// The keys of a namespace.
+pub const NAMESPACE_KEYS: usize = 500;
+
 /// A framed request with room for a key's number.
 pub struct Template {
     frame: Vec<u8>,
@@ -55,18 +58,6 @@ impl Template {
         Template::new(&range)
     }
 
-    /// Gets a page of `limit` keys that begins at a key.
-    pub fn page(limit: usize, serializable: bool) -> Template {
-        let range = RangeRequest {
-            key: key(0),
-            range_end: Bytes::from_static(PREFIX_END),
-            limit: limit as i64,
-            serializable,
-            ..Default::default()
-        };
-        Template::new(&range)
-    }
-
     /// Deletes a key.
     pub fn delete() -> Template {
         Template::new(&DeleteRangeRequest { key: key(0), ..Default::default() })
@@ -98,6 +89,18 @@ fn write_digits(digits: &mut [u8], mut number: u64) {
         *digit = b'0' + (number % 10) as u8;
         number /= 10;
     }
+}
+
+/// Lists a namespace, as Kubernetes does. Each has [`NAMESPACE_KEYS`] keys that follow each other.
+pub fn list(namespace: u64, serializable: bool) -> Bytes {
+    let keys = NAMESPACE_KEYS as u64;
+    frame(&RangeRequest {
+        key: key(namespace * keys),
+        range_end: key((namespace + 1) * keys),
+        limit: keys as i64,
+        serializable,
+        ..Default::default()
+    })
 }
 
 /// Gets everything.
@@ -196,9 +199,8 @@ mod tests {
         assert_eq!(put.key.len(), 32);
         assert_eq!(put.value.len(), 200);
         assert_eq!(frame[1..5], (frame.len() as u32 - 5).to_be_bytes());
-        let range = Template::page(500, true).with(7);
-        let range = RangeRequest::decode(&range[FRAME_HEADER_BYTES..]).expect("a request");
-        assert_eq!((range.key, range.limit), (key(7), 500));
+        let range = RangeRequest::decode(&list(7, true)[FRAME_HEADER_BYTES..]).expect("a request");
+        assert_eq!((range.key, range.range_end, range.limit), (key(3500), key(4000), 500));
         assert!(key(9_999_999_999).as_ref() < PREFIX_END);
     }
 

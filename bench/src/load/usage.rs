@@ -42,6 +42,15 @@ pub fn cpu(pid: u32) -> Option<Duration> {
     Some(Duration::from_millis((user + system) * 1_000 / TICKS_PER_SECOND))
 }
 
+/// The processor time that the host of this virtual machine has given to others while the machine wanted
+/// it, for each processor.
+pub fn stolen() -> Option<Duration> {
+    let stat = fs::read_to_string("/proc/stat").ok()?;
+    let ticks: u64 = stat.split_whitespace().nth(8)?.parse().ok()?;
+    let processors = stat.lines().skip(1).filter(|line| line.starts_with("cpu")).count();
+    Duration::from_millis(ticks * 1_000 / TICKS_PER_SECOND).checked_div(processors as u32)
+}
+
 /// Memory a process holds, in bytes.
 pub fn resident_bytes(pid: u32) -> Option<u64> {
     status_bytes(pid, "VmRSS:")

@@ -23,7 +23,7 @@ use crate::error::Failure;
 use crate::load::client::{Connection, Path, Stream, frame};
 use crate::load::histogram::Histogram;
 use crate::load::meter::{Meter, Outcome};
-use crate::load::requests::{self, Template, scan_watch};
+use crate::load::requests::{self, NAMESPACE_KEYS, Template, scan_watch};
 use crate::load::values;
 use crate::load::watch_stream::{self, EVENT_TIMEOUT, WATCHERS_PER_STREAM};
 
@@ -31,8 +31,6 @@ use crate::load::watch_stream::{self, EVENT_TIMEOUT, WATCHERS_PER_STREAM};
 pub const VALUE_BYTES: usize = 256;
 /// The usual key space, for runs that are not about the size of the state.
 pub const USUAL_KEYS: usize = 10_000;
-/// Keys of a page of [`Kind::List`].
-const PAGE_KEYS: usize = 500;
 /// Watchers of [`Kind::Watch`].
 const WATCHERS: usize = 1_000;
 /// Longer than any run, so that no lease expires.
@@ -43,7 +41,10 @@ const LEASE_TTL_SECONDS: i64 = 3_600;
 pub enum Kind {
     Put,
     Range,
+    /// Lists any namespace.
     List,
+    /// Lists each namespace once.
+    FirstList,
     ListAll,
     TxnUpdate,
     /// Puts, and waits until all watchers have the event. For one client only.
@@ -133,8 +134,10 @@ impl Shared {
 /// Runs `load`. `pids` are the server processes whose processor time and memory are measured.
 pub async fn run(load: &Load, pids: &[u32]) -> Result<Outcome, Failure> {
     let mut load = load.clone();
-    if load.kind == Kind::Load {
-        load.total = Some(load.keys as u64);
+    match load.kind {
+        Kind::Load => load.total = Some(load.keys as u64),
+        Kind::FirstList => load.total = Some(load.keys.div_ceil(NAMESPACE_KEYS) as u64),
+        _ => {}
     }
     let mut connections = Vec::new();
     for endpoint in load.endpoints.iter().cycle().take(load.conns) {
@@ -194,7 +197,6 @@ struct Client {
     random: Rng,
     put: Template,
     get: Template,
-    page: Template,
     delete: Template,
     /// Mod revisions of the keys that are this client's own; 0 if not known.
     own: Vec<i64>,
@@ -225,7 +227,6 @@ impl Client {
             random,
             put: Template::put(load.val_size),
             get: Template::get(load.serializable),
-            page: Template::page(PAGE_KEYS, load.serializable),
             delete: Template::delete(),
             own: vec![0; own.max(1)],
             lease: None,
@@ -245,7 +246,7 @@ impl Client {
 
     async fn run(mut self) {
         let shared = Rc::clone(&self.shared);
-        if !matches!(shared.load.kind, Kind::Load | Kind::Window)
+        if !matches!(shared.load.kind, Kind::Load | Kind::Window | Kind::FirstList)
             && let Err(error) = self.operation(self.index as u64).await
         {
             shared.fail(&error);
@@ -283,6 +284,9 @@ impl Client {
             }
             Kind::Range => self.get().await,
             Kind::List => self.list().await,
+            Kind::FirstList => {
+                self.read(requests::list(number, self.shared.load.serializable)).await
+            }
             Kind::ListAll => {
                 let request = requests::everything(self.shared.load.serializable);
                 self.read(request).await
@@ -330,9 +334,8 @@ impl Client {
     }
 
     async fn list(&mut self) -> Result<(), Failure> {
-        let key = self.any_key();
-        let request = self.page.with(key);
-        self.read(request).await
+        let namespace = self.any_key() / NAMESPACE_KEYS as u64;
+        self.read(requests::list(namespace, self.shared.load.serializable)).await
     }
 
     async fn read(&mut self, request: Bytes) -> Result<(), Failure> {

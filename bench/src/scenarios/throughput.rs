@@ -24,8 +24,8 @@ use crate::scenarios::plan::Plan;
 use crate::servers::cluster::{Cluster, WAIT_TIMEOUT};
 
 pub const PUT_1: &str = "put, 1 client, of a follower";
-pub const PUT_100: &str = "put, 100 clients";
-pub const MEMORY: &str = "memory of three, after all runs";
+pub const PUT_1_LEADER: &str = "put, 1 client, of the leader";
+const MEMORY: &str = "memory of three, after all runs";
 pub const MEMORY_FIXED: &str = "memory of three, after 50,000 puts";
 
 const FIXED_PUTS: usize = 50_000;
@@ -44,9 +44,9 @@ enum To {
 const RUNS: [(&str, Kind, usize, To); 8] = [
     (PUT_1, Kind::Put, 1, To::All),
     ("put, 10 clients", Kind::Put, 10, To::All),
-    (PUT_100, Kind::Put, 100, To::All),
+    ("put, 100 clients", Kind::Put, 100, To::All),
     ("put, 1,000 clients", Kind::Put, 1_000, To::All),
-    ("put, 1 client, of the leader", Kind::Put, 1, To::Leader),
+    (PUT_1_LEADER, Kind::Put, 1, To::Leader),
     ("put, 100 clients, of the leader", Kind::Put, 100, To::Leader),
     ("put, 1,000 clients, of the leader", Kind::Put, 1_000, To::Leader),
     ("get, linearizable, 100 clients", Kind::Range, 100, To::All),

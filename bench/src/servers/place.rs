@@ -30,6 +30,7 @@ pub struct Place {
     peer_url: String,
     /// The file through which the member joins its cgroup.
     cgroup: Option<PathBuf>,
+    flags: &'static [&'static str],
 }
 
 impl Drop for Place {
@@ -52,12 +53,18 @@ impl Place {
         fs::create_dir_all(&directory)?;
         let (endpoint, peer_url) =
             (format!("127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
-        Ok(Place { name, directory, endpoint, peer_url, cgroup: None })
+        Ok(Place { name, directory, endpoint, peer_url, cgroup: None, flags: &[] })
     }
 
     /// Lets the member run in `cgroup`.
     pub fn within(mut self, cgroup: &Cgroup) -> Place {
         self.cgroup = Some(cgroup.processes());
+        self
+    }
+
+    /// Gives the member more flags.
+    pub fn with_flags(mut self, flags: &'static [&'static str]) -> Place {
+        self.flags = flags;
         self
     }
 
@@ -110,7 +117,8 @@ impl Place {
             .arg("--data-dir")
             .arg(self.data())
             .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
-            .args(["--listen-peer-urls", &self.peer_url, "--log-level", "error"]);
+            .args(["--listen-peer-urls", &self.peer_url, "--log-level", "error"])
+            .args(self.flags);
         command
     }
 

@@ -3,11 +3,14 @@
 //! Each group of measurements starts a server with an empty directory, measures, and stops it. In a
 //! round, a group runs on one program and then on the other. The order changes with each round, so
 //! that other load on the machine affects both. The medians of a group are printed after its last
-//! round. A failure ends only one round of one program.
+//! round. A failure ends only one round of one program. A round is repeated if the host of a virtual
+//! machine has taken much of its processor time.
 
 mod beyond_memory;
 mod kubernetes;
+mod lists;
 mod million;
+mod one_client;
 mod physical;
 mod single;
 mod slow_disk;
@@ -18,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use crate::args::Args;
 use crate::error::Failure;
+use crate::load::usage;
 use crate::report::figures::Figures;
 use crate::report::{self, ETCD, KVORUM, SIDES, tables};
 use crate::scenarios::compare::beyond_memory::Sizes;
@@ -30,6 +34,10 @@ use crate::scenarios::throughput;
 const TIMEOUT: Duration = Duration::from_secs(600);
 const BEYOND_MEMORY_TIMEOUT: Duration = Duration::from_secs(3_600);
 const RUNS_MAX: u32 = 24;
+/// A round is disturbed if more than this share of the processor time was stolen, in percent.
+const STOLEN_PERCENT_MAX: f64 = 3.0;
+/// How often a round is tried. The last try counts, disturbed or not.
+const TRIES_MAX: usize = 3;
 
 /// `kvorum-bench compare`.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
@@ -38,8 +46,8 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let rounds = args.number("rounds", 3)?.max(1);
     let mut groups = plan::select(&mut args, &Group::ALL, Group::name)?;
     args.finish()?;
-    // A target of puts refers to the physical figures.
-    if groups.contains(&Group::Put) && !groups.contains(&Group::Physical) {
+    // A target of gets refers to the empty server.
+    if groups.contains(&Group::Small) && !groups.contains(&Group::Physical) {
         groups.insert(0, Group::Physical);
     }
     let trial = plan.trial().map(|trial| trial + "\n\n").unwrap_or_default();
@@ -96,6 +104,7 @@ async fn in_turns(group: Group, plan: &Plan, sizes: &Sizes, rounds: usize) -> Me
     let timeout = if group == Group::BeyondMemory { BEYOND_MEMORY_TIMEOUT } else { TIMEOUT };
     let timeout = timeout + plan.duration * RUNS_MAX;
     let (begun, mut sides) = (Instant::now(), [Vec::new(), Vec::new()]);
+    let (mut stolen_percent, mut repeated) = (0.0_f64, 0);
     for round in 0..rounds {
         let order: &[usize] = match group {
             Group::Physical | Group::SlowDisk => &[KVORUM],
@@ -104,17 +113,31 @@ async fn in_turns(group: Group, plan: &Plan, sizes: &Sizes, rounds: usize) -> Me
         };
         for &side in order {
             eprintln!("round {} of {rounds}, {}, {}", round + 1, group.name(), SIDES[side]);
-            let mut figures = Figures::default();
-            let measuring = measure(group, plan, sizes, (round, side), &mut figures);
-            match tokio::time::timeout(timeout, measuring).await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => figures.fail(&error),
-                Err(_) => figures.fail(&format!("not finished after {timeout:?}").into()),
+            for tried in 1..=TRIES_MAX {
+                let (mut figures, since) = (Figures::default(), (Instant::now(), usage::stolen()));
+                let measuring = measure(group, plan, sizes, (round, side), &mut figures);
+                match tokio::time::timeout(timeout, measuring).await {
+                    Ok(Ok(())) => {}
+                    Ok(Err(error)) => figures.fail(&error),
+                    Err(_) => figures.fail(&format!("not finished after {timeout:?}").into()),
+                }
+                let stolen = usage::stolen().unwrap_or_default() - since.1.unwrap_or_default();
+                let percent = 100.0 * stolen.div_duration_f64(since.0.elapsed());
+                if percent <= STOLEN_PERCENT_MAX || figures.failure.is_some() || tried == TRIES_MAX
+                {
+                    stolen_percent = percent.max(stolen_percent);
+                    sides[side].push(figures);
+                    break;
+                }
+                eprintln!("{percent:.1} % of the processor time was stolen; once more");
+                repeated += 1;
             }
-            sides[side].push(figures);
         }
     }
     eprintln!("{} took {} s", group.name(), begun.elapsed().as_secs());
+    println!(
+        "Stolen processor time: at most {stolen_percent:.1} % of a round. Repeated rounds: {repeated}.\n"
+    );
     Measured { group, sides }
 }
 
@@ -127,9 +150,10 @@ async fn measure(
 ) -> Result<(), Failure> {
     match group {
         Group::Physical => physical::measure(plan, figures).await,
+        Group::OneClient => one_client::measure(plan, side, figures).await,
         Group::Put => single::put(plan, side, figures).await,
         Group::Small => single::small(plan, side, figures).await,
-        Group::Large => single::large(plan, side, figures).await,
+        Group::Lists => lists::measure(plan, side, figures).await,
         Group::Watch => single::watch(plan, side, figures).await,
         Group::Cluster => throughput::with_fixed_puts(plan, side, figures).await,
         // etcd's compaction takes long, and no target depends on it.

@@ -11,37 +11,33 @@ use crate::load::meter::{Meter, Outcome};
 use crate::load::requests::KEY_BYTES;
 use crate::load::values;
 use crate::load::workload::{self, Kind, VALUE_BYTES};
-use crate::report::figures::{Aspect, Figures};
+use crate::report::figures::Figures;
 use crate::scenarios::plan::Plan;
 use crate::servers::lines::Lines;
 use crate::servers::place::Place;
 
-pub const FLOOR: &str = "p50 of fdatasync plus p50 of an empty call";
-const SYNC: &str = "write and fdatasync into a zero-filled file";
+pub const SYNC: &str = "write and fdatasync into a zero-filled file";
 const EMPTY_1: &str = "empty tonic server, 1 client";
-const EMPTY_100: &str = "empty tonic server, 100 clients";
+pub const EMPTY_100: &str = "empty tonic server, 100 clients";
 
 const FILE_BYTES: usize = 8 << 20;
 const PAGE_BYTES: usize = 4_096;
 const RECORD_BYTES: usize = KEY_BYTES + VALUE_BYTES;
 
-/// Measures the disk and the [empty server](crate::servers::empty).
+/// Measures the [empty server](crate::servers::empty).
 pub async fn measure(plan: &Plan, figures: &mut Figures) -> Result<(), Failure> {
     let place = Place::below(&plan.options.directory)?;
-    figures.run(SYNC, syncs(&place.path("zeros"), plan.duration)?)?;
     let mut server = Lines::start(&std::env::current_exe()?, &["empty-server"], place.log())?;
     let endpoint = server.expect("ready").await?;
     for (name, clients) in [(EMPTY_1, 1), (EMPTY_100, 100)] {
         let load = plan.load(&endpoint, Kind::Empty, clients);
         figures.run(name, workload::run(&load, server.pid().as_slice()).await?)?;
     }
-    let floor = figures.value(SYNC, Aspect::P50)?.0 + figures.value(EMPTY_1, Aspect::P50)?.0;
-    figures.amount(FLOOR, floor, "ms");
     Ok(())
 }
 
 /// Writes records into blocks that exist, so that a sync has no metadata to write.
-fn syncs(path: &Path, duration: Duration) -> Result<Outcome, Failure> {
+pub fn syncs(path: &Path, duration: Duration) -> Result<Outcome, Failure> {
     let file = File::create(path)?;
     // One large write could get large pages in the cache, which cost more at each sync.
     for offset in (0..FILE_BYTES).step_by(PAGE_BYTES) {

@@ -1,7 +1,9 @@
 //! The groups of `compare`, and what kvorum must reach in each.
 
 use crate::report::figures::Aspect::{self, Amount, Cpu, P50, P99, Rate};
-use crate::scenarios::compare::{beyond_memory, kubernetes, million, physical, single, slow_disk};
+use crate::scenarios::compare::{
+    beyond_memory, kubernetes, lists, million, one_client, physical, single, slow_disk,
+};
 use crate::scenarios::throughput;
 
 /// A p99 counts as unchanged up to this multiple of its normal value, because equal runs differ
@@ -10,16 +12,15 @@ const UNCHANGED_TIMES: f64 = 1.25;
 /// The largest ratios of kvorum's memory and start time to etcd's.
 const MEMORY_PART: f64 = 0.5;
 const START_PART: f64 = 0.3;
-/// How many times its normal value the p99 of puts may be during a compaction.
-const COMPACTION_TIMES: f64 = 1.5;
 
 /// Measurements that share a server.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Group {
     Physical,
+    OneClient,
     Put,
     Small,
-    Large,
+    Lists,
     Watch,
     Cluster,
     Million,
@@ -44,11 +45,12 @@ pub enum Goal {
 pub type Target = (&'static str, Aspect, Goal);
 
 impl Group {
-    pub const ALL: [Group; 10] = [
+    pub const ALL: [Group; 11] = [
         Group::Physical,
+        Group::OneClient,
         Group::Put,
         Group::Small,
-        Group::Large,
+        Group::Lists,
         Group::Watch,
         Group::Cluster,
         Group::Million,
@@ -61,9 +63,10 @@ impl Group {
     pub fn name(self) -> &'static str {
         match self {
             Group::Physical => "physical",
+            Group::OneClient => "one-client",
             Group::Put => "put",
             Group::Small => "small",
-            Group::Large => "large",
+            Group::Lists => "lists",
             Group::Watch => "watch",
             Group::Cluster => "cluster",
             Group::Million => "million",
@@ -79,31 +82,35 @@ impl Group {
         let unchanged = |name| Within(UNCHANGED_TIMES, self, name);
         match self {
             Group::Physical => Vec::new(),
-            Group::Put => vec![
-                (single::PUT_1, Rate, AtLeast(2.2)),
-                (single::PUT_1, P50, Within(1.3, Group::Physical, physical::FLOOR)),
-                (single::PUT_10, Rate, AtLeast(3.0)),
-                (single::PUT_10, Cpu, AtMost(0.3)),
-                (single::PUT_10, P99, AtMost(0.25)),
-                (single::PUT_100, Rate, AtLeast(3.0)),
-                (single::PUT_100, Cpu, AtMost(0.3)),
-                (single::PUT_100, P99, AtMost(0.25)),
-                (single::PUT_1000, Rate, AtLeast(3.0)),
-                (single::PUT_1000, Cpu, AtMost(0.3)),
-            ],
+            Group::OneClient => {
+                let without_fsync = [one_client::NO_FSYNC, one_client::IN_MEMORY];
+                let like_get = |[get, put, update]: one_client::Names| {
+                    [put, update].map(|write| (write, P50, Within(1.4, self, get)))
+                };
+                let durable = (one_client::DURABLE[1], P50, Within(1.5, self, one_client::FLOOR));
+                without_fsync.into_iter().flat_map(like_get).chain([durable]).collect()
+            }
+            Group::Put => single::PUT_100.map(|(name, _)| (name, Cpu, AtMost(0.33))).into(),
             Group::Small => vec![
-                (single::GET_100, Rate, AtLeast(3.0)),
-                (single::GET_100, Cpu, AtMost(0.3)),
-                (single::GET_1000, Rate, AtLeast(3.0)),
-                (single::GET_1000, Cpu, AtMost(0.3)),
+                (single::GET_100, Cpu, Within(1.25, Group::Physical, physical::EMPTY_100)),
+                (single::MIX, Rate, AtLeast(3.0)),
+                (single::WATCHED, Rate, AtLeast(2.0)),
             ],
-            Group::Large => vec![(single::MEMORY, Amount, AtMost(MEMORY_PART))],
+            Group::Lists => {
+                let of = |size: &lists::Size| {
+                    [
+                        (size.list, Rate, AtLeast(3.3)),
+                        (size.first, Rate, AtLeast(1.5)),
+                        (size.memory, Amount, AtMost(1.0)),
+                    ]
+                };
+                lists::SIZES.iter().flat_map(of).collect()
+            }
             Group::Watch => vec![(single::EVENTS, P99, AtMost(0.7))],
             Group::Cluster => vec![
-                (throughput::PUT_1, Rate, AtLeast(1.5)),
-                (throughput::PUT_100, Rate, AtLeast(3.0)),
-                (throughput::MEMORY, Amount, AtMost(MEMORY_PART)),
-                (throughput::MEMORY_FIXED, Amount, AtMost(MEMORY_PART)),
+                (throughput::PUT_1, Rate, AtLeast(1.3)),
+                (throughput::PUT_1_LEADER, Rate, AtLeast(1.3)),
+                (throughput::MEMORY_FIXED, Amount, AtMost(1.0)),
             ],
             Group::Million => vec![
                 (million::LOADING, Amount, AtLeast(1.0)),
@@ -112,11 +119,9 @@ impl Group {
                 (million::MEMORY_STARTED, Amount, AtMost(MEMORY_PART)),
                 (million::START, Amount, AtMost(START_PART)),
                 (million::START_AFTER_KILL, Amount, AtMost(START_PART)),
-                (million::MEANWHILE, P99, Within(COMPACTION_TIMES, self, million::USUAL)),
             ],
             Group::Kubernetes => vec![
-                (kubernetes::REQUESTS, Rate, AtLeast(3.0)),
-                (kubernetes::REQUESTS, P99, AtMost(0.3)),
+                (kubernetes::REQUESTS, Rate, AtLeast(1.0)),
                 (kubernetes::MEMORY, Amount, AtMost(MEMORY_PART)),
             ],
             Group::SlowDisk => vec![

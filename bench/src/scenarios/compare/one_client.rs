@@ -1,0 +1,45 @@
+//! One client that sends a request after the other, as a test does. A get is the measure for the writes,
+//! because it takes the same way through the network and gRPC.
+
+use crate::error::Failure;
+use crate::load::fill;
+use crate::load::workload::{Kind, Load, VALUE_BYTES};
+use crate::report::KVORUM;
+use crate::report::figures::{Aspect, Figures};
+use crate::scenarios::compare::physical;
+use crate::scenarios::plan::{Plan, run_all};
+
+/// The names of a get, a put and a compare-and-put.
+pub type Names = [&'static str; 3];
+
+pub const DURABLE: Names = ["get", "put", "compare and put"];
+pub const NO_FSYNC: Names = ["get, no fsync", "put, no fsync", "compare and put, no fsync"];
+pub const IN_MEMORY: Names = ["get, in memory", "put, in memory", "compare and put, in memory"];
+pub const FLOOR: &str = "p50 of a get plus p50 of fdatasync";
+
+/// Few, because the first compare-and-put of each key fails, and takes two requests.
+const KEYS: usize = 100;
+
+/// Measures an empty server for each way to store data.
+pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), Failure> {
+    let ways: [(Names, &[&str]); 3] =
+        [(NO_FSYNC, &["--unsafe-no-fsync"]), (IN_MEMORY, &["--in-memory"]), (DURABLE, &[])];
+    for (names, flags) in ways {
+        if names == IN_MEMORY && side != KVORUM {
+            continue;
+        }
+        let server = plan.server_with(side, flags).await?;
+        fill::keys(server.endpoint(), 0..KEYS, VALUE_BYTES).await?;
+        let load = |kind| Load { keys: KEYS, ..plan.load(server.endpoint(), kind, 1) };
+        let loads = [Kind::Range, Kind::Put, Kind::TxnUpdate].map(load);
+        run_all(&server, &names.into_iter().zip(loads).collect::<Vec<_>>(), figures).await?;
+        if names == DURABLE {
+            let syncs = physical::syncs(&server.place().path("zeros"), plan.duration)?;
+            figures.run(physical::SYNC, syncs)?;
+        }
+    }
+    let p50 = |name| figures.value(name, Aspect::P50).map(|value| value.0);
+    let floor = p50(DURABLE[0])? + p50(physical::SYNC)?;
+    figures.amount(FLOOR, floor, "ms");
+    Ok(())
+}
