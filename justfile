@@ -85,6 +85,10 @@ test-clusters *flags: contestants
 state-reset *flags: contestants
     bench/state-reset.sh target/release/kvorum target/judge/etcd {{flags}}
 
+# Measure a Kubernetes API server on etcd and on kvorum. Needs TEST_ASSET_KUBE_APISERVER and TEST_ASSET_KUBECTL.
+api-server: contestants
+    TEST_ASSET_ETCD=$PWD/target/release/kvorum go test -C examples/envtest -run '^$' -bench APIServer -benchtime 5x . -etcd $PWD/target/judge/etcd
+
 # Restart members in turn under load from etcd's Go client, and show which requests fail.
 rolling *flags: contestants
     target/release/examples/kvorum-bench rolling {{flags}}

@@ -1,0 +1,104 @@
+package envtest
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/client-go/discovery"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/envtest"
+)
+
+var etcd = flag.String("etcd", "", "the etcd that BenchmarkAPIServer compares with")
+
+// The objects of one round, and how often it lists them.
+const objects, lists = 500, 100
+
+// BenchmarkAPIServer starts a control plane in each round, and sends one request after the other. It reports
+// the time until the control plane is ready, the time of each kind of request, and the share of that time
+// for which the API server has waited for the store.
+func BenchmarkAPIServer(b *testing.B) {
+	for _, store := range [][2]string{{"etcd", *etcd}, {"kvorum", os.Getenv("TEST_ASSET_ETCD")}} {
+		if store[1] == "" {
+			continue
+		}
+		b.Run(store[0], func(b *testing.B) {
+			sums := map[string]float64{}
+			for b.Loop() {
+				round(b, store[1], sums)
+			}
+			for unit, sum := range sums {
+				b.ReportMetric(sum/float64(b.N), unit)
+			}
+		})
+	}
+}
+
+func round(b *testing.B, store string, sums map[string]float64) {
+	must := func(err error) {
+		if err != nil {
+			b.Helper()
+			b.Fatal(err)
+		}
+	}
+	kubernetes := envtest.Environment{ControlPlane: envtest.ControlPlane{Etcd: &envtest.Etcd{Path: store}}}
+	began := time.Now()
+	config, err := kubernetes.Start()
+	must(err)
+	defer func() { must(kubernetes.Stop()) }()
+	sums["ready-ms"] += time.Since(began).Seconds() * 1e3
+
+	// The client must not limit its own rate.
+	config.QPS = -1
+	api, err := client.New(config, client.Options{})
+	must(err)
+	raw, err := discovery.NewDiscoveryClientForConfig(config)
+	must(err)
+	// The time that the API server has waited for the store with requests for ConfigMaps.
+	waitedSeconds := func() (sum float64) {
+		metrics, err := raw.RESTClient().Get().AbsPath("/metrics").DoRaw(b.Context())
+		must(err)
+		for line := range strings.Lines(string(metrics)) {
+			if strings.HasPrefix(line, "etcd_request_duration_seconds_sum") && strings.Contains(line, "configmaps") {
+				seconds, err := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndex(line, " "):]), 64)
+				must(err)
+				sum += seconds
+			}
+		}
+		return sum
+	}
+	measure := func(name string, count int, request func(int) error) {
+		waited, began := waitedSeconds(), time.Now()
+		for number := range count {
+			must(request(number))
+		}
+		seconds := time.Since(began).Seconds()
+		sums[name+"-µs"] += seconds * 1e6 / float64(count)
+		sums[name+"-store-%"] += 100 * (waitedSeconds() - waited) / seconds
+	}
+
+	maps, ctx := make([]corev1.ConfigMap, objects), b.Context()
+	measure("create", objects, func(number int) error {
+		maps[number].ObjectMeta = metav1.ObjectMeta{Namespace: "default", Name: fmt.Sprint("map-", number)}
+		maps[number].Data = map[string]string{"text": strings.Repeat("a", 1024)}
+		return api.Create(ctx, &maps[number])
+	})
+	measure("update", objects, func(number int) error {
+		maps[number].Data["text"] = strings.Repeat("b", 1024)
+		return api.Update(ctx, &maps[number])
+	})
+	measure("get", objects, func(number int) error {
+		return api.Get(ctx, client.ObjectKeyFromObject(&maps[number]), &maps[number])
+	})
+	measure("list", lists, func(int) error {
+		return api.List(ctx, &corev1.ConfigMapList{}, client.InNamespace("default"), client.Limit(objects))
+	})
+	measure("delete", objects, func(number int) error { return api.Delete(ctx, &maps[number]) })
+}
