@@ -34,8 +34,13 @@ impl ByValue {
         let (mut rows, mut ranked) = (rows.into_iter(), Vec::new());
         for versions in self.versions.chunks(ROWS_PER_STEP) {
             // The store encoded them, or checked them when it read them.
-            let value = |kv| KeyValue::decode(kv).unwrap_or_default().value;
-            ranked.extend(read_all(versions.to_vec())?.into_iter().map(value).zip(&mut rows));
+            let value = |(kv, version): (Bytes, &Kv)| {
+                let value = KeyValue::decode(kv).unwrap_or_default().value;
+                // A slice would keep all that was read with it in memory.
+                if version.in_memory().is_some() { value } else { Bytes::copy_from_slice(&value) }
+            };
+            let values = read_all(versions.to_vec())?.into_iter().zip(versions).map(value);
+            ranked.extend(values.zip(&mut rows));
             if ranked.len() / 2 >= self.limit {
                 self.cut(&mut ranked);
             }

@@ -1,8 +1,9 @@
 //! Keeps the versions in memory that are read from disk repeatedly.
 //!
 //! Time is divided into periods ([`ReadCache::free_unread`]). A version enters the cache when it is read for
-//! the second time in a period, and leaves it after a period without a read. So one list of all keys takes
-//! no memory, and neither do compacted versions for long. A full cache keeps what is read most often.
+//! the second time in a period, and leaves it after a period without a read. So one list takes no memory,
+//! unless it is several times as large as the cache, and compacted versions leave soon. A full cache keeps
+//! what is read most often.
 //!
 //! The content of a place never changes, so no entry becomes wrong.
 

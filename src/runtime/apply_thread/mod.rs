@@ -163,9 +163,10 @@ impl Worker<ApplyTask> for Running {
 
     fn quick_turn(&mut self, tasks: Vec<ApplyTask>) -> Result<Flow, Vec<ApplyTask>> {
         let Running(thread, progress) = self;
-        let is_free = progress.entries.is_empty() && !thread.shared.state.is_locked();
         let [ApplyTask::Entries(entries)] = tasks.as_slice() else { return Err(tasks) };
-        let Some(decoded) = is_free.then(|| decode_if_quick(entries)).flatten() else {
+        // Checked last, so that a reader can rarely come between this check and the lock.
+        let is_free = || progress.entries.is_empty() && !thread.shared.state.is_locked();
+        let Some(decoded) = decode_if_quick(entries).filter(|_| is_free()) else {
             return Err(tasks);
         };
         let turn = thread.apply_all(decoded, progress).map(|()| Flow::GoOn);

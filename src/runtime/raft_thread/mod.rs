@@ -233,7 +233,8 @@ impl RaftThread {
     }
 
     /// Whether a turn with these inputs is short, and does not wait for the disk. It is not worth a turn
-    /// of its own while many entries are in progress.
+    /// of its own while many entries are in progress. The answer of a member that is behind can make the
+    /// leader encode megabytes.
     fn is_quick(&self, inputs: &[RaftInput]) -> bool {
         let RaftParts { node, writer, shared, .. } = &self.parts;
         let bytes = inputs.iter().map(|input| match input {
@@ -244,10 +245,12 @@ impl RaftThread {
             RaftInput::ReadIndex(_) | RaftInput::Persisted(_) => Some(0),
             _ => None,
         });
+        let is_near_end = |index| node.last_index().saturating_sub(index) < QUICK_ITEMS_MAX as u64;
         // None of these inputs can make this member a leader that is alone.
         let may_write = shared.published.is_lone_leader();
         bytes.sum::<Option<usize>>().is_some_and(|bytes| bytes <= QUICK_BYTES_MAX)
-            && node.last_index().saturating_sub(node.committed()) < QUICK_ITEMS_MAX as u64
+            && is_near_end(node.committed())
+            && node.progress().iter().all(|member| is_near_end(member.matched))
             && (!may_write || writer.try_lock().is_some_and(|writer| writer.is_quick()))
     }
 
