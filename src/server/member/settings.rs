@@ -44,6 +44,8 @@ pub(super) fn limits(config: &Config) -> Limits {
 /// for values that are read repeatedly.
 const NEWEST_VALUES: (u64, RangeInclusive<u64>) = (4096, 4 << 20..=512 << 20);
 const READ_VALUES: (u64, RangeInclusive<u64>) = (16, 4 << 20..=2 << 30);
+/// The fractions are of the memory beyond this. A small container needs it for keys, the log and responses.
+const NEEDED_BYTES: u64 = 512 << 20;
 
 /// The settings of the member's threads, from the flags.
 pub(super) fn settings(
@@ -89,7 +91,8 @@ fn cache_bytes(
     memory_bytes: Option<u64>,
     (part, limits): (u64, RangeInclusive<u64>),
 ) -> usize {
-    let default = (memory_bytes.unwrap_or(0) / part).clamp(*limits.start(), *limits.end());
+    let spare_bytes = memory_bytes.unwrap_or(0).saturating_sub(NEEDED_BYTES);
+    let default = (spare_bytes / part).clamp(*limits.start(), *limits.end());
     usize::try_from(if wanted == 0 { default } else { wanted / 2 }).unwrap_or(usize::MAX)
 }
 
@@ -136,6 +139,16 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn the_value_cache_follows_the_flag_or_the_memory() {
+        let mib = |wanted: u64, memory: u64| {
+            [NEWEST_VALUES, READ_VALUES]
+                .map(|part| cache_bytes(wanted << 20, Some(memory << 20), part) >> 20)
+        };
+        assert_eq!([mib(0, 512), mib(0, 2048), mib(0, 1 << 20)], [[4, 4], [4, 96], [255, 2048]]);
+        assert_eq!(mib(100, 512), [50, 50]);
+    }
 
     #[test]
     fn no_time_after_which_a_request_is_slow_means_the_usual_one() {
