@@ -66,6 +66,10 @@ const INPUTS_PER_TURN: usize = 4096;
 /// tick. Otherwise it would start an election although the leader is healthy.
 const CATCH_UP_TICKS_MAX: u32 = 2;
 
+/// After a turn with several writes or reads in progress, there are no quick turns for this long. They would
+/// make the batches smaller, and each batch costs messages and a write of the log.
+const BUSY_FOR: Duration = Duration::from_millis(20);
+
 /// How the raft thread reaches other members. No method blocks.
 pub(crate) trait Outbox: Send {
     /// Sends a message; returns `false` when it is dropped.
@@ -128,6 +132,8 @@ pub(crate) struct RaftThread {
     parts: RaftParts,
     reads: Reads,
     next_tick: Instant,
+    /// See [`BUSY_FOR`].
+    busy_until: Instant,
     /// Writes that are not durable yet, with the time at which each began.
     unsynced: VecDeque<(u64, Instant)>,
     /// Whether this leader has tried to transfer leadership because of a blocked disk.
@@ -164,6 +170,7 @@ impl RaftThread {
             parts,
             reads,
             next_tick,
+            busy_until: now,
             unsynced: VecDeque::new(),
             resigns: false,
             is_silent: false,
@@ -232,9 +239,8 @@ impl RaftThread {
         self.end_turn(now)
     }
 
-    /// Whether a turn with these inputs is short, and does not wait for the disk. It is not worth a turn
-    /// of its own while many entries are in progress. The answer of a member that is behind can make the
-    /// leader encode megabytes.
+    /// Whether a turn with these inputs is short, and does not wait for the disk. The answer of a member
+    /// that is behind can make the leader encode megabytes.
     fn is_quick(&self, inputs: &[RaftInput]) -> bool {
         let RaftParts { node, writer, shared, .. } = &self.parts;
         let bytes = inputs.iter().map(|input| match input {
@@ -249,7 +255,6 @@ impl RaftThread {
         // None of these inputs can make this member a leader that is alone.
         let may_write = shared.published.is_lone_leader();
         bytes.sum::<Option<usize>>().is_some_and(|bytes| bytes <= QUICK_BYTES_MAX)
-            && is_near_end(node.committed())
             && node.progress().iter().all(|member| is_near_end(member.matched))
             && (!may_write || writer.try_lock().is_some_and(|writer| writer.is_quick()))
     }
@@ -257,6 +262,9 @@ impl RaftThread {
     fn end_turn(&mut self, now: Instant) -> Result<Flow, RaftFailure> {
         self.pass_time(now);
         let RaftParts { node, shared, .. } = &mut self.parts;
+        if node.last_index().saturating_sub(node.committed()) > 1 || self.reads.queue.len() > 1 {
+            self.busy_until = now + BUSY_FOR;
+        }
         if self.reads.ask(node, now, shared.published.boot_clock()) {
             self.parts.shared.metrics.server_slow_read_indexes_total.inc();
         }
@@ -489,7 +497,9 @@ impl RaftThread {
                 self.traces.committed(index);
                 self.parts.shared.published.set_committed(index);
                 self.parts.shared.metrics.server_proposals_committed_total.set(index as i64);
-                let _ = self.parts.apply.handle(vec![ApplyTask::Entries(committed)]);
+                let (apply, task) = (&self.parts.apply, ApplyTask::Entries(committed));
+                let _ =
+                    if now < self.busy_until { apply.send(task) } else { apply.handle(vec![task]) };
                 let role = *self.parts.shared.published.role.borrow();
                 // A leader knows that all its earlier entries are committed only when an entry of
                 // its own term is committed (raft paper, 5.4.2).
@@ -598,10 +608,10 @@ impl Worker<RaftInput> for RaftThread {
     }
 
     fn quick_turn(&mut self, inputs: Vec<RaftInput>) -> Result<Flow, Vec<RaftInput>> {
-        if !self.is_quick(&inputs) {
+        let now = Instant::now();
+        if now < self.busy_until || !self.is_quick(&inputs) {
             return Err(inputs);
         }
-        let now = Instant::now();
         let taken = inputs.into_iter().try_for_each(|input| self.take(input, now));
         let turn = taken.and_then(|()| self.end_turn(now));
         Ok(self.or_stop(turn))
