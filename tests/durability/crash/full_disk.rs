@@ -204,16 +204,28 @@ async fn what_takes_space_is_refused_until_there_is_some() {
         assert!(rig.wait_until_refused().await, "{}", rig.node.log_tail());
         rig.load_for(Duration::from_millis(300), Mix::Everything).await;
         rig.check_what_is_still_served().await;
-        // The other file is still there, so nothing ends the shortage meanwhile.
-        let [error] = &rig.status_errors().await[..] else { panic!("one error") };
+        // The server frees compacted data, which can end the shortage. Further files take that space.
+        let (mut others, began) = (vec![other], Instant::now());
+        let (errors, ready) = loop {
+            let errors = rig.status_errors().await;
+            let ready = http::get(&rig.node.client_address(), "/readyz?verbose").unwrap();
+            let refused =
+                Scrape::of(&rig.node.client_address()).value("kvorum_disk_writes_refused");
+            if !errors.is_empty() && ready.text().contains("disk_space") && refused == 1.0 {
+                break (errors, ready);
+            }
+            assert!(began.elapsed() < PATIENCE, "{errors:?}, {}, {refused}", ready.text());
+            let more = rig.disk.path().join(format!("other-{}", others.len()));
+            fill(&rig.disk.path(), &more, leave_bytes);
+            others.push(more);
+            assert!(rig.wait_until_refused().await, "{}", rig.node.log_tail());
+        };
+        let [error] = &errors[..] else { panic!("not one error: {errors:?}") };
         let disk = rig.disk.path().display().to_string();
         assert!(error.contains(DISK_FULL) && error.contains(&disk), "{error}");
-        let ready = http::get(&rig.node.client_address(), "/readyz?verbose").unwrap();
         assert_eq!(ready.status, 200, "{}", ready.text());
         assert!(ready.text().contains(&format!("[!]disk_space warning: the disk of {disk}")));
-        let refused = || Scrape::of(&rig.node.client_address()).value("kvorum_disk_writes_refused");
-        until_blocking("the metric", || (refused() == 1.0).then_some(()));
-        fs::remove_file(other).unwrap();
+        others.into_iter().for_each(|other| fs::remove_file(other).unwrap());
         rig.wait_until_accepted().await;
         assert_eq!(rig.status_errors().await, Vec::<String>::new());
         let ready = http::get(&rig.node.client_address(), "/readyz?verbose").unwrap();
