@@ -115,6 +115,8 @@ fn run(mut config: Config) -> Result<(), Box<dyn std::error::Error>> {
         })?;
     }
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    memory::keep_buffers();
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
     memory::trim_from_time_to_time().unwrap_or_else(
         |error| warn!(%error, "cannot start the memory trim thread; memory use will stay higher"),
     );

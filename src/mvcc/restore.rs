@@ -202,7 +202,7 @@ impl Store {
         budget: usize,
         mut visit: impl FnMut(&[u8], &Chain),
     ) -> Option<Bytes> {
-        let mut chains = self.tree.iter_from(start, false);
+        let mut chains = self.tree.iter_from(start, None, false);
         chains.by_ref().take(budget).for_each(|(key, chain)| visit(key, chain));
         chains.next().map(|(key, _)| Bytes::copy_from_slice(key))
     }

@@ -171,8 +171,9 @@ impl Store {
         }
         let live_only = at >= self.revision;
         let (mut visited, mut looked) = (0, 0);
-        for (key, chain) in self.tree.iter_from(&range.start, live_only) {
-            if !range.end.is_after(&range.start, key) {
+        let end = if let RangeEnd::Before(end) = &range.end { Some(end.as_ref()) } else { None };
+        for (key, chain) in self.tree.iter_from(&range.start, end, live_only) {
+            if end.is_none() && !range.end.is_after(&range.start, key) {
                 return None;
             }
             if looked == looked_max {

@@ -28,6 +28,8 @@
 //! The tree does not handle concurrency (its owner locks it) and does not decide which values are
 //! dead.
 
+use std::ops::Range;
+
 use super::keys::{Key, Keys};
 
 /// A value that can be live or dead.
@@ -166,16 +168,21 @@ impl<V: Counted> Tree<V> {
         }
     }
 
-    /// Iterates over the entries with keys `>= key` in ascending order; with `live_only`, only over
-    /// live ones.
-    pub(super) fn iter_from(&self, key: &[u8], live_only: bool) -> Iter<'_, V> {
-        let mut iter = Iter { above: Vec::new(), leaf: None, live_only };
+    /// Iterates over the entries from `key` to before `end` in ascending order; with `live_only`, only
+    /// over live ones.
+    pub(super) fn iter_from<'a>(
+        &'a self,
+        key: &[u8],
+        end: Option<&'a [u8]>,
+        live_only: bool,
+    ) -> Iter<'a, V> {
+        let mut iter = Iter { above: Vec::new(), leaf: None, live_only, end };
         let mut node = &self.root;
         loop {
             match node {
                 Node::Leaf(leaf) => {
                     let (Ok(position) | Err(position)) = leaf.find(key);
-                    iter.leaf = Some((leaf, position));
+                    iter.enter(leaf, position);
                     return iter;
                 }
                 Node::Inner(inner) => {
@@ -362,9 +369,21 @@ fn split_point(len: usize, inserted: usize) -> usize {
 pub(super) struct Iter<'a, V> {
     /// The path from the root: each inner node and the child to enter next.
     above: Vec<(&'a Inner<V>, usize)>,
-    /// The current leaf and the position to yield next.
-    leaf: Option<(&'a Leaf<V>, usize)>,
+    /// The current leaf and the positions to yield.
+    leaf: Option<(&'a Leaf<V>, Range<usize>)>,
     live_only: bool,
+    end: Option<&'a [u8]>,
+}
+
+impl<'a, V> Iter<'a, V> {
+    /// Looks for the end once in each leaf. To compare each key would cost a cache miss for each.
+    fn enter(&mut self, leaf: &'a Leaf<V>, position: usize) {
+        let (Ok(end) | Err(end)) = self.end.map_or(Err(leaf.keys.len()), |end| leaf.keys.find(end));
+        if end < leaf.keys.len() {
+            self.above.clear();
+        }
+        self.leaf = Some((leaf, position..end));
+    }
 }
 
 impl<'a, V: Counted> Iterator for Iter<'a, V> {
@@ -372,11 +391,9 @@ impl<'a, V: Counted> Iterator for Iter<'a, V> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some((leaf, position)) = &mut self.leaf {
-                while let (Some(key), Some(value)) =
-                    (leaf.keys.get(*position), leaf.values.get(*position))
-                {
-                    *position += 1;
+            if let Some((leaf, positions)) = &mut self.leaf {
+                for position in positions {
+                    let (key, value) = (leaf.keys.get(position)?, leaf.values.get(position)?);
                     if !self.live_only || value.is_live() {
                         return Some((key, value));
                     }
@@ -394,7 +411,7 @@ impl<'a, V: Counted> Iterator for Iter<'a, V> {
                 continue;
             }
             match child {
-                Node::Leaf(leaf) => self.leaf = Some((leaf, 0)),
+                Node::Leaf(leaf) => self.enter(leaf, 0),
                 Node::Inner(inner) => self.above.push((inner, 0)),
             }
         }
@@ -448,14 +465,14 @@ mod tests {
 
     fn check_same(tree: &Tree<(bool, u32)>, model: &Model, probes: &[u16]) {
         check_nodes(&tree.root);
-        let all: Vec<_> = tree.iter_from(b"", false).map(|(k, v)| (k.to_vec(), *v)).collect();
+        let all: Vec<_> = tree.iter_from(b"", None, false).map(|(k, v)| (k.to_vec(), *v)).collect();
         assert_eq!(all, model.clone().into_iter().collect::<Vec<_>>());
         assert_eq!(tree.live, model.values().filter(|v| v.0).count());
         for pair in probes.windows(2) {
             let (start, end) = (key(pair[0]), key(pair[1]));
             assert_eq!(tree.get(&start), model.get(&start));
             let live: Vec<_> =
-                tree.iter_from(&start, true).take(5).map(|(k, _)| k.to_vec()).collect();
+                tree.iter_from(&start, None, true).take(5).map(|(k, _)| k.to_vec()).collect();
             let expected: Vec<_> = model
                 .range(start.clone()..)
                 .filter(|(_, v)| v.0)
@@ -582,6 +599,6 @@ mod tests {
         }
         assert_eq!(tree.live, 0);
         assert!(matches!(&tree.root, Node::Leaf(leaf) if leaf.keys.is_empty()));
-        assert_eq!(tree.iter_from(b"", false).count(), 0);
+        assert_eq!(tree.iter_from(b"", None, false).count(), 0);
     }
 }

@@ -6,6 +6,9 @@
 //! `Pending` once, so that the calls of the connection run again and add their responses. If there are
 //! none, almost no time is lost. gRPC's transport in Go, and therefore etcd, does similarly
 //! (`loopyWriter.run` in internal/transport/controlbuf.go yields when it has little to write).
+//!
+//! The HTTP/2 library flushes after each full frame of a long response. Several such frames are sent
+//! together too, because a copy costs less than a system call that wakes the client.
 
 use std::io;
 use std::pin::Pin;
@@ -16,6 +19,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Size limit of the buffer in bytes. Larger writes are neither delayed nor copied.
 const GATHERED_BYTES_MAX: usize = 16 << 10;
+/// The same for HTTP/2: eight full frames with their headers.
+const GATHERED_FRAMES_BYTES_MAX: usize = 129 << 10;
 
 /// A stream that buffers small writes until the second flush.
 pub(super) struct Gather<S> {
@@ -23,11 +28,20 @@ pub(super) struct Gather<S> {
     gathered: BytesMut,
     /// Whether a flush has already returned `Pending`.
     yielded: bool,
+    is_http2: bool,
+    /// Whether a full frame was written since the last flush.
+    is_frame_full: bool,
 }
 
 impl<S: AsyncWrite + Unpin> Gather<S> {
     pub(super) fn new(stream: S) -> Gather<S> {
-        Gather { stream, gathered: BytesMut::new(), yielded: false }
+        let gathered = BytesMut::new();
+        Gather { stream, gathered, yielded: false, is_http2: false, is_frame_full: false }
+    }
+
+    /// For the HTTP/2 library, which flushes each time that its connection is polled.
+    pub(super) fn for_http2(stream: S) -> Gather<S> {
+        Gather { is_http2: true, ..Gather::new(stream) }
     }
 
     /// Writes the buffered data.
@@ -42,8 +56,14 @@ impl<S: AsyncWrite + Unpin> Gather<S> {
         Poll::Ready(Ok(()))
     }
 
+    fn is_worth_gathering(&self, length: usize) -> bool {
+        // A client can allow larger frames than the usual 16 KiB.
+        length <= GATHERED_BYTES_MAX * if self.is_http2 { 2 } else { 1 }
+    }
+
     fn has_space_for(&self, length: usize) -> bool {
-        self.gathered.len().saturating_add(length) <= GATHERED_BYTES_MAX
+        let limit = if self.is_http2 { GATHERED_FRAMES_BYTES_MAX } else { GATHERED_BYTES_MAX };
+        self.gathered.len().saturating_add(length) <= limit
     }
 }
 
@@ -59,16 +79,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Gather<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.has_space_for(buf.len()) {
-            self.gathered.extend_from_slice(buf);
-            return Poll::Ready(Ok(buf.len()));
-        }
-        ready!(self.poll_write_gathered(cx))?;
-        Pin::new(&mut self.stream).poll_write(cx, buf)
+        self.poll_write_vectored(cx, &[io::IoSlice::new(buf)])
     }
 
     fn poll_write_vectored(
@@ -77,12 +92,19 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let length = bufs.iter().map(|buf| buf.len()).sum();
-        if self.has_space_for(length) {
-            bufs.iter().for_each(|buf| self.gathered.extend_from_slice(buf));
-            return Poll::Ready(Ok(length));
+        let is_gathered = self.is_worth_gathering(length);
+        if !is_gathered || !self.has_space_for(length) {
+            ready!(self.poll_write_gathered(cx))?;
         }
-        ready!(self.poll_write_gathered(cx))?;
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+        if !is_gathered {
+            return Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
+        }
+        self.is_frame_full = self.is_http2 && length > GATHERED_BYTES_MAX;
+        if self.is_frame_full && self.gathered.is_empty() {
+            self.gathered.reserve(GATHERED_FRAMES_BYTES_MAX);
+        }
+        bufs.iter().for_each(|buf| self.gathered.extend_from_slice(buf));
+        Poll::Ready(Ok(length))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -90,6 +112,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if std::mem::take(&mut self.is_frame_full) {
+            // The next poll flushes the frame, if no other follows.
+            cx.waker().wake_by_ref();
+            return Poll::Ready(Ok(()));
+        }
         if !self.gathered.is_empty() && !self.yielded {
             self.yielded = true;
             cx.waker().wake_by_ref();
@@ -97,6 +124,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
         }
         ready!(self.poll_write_gathered(cx))?;
         self.yielded = false;
+        if self.gathered.try_reclaim(2 * GATHERED_BYTES_MAX) {
+            // An idle connection does not keep a large buffer.
+            self.gathered = BytesMut::new();
+        }
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
@@ -169,6 +200,19 @@ mod tests {
         stream.shutdown().await.unwrap();
         let written = stream.stream.writes.concat();
         assert_eq!(written, [vec![1; 100], large].concat());
+    }
+
+    #[tokio::test]
+    async fn full_frames_are_sent_together_and_their_buffer_is_freed() {
+        let mut stream = Gather::for_http2(Wire { room: usize::MAX, ..Wire::default() });
+        let frames: Vec<_> = (0..10).map(|number| vec![number; 9 + (16 << 10)]).collect();
+        for frame in &frames {
+            stream.write_all(frame).await.unwrap();
+            assert!(flush_once(&mut stream).await);
+        }
+        stream.flush().await.unwrap();
+        assert!(stream.stream.writes == [frames[..8].concat(), frames[8..].concat()]);
+        assert!(!stream.gathered.try_reclaim(1));
     }
 
     #[tokio::test]

@@ -9,7 +9,7 @@
 
 use std::fmt;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash, Hasher};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
@@ -32,8 +32,8 @@ const WORDS_MAX: usize = 1 << 20;
 
 /// See the module documentation.
 pub struct ReadCache {
-    entries: Cache<Key, Bytes, BySize>,
-    /// A Bloom filter of the places that were read in this period. The first read allocates it.
+    entries: Cache<Key, Entry, BySize>,
+    /// A Bloom filter of the places that were read from disk in this period. The first read allocates it.
     read: OnceLock<Box<[AtomicU64]>>,
     words: usize,
 }
@@ -45,6 +45,12 @@ struct Key(Weak<KvFile>, Location);
 /// The address of a file, and a location in it. Looks up a [`Key`] without a change of reference counts.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Address(usize, Location);
+
+struct Entry {
+    kv: Bytes,
+    /// Whether it was read in this period.
+    is_read: AtomicBool,
+}
 
 #[derive(Clone)]
 struct BySize;
@@ -61,8 +67,7 @@ impl ReadCache {
 
     /// The version at this place, if the cache has it.
     pub fn get(&self, place: &Place) -> Option<Bytes> {
-        let address = Address::of(place);
-        self.entries.get(&address).inspect(|_| _ = self.note_read(address))
+        self.entries.get(&Address::of(place)).map(|entry| entry.kv)
     }
 
     /// Takes a version from the cache. Returns whether it is in memory now.
@@ -73,19 +78,18 @@ impl ReadCache {
 
     /// Notes that `kv` was read from this place, and keeps a copy if that has happened before.
     pub fn offer(&self, place: &Place, kv: &[u8]) {
-        if self.note_read(Address::of(place)) && (kv.len() as u64) < self.entries.capacity() {
+        if self.note_read(place.location) && (kv.len() as u64) < self.entries.capacity() {
             let key = Key(Arc::downgrade(&place.file), place.location);
-            self.entries.insert(key, Bytes::copy_from_slice(kv));
+            let entry = Entry { kv: Bytes::copy_from_slice(kv), is_read: AtomicBool::new(true) };
+            self.entries.insert(key, entry);
         }
     }
 
-    /// Ends a period. Takes a tenth of a second for a million entries.
+    /// Ends a period. Visits each entry, so it can take long.
     pub fn free_unread(&self) {
         let Some(read) = self.read.get() else { return };
-        self.entries.retain(|key, _| {
-            let bits = self.bits(key.address());
-            key.0.strong_count() > 0
-                && bits.is_some_and(|(word, bits)| word.load(Ordering::Relaxed) & bits == bits)
+        self.entries.retain(|key, entry| {
+            key.0.strong_count() > 0 && entry.is_read.swap(false, Ordering::Relaxed)
         });
         read.iter().for_each(|word| word.store(0, Ordering::Relaxed));
     }
@@ -96,19 +100,12 @@ impl ReadCache {
     }
 
     /// Returns whether the place was read before in this period. Rarely, the result is wrongly `true`.
-    fn note_read(&self, address: Address) -> bool {
-        self.bits(address).is_some_and(|(word, bits)| {
-            word.load(Ordering::Relaxed) & bits == bits
-                || word.fetch_or(bits, Ordering::Relaxed) & bits == bits
-        })
-    }
-
-    /// The three bits of a place in the filter.
-    fn bits(&self, Address(_, location): Address) -> Option<(&AtomicU64, u64)> {
+    fn note_read(&self, location: Location) -> bool {
         let read = self.read.get_or_init(|| (0..self.words).map(|_| AtomicU64::new(0)).collect());
         let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(location.position());
         let bits = 1 << (hash & 63) | 1 << (hash >> 6 & 63) | 1 << (hash >> 12 & 63);
-        Some((read.get((hash >> 32) as usize % self.words)?, bits))
+        let word = read.get((hash >> 32) as usize % self.words);
+        word.is_some_and(|word| word.fetch_or(bits, Ordering::Relaxed) & bits == bits)
     }
 }
 
@@ -150,8 +147,16 @@ impl Equivalent<Key> for Address {
     }
 }
 
-impl Weighter<Key, Bytes> for BySize {
-    fn weight(&self, _: &Key, kv: &Bytes) -> u64 {
-        kv.len() as u64 + OVERHEAD_BYTES
+/// The cache clones an entry for each lookup, and gives no other access to it.
+impl Clone for Entry {
+    fn clone(&self) -> Entry {
+        self.is_read.store(true, Ordering::Relaxed);
+        Entry { kv: self.kv.clone(), is_read: AtomicBool::new(true) }
+    }
+}
+
+impl Weighter<Key, Entry> for BySize {
+    fn weight(&self, _: &Key, entry: &Entry) -> u64 {
+        entry.kv.len() as u64 + OVERHEAD_BYTES
     }
 }

@@ -248,12 +248,12 @@ async fn a_member_without_a_majority_answers_as_etcd() {
     let Some(judges) = judge::find(test) else { return };
     let program = server::kvorum();
     let (etcd, kvorum) = tokio::join!(alone(&judges.etcd), alone(&program));
-    // In /readyz, the timeout of the check races with that of its read.
+    // In etcd's /readyz, the timeout of the check races with that of its read.
     let usual = |lines: Vec<String>| -> Vec<String> {
         let texts = ("failed: context deadline exceeded", "failed: etcdserver: request timed out");
         lines.iter().map(|line| line.replace(texts.0, texts.1)).collect()
     };
-    assert_eq!(usual(etcd), usual(kvorum));
+    assert_eq!(usual(etcd), kvorum);
 }
 
 /// What a follower says of a write that was on its way when all others stood still.

@@ -16,6 +16,7 @@ use url::form_urlencoded;
 use super::{
     CONTENT_TYPE_OPTIONS, Endpoints, HealthSource, NOSNIFF, error, method_not_allowed, plain,
 };
+use crate::error::Error;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
 
 /// The routes of all health checks.
@@ -102,7 +103,9 @@ impl<H: HealthSource> Endpoints<H> {
         let read = self.source.read(serializable);
         match tokio::time::timeout(self.request_timeout, read).await {
             Ok(result) => result.map_err(|error| error.to_string()),
-            Err(_) => Err("context deadline exceeded".to_owned()),
+            Err(_) if serializable => Err("context deadline exceeded".to_owned()),
+            // The read has the same timeout, which can expire first.
+            Err(_) => Err(Error::Timeout.to_string()),
         }
     }
 

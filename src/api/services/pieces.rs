@@ -104,10 +104,19 @@ struct Attached(Arc<Mutex<Body>>);
 
 /// The response of a unary call.
 pub(super) fn respond<M: InPieces + Default + Unpin>(message: M) -> tonic::Response<M> {
-    if message.encoded_len() < LARGE_BYTES {
+    let len = message.encoded_len();
+    if len < FRAME_BYTES {
         return tonic::Response::new(message);
     }
-    attach(M::default(), tokio_stream::once(Ok(message)))
+    if len >= LARGE_BYTES {
+        return attach(M::default(), tokio_stream::once(Ok(message)));
+    }
+    // Encoded here, the message does not delay the task of the connection.
+    let mut frame = BytesMut::new();
+    let mut body = Messages::<tokio_stream::Empty<Result<M, Status>>>::new(None);
+    body.end = Some(body.begin(message, &mut frame).err().unwrap_or_else(|| Status::ok("")));
+    body.encoded = frame;
+    with_body(M::default(), Body::new(body))
 }
 
 /// A response that has `messages` instead of `placeholder`.
@@ -115,7 +124,10 @@ pub(super) fn attach<P, M: InPieces>(
     placeholder: P,
     messages: impl Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
 ) -> tonic::Response<P> {
-    let body = Body::new(Messages { messages: Some(messages), pieces: None, end: None });
+    with_body(placeholder, Body::new(Messages::new(Some(messages))))
+}
+
+fn with_body<P>(placeholder: P, body: Body) -> tonic::Response<P> {
     let mut response = tonic::Response::new(placeholder);
     response.extensions_mut().insert(Attached(Arc::new(Mutex::new(body))));
     response
@@ -151,6 +163,8 @@ pub(super) fn put_prefix(data: &mut impl BufMut, len: usize) -> Result<(), Statu
 
 /// The body of a response with these messages.
 struct Messages<S> {
+    /// What is sent first.
+    encoded: BytesMut,
     /// `None` after the last one.
     messages: Option<S>,
     /// The rest of the large message that is being sent.
@@ -160,6 +174,10 @@ struct Messages<S> {
 }
 
 impl<S> Messages<S> {
+    fn new(messages: Option<S>) -> Messages<S> {
+        Messages { encoded: BytesMut::new(), messages, pieces: None, end: None }
+    }
+
     fn begin(&mut self, message: impl InPieces, frame: &mut BytesMut) -> Result<(), Status> {
         let len = message.encoded_len();
         let is_large = len >= LARGE_BYTES;
@@ -182,7 +200,7 @@ impl<M: InPieces, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body f
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let mut frame = BytesMut::new();
+        let mut frame = std::mem::take(&mut self.encoded);
         while frame.len() < FRAME_BYTES {
             match self.pieces.as_mut().and_then(Iterator::next) {
                 Some(Piece::Fields(fields)) => frame.put_slice(&fields),

@@ -240,7 +240,7 @@ impl Shared {
             routes.call(request)
         };
         if http2 {
-            let stream = Gather::new(Frames::new(stream, pings));
+            let stream = Gather::for_http2(Frames::new(stream, pings));
             let announced = executor.clone();
             let service = service_fn(move |request: http::Request<Incoming>| {
                 announced.announce(request.uri().path());

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 
 use crate::error::Failure;
 use crate::load::requests::{self, NAMESPACE_KEYS};
-use crate::load::workload::{Kind, Load};
+use crate::load::workload::{self, Kind, Load};
 use crate::load::{fill, values};
 use crate::report::figures::Figures;
 use crate::scenarios::plan::{Plan, run_all};
@@ -41,6 +41,8 @@ pub const SIZES: [Size; 2] = [
 
 const VALUE_BYTES: usize = 1_024;
 const CLIENTS: usize = 8;
+/// Lists of each namespace before the measurement. First reads have their own figure.
+const WARM_UP_ROUNDS: usize = 2;
 
 /// Measures an empty server for each size.
 pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), Failure> {
@@ -56,6 +58,9 @@ pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<
         };
         fill::with(&endpoint, 0..keys, VALUE_BYTES, put, |_, _| {}).await?;
         let load = |kind, clients| Load { keys, ..plan.load(&endpoint, kind, clients) };
+        for _ in 0..WARM_UP_ROUNDS {
+            workload::run(&load(Kind::FirstList, CLIENTS), &[]).await?;
+        }
         run_all(&server, &[(size.list, load(Kind::List, CLIENTS))], figures).await?;
         figures.memory(size.memory, &[server.pid()])?;
         server.restart(Signal::TERM).await?;

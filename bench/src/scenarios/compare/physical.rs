@@ -10,7 +10,7 @@ use crate::load::histogram::Histogram;
 use crate::load::meter::{Meter, Outcome};
 use crate::load::requests::KEY_BYTES;
 use crate::load::values;
-use crate::load::workload::{self, Kind, VALUE_BYTES};
+use crate::load::workload::{self, Kind, Load, VALUE_BYTES};
 use crate::report::figures::Figures;
 use crate::scenarios::plan::Plan;
 use crate::servers::lines::Lines;
@@ -19,6 +19,7 @@ use crate::servers::place::Place;
 pub const SYNC: &str = "write and fdatasync into a zero-filled file";
 const EMPTY_1: &str = "empty tonic server, 1 client";
 pub const EMPTY_100: &str = "empty tonic server, 100 clients";
+const EMPTY_APART: &str = "empty tonic server, 100 clients, 100 connections";
 
 const FILE_BYTES: usize = 8 << 20;
 const PAGE_BYTES: usize = 4_096;
@@ -29,8 +30,8 @@ pub async fn measure(plan: &Plan, figures: &mut Figures) -> Result<(), Failure> 
     let place = Place::below(&plan.options.directory)?;
     let mut server = Lines::start(&std::env::current_exe()?, &["empty-server"], place.log())?;
     let endpoint = server.expect("ready").await?;
-    for (name, clients) in [(EMPTY_1, 1), (EMPTY_100, 100)] {
-        let load = plan.load(&endpoint, Kind::Empty, clients);
+    for (name, clients, conns) in [(EMPTY_1, 1, 1), (EMPTY_100, 100, 10), (EMPTY_APART, 100, 100)] {
+        let load = Load { conns, ..plan.load(&endpoint, Kind::Empty, clients) };
         figures.run(name, workload::run(&load, server.pid().as_slice()).await?)?;
     }
     Ok(())
