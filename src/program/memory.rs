@@ -24,15 +24,6 @@ const CHANGE: u64 = 8;
 /// resident size.
 const TRIM_AT_LEAST: u32 = 2;
 
-/// glibc keeps twice as much at the end of a heap as the largest block that was freed.
-const KEPT_BLOCK_BYTES: usize = 4 << 20;
-
-/// Makes glibc reuse the buffers of lists. Otherwise it returns each one to the system at once, and
-/// the next list pays for a page fault every 4 KiB.
-pub(crate) fn keep_buffers() {
-    drop(std::hint::black_box(Vec::<u8>::with_capacity(KEPT_BLOCK_BYTES)));
-}
-
 /// Starts a thread that trims the heap regularly until the process ends.
 ///
 /// # Errors

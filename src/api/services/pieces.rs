@@ -23,7 +23,7 @@ use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service};
 
 use crate::api::intercept::{PREFIX_BYTES, RequestBody, Response};
-use crate::os::memory::LARGE_BYTES;
+use crate::os::memory::{LARGE_BYTES, keep_buffers};
 use crate::pb::etcdserverpb::response_op::Response as Op;
 use crate::pb::etcdserverpb::{
     DeleteRangeResponse, RangeResponse, ResponseOp, TxnResponse, WatchResponse,
@@ -111,6 +111,7 @@ pub(super) fn respond<M: InPieces + Default + Unpin>(message: M) -> tonic::Respo
     if len >= LARGE_BYTES {
         return attach(M::default(), tokio_stream::once(Ok(message)));
     }
+    keep_buffers();
     // Encoded here, the message does not delay the task of the connection.
     let mut frame = BytesMut::new();
     let mut body = Messages::<tokio_stream::Empty<Result<M, Status>>>::new(None);
