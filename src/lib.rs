@@ -186,6 +186,8 @@ pub mod tls;
 #[doc(hidden)]
 pub mod transport;
 #[doc(hidden)]
+pub mod usage;
+#[doc(hidden)]
 pub mod values;
 
 pub use client::Client;

@@ -32,6 +32,9 @@ use crate::transport::listener;
 /// refused before they are read.
 const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 
+/// The metadata of a `Snapshot` call that has an encoded `AuthenticateRequest` instead of a token.
+pub const LOGIN_KEY: &str = "kvorum-login-bin";
+
 /// Size limit of a client's message in bytes.
 pub fn max_message_bytes(limits: &Limits) -> usize {
     limits.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES)
@@ -50,6 +53,11 @@ pub fn grpc_routes(engine: Engine, metrics: Arc<Metrics>) -> listener::Routes {
         election_timeout: limits.election_timeout,
         slow_unary: limits.warning_unary_request_duration,
         tracer: engine.tracer().cloned(),
+        traffic: Arc::clone(engine.traffic()),
+        user_of: {
+            let engine = engine.clone();
+            Box::new(move |client| engine.user_of(client))
+        },
         has_leader: {
             let engine = engine.clone();
             Box::new(move || engine.has_leader())

@@ -8,8 +8,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
-use super::Engine;
+use super::caller::check_current;
 use super::commit::response;
+use super::{Engine, Snapshot};
 use crate::auth::tokens::Tokens;
 use crate::error::Error;
 use crate::pb::etcdserverpb::*;
@@ -105,14 +106,43 @@ impl Engine {
     ) -> Result<AuthenticateResponse, Error> {
         self.linearizable_barrier().await?;
         let AuthenticateRequest { name, password } = request;
-        let token = self.login(&name, password).await.inspect_err(|error| {
-            let name = Some(name.as_str()).filter(|name| name.len() <= NAME_BYTES_MAX);
-            self.note_denied_login(error, name);
-        })?;
+        let token = self.login(&name, password).await;
+        let token = token.inspect_err(|error| self.note_login(error, &name))?;
         Ok(AuthenticateResponse { header: Some(self.header()), token })
     }
 
-    async fn login(&self, name: &str, password: String) -> Result<String, Error> {
+    /// A snapshot for a client that sends its password in the call, because a login needs a majority.
+    ///
+    /// This member may not know of a changed password. So the client gets no token, and only the data that
+    /// the member had while this password was valid.
+    pub(crate) async fn snapshot_with_password(
+        &self,
+        AuthenticateRequest { name, password }: AuthenticateRequest,
+    ) -> Result<Snapshot, Error> {
+        if self.has_leader() {
+            self.linearizable_barrier().await?;
+        }
+        let auth_revision = match self.verify_password(&name, password).await {
+            Err(Error::AuthNotEnabled) => return self.snapshot(),
+            verified => verified.inspect_err(|error| self.note_login(error, &name))?.1,
+        };
+        let identity = Identity { user: name, auth_revision };
+        let check = || {
+            let state = self.parts.shared.state.read();
+            check_current(&state, Some(&identity))?;
+            state.authorize(Some(&identity), Access::Root)
+        };
+        check().inspect_err(|error| self.note_denied(error, Some(&identity)))?;
+        let snapshot = self.for_member().snapshot()?;
+        check().map(|()| snapshot)
+    }
+
+    fn note_login(&self, error: &Error, name: &str) {
+        self.note_denied_login(error, Some(name).filter(|name| name.len() <= NAME_BYTES_MAX));
+    }
+
+    /// Returns the hash of the password, and the auth revision at which it was read.
+    async fn verify_password(&self, name: &str, password: String) -> Result<(Bytes, u64), Error> {
         let (stored, revision) = {
             let state = self.parts.shared.state.read();
             let auth = state.auth();
@@ -128,6 +158,11 @@ impl Engine {
         if !self.parts.passwords.verify(name, password, stored.clone()).await? {
             return Err(Error::AuthFailed);
         }
+        Ok((stored, revision))
+    }
+
+    async fn login(&self, name: &str, password: String) -> Result<String, Error> {
+        let (stored, revision) = self.verify_password(name, password).await?;
         match &self.parts.tokens {
             Tokens::Jwt(tokens) => tokens.issue(name, revision),
             Tokens::Simple(tokens) => {

@@ -76,6 +76,12 @@ impl Engine {
         proved.map(Some).inspect_err(|error| self.note_denied(error, None))
     }
 
+    /// The name of a client's user, for the log. Empty if it has proved none.
+    pub(crate) fn user_of(&self, client: &Credentials) -> String {
+        let is_enabled = self.parts.shared.published.is_auth_enabled();
+        is_enabled.then(|| self.proved(client)).flatten().unwrap_or_default().user
+    }
+
     /// Returns `None` if the client's token is invalid.
     pub(super) fn proved(&self, client: &Credentials) -> Option<Identity> {
         let state = self.parts.shared.state.read();

@@ -31,6 +31,7 @@ mod maintenance;
 mod members;
 mod range_stream;
 mod snapshot;
+mod usage;
 mod versions;
 
 // What the requests share: `space` checks the space for a write, `commit` has it committed, `read`
@@ -76,6 +77,7 @@ pub(crate) use audit::Audit;
 pub(crate) use caller::Credentials;
 pub use corruption::Inconsistent;
 pub use snapshot::Snapshot;
+pub(crate) use usage::Traffic;
 
 /// Maximum number of snapshot files that are saved at the same time. Each uses about 25 MiB of
 /// memory.
@@ -161,6 +163,7 @@ pub(crate) struct Parts {
     /// `--client-cert-auth`: whether a client's certificate proves its user name.
     pub(crate) client_cert_auth: bool,
     pub(crate) audit: Audit,
+    pub(crate) traffic: Arc<Traffic>,
     /// `None` unless distributed tracing is enabled.
     pub(crate) tracer: Option<Tracer>,
     /// True when the server is stopping and accepts no new work.

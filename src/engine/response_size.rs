@@ -52,7 +52,7 @@ impl Engine {
             each_returned(operations, &mut |range| ranges.push(range.clone()));
             let mut bytes = 0;
             for range in ranges {
-                bytes += Box::pin(self.measure(range)).await;
+                bytes += Box::pin(self.range_bytes(range)).await;
             }
             largest = largest.max(bytes);
         }
@@ -61,7 +61,7 @@ impl Engine {
     }
 
     /// The memory that the records of a range need.
-    async fn measure(&self, range: RangeRequest) -> usize {
+    async fn range_bytes(&self, range: RangeRequest) -> usize {
         let begin =
             |store: &Store| RangeScan::new(range, store.revision(), store.compact_revision());
         // The write itself reports errors, such as a compacted revision.

@@ -86,7 +86,10 @@ impl Listing {
                 {
                     listing.temporaries.push(path);
                 }
-                _ => listing.has_others |= name != LOCK && name != guard::GUARD,
+                _ => {
+                    listing.has_others |=
+                        ![LOCK, guard::GUARD, crate::os::files::LOST_AND_FOUND].contains(&name)
+                }
             }
         }
         listing.segments.sort();

@@ -37,13 +37,14 @@ use std::sync::Arc;
 
 use prometheus::core::Collector as _;
 use prometheus::{
-    Gauge, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
-    TextEncoder,
+    Gauge, GaugeVec, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
+    Registry, TextEncoder,
 };
 
 pub use self::grpc::{Grpc, GrpcMethod};
 use self::register::{
-    counter, counter_vec, exponential, float_gauge, gauge, gauge_vec, histogram, histogram_vec,
+    counter, counter_vec, exponential, float_gauge, float_gauge_vec, gauge, gauge_vec, histogram,
+    histogram_vec,
 };
 use self::requests::{ClientRequests, op_durations, outcome_durations};
 pub use self::requests::{MAX_CLIENT_API_VERSIONS, Op, OpDurations, OutcomeDurations};
@@ -301,6 +302,12 @@ metrics! {
     /// Free space on the disk of each data directory, in bytes. Missing for disks that do not
     /// report it.
     kvorum_disk_free_bytes: IntGaugeVec = gauge_vec("kvorum_disk_free_bytes", &["directory"]);
+    /// Space that the files of the data directory or the log directory take, in bytes.
+    kvorum_disk_used_bytes: IntGaugeVec = gauge_vec("kvorum_disk_used_bytes", &["directory"]);
+    /// On the leader: the number of raft entries that another member lacks.
+    kvorum_follower_lag_entries: IntGaugeVec = gauge_vec("kvorum_follower_lag_entries", &["To"]);
+    /// On the leader: the longest time that another member has lacked an entry, in the last ten seconds.
+    kvorum_follower_lag_seconds: GaugeVec = float_gauge_vec("kvorum_follower_lag_seconds", &["To"]);
     /// 1 while the member refuses writes that need space because a disk is almost full, else 0.
     kvorum_disk_writes_refused: IntGauge = gauge("kvorum_disk_writes_refused");
     /// Log lines that were dropped because a log output was too slow or could not be written.

@@ -2,7 +2,7 @@
 
 use prometheus::core::Collector;
 use prometheus::{
-    Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
+    Gauge, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
     IntGaugeVec, Opts, Registry,
 };
 
@@ -43,6 +43,15 @@ pub(super) fn gauge_vec(
     labels: &[&str],
 ) -> prometheus::Result<IntGaugeVec> {
     register(r, IntGaugeVec::new(Opts::new(name, help), labels))
+}
+
+pub(super) fn float_gauge_vec(
+    r: &Registry,
+    name: &str,
+    help: &str,
+    labels: &[&str],
+) -> prometheus::Result<GaugeVec> {
+    register(r, GaugeVec::new(Opts::new(name, help), labels))
 }
 
 pub(super) fn histogram(

@@ -38,6 +38,8 @@
 //! and does not check whether a revision is compacted or in the future: callers must first compare
 //! it with [`Store::compact_revision`] and [`Store::revision`].
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 
 use super::chain::Chain;
@@ -46,6 +48,7 @@ use super::record::{encode, record, size_bytes};
 use super::tree::Tree;
 use super::{Change, KeyRange, RangeEnd, Revision, StoredRecord, Version};
 use crate::error::Error;
+use crate::pb::kvorumpb::KeyUsage;
 use crate::pb::mvccpb::KeyValue;
 use crate::values::{Kv, Place};
 
@@ -186,6 +189,41 @@ impl Store {
             }
             visited += 1;
             visit(key, version);
+        }
+        None
+    }
+
+    /// Calls `visit` with the sizes of the keys in `range`, without compacted versions, until it has seen
+    /// `budget` versions. Counts the versions of the revisions `written` as writes. Returns the key at which to
+    /// continue.
+    pub(crate) fn usage(
+        &self,
+        range: &KeyRange,
+        written: &RangeInclusive<i64>,
+        budget: usize,
+        visit: &mut dyn FnMut(&[u8], &KeyUsage),
+    ) -> Option<Bytes> {
+        let chains = self.tree.iter_from(&range.start, None, false);
+        let mut seen = 0;
+        for (key, chain) in chains.take_while(|(key, _)| range.end.is_after(&range.start, key)) {
+            if seen >= budget {
+                return Some(Bytes::copy_from_slice(key));
+            }
+            let mut usage = KeyUsage::default();
+            if let Some(live) = chain.live() {
+                (usage.keys, usage.bytes) = (1, size_bytes(key, live));
+            }
+            let mut versions = chain.versions().peekable();
+            while let Some(version) = versions.next() {
+                seen += 1;
+                usage.writes += u64::from(written.contains(&version.revision.main));
+                let end = if version.is_tombstone() { Some(&version) } else { versions.peek() };
+                if end.is_none_or(|end| end.revision.main > self.compact_revision) {
+                    usage.versions += 1;
+                    usage.stored_bytes += size_bytes(key, version);
+                }
+            }
+            visit(key, &usage);
         }
         None
     }

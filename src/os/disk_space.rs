@@ -5,9 +5,32 @@
 //! result is `None`, and callers assume that there is space. If a later write fails for lack of
 //! space, it is handled like any other write error.
 
-use std::path::Path;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::StatVfs;
+
+/// [`used_bytes`] looks at so many files. A member has a few dozen.
+const FILES_MAX: usize = 10_000;
+
+/// The space of the files in `directory` and below, as `du` counts it, without the directories `apart`.
+/// Files that cannot be read count as empty.
+pub(crate) fn used_bytes(directory: &Path, apart: &[PathBuf]) -> u64 {
+    let (mut directories, mut files, mut bytes) = (vec![directory.to_owned()], 0, 0);
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten().take(FILES_MAX - files)
+        {
+            files += 1;
+            let Ok(metadata) = entry.metadata() else { continue };
+            bytes += metadata.blocks() * 512;
+            if metadata.is_dir() && !apart.contains(&entry.path()) {
+                directories.push(entry.path());
+            }
+        }
+    }
+    bytes
+}
 
 /// The size of a file system, and the space available to an unprivileged process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,6 +5,9 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+/// The root of an ext4 file system has this directory, also if it is empty.
+pub(crate) const LOST_AND_FOUND: &str = "lost+found";
+
 /// Creates an empty file that only its owner may open. An existing one is truncated.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();

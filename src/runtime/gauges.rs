@@ -5,6 +5,7 @@
 //! updates all these metrics. Call it before rendering the metrics.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -12,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::shared::Shared;
 use super::watch_hub::HubHandle;
+use crate::os::disk_space::used_bytes;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
 use crate::values::ReadCache;
 
@@ -23,6 +25,8 @@ pub(crate) struct Gauges {
     pub hub: HubHandle,
     /// Provides its size.
     pub read_cache: Arc<ReadCache>,
+    /// `--data-dir` and `--wal-dir`.
+    pub directories: Vec<PathBuf>,
     /// Series that have to be set to zero when the counted object is gone. The lock also ensures
     /// that only one scrape at a time updates the metrics.
     pub seen: Mutex<Seen>,
@@ -39,6 +43,7 @@ impl Gauges {
     /// Updates the metrics. Holds the state's lock for a moment.
     pub(crate) fn refresh(&self) {
         let mut seen = self.seen.lock();
+        self.measure_directories();
         let metrics = &self.shared.metrics;
         metrics.kvorum_read_cache_bytes.set(self.read_cache.size_bytes() as i64);
         {
@@ -76,6 +81,17 @@ impl Gauges {
         let events = &metrics.debugging_mvcc_events_total;
         let sent = watches.events_total.load(Ordering::Relaxed);
         events.inc_by(sent.saturating_sub(events.get()));
+    }
+
+    /// Updates the sizes of the directories, and returns their sum.
+    pub(crate) fn measure_directories(&self) -> u64 {
+        let measure = |directory: &PathBuf| {
+            let bytes = used_bytes(directory, &self.directories);
+            let gauges = &self.shared.metrics.kvorum_disk_used_bytes;
+            gauges.with_label_values(&[directory.display().to_string()]).set(bytes as i64);
+            bytes
+        };
+        self.directories.iter().map(measure).sum()
     }
 
     fn set_members(&self, seen: &mut Seen, members: &BTreeSet<u64>) {

@@ -35,6 +35,7 @@ pub(crate) mod fatal;
 pub(crate) mod file_watch;
 pub(crate) mod forwarder;
 pub(crate) mod gauges;
+pub(crate) mod lag_watch;
 pub(crate) mod lease_duty;
 pub(crate) mod leases;
 pub(crate) mod log_thread;

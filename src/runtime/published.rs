@@ -11,13 +11,14 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::os::boot_clock::BootClock;
+use crate::pb::kvorumpb::FollowerLag;
 use crate::raft::{Progress, Role};
 use crate::state::StateMachine;
 
 /// See the module documentation. Each value has one writer: the raft thread writes `role`,
 /// `committed`, `logged`, `lone_leader`, `confirmed`, `progress` and `stopped`; the apply thread writes
 /// `applied`, `applied_term`, `members`, `removed_below`, `size_bytes`, `learner`, `removed` and
-/// `auth_enabled`; the checkpoint thread writes `checkpoint_bytes`.
+/// `auth_enabled`; the checkpoint thread writes `checkpoint_bytes`, and `lag_watch` writes `lags`.
 #[derive(Debug)]
 pub(crate) struct Published {
     /// The current leader, as far as this member knows.
@@ -33,6 +34,8 @@ pub(crate) struct Published {
     pub stopped: watch::Sender<bool>,
     /// The replication progress of each member at the last tick; empty unless this member leads.
     pub progress: watch::Sender<Vec<Progress>>,
+    /// How far the other members are behind; empty unless this member leads.
+    pub lags: watch::Sender<Vec<FollowerLag>>,
     /// Size of the checkpoint without compression, as of its last write.
     pub checkpoint_bytes: watch::Sender<u64>,
     applied_term: AtomicU64,
@@ -66,6 +69,7 @@ impl Published {
             lone_leader: AtomicBool::new(false),
             confirmed: Mutex::default(),
             progress: watch::Sender::default(),
+            lags: watch::Sender::default(),
             learner: AtomicBool::new(false),
             joining: AtomicBool::new(false),
             removed: RwLock::default(),

@@ -79,6 +79,19 @@ impl SavedState {
 }
 
 impl Change {
+    /// The change from one version of a key to the next, for `kvorum history`. A new key has its value as a
+    /// field, unless it is a Kubernetes object.
+    #[doc(hidden)]
+    pub fn between(previous: Option<&KeyValue>, current: Option<KeyValue>) -> Change {
+        let value = current.as_ref().map(plain);
+        let mut change = Change::of(&Pair { saved: previous, current });
+        if change.kind == ChangeKind::Added && change.object.is_none() {
+            let value = if is_secret(&change.key, None) { Some(HIDDEN.into()) } else { value };
+            change.fields.push(field("value".to_owned(), None, value.as_ref()));
+        }
+        change
+    }
+
     fn of(pair: &Pair) -> Change {
         let key = pair.key();
         let [old, new] =
@@ -91,10 +104,7 @@ impl Change {
                 return Change { key, kind, object, fields: Vec::new() };
             }
         };
-        let is_secret = match &object {
-            Some(object) => object.kind.contains("Secret"),
-            None => SECRET_WORDS.iter().any(|word| text(&key).to_lowercase().contains(word)),
-        };
+        let is_secret = is_secret(&key, object.as_ref());
         let mut fields = Vec::new();
         // In a secret that is no Kubernetes object, the names of fields may be secret too.
         if let (Some(old @ Value::Object(_)), Some(new @ Value::Object(_)))
@@ -119,6 +129,13 @@ impl Change {
         let lease = |kv: &KeyValue| (kv.lease != 0).then(|| Value::from(format!("{:x}", kv.lease)));
         compare("lease".to_owned(), lease(saved).as_ref(), lease(current).as_ref(), &mut fields);
         Change { key, kind: ChangeKind::Changed, object, fields }
+    }
+}
+
+fn is_secret(key: &[u8], object: Option<&Object>) -> bool {
+    match object {
+        Some(object) => object.kind.contains("Secret"),
+        None => SECRET_WORDS.iter().any(|word| text(key).to_lowercase().contains(word)),
     }
 }
 
@@ -159,6 +176,13 @@ fn compare(path: String, saved: Option<&Value>, current: Option<&Value>, fields:
 impl Diff {
     /// The output of `kvorum state diff -w json`.
     pub fn to_json(&self) -> Value {
+        json!({"changes": self.changes.iter().map(Change::to_json).collect::<Value>()})
+    }
+}
+
+impl Change {
+    /// An element of [`Diff::to_json`].
+    pub fn to_json(&self) -> Value {
         let field = |Field { path, saved, current }: &Field| -> Value {
             let members = [
                 ("path", Some(json!(path))),
@@ -168,41 +192,43 @@ impl Diff {
             members.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
         };
         let object = |Object { kind, namespace, name, managers }: &Object| json!({"kind": kind, "namespace": namespace, "name": name, "managers": managers});
-        let change = |change: &Change| {
-            json!({
-                "key": text(&change.key),
-                "change": format!("{:?}", change.kind).to_lowercase(),
-                "object": change.object.as_ref().map(object),
-                "fields": change.fields.iter().map(field).collect::<Value>(),
-            })
-        };
-        json!({"changes": self.changes.iter().map(change).collect::<Value>()})
+        json!({
+            "key": text(&self.key),
+            "change": format!("{:?}", self.kind).to_lowercase(),
+            "object": self.object.as_ref().map(object),
+            "fields": self.fields.iter().map(field).collect::<Value>(),
+        })
     }
 }
 
 impl fmt::Display for Diff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Change { key, kind, object, fields } in &self.changes {
-            let sign = match kind {
-                ChangeKind::Added => '+',
-                ChangeKind::Changed => '~',
-                ChangeKind::Deleted => '-',
-            };
-            write!(f, "{sign} {}", text(key))?;
-            if let Some(Object { kind, namespace, name, managers }) = object {
-                let slash = if namespace.is_empty() { "" } else { "/" };
-                let by = if managers.is_empty() { "" } else { ", last written by " };
-                let about = format!("{kind} {namespace}{slash}{name}{by}{}", managers.join(" or "));
-                write!(f, " ({})", text(about.replacen(" ,", ",", 1).trim_end().as_bytes()))?;
-            }
-            writeln!(f)?;
-            for Field { path, saved, current } in fields.iter().take(SHOWN_FIELDS_MAX) {
-                let [saved, current] = shown([saved, current]);
-                writeln!(f, "    {}: {saved} -> {current}", text(path.as_bytes()))?;
-            }
-            if fields.len() > SHOWN_FIELDS_MAX {
-                writeln!(f, "    and {} more fields", fields.len() - SHOWN_FIELDS_MAX)?;
-            }
+        self.changes.iter().try_for_each(|change| change.fmt(f))
+    }
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Change { key, kind, object, fields } = self;
+        let sign = match kind {
+            ChangeKind::Added => '+',
+            ChangeKind::Changed => '~',
+            ChangeKind::Deleted => '-',
+        };
+        write!(f, "{sign} {}", text(key))?;
+        if let Some(Object { kind, namespace, name, managers }) = object {
+            let slash = if namespace.is_empty() { "" } else { "/" };
+            let by = if managers.is_empty() { "" } else { ", last written by " };
+            let about = format!("{kind} {namespace}{slash}{name}{by}{}", managers.join(" or "));
+            write!(f, " ({})", text(about.replacen(" ,", ",", 1).trim_end().as_bytes()))?;
+        }
+        writeln!(f)?;
+        for Field { path, saved, current } in fields.iter().take(SHOWN_FIELDS_MAX) {
+            let [saved, current] = shown([saved, current]);
+            writeln!(f, "    {}: {saved} -> {current}", text(path.as_bytes()))?;
+        }
+        if fields.len() > SHOWN_FIELDS_MAX {
+            writeln!(f, "    and {} more fields", fields.len() - SHOWN_FIELDS_MAX)?;
         }
         Ok(())
     }

@@ -10,12 +10,14 @@
 //! | damaged `CURRENT`  | write it again                         | `current`           |
 //! | damaged checkpoint | replace it with the state of a peer    | `repair`            |
 //!
-//! [`rescue`] saves the data of a member that does not start.
+//! [`rescue`] saves the data of a member that does not start. [`defragment`] rewrites the checkpoint of
+//! a stopped one.
 //!
 //! `assemble` then creates the parts of the running member.
 
 pub mod claim;
 pub(crate) mod current;
+pub mod defragment;
 mod directories;
 pub mod error;
 pub(crate) mod force;

@@ -13,6 +13,7 @@ pub use super::stage::RESTORED;
 use super::stage::{self, NewMember, Source, StageError, StagingDirectory};
 use crate::log::{Identity, Log};
 use crate::mvcc::Revision;
+use crate::os::files;
 use crate::state::members::{Members, member_id};
 
 /// The options of a restore.
@@ -50,8 +51,8 @@ pub enum RestoreError {
          or move its content to another directory"
     )]
     DataDir(PathBuf),
-    /// The log directory already exists.
-    #[error("wal-dir {0:?} exists: use a directory that does not exist yet, or remove it")]
+    /// The log directory is not empty.
+    #[error("wal-dir {0:?} exists and is not empty: use another directory, or move its content")]
     WalDir(PathBuf),
     /// The member could not be created.
     #[error(transparent)]
@@ -124,27 +125,25 @@ fn bumped(last: Revision, by: u64) -> Result<Option<Revision>, StageError> {
     Ok(Some(Revision { main: main.ok_or(StageError::Bump(by))?, sub: 0 }))
 }
 
-/// Checks that the data directory and the log directory hold no data, except for the remains of an
-/// earlier attempt. That attempt may have created the log in `--wal-dir`. Opening the log later
+/// Checks that the data directory and the log directory hold no data. Both can be mount points, and have
+/// the remains of an earlier attempt. That attempt may have created the log in `--wal-dir`. Opening the log later
 /// checks that it belongs to this member and is empty.
 fn check_directories(restore: &Restore) -> Result<(), RestoreError> {
-    let in_the_way = || RestoreError::DataDir(restore.data_dir.clone());
-    let mut is_again = false;
-    if restore.data_dir.try_exists().map_err(|_| in_the_way())? {
-        let staging = stage::directory(&restore.data_dir);
-        is_again = staging.try_exists().map_err(|_| in_the_way())?;
-        let entries = std::fs::read_dir(&restore.data_dir).map_err(|_| in_the_way())?;
-        if entries.count() != usize::from(is_again) {
-            return Err(in_the_way());
-        }
+    let (staging, wal_dir) = (stage::directory(&restore.data_dir), restore.wal_dir.as_deref());
+    let is_empty = |dir: &Path| {
+        let is_allowed = |entry: &PathBuf| {
+            entry.ends_with(files::LOST_AND_FOUND)
+                || *entry == staging
+                || Some(entry.as_path()) == wal_dir
+        };
+        files::entries(dir).is_ok_and(|entries| entries.iter().all(is_allowed))
+    };
+    if !is_empty(&restore.data_dir) {
+        return Err(RestoreError::DataDir(restore.data_dir.clone()));
     }
-    match restore.wal_dir.as_deref() {
-        Some(wal_dir) if wal_dir.exists() => {
-            let is_its = is_again && Log::is_all_of(wal_dir).is_ok_and(|is_its| is_its);
-            is_its.then_some(()).ok_or_else(|| RestoreError::WalDir(wal_dir.to_owned()))
-        }
-        _ => Ok(()),
-    }
+    let is_its = |dir: &Path| staging.exists() && Log::is_all_of(dir).is_ok_and(|is_its| is_its);
+    let in_the_way = wal_dir.filter(|dir| !is_empty(dir) && !is_its(dir));
+    in_the_way.map_or(Ok(()), |dir| Err(RestoreError::WalDir(dir.to_owned())))
 }
 
 /// etcdutl's default for `--data-dir`: a directory in the current directory.

@@ -17,6 +17,7 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use hyper_util::rt::TokioIo;
 #[cfg(target_os = "linux")]
 use socket2::SockRef;
@@ -38,6 +39,9 @@ pub const PING_INTERVAL: Duration = Duration::from_secs(1);
 pub const CLIENT_PING_INTERVAL: Duration = Duration::from_secs(10);
 /// Time to wait for the response to a ping before the connection is closed.
 pub const PING_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Limit of the answer to [`get`].
+const BODY_BYTES_MAX: usize = 16 << 20;
 
 /// The host name that the certificate of a Unix socket's server must contain.
 const LOCALHOST: &str = "localhost";
@@ -130,6 +134,18 @@ pub(crate) async fn send_http1(
         .or_insert(http::HeaderValue::from_static(LOCALHOST));
     let response = sender.send_request(request).await.map_err(io::Error::other)?;
     Ok(response.map(axum::body::Body::new))
+}
+
+/// The status and the body of the answer to a `GET`, for the commands of the program.
+///
+/// # Errors
+/// There is no answer, or it has more than 16 MiB.
+pub async fn get(url: &str, tls: Option<ClientTls>, path: &str) -> io::Result<(u16, Bytes)> {
+    let request = http::Request::get(path).body(axum::body::Body::empty());
+    let response = send_http1(url, tls, request.map_err(io::Error::other)?).await?;
+    let status = response.status().as_u16();
+    let body = axum::body::to_bytes(response.into_body(), BODY_BYTES_MAX).await;
+    Ok((status, body.map_err(io::Error::other)?))
 }
 
 fn channel_to(

@@ -23,6 +23,7 @@ const LEVELS: &[&[&str]] = &[
     &["peer", "raft", "state"],
     &["mvcc", "lease"],
     &["auth", "config", "metrics", "log", "storage", "tls"],
+    &["usage"],
     &["advice", "error", "faults", "os", "pb", "random", "trace", "values", "version"],
 ];
 

@@ -18,6 +18,7 @@ const FILES: &[&str] = &[
     "grpc/health/v1/health.proto",
     "kvorumpb/command.proto",
     "kvorumpb/peer.proto",
+    "kvorumpb/usage.proto",
 ];
 
 /// Packages in these files.

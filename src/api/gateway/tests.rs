@@ -221,7 +221,9 @@ fn every_route_stands_for_a_method_and_every_method_but_one_has_a_route() {
     let known: BTreeSet<(&str, &str)> = methods
         .iter()
         .map(|method| (method.parent_service().full_name(), method.name()))
-        .filter(|(service, _)| !["grpc.health.v1.Health", "kvorumpb.Peer"].contains(service))
+        .filter(|(service, _)| {
+            !["grpc.health.v1.Health", "kvorumpb.Peer", "kvorumpb.Usage"].contains(service)
+        })
         .collect();
     assert!(routed.is_subset(&known), "{:?}", routed.difference(&known));
     let unrouted: Vec<_> = known.difference(&routed).collect();

@@ -6,23 +6,35 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame};
+use parking_lot::Mutex;
 use tonic::codegen::BoxFuture;
 use tonic::{Code, Status};
+use tracing::Level;
 
 use super::messages::{Messages, Passed};
+use super::proof::Proof;
+use super::received::Received;
 use super::stops::Stops;
 use super::{Response, Shared, span};
 use crate::metrics::GrpcMethod;
 use crate::trace::Span;
 use crate::transport::listener::Connection;
 
-/// The metrics of one call.
+/// The call of `kvorum top`, which waits on purpose.
+pub(super) const MEASURE: &str = "/kvorumpb.Usage/Measure";
+/// The log shows so much of a key.
+const SHOWN_BYTES_MAX: usize = 256;
+
+/// The metrics and the log line of one call.
 pub(super) struct Accounting {
+    /// The body of the request fills it.
+    pub(super) received: Arc<Mutex<Received>>,
+    pub(super) proof: Proof,
     pub(super) shared: Arc<Shared>,
     pub(super) method: Arc<GrpcMethod>,
     pub(super) path: Option<http::uri::PathAndQuery>,
@@ -52,20 +64,58 @@ impl Accounting {
         }
         let took = self.started.elapsed();
         self.method.handled(code, took);
-        if !self.method.streaming && took > self.shared.settings.slow_unary {
-            let remote = self.connection.as_ref().and_then(|connection| connection.remote);
-            tracing::warn!(
-                remote = remote.map(tracing::field::display),
-                method = self.path.as_ref().map_or("", |path| path.as_str()),
-                took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
-                threshold_ms = u64::try_from(self.shared.settings.slow_unary.as_millis())
-                    .unwrap_or(u64::MAX),
-                code = ?code,
-                response_size_bytes = self.sent_bytes,
-                "request took too long"
-            );
+        let settings = &self.shared.settings;
+        let is_slow = !self.method.streaming && took > settings.slow_unary;
+        if is_slow || settings.traffic.is_counting() || tracing::enabled!(Level::DEBUG) {
+            self.report(code, took, is_slow);
         }
     }
+
+    /// Logs the call, and counts it for `kvorum top`.
+    fn report(&self, code: Code, took: Duration, is_slow: bool) {
+        let settings = &self.shared.settings;
+        let method = self.path.as_ref().map_or("", |path| path.as_str());
+        if method == MEASURE {
+            return;
+        }
+        let client = self.proof.credentials(self.connection.as_deref());
+        let (user, received) = ((settings.user_of)(&client), self.received.lock());
+        let [key, range_end] = received.range(method);
+        if !self.method.streaming {
+            settings.traffic.count(client.remote, &user, key, [received.bytes, self.sent_bytes]);
+        }
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        macro_rules! log {
+            ($level:expr, $text:literal) => {
+                tracing::event!(
+                    $level,
+                    remote = client.remote.map(tracing::field::display),
+                    user = shown(user.as_bytes()),
+                    method,
+                    key = shown(key),
+                    range_end = shown(range_end),
+                    took_ms = millis(took),
+                    threshold_ms = is_slow.then(|| millis(settings.slow_unary)),
+                    code = ?code,
+                    request_size_bytes = received.bytes,
+                    response_size_bytes = self.sent_bytes,
+                    $text
+                )
+            };
+        }
+        if is_slow {
+            log!(Level::WARN, "request took too long");
+        } else {
+            log!(Level::DEBUG, "request stats");
+        }
+    }
+}
+
+/// A key or a name in printable ASCII, so that it cannot break the line or control a terminal.
+fn shown(bytes: &[u8]) -> Option<String> {
+    let (start, rest) = bytes.split_at(bytes.len().min(SHOWN_BYTES_MAX));
+    let dots = if rest.is_empty() { "" } else { "..." };
+    (!bytes.is_empty()).then(|| format!("{}{dots}", start.escape_ascii()))
 }
 
 impl Drop for Accounting {

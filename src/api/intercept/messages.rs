@@ -10,9 +10,11 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body, Frame};
+use parking_lot::Mutex;
 use tonic::Status;
 
 use super::Shared;
+use super::received::{PREFIX_BYTES, Received};
 use crate::metrics::GrpcMethod;
 
 /// The body of a request. It counts messages and bytes. A message above the limit fails with
@@ -24,6 +26,7 @@ pub(in crate::api) struct RequestBody {
     pub(super) method: Arc<GrpcMethod>,
     /// What [`RequestBody::peek_only_message`] has read. The body returns it first.
     pub(super) peeked: VecDeque<Polled>,
+    pub(super) received: Arc<Mutex<Received>>,
 }
 
 /// A frame, an error, or the end of a body.
@@ -71,6 +74,11 @@ impl RequestBody {
                         let metrics = &self.shared.metrics;
                         self.method.msg_received.inc_by(passed.messages);
                         metrics.network_client_grpc_received_bytes_total.inc_by(passed.bytes);
+                        if let Some(data) = frame.data_ref() {
+                            // A stream would keep the buffer of its first message for as long as it runs.
+                            let kept = if self.method.streaming { &Bytes::new() } else { data };
+                            self.received.lock().add(kept, passed.bytes);
+                        }
                         Some(Ok(frame))
                     }
                     Err(size) => Some(Err(Status::resource_exhausted(format!(
@@ -105,9 +113,6 @@ pub(super) struct Messages {
     /// Remaining payload bytes of the current message.
     rest: u32,
 }
-
-/// The size of the flags and the length before a message.
-pub(in crate::api) const PREFIX_BYTES: usize = 5;
 
 /// The result of [`Messages::pass`].
 #[derive(Debug, Default, PartialEq, Eq)]

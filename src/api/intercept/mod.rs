@@ -17,13 +17,14 @@
 //! Invariants:
 //! - Each call of a known method is counted as handled exactly once, with the code that the client
 //!   received, or with `Canceled` if the client disconnected first.
-//! - A unary call needs no memory allocation here: messages are counted by their five-byte
-//!   prefixes. A deadline needs one allocation, as does the leader check of a stream.
-//! - This module never decodes a message.
+//! - Messages are counted by their five-byte prefixes. The key of a request is looked for only if the call
+//!   is logged, or while `kvorum top` runs.
 
 mod call;
 pub(super) mod grpc_timeout;
 mod messages;
+mod proof;
+mod received;
 mod span;
 mod stops;
 #[cfg(test)]
@@ -45,18 +46,22 @@ use self::call::{Accounting, Call, ResponseBody};
 use self::messages::Messages;
 use self::stops::{Stops, deadline, watch_leader};
 use super::status::status;
+use crate::engine::{Credentials, Traffic};
 use crate::error::Error;
 use crate::metrics::Metrics;
 use crate::trace::Tracer;
 
-pub(super) use messages::{PREFIX_BYTES, RequestBody};
+pub(super) use messages::RequestBody;
+pub(super) use proof::Proof;
+pub(super) use received::PREFIX_BYTES;
 
 /// Methods that a learner answers. For `Range` this applies only to serializable reads, which the
 /// KV service checks.
-const ANSWERED_BY_LEARNERS: [&str; 3] = [
+const ANSWERED_BY_LEARNERS: [&str; 4] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.Maintenance/Status",
     "/etcdserverpb.Maintenance/Snapshot",
+    call::MEASURE,
 ];
 
 /// A response of a service, before [`Intercept`] processes it.
@@ -82,6 +87,10 @@ pub(super) struct Settings {
     pub(super) election_timeout: Duration,
     /// Unary calls that take longer are logged as a warning.
     pub(super) slow_unary: Duration,
+    /// Counts unary calls for `kvorum top`.
+    pub(super) traffic: Arc<Traffic>,
+    /// The name of a client's user; empty if it has none.
+    pub(super) user_of: Box<dyn Fn(&Credentials) -> String + Send + Sync>,
     /// Whether this member knows a leader.
     pub(super) has_leader: Box<dyn Fn() -> bool + Send + Sync>,
     /// The tracer, if distributed tracing is enabled.
@@ -133,7 +142,10 @@ impl<D: Dispatch> Intercept<D> {
         let span = tracer.and_then(|tracer| span::begin(tracer, &mut request));
         let path = request.uri().path();
         let streaming = method.streaming;
+        let received = Arc::default();
         let accounting = Accounting {
+            received: Arc::clone(&received),
+            proof: Proof::of(request.headers()),
             shared: self.shared.clone(),
             method: method.clone(),
             path: request.uri().path_and_query().cloned(),
@@ -154,7 +166,7 @@ impl<D: Dispatch> Intercept<D> {
         let shared = self.shared.clone();
         let (messages, peeked) = (Messages::default(), VecDeque::new());
         let mut request =
-            request.map(|body| RequestBody { body, messages, shared, method, peeked });
+            request.map(|body| RequestBody { body, messages, shared, method, peeked, received });
         if let Some(path) = request.uri().path_and_query().cloned() {
             // For the audit log. The services do not see the path.
             request.extensions_mut().insert(path);

@@ -10,7 +10,7 @@ use tonic::codegen::Service as _;
 use tonic::{Code, Streaming};
 use tower::ServiceExt as _;
 
-use super::messages::{PREFIX_BYTES, Passed};
+use super::messages::Passed;
 use super::stops::LEADERLESS_CHECKS;
 use super::*;
 use crate::pb::etcdserverpb::kv_server::{Kv, KvServer};
@@ -136,6 +136,8 @@ fn rig_with(slow_unary: Duration) -> Rig {
         max_message_bytes: LIMIT,
         election_timeout: Duration::from_millis(5),
         slow_unary,
+        traffic: Arc::default(),
+        user_of: Box::new(|_| String::new()),
         tracer: None,
         has_leader: {
             let (leader, checks) = (leader.clone(), leader_checks.clone());

@@ -70,7 +70,12 @@ impl maintenance_server::Maintenance for Maintenance {
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let engine = acting_for(&self.engine, &request).await;
-        let snapshot = engine.snapshot().map_err(status)?;
-        Ok(Response::new(Blobs(snapshot)))
+        let login = request.metadata().get_bin(crate::api::LOGIN_KEY);
+        let login = login.and_then(|login| prost::Message::decode(login.to_bytes().ok()?).ok());
+        let snapshot = match login {
+            Some(login) => engine.snapshot_with_password(login).await,
+            None => engine.snapshot(),
+        };
+        Ok(Response::new(Blobs(snapshot.map_err(status)?)))
     }
 }

@@ -11,6 +11,7 @@ mod kv;
 mod lease;
 mod lock;
 mod maintenance;
+mod usage;
 mod watch;
 
 // What the services share.
@@ -37,6 +38,7 @@ use crate::pb::etcdserverpb::lease_server::LeaseServer;
 use crate::pb::etcdserverpb::maintenance_server::MaintenanceServer;
 use crate::pb::etcdserverpb::watch_server::WatchServer;
 use crate::pb::health::health_server::HealthServer;
+use crate::pb::kvorumpb::usage_server::UsageServer;
 use crate::pb::v3electionpb::election_server::ElectionServer;
 use crate::pb::v3lockpb::lock_server::LockServer;
 
@@ -102,5 +104,6 @@ services! {
     auth: AuthServer<auth::Auth> = |engine| auth::Auth { engine };
     election: ElectionServer<election::Election> = |engine| election::Election { engine };
     lock: LockServer<lock::Lock> = |engine| lock::Lock { engine };
+    usage: UsageServer<usage::Usage> = |engine| usage::Usage { engine };
     health: HealthServer<health::Health> = |engine| health::Health { stopping: engine.stopping() };
 }

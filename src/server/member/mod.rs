@@ -49,7 +49,7 @@ use crate::runtime::published::Published;
 use crate::runtime::raft_thread::RaftThread;
 use crate::runtime::shared::Shared;
 use crate::runtime::space;
-use crate::runtime::space_watch;
+use crate::runtime::{lag_watch, space_watch};
 use crate::snapshot::transfer::OutgoingSnapshots;
 use crate::startup::force;
 use crate::startup::recover::{Place, Recovery};
@@ -152,6 +152,12 @@ impl Member {
         let signal = watch::Sender::new(false);
         let hub = assembled.hub_handle;
         let (tracer, export) = tracer(config).unzip();
+        let directories: Vec<_> = match &place {
+            Place::Disk { data_dir, wal_dir, .. } => {
+                [data_dir].into_iter().chain(wal_dir).cloned().collect()
+            }
+            Place::Memory => Vec::new(),
+        };
         let engine = Engine::new(Parts {
             shared: shared.clone(),
             proposer: Arc::clone(&assembled.proposer),
@@ -165,8 +171,10 @@ impl Member {
                 shared: shared.clone(),
                 hub: hub.clone(),
                 read_cache,
+                directories: directories.clone(),
                 seen: Mutex::default(),
             },
+            traffic: Arc::default(),
             tokens: Tokens::load(
                 &config.auth_token,
                 Duration::from_secs(config.auth_token_ttl),
@@ -247,8 +255,8 @@ impl Member {
             let compaction = auto_compact::run(shared.clone(), assembled.proposer, retention);
             tasks.push(tokio::spawn(compaction));
         }
-        if let Place::Disk { data_dir, wal_dir, .. } = place {
-            let directories = std::iter::once(data_dir).chain(wal_dir).collect();
+        tasks.push(tokio::spawn(lag_watch::run(shared.clone(), engine.limits().election_timeout)));
+        if !directories.is_empty() {
             tasks.push(tokio::spawn(space_watch::run(directories, shared.clone())));
         }
         let stop = Stop { signal, hub: hub.clone(), tasks, threads: Some(threads), export };

@@ -122,11 +122,12 @@ pub(super) fn cases(peer_urls: &[String]) -> Vec<Case> {
     cases.extend(users());
     cases.extend(queues());
     cases.extend([
+        case_of("kvorumpb.Usage/Measure", ROOT, ()),
         case_of("grpc.health.v1.Health/Check", ANYONE, HealthCheckRequest::default()),
         case_of("grpc.health.v1.Health/Watch", ANYONE, HealthCheckRequest::default()),
     ]);
     // Only other members may call these, on the peer listener. `crate::auth::peers` has its table.
-    let internal = methods().into_iter().filter(|method| method.starts_with("kvorumpb."));
+    let internal = methods().into_iter().filter(|method| method.starts_with("kvorumpb.Peer/"));
     cases.extend(internal.map(|method| case_of(&method, [NotServed; 8], ())));
     cases
 }

@@ -1,0 +1,154 @@
+//! Measures what fills the store and who calls it, for `kvorum top`.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use super::Engine;
+use super::read::KEYS_PER_STEP;
+use crate::error::Error;
+use crate::mvcc::KeyRange;
+use crate::pb::kvorumpb::{ClientUsage, KeysUsage, UsageRequest, UsageResponse};
+use crate::state::Access;
+use crate::usage::{NAME_BYTES_MAX, ROWS_MAX, Tally, load_of, prefixes};
+
+/// Limit of the measurements that run at once.
+const MEASUREMENTS_MAX: usize = 8;
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// Limit of the rows that a measurement counts apart. Further ones are added to a row without an address.
+const CLIENTS_MAX: usize = 4096;
+
+type Clients = HashMap<(Option<IpAddr>, String, Bytes), ClientUsage>;
+
+/// Counts calls while a measurement runs.
+pub(crate) struct Traffic {
+    slots: Semaphore,
+    /// The length of `counts`, which each call reads.
+    running: AtomicUsize,
+    counts: Mutex<Vec<Arc<Mutex<Clients>>>>,
+}
+
+impl Default for Traffic {
+    fn default() -> Traffic {
+        let slots = Semaphore::new(MEASUREMENTS_MAX);
+        Traffic { slots, running: AtomicUsize::new(0), counts: Mutex::default() }
+    }
+}
+
+impl Traffic {
+    pub(crate) fn is_counting(&self) -> bool {
+        self.running.load(Ordering::Relaxed) > 0
+    }
+
+    /// Counts a call with these sizes of its request and its response.
+    pub(crate) fn count(
+        &self,
+        remote: Option<SocketAddr>,
+        user: &str,
+        key: &[u8],
+        bytes: [u64; 2],
+    ) {
+        let key = key.get(..NAME_BYTES_MAX).unwrap_or(key);
+        let prefix = Bytes::copy_from_slice(prefixes(key).next().unwrap_or(key));
+        for clients in self.counts.lock().iter() {
+            let mut clients = clients.lock();
+            let mut id = (remote.map(|remote| remote.ip()), user.to_owned(), prefix.clone());
+            let mut address =
+                remote.map_or_else(|| "local".to_owned(), |remote| remote.to_string());
+            if clients.len() >= CLIENTS_MAX && !clients.contains_key(&id) {
+                (id, address) = (Default::default(), "others".to_owned());
+            }
+            let client = clients.entry(id).or_default();
+            client.address = address;
+            client.requests += 1;
+            client.request_bytes += bytes[0];
+            client.response_bytes += bytes[1];
+        }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Vec<Arc<Mutex<Clients>>>)) {
+        let mut counts = self.counts.lock();
+        change(&mut counts);
+        self.running.store(counts.len(), Ordering::Relaxed);
+    }
+}
+
+/// Ends the counting, also if the call is cancelled.
+struct Counting<'a>(&'a Traffic, Arc<Mutex<Clients>>);
+
+impl Drop for Counting<'_> {
+    fn drop(&mut self) {
+        self.0.change(|counts| counts.retain(|clients| !Arc::ptr_eq(clients, &self.1)));
+    }
+}
+
+impl Engine {
+    pub(crate) fn traffic(&self) -> &Arc<Traffic> {
+        &self.parts.traffic
+    }
+
+    /// Counts calls and writes for a time, and then the keys. Never waits for the cluster.
+    pub(crate) async fn measure(&self, request: UsageRequest) -> Result<UsageResponse, Error> {
+        self.serializable_check()?;
+        self.authorize(Access::Root)?;
+        let traffic = self.traffic();
+        let _slot = traffic.slots.try_acquire().map_err(|_| Error::TooManyRequests)?;
+        let counting = Counting(traffic, Arc::default());
+        traffic.change(|counts| counts.push(Arc::clone(&counting.1)));
+        let (began, before, mut stopping) = (Instant::now(), self.revision(), self.stopping());
+        let interval = Duration::from_millis(request.interval_ms).min(INTERVAL_MAX);
+        if tokio::time::timeout(interval, stopping.wait_for(|stops| *stops)).await.is_ok() {
+            return Err(Error::Stopped);
+        }
+        let (interval_ms, written) =
+            (began.elapsed().as_millis() as u64, before + 1..=self.revision());
+        let clients = std::mem::take(&mut *counting.1.lock());
+        drop(counting);
+        let limit = (request.limit as usize).min(ROWS_MAX);
+        let mut clients: Vec<ClientUsage> = clients
+            .into_iter()
+            .map(|((_, user, prefix), client)| ClientUsage { user, prefix, ..client })
+            .collect();
+        clients.sort_by_key(|client| std::cmp::Reverse(load_of(client)));
+        clients.truncate(limit);
+        let keys = match request.key.is_empty() {
+            true => None,
+            false => {
+                let range = KeyRange::from_wire(request.key, request.range_end);
+                Some(self.count_keys(range, written, limit).await)
+            }
+        };
+        // The permission may have been revoked meanwhile.
+        self.authorize(Access::Root)?;
+        let disk_used_bytes = self.parts.gauges.measure_directories();
+        let followers = self.parts.shared.published.lags.borrow().clone();
+        Ok(UsageResponse { interval_ms, keys, clients, disk_used_bytes, followers })
+    }
+
+    /// Reads no values. Writes continue between the steps, so the sums are not those of one revision.
+    async fn count_keys(
+        &self,
+        mut range: KeyRange,
+        written: std::ops::RangeInclusive<i64>,
+        limit: usize,
+    ) -> KeysUsage {
+        let mut tally = Tally::new(limit);
+        loop {
+            let next = self.parts.shared.state.read().store().usage(
+                &range,
+                &written,
+                KEYS_PER_STEP,
+                &mut |key, usage| tally.add(key, usage),
+            );
+            let Some(next) = next else { return tally.finish() };
+            range.start = next;
+            tokio::task::yield_now().await;
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! On the leader, measures how far each other member is behind, and warns if that is too far.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use super::shared::Shared;
+use crate::pb::kvorumpb::FollowerLag;
+
+/// A longer lag is logged, unless half the election timeout is longer.
+const WARNED_LAG_MIN: Duration = Duration::from_millis(500);
+/// Time between two warnings about one member.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+/// The longest lag is reported for so long, because a scrape would miss a member that pauses often.
+const PEAK_KEPT_FOR: Duration = Duration::from_secs(10);
+/// Limit of [`Follower::lacks`]. Only the first one matters while a member stays behind.
+const MARKS_MAX: usize = 4096;
+
+#[derive(Default)]
+struct Follower {
+    /// Indexes that it has not reached, with the time at which another member had.
+    lacks: VecDeque<(u64, Instant)>,
+    peak: Option<(Duration, Instant)>,
+    warned: Option<Instant>,
+}
+
+impl Follower {
+    /// Returns for how long it has lacked an entry. It has `matched`, and the fastest member has `last`.
+    fn note(&mut self, matched: u64, last: u64, now: Instant) -> Duration {
+        if self.lacks.len() < MARKS_MAX && self.lacks.back().is_none_or(|(index, _)| *index < last)
+        {
+            self.lacks.push_back((last, now));
+        }
+        self.lacks.drain(..self.lacks.partition_point(|(index, _)| *index <= matched));
+        let lag = self.lacks.front().map_or(Duration::ZERO, |(_, since)| now - *since);
+        if self.peak.is_none_or(|(peak, at)| lag >= peak || now - at > PEAK_KEPT_FOR) {
+            self.peak = Some((lag, now));
+        }
+        lag
+    }
+}
+
+/// Runs at each tick of raft, until the future is dropped.
+pub(crate) async fn run(shared: Shared, election_timeout: Duration) {
+    let Shared { published, metrics, identity, .. } = &shared;
+    let (entries_gauge, seconds_gauge) =
+        (&metrics.kvorum_follower_lag_entries, &metrics.kvorum_follower_lag_seconds);
+    let mut ticks = published.progress.subscribe();
+    let mut followers: BTreeMap<u64, Follower> = BTreeMap::new();
+    while ticks.changed().await.is_ok() {
+        let (progress, now) = (ticks.borrow_and_update().clone(), Instant::now());
+        followers.retain(|id, _| {
+            let stays = progress.iter().any(|member| member.id == *id);
+            if !stays {
+                // Both series exist.
+                let label = [format!("{id:x}")];
+                let _ = entries_gauge.remove_label_values(&label);
+                let _ = seconds_gauge.remove_label_values(&label);
+            }
+            stays
+        });
+        let last = progress.iter().map(|member| member.matched).max().unwrap_or_default();
+        let others = progress.iter().filter(|member| member.id != identity.member_id);
+        let lags = others.map(|member| {
+            let follower = followers.entry(member.id).or_default();
+            let (lag, entries) = (follower.note(member.matched, last, now), last - member.matched);
+            let seconds = follower.peak.map_or(0.0, |(peak, _)| peak.as_secs_f64());
+            let id = format!("{:x}", member.id);
+            entries_gauge.with_label_values(&[&id]).set(i64::try_from(entries).unwrap_or(i64::MAX));
+            seconds_gauge.with_label_values(&[&id]).set(seconds);
+            if lag >= WARNED_LAG_MIN.max(election_timeout / 2)
+                && follower.warned.is_none_or(|at| now - at >= WARNING_INTERVAL)
+            {
+                follower.warned = Some(now);
+                tracing::warn!(
+                    "remote-peer-id" = id,
+                    lag_ms = lag.as_millis() as u64,
+                    lag_entries = entries,
+                    "a follower is behind the leader; check that it runs, and its disk, processor and \
+                     network"
+                );
+            }
+            FollowerLag { member_id: member.id, entries, seconds }
+        });
+        published.lags.send_replace(lags.collect());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lag_is_the_age_of_the_oldest_missing_entry() {
+        let (mut follower, began) = (Follower::default(), Instant::now());
+        // The second, what the follower has, what the leader has, the lag and its peak.
+        for (at, matched, last, lag, peak) in [
+            (0, 5, 5, 0, 0),
+            (9, 5, 5, 0, 0),
+            (10, 5, 6, 0, 0),
+            (11, 5, 7, 1, 1),
+            (14, 5, 7, 4, 4),
+            (14, 6, 9, 3, 4),
+            (15, 9, 9, 0, 4),
+            (25, 9, 9, 0, 0),
+        ] {
+            let found = follower.note(matched, last, began + Duration::from_secs(at));
+            assert_eq!(
+                (found.as_secs(), follower.peak.unwrap().0.as_secs()),
+                (lag, peak),
+                "at {at}"
+            );
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Rewrites the checkpoint of a stopped member without compacted data: `etcdutl defrag`.
+//!
+//! The raft log is not opened. The new checkpoint has the state of the old one, and replaces it atomically.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+
+use super::claim::Claim;
+use super::error::OpenError;
+use crate::snapshot::records;
+use crate::state::StateMachine;
+use crate::storage::{DiskGenerations, Generations as _, StorageError};
+
+/// `data_dir` must have a member of kvorum. Blocks.
+///
+/// # Errors
+/// The directory is in use or damaged, or the disk is full. The old checkpoint stays then.
+pub fn defragment(data_dir: &Path) -> Result<(), OpenError> {
+    let claim = Claim::of(data_dir, true);
+    let claim = claim.map_err(|error| StorageError::io(data_dir, "lock it", error))?;
+    let _claim = claim.ok_or_else(|| OpenError::InUse(data_dir.to_owned()))?;
+    let (mut generations, old) = DiskGenerations::open(&data_dir.join("member"))?;
+    let restored = records::recover_in_parallel(&old)?;
+    let installed = restored.head.installed;
+    let state = Arc::new(RwLock::new(StateMachine::restore(restored)));
+    let (mut rest, mut records) = records::snapshot(&state, &Arc::default());
+    rest.head.installed = installed;
+    let written = generations.begin().and_then(|mut next| {
+        records::append(next.as_mut(), &mut records)?;
+        records.error.take().map_or(Ok(()), Err)?;
+        records::fill(next.as_mut(), &rest)?;
+        generations.switch()
+    });
+    drop((records, state, old));
+    generations.discard();
+    Ok(written?)
+}
