@@ -9,7 +9,6 @@
 mod program;
 
 use std::ffi::{OsStr, OsString};
-use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -46,8 +45,7 @@ fn main() -> ExitCode {
         return exit_code;
     }
     match config::parse(std::env::args_os().skip(1), std::env::vars_os()) {
-        // Standard output may be a closed pipe. Then nobody waits for the text.
-        Outcome::Print(text) => drop(io::stdout().write_all(text.as_bytes())),
+        Outcome::Print(text) => return cli::print(Ok(text)),
         Outcome::Fail { message, exit_code } => return fail(&message, exit_code),
         Outcome::Run { mut config, notices } => {
             let limit = std::env::var_os(SNAPSHOT_LIMIT);
@@ -114,8 +112,6 @@ fn run(mut config: Config) -> Result<(), Box<dyn std::error::Error>> {
             )
         })?;
     }
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    memory::keep_buffers();
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     memory::trim_from_time_to_time().unwrap_or_else(
         |error| warn!(%error, "cannot start the memory trim thread; memory use will stay higher"),

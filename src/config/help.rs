@@ -50,8 +50,14 @@ pub(super) const USAGE: &str = "Usage:
   kvorum state save|diff|reset FILE
     Save the keys of a running server, show what has changed since, or put them back.
 
-  kvorum etcdctl COMMAND [flags]
-    Send requests to a server, like etcdctl. `kvorum etcdctl help` lists the commands.
+  kvorum top [flags]
+    Show the members of a running cluster, the keys that fill it, and its busiest clients.
+
+  kvorum history KEY [flags]
+    Show the earlier versions of a key, with their differences.
+
+  kvorum etcdctl|etcdutl COMMAND [flags]
+    Run a command of one of etcd's tools. `kvorum etcdctl help` lists those of etcdctl.
 
   kvorum test-cluster [--members 3] | run -- COMMAND | ACTION
     Start a cluster for tests, with faults on demand, run a command on it, or apply an action to it.

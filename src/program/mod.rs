@@ -16,5 +16,6 @@ pub(crate) mod parent;
 pub(crate) mod ready_file;
 pub(crate) mod signals;
 pub(crate) mod socket_activation;
+pub(crate) mod stdout;
 pub(crate) mod systemd;
 pub(crate) mod test_cluster;

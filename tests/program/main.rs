@@ -14,6 +14,8 @@ mod etcdctl;
 mod log_output;
 mod log_rotation;
 mod memory_lock;
+mod operations;
+mod shell;
 mod signals;
 mod state;
 mod test_cluster;

@@ -55,6 +55,10 @@ const LIST: &str = "strings";
 pub(crate) const WRITE_OUT: Flag =
     string("write-out", "simple", "Print results as simple, table, json or fields; -w for short");
 
+/// The output format of kvorum's own commands.
+pub(crate) const TEXT_OR_JSON: Flag =
+    string("write-out", "simple", "Print results as simple or json; -w for short");
+
 /// The letters of the short flags, with their long names.
 pub(super) const SHORT_NAMES: [(&str, &str); 5] = [
     ("d", "discovery-srv"),
@@ -65,11 +69,13 @@ pub(super) const SHORT_NAMES: [(&str, &str); 5] = [
 ];
 
 /// The parsed flags and arguments.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(crate) struct Arguments {
     flags: BTreeMap<&'static str, String>,
     /// The flags that are on the command line or set by an environment variable.
     pub(crate) given: BTreeSet<&'static str>,
+    /// Those of them that are on the command line.
+    pub(crate) written: BTreeSet<&'static str>,
     /// Arguments that are not flags.
     pub(crate) positional: Vec<OsString>,
     /// The number of [`positional`](Arguments::positional) arguments before `--`, if there is one.
@@ -85,6 +91,27 @@ impl Arguments {
     /// Returns the value of a flag if it is set, even if the value is empty.
     pub(crate) fn given(&self, name: &str) -> Option<&str> {
         self.given.contains(name).then(|| self.get(name))
+    }
+
+    /// Replaces the value of a flag, or removes it.
+    pub(crate) fn set(&mut self, name: &'static str, value: Option<&str>) {
+        self.flags.insert(name, value.unwrap_or_default().to_owned());
+        if value.is_some() {
+            self.given.insert(name)
+        } else {
+            self.given.remove(name)
+        };
+    }
+
+    /// Reads [`TEXT_OR_JSON`].
+    pub(crate) fn wants_json(&self) -> Result<bool, Failure> {
+        match self.get("write-out").to_lowercase().as_str() {
+            "json" => Ok(true),
+            "simple" => Ok(false),
+            other => Err(Failure::new(format!(
+                "unsupported output format {other:?}: use simple or json"
+            ))),
+        }
     }
 
     /// Returns whether a boolean flag is set.
@@ -111,6 +138,22 @@ impl Arguments {
             _ => Err(Failure::usage(message)),
         }
     }
+}
+
+/// Splits a list of URLs as scripts and templates write it: `a,b,`, `"a,b"`, `["a", "b"]` or `[a b]`.
+pub(crate) fn items(list: &str) -> impl Iterator<Item = &str> {
+    let is_around = |symbol: char| symbol.is_whitespace() || "\"'“”‘’\u{feff}".contains(symbol);
+    let list = list.trim_matches(is_around);
+    let inner = list.strip_prefix('[').and_then(|list| list.strip_suffix(']'));
+    let inner = inner.filter(|inner| inner.parse::<std::net::Ipv6Addr>().is_err());
+    let is_between = move |symbol: char| symbol == ',' || (inner.is_some() && symbol == ' ');
+    let items = inner.unwrap_or(list).split(is_between);
+    items.map(move |item| item.trim_matches(is_around)).filter(|item| !item.is_empty())
+}
+
+/// The name of the environment variable of a flag.
+pub(crate) fn variable_of(prefix: &str, flag: &Flag) -> String {
+    format!("{prefix}{}", flag.name).to_uppercase().replace('-', "_")
 }
 
 fn invalid(name: &str, value: &str, why: &str) -> Failure {
@@ -176,7 +219,7 @@ pub(crate) fn parse(
     let mut parsed = Arguments::default();
     for (flags, prefix) in groups {
         for flag in *flags {
-            let name = format!("{prefix}{}", flag.name).to_uppercase().replace('-', "_");
+            let name = variable_of(prefix, flag);
             let set = if prefix.is_empty() { None } else { variable(&name) };
             let value = match set.filter(|value| !value.is_empty()) {
                 Some(value) => {
@@ -189,7 +232,6 @@ pub(crate) fn parse(
         }
     }
     let flags = || groups.iter().flat_map(|(flags, _)| *flags);
-    let mut written_flags = BTreeSet::new();
     while let Some(argument) = arguments.next() {
         let is_flag = argument.len() > 1 && argument.as_encoded_bytes().starts_with(b"-");
         if parsed.before_dashes.is_some() || !is_flag {
@@ -233,7 +275,7 @@ pub(crate) fn parse(
                 None => return Err(wrong(format!("flag needs an argument: --{name}"))),
             },
         };
-        let is_first = written_flags.insert(flag.name);
+        let is_first = parsed.written.insert(flag.name);
         let value = match parsed.flags.remove(flag.name) {
             Some(before) if flag.kind == LIST && !is_first => format!("{before},{value}"),
             _ => value,
@@ -283,6 +325,24 @@ mod tests {
         assert_eq!(given.positional, ["--name"]);
         assert!(!given.is_set("skip-hash-check"));
         assert!(parsed(&["x", "--help"]).unwrap().is_none());
+    }
+
+    #[test]
+    fn lists_are_read_as_templates_write_them() {
+        for list in [
+            "a:1,[::1]:2",
+            " a:1 , [::1]:2,\r",
+            "\"a:1,[::1]:2\"",
+            "['a:1', '[::1]:2']",
+            "[a:1 [::1]:2]",
+        ] {
+            assert_eq!(items(list).collect::<Vec<_>>(), ["a:1", "[::1]:2"], "{list}");
+        }
+        assert_eq!(
+            items("[::1]").chain(items("unix://a b")).collect::<Vec<_>>(),
+            ["[::1]", "unix://a b"]
+        );
+        assert_eq!(items("[]").chain(items("\"\"")).count(), 0);
     }
 
     #[test]

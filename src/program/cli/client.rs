@@ -1,29 +1,32 @@
 //! Sends requests to one of several servers.
 //!
-//! A request goes to the endpoint that answered last. If that cannot be reached, it goes to the next
-//! one, until `--command-timeout` ends. A request that may have changed something is sent only once,
-//! except for those in [`REPEATABLE`], as in Go's client.
-//! So if there are several endpoints, one must first answer a health check: a member that hangs still
-//! accepts connections.
+//! A request goes to the endpoint that answered last. If that cannot be used, it goes to the next one, until
+//! `--command-timeout` ends. A request that may have changed something is sent only once, except for those in
+//! [`REPEATABLE`], as in Go's client. So one of several endpoints must first pass a health check. The checks
+//! continue while a repeatable request or a stream waits.
 //!
 //! The methods of commands that only need an answer block: [`Client::call`]. Others run their own
 //! future with [`Client::block_on`].
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, Write as _};
-use std::rc::Rc;
+use std::pin::Pin;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use http::uri::PathAndQuery;
 use kvorum::Error;
 use kvorum::server::client_urls;
+use kvorum::transport::connector;
 use prost::Message;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::client::Grpc;
-use tonic::metadata::{Ascii, MetadataValue};
+use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -31,23 +34,27 @@ use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::arguments::Arguments;
-use super::connection::{Credentials, Settings, is_unsent, transport_error};
+use super::connection::{self, Credentials, Settings, has_tls, is_unsent, transport_error};
 use super::encoded::Encoded;
+use super::endpoint::{self, Endpoint, PATIENCE};
 use crate::program::failure::{EXIT_BAD_CONNECTION, Failure, bad_arguments};
 
 /// Pause after no endpoint could be reached.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// Time for the answer to a health check. It grows by this much after each round of all endpoints.
-const CHECK_PATIENCE: Duration = Duration::from_millis(500);
+/// An endpoint that has answered within this time needs no health check.
+const TRUSTED_FOR: Duration = Duration::from_millis(100);
+/// The time for a health check grows for so many rounds.
+const ROUNDS_MAX: usize = 20;
+/// How often a request is sent again because users or roles have changed, as in Go's client.
+const OLD_REVISION_RETRIES_MAX: usize = 100;
 /// Requests of a stream that wait for the connection.
 const STREAM_REQUESTS_MAX: usize = 16;
 /// The size limit for requests, as in etcdctl.
 const REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// Methods that may be called twice. They are repeated if the connection breaks.
+/// Unary methods that may be called twice. They are repeated if the connection breaks.
 const REPEATABLE: &[&str] = &[
     "/etcdserverpb.KV/Range",
-    "/etcdserverpb.KV/RangeStream",
     "/etcdserverpb.Lease/LeaseGrant",
     "/etcdserverpb.Lease/LeaseRevoke",
     "/etcdserverpb.Lease/LeaseTimeToLive",
@@ -60,39 +67,54 @@ const REPEATABLE: &[&str] = &[
     "/etcdserverpb.Auth/UserList",
     "/etcdserverpb.Auth/RoleGet",
     "/etcdserverpb.Auth/RoleList",
-    "/etcdserverpb.Watch/Watch",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/v3electionpb.Election/Observe",
 ];
 
 /// The requests and the responses of a stream.
-pub(crate) type Stream<Q, A> = (mpsc::Sender<Q>, Streaming<A>);
+pub(crate) type Stream<Q, A> = (mpsc::Sender<Q>, Responses<A>);
 
-type Sender = Grpc<InterceptedService<Channel, Token>>;
+/// The responses of a stream. They end with an error when another endpoint should be used.
+pub(crate) struct Responses<A> {
+    messages: Streaming<A>,
+    failure: Pin<Box<dyn Future<Output = Status>>>,
+}
+
+impl<A> Responses<A> {
+    /// Cancel safe.
+    pub(crate) async fn message(&mut self) -> Result<Option<A>, Status> {
+        tokio::select! {
+            biased;
+            message = self.messages.message() => message,
+            status = &mut self.failure => Err(status),
+        }
+    }
+}
+
+type Sender = Grpc<InterceptedService<Channel, Login>>;
 
 /// Adds the authentication token to requests.
-#[derive(Clone, Default)]
-struct Token(Option<MetadataValue<Ascii>>);
+#[derive(Clone)]
+struct Login(MetadataMap);
 
-impl Interceptor for Token {
+impl Interceptor for Login {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(token) = self.0.clone() {
-            request.metadata_mut().insert("token", token);
-        }
+        request.metadata_mut().as_mut().extend(self.0.clone().into_headers());
         Ok(request)
     }
+}
+
+thread_local! {
+    /// All clients share it, so that they can run in one [`Client::block_on`].
+    static RUNTIME: RefCell<Weak<Runtime>> = const { RefCell::new(Weak::new()) };
 }
 
 /// A connection to the servers of `--endpoints`.
 pub(crate) struct Client {
     runtime: Rc<Runtime>,
     pub(crate) settings: Settings,
-    /// The endpoints as URLs, with their channels.
-    endpoints: Vec<(String, Channel)>,
-    /// The endpoint that answered last.
-    at: Cell<usize>,
-    /// The token, after the login.
-    token: RefCell<Option<Token>>,
+    endpoints: Vec<Endpoint>,
+    /// The endpoint to try first, and when it answered last.
+    at: Rc<Cell<(usize, Option<Instant>)>>,
+    login: RefCell<Option<Login>>,
     request_bytes_max: usize,
     response_bytes_max: usize,
 }
@@ -100,15 +122,23 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(arguments: &Arguments) -> Result<Client, Failure> {
         let no_connection = |message: String| Failure { message, exit_code: EXIT_BAD_CONNECTION };
-        let mut settings = Settings::from(arguments)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime
-            .map_err(|error| no_connection(format!("cannot start the async runtime: {error}")))?;
-        if !arguments.get("discovery-srv").is_empty() {
-            let found = runtime.block_on(discover(arguments)).map_err(Failure::new)?;
-            if !found.is_empty() {
-                settings.endpoints = found;
+        let runtime = match RUNTIME.with_borrow(Weak::upgrade) {
+            Some(runtime) => runtime,
+            None => {
+                connection::check_variables(arguments);
+                let new = tokio::runtime::Builder::new_current_thread().enable_all().build();
+                let new = new.map_err(|error| {
+                    no_connection(format!("cannot start the async runtime: {error}"))
+                })?;
+                let new = Rc::new(new);
+                RUNTIME.set(Rc::downgrade(&new));
+                new
             }
+        };
+        let mut settings = Settings::from(arguments)?;
+        if let Some(domain) = connection::domain(arguments) {
+            settings.endpoints =
+                runtime.block_on(discover(domain, arguments)).map_err(Failure::new)?;
         }
         if settings.endpoints.is_empty() {
             return Err(no_connection("at least one endpoint is required: set --endpoints".into()));
@@ -119,7 +149,7 @@ impl Client {
         };
         let (request_bytes_max, response_bytes_max) =
             (bytes("max-request-bytes", REQUEST_BYTES_MAX)?, bytes("max-recv-bytes", usize::MAX)?);
-        Client::with(Rc::new(runtime), settings, request_bytes_max, response_bytes_max)
+        Client::with(runtime, settings, request_bytes_max, response_bytes_max)
     }
 
     fn with(
@@ -133,29 +163,37 @@ impl Client {
             let url = settings.url(endpoint);
             let channel = settings.channel(&url);
             let channel = channel.map_err(bad_arguments)?;
-            Ok((url, channel))
+            Ok(Endpoint { url, channel })
         });
         let endpoints = endpoints.collect::<Result<Vec<_>, Failure>>()?;
         drop(within);
-        let (at, token) = (Cell::new(0), RefCell::default());
+        let (at, login) = (Rc::default(), RefCell::default());
         Ok(Client {
             runtime,
             settings,
             endpoints,
             at,
-            token,
+            login,
             request_bytes_max,
             response_bytes_max,
         })
     }
 
-    /// Returns a client for one endpoint, with the same settings. Both can run in one
-    /// [`Client::block_on`].
+    /// Returns a client for one endpoint, with the same settings.
     pub(crate) fn only(&self, endpoint: &str) -> Result<Client, Failure> {
         let mut settings = self.settings.clone();
         settings.endpoints = vec![endpoint.to_owned()];
         let runtime = Rc::clone(&self.runtime);
         Client::with(runtime, settings, self.request_bytes_max, self.response_bytes_max)
+    }
+
+    /// The URL of the endpoint that answered last.
+    pub(crate) fn url(&self) -> &str {
+        self.endpoint().map_or("", |endpoint| &endpoint.url)
+    }
+
+    fn endpoint(&self) -> Option<&Endpoint> {
+        self.endpoints.get(self.at.get().0)
     }
 
     /// Runs a future of a command.
@@ -169,7 +207,7 @@ impl Client {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        decode(self.block_on(self.send_encoded(method, request.encode_to_vec().into()))?)
+        self.block_on(self.send(method, request))
     }
 
     /// [`Client::call`] within [`Client::block_on`].
@@ -178,12 +216,18 @@ impl Client {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        decode(self.send_encoded(method, request.encode_to_vec().into()).await?)
+        let is_repeatable = REPEATABLE.contains(&method);
+        decode(self.send_encoded(method, is_repeatable, request.encode_to_vec().into()).await?)
     }
 
     /// Not generic, because each pair of message types would add its own copy of tonic's client to the
     /// program.
-    async fn send_encoded(&self, method: &'static str, request: Bytes) -> Result<Bytes, Failure> {
+    pub(crate) async fn send_encoded(
+        &self,
+        method: &'static str,
+        is_repeatable: bool,
+        request: Bytes,
+    ) -> Result<Bytes, Failure> {
         // tonic would only reset the stream, which looks like a lost connection.
         if request.len() > self.request_bytes_max {
             return Err(Failure::new(format!(
@@ -193,8 +237,7 @@ impl Client {
                 self.request_bytes_max
             )));
         }
-        let limit = Some(self.settings.command_timeout);
-        self.attempt(method, limit, async |sender: &mut Sender| {
+        self.attempt(is_repeatable, self.settings.command_timeout, async |sender: &mut Sender| {
             let path = PathAndQuery::from_static(method);
             let request = Request::new(request.clone());
             let answer = sender.unary(request, path, Encoded).await?;
@@ -214,9 +257,8 @@ impl Client {
         A: Message + Default + 'static,
     {
         // An expired token would end the stream, after the call has succeeded.
-        self.token.replace(None);
-        let limit = Some(self.settings.command_timeout);
-        self.attempt(method, limit, async |sender: &mut Sender| {
+        self.login.replace(None);
+        self.attempt(true, self.settings.command_timeout, async |sender: &mut Sender| {
             let path = PathAndQuery::from_static(method);
             let request = Request::new(request.clone());
             let codec = ProstCodec::<Q, A>::default();
@@ -238,129 +280,217 @@ impl Client {
         A: Message + Default + 'static,
     {
         // The server cancels a watch whose token has expired, and the call itself succeeds.
-        self.token.replace(None);
-        self.attempt(method, None, async |sender: &mut Sender| {
+        self.login.replace(None);
+        let opened = self.attempt(true, Duration::MAX, async |sender: &mut Sender| {
             let (requests, waiting) = mpsc::channel(STREAM_REQUESTS_MAX.max(first.len()));
             for request in first {
                 // The channel has room for them, and its other end is here.
                 let _ = requests.try_send(request.clone());
             }
-            let mut request = Request::new(ReceiverStream::new(waiting));
-            request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+            let request =
+                endpoint::request(ReceiverStream::new(waiting), self.settings.needs_leader);
             let path = PathAndQuery::from_static(method);
             let answer = sender.streaming(request, path, ProstCodec::<Q, A>::default()).await?;
             Ok((requests, answer.into_inner()))
-        })
-        .await
+        });
+        opened.await.map(|(requests, messages)| (requests, self.watched(messages)))
+    }
+
+    /// Ends a stream that was just opened when its endpoint fails, if there are others.
+    pub(crate) fn watched<A>(&self, messages: Streaming<A>) -> Responses<A> {
+        let (at, (used, _), count) = (Rc::clone(&self.at), self.at.get(), self.endpoints.len());
+        let failure =
+            self.failure_of(used, PATIENCE).inspect(move |_| at.set(((used + 1) % count, None)));
+        Responses { messages, failure: Box::pin(failure.fuse()) }
+    }
+
+    /// Never returns if there is no other endpoint.
+    fn failure_of(&self, at: usize, patience: Duration) -> impl Future<Output = Status> + use<> {
+        let endpoint = self.endpoints.get(at).filter(|_| self.endpoints.len() > 1).cloned();
+        let needs_leader = self.settings.needs_leader;
+        async move {
+            match endpoint {
+                // A server that is busy with the request gets more time.
+                Some(endpoint) => endpoint.failure(needs_leader, 2 * patience).await,
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Whether the endpoint passes a health check that needs a leader.
+    pub(crate) async fn has_leader(&self) -> bool {
+        let Some(endpoint) = self.endpoint() else { return false };
+        endpoint.problem(true, self.settings.dial.timeout).await.is_none()
+    }
+
+    /// The status and the text of an HTTP route of the first endpoint.
+    pub(crate) async fn get(&self, path: &str) -> Result<(u16, String), Failure> {
+        let url = self.endpoints.first().map_or("", |endpoint| &endpoint.url);
+        let answer = connector::get(url, self.settings.tls_for(url).map_err(Failure::new)?, path);
+        let answer = timeout(self.settings.command_timeout, answer).await;
+        let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let failed =
+            |error| Failure::new(format!("cannot get {url}{path}: {error}; check --endpoints"));
+        answer
+            .map(|(status, body)| (status, String::from_utf8_lossy(&body).into_owned()))
+            .map_err(failed)
+    }
+
+    /// Waits until an endpoint answers.
+    pub(crate) async fn reach(&self, limit: Duration) -> Result<(), Failure> {
+        let problem = Problem::default();
+        let reached = timeout(limit, self.choose(&mut 0, false, &problem)).await;
+        reached.map(drop).map_err(|_| self.timed_out(&problem))
+    }
+
+    /// Returns the next endpoint that passes a health check. `tried` counts those of this request.
+    async fn choose(&self, tried: &mut usize, may_skip_check: bool, problem: &Problem) -> usize {
+        let count = self.endpoints.len();
+        loop {
+            let (at, answered) = self.at.get();
+            let Some(endpoint) = self.endpoints.get(at) else { return at };
+            if *tried > 0 && (*tried).is_multiple_of(count) {
+                sleep(RETRY_PAUSE).await;
+            }
+            *tried += 1;
+            let is_trusted = *tried == 1 && answered.is_some_and(|at| at.elapsed() < TRUSTED_FOR);
+            if may_skip_check && (is_trusted || (count == 1 && !has_tls(&endpoint.url))) {
+                return at;
+            }
+            let needs_leader = may_skip_check && count > 1 && self.settings.needs_leader;
+            match endpoint.problem(needs_leader, self.patience(*tried)).await {
+                None => return at,
+                Some(text) => self.leave(at, text, problem),
+            }
+        }
+    }
+
+    /// The time for a health check grows with each round of all endpoints, for slow networks.
+    fn patience(&self, tried: usize) -> Duration {
+        PATIENCE * tried.div_ceil(self.endpoints.len()).min(ROUNDS_MAX) as u32
+    }
+
+    /// Notes why an endpoint cannot be used. The next one comes first from now on.
+    fn leave(&self, at: usize, text: String, problem: &Problem) {
+        self.at.set(((at + 1) % self.endpoints.len(), None));
+        if problem.is_untold.take() {
+            let _ = writeln!(io::stderr(), "{text}; waiting for a server");
+        }
+        // A server that refuses a certificate can reset the connection before its reason is read.
+        let mut known = problem.text.borrow_mut();
+        if text.contains("--cert") || !known.as_ref().is_some_and(|known| known.contains("--cert"))
+        {
+            *known = Some(text);
+        }
+    }
+
+    fn timed_out(&self, problem: &Problem) -> Failure {
+        let problem = problem.text.take().map(|text| format!(": {text}"));
+        let message = format!("context deadline exceeded{}", problem.unwrap_or_default());
+        // The original logs in while it connects.
+        match self.has_password() && self.login.borrow().is_none() {
+            true => Failure { message, exit_code: EXIT_BAD_CONNECTION },
+            false => Failure::new(message),
+        }
+    }
+
+    fn has_password(&self) -> bool {
+        matches!(self.settings.credentials, Some(Credentials::Password { .. }))
     }
 
     /// Sends a request to one endpoint after the other until one answers. `limit` is the timeout.
     async fn attempt<A>(
         &self,
-        method: &str,
-        limit: Option<Duration>,
+        is_repeatable: bool,
+        limit: Duration,
         send: impl AsyncFn(&mut Sender) -> Result<A, Status>,
     ) -> Result<A, Failure> {
-        let problem = RefCell::new(None);
-        let has_password = matches!(self.settings.credentials, Some(Credentials::Password { .. }));
+        if limit.is_zero() {
+            return Err(Failure::new(
+                "context deadline exceeded: --command-timeout is 0; set a longer one",
+            ));
+        }
+        if let Some(wait) = self.settings.first_wait.filter(|_| self.at.get().1.is_none()) {
+            self.reach(wait).await?;
+        }
+        let problem =
+            Problem { is_untold: Cell::new(limit == Duration::MAX), ..Problem::default() };
         let attempts = async {
-            let (mut is_login_renewed, mut is_told) = (false, false);
-            let count = self.endpoints.len();
-            for (tried, at) in (self.at.get()..).enumerate() {
-                let at = at % count;
-                let Some((url, channel)) = self.endpoints.get(at) else { continue };
-                if count > 1 && self.hangs(channel, tried / count).await {
-                    problem.replace(Some(format!("{url} does not answer; check that it runs")));
-                    continue;
-                }
-                let is_repeatable = |status: &Status| {
+            let (mut tried, mut is_login_renewed) = (0, false);
+            loop {
+                let at = self.choose(&mut tried, true, &problem).await;
+                let Some(Endpoint { url, channel }) = self.endpoints.get(at) else { continue };
+                let failure = || self.failure_of(at, self.patience(tried));
+                let is_elsewhere = |status: &Status| {
                     is_unsent(status)
-                        || (is_lost(status) && REPEATABLE.contains(&method))
-                        || (count > 1 && status.message() == Error::LearnerUnsupported.to_string())
+                        || (self.endpoints.len() > 1
+                            && status.message() == Error::LearnerUnsupported.to_string())
                 };
-                let token = match self.login(channel).await {
-                    Ok(token) => Ok(token),
-                    Err(status) if is_repeatable(&status) => Err(status),
+                let login = tokio::select! {
+                    login = self.log_in(channel) => login,
+                    status = failure() => Err(status),
+                };
+                let login = match login {
+                    Ok(login) => login,
+                    Err(status) if is_elsewhere(&status) || is_lost(&status) => {
+                        self.leave(at, message(url, &status), &problem);
+                        continue;
+                    }
                     Err(status) => {
-                        let message = message(url, &status);
-                        return Err(Failure { message, exit_code: EXIT_BAD_CONNECTION });
+                        return Err(Failure {
+                            message: message(url, &status),
+                            exit_code: EXIT_BAD_CONNECTION,
+                        });
                     }
                 };
-                let sent = match token {
-                    Ok(token) => {
-                        // The server may get the request, even if another one was not reached before.
-                        problem.replace(None);
-                        self.send_once(channel, token, &send).await
-                    }
-                    Err(status) => Err(status),
+                // The server may get the request, even if another one was not reached before.
+                problem.text.replace(None);
+                let sent = tokio::select! {
+                    sent = self.send_once(channel, login, &send) => sent,
+                    status = failure(), if is_repeatable => Err(status),
                 };
                 let status = match sent {
                     Ok(answer) => {
-                        self.at.set(at);
+                        self.at.set((at, Some(Instant::now())));
                         return Ok(answer);
                     }
                     Err(status) => status,
                 };
-                let is_login_old =
-                    ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old"]
-                        .contains(&status.message());
-                if is_login_old && has_password && !is_login_renewed {
-                    is_login_renewed = true;
-                    self.token.replace(None);
-                } else if !is_repeatable(&status) {
-                    let is_broken = transport_error(url, &status).is_some();
-                    return Err(Failure::new(match is_broken {
-                        true => format!(
-                            "lost the connection to {url} before the response: the request may have \
-                             been executed"
-                        ),
-                        false => message(url, &status),
-                    }));
+                // The server has refused the request with these, so it has had no effect.
+                let is_token_old = status.message() == Error::InvalidAuthToken.to_string()
+                    && self.has_password()
+                    && !std::mem::replace(&mut is_login_renewed, true);
+                if is_token_old
+                    || (self.is_revision_old(status.message()) && tried < OLD_REVISION_RETRIES_MAX)
+                {
+                    self.login.replace(None);
+                } else if is_elsewhere(&status) || (is_repeatable && is_lost(&status)) {
+                    self.leave(at, message(url, &status), &problem);
+                } else if transport_error(url, &status).is_some() {
+                    return Err(Failure::new(format!(
+                        "lost the connection to {url} before the response: the request may have been executed"
+                    )));
                 } else {
-                    let text = message(url, &status);
-                    if limit.is_none() && !is_told {
-                        is_told = true;
-                        let _ = writeln!(io::stderr(), "{text}; waiting for a server");
-                    }
-                    problem.replace(Some(text));
-                    if at + 1 == count {
-                        tokio::time::sleep(RETRY_PAUSE).await;
-                    }
+                    return Err(Failure::new(message(url, &status)));
                 }
             }
-            Err(Failure::new("no endpoint answered"))
         };
-        let Some(limit) = limit.filter(|limit| !limit.is_zero()) else { return attempts.await };
-        tokio::time::timeout(limit, attempts).await.unwrap_or_else(|_| {
-            let problem = problem.borrow().as_ref().map(|text| format!(": {text}"));
-            let message = format!("context deadline exceeded{}", problem.unwrap_or_default());
-            // The original logs in while it connects.
-            Err(match has_password && self.token.borrow().is_none() {
-                true => Failure { message, exit_code: EXIT_BAD_CONNECTION },
-                false => Failure::new(message),
-            })
-        })
+        timeout(limit, attempts).await.unwrap_or_else(|_| Err(self.timed_out(&problem)))
     }
 
-    /// Whether a health check gets neither an answer nor an error, after so many `rounds` of all
-    /// endpoints.
-    async fn hangs(&self, channel: &Channel, rounds: usize) -> bool {
-        let check = async |sender: &mut Sender| {
-            let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
-            sender.unary(Request::new(Bytes::new()), path, Encoded).await
-        };
-        let patience = CHECK_PATIENCE.saturating_mul(u32::try_from(rounds + 1).unwrap_or(u32::MAX));
-        let checked = self.send_once(channel, Token::default(), &check);
-        tokio::time::timeout(patience, checked).await.is_err()
+    /// Whether this error means that users or roles have changed, and that another attempt can succeed.
+    pub(crate) fn is_revision_old(&self, error: &str) -> bool {
+        error.ends_with(&Error::AuthOldRevision.to_string())
+            && !matches!(self.settings.credentials, Some(Credentials::Token(_)))
     }
 
     async fn send_once<A>(
         &self,
         channel: &Channel,
-        token: Token,
+        login: Login,
         send: &impl AsyncFn(&mut Sender) -> Result<A, Status>,
     ) -> Result<A, Status> {
-        let service = InterceptedService::new(channel.clone(), token);
+        let service = InterceptedService::new(channel.clone(), login);
         let mut sender = Grpc::new(service)
             .max_encoding_message_size(self.request_bytes_max)
             .max_decoding_message_size(self.response_bytes_max);
@@ -368,16 +498,24 @@ impl Client {
         send(&mut sender).await
     }
 
-    /// Returns the token for requests. The first call gets it from the server.
-    async fn login(&self, channel: &Channel) -> Result<Token, Status> {
-        let known = self.token.borrow().clone();
-        if let Some(token) = known {
-            return Ok(token);
+    /// The first call gets a token from the server.
+    async fn log_in(&self, channel: &Channel) -> Result<Login, Status> {
+        let known = self.login.borrow().clone();
+        if let Some(login) = known {
+            return Ok(login);
         }
-        let token = Token(self.settings.token(channel.clone()).await?);
-        self.token.replace(Some(token.clone()));
-        Ok(token)
+        let login = Login(self.settings.login(channel.clone()).await?);
+        self.login.replace(Some(login.clone()));
+        Ok(login)
     }
+}
+
+/// Why a request has not reached a server yet.
+#[derive(Default)]
+struct Problem {
+    text: RefCell<Option<String>>,
+    /// A request without a timeout prints its first problem.
+    is_untold: Cell<bool>,
 }
 
 /// Whether the connection broke, or the server cannot answer now.
@@ -409,9 +547,12 @@ pub(crate) fn message(url: &str, status: &Status) -> String {
     }
 }
 
-/// Finds the endpoints of `--discovery-srv`.
-async fn discover(arguments: &Arguments) -> Result<Vec<String>, String> {
-    let domain = arguments.get("discovery-srv");
+/// Finds the endpoints of `--discovery-srv`. Without records, the original uses `--endpoints` or its default,
+/// and so can change another cluster.
+async fn discover(domain: &str, arguments: &Arguments) -> Result<Vec<String>, String> {
+    if domain.is_empty() {
+        return Err("--discovery-srv is empty: give a domain, or use --endpoints".to_owned());
+    }
     let mut urls = client_urls(domain, arguments.get("discovery-srv-name")).await?;
     if !arguments.is_set("insecure-discovery") {
         urls.retain(|url| {
@@ -421,6 +562,12 @@ async fn discover(arguments: &Arguments) -> Result<Vec<String>, String> {
             }
             is_secure
         });
+    }
+    if urls.is_empty() {
+        return Err(format!(
+            "found no endpoints for {domain:?}: check its SRV records _etcd-client-ssl._tcp and \
+             _etcd-client._tcp, and --discovery-srv-name"
+        ));
     }
     Ok(urls)
 }

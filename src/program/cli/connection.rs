@@ -4,23 +4,37 @@
 //! `--cacert`, the CAs that the system trusts verify the server's certificate.
 
 use std::error::Error as _;
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kvorum::api::LOGIN_KEY;
+use kvorum::config::closest;
 use kvorum::pb::etcdserverpb::AuthenticateRequest;
 use kvorum::pb::etcdserverpb::auth_client::AuthClient;
 use kvorum::tls::client::ClientTls;
 use kvorum::tls::{Side, TlsSettings};
 use kvorum::transport::connector::{CLIENT_PING_INTERVAL, Dial, connector_with};
-use tonic::metadata::{Ascii, MetadataValue};
+use prost::Message as _;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{ConnectError, Status};
 
-use super::arguments::{Arguments, Flag, WRITE_OUT, duration, list, string, switch};
+use super::arguments::{
+    Arguments, Flag, WRITE_OUT, duration, items, list, string, switch, variable_of,
+};
 use super::{Failure, password};
 
 /// The ping timeout with `--keepalive-timeout=0s`, as in etcdctl.
 const DEFAULT_PING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The limit of one attempt to connect with `--dial-timeout=0s`, as in Go's gRPC.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Stands for no pings, with `--keepalive-time=0s`.
+const NO_PINGS: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// The variables that are no flags. `ETCDCTL_API` has no effect.
+const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
 /// The flags that all commands of etcdctl have.
 pub(crate) const FLAGS: &[Flag] = &[
@@ -32,7 +46,11 @@ pub(crate) const FLAGS: &[Flag] = &[
     string("user", "", "User name and password as name[:password]"),
     string("password", "", "Password for --user"),
     string("auth-jwt-token", "", "JWT token, instead of --user and --password"),
-    duration("dial-timeout", "2s", "Timeout for connecting to a server"),
+    duration(
+        "dial-timeout",
+        "2s",
+        "Time to connect; a longer one than --command-timeout waits for a server that is down",
+    ),
     duration(
         "command-timeout",
         "5s",
@@ -75,16 +93,22 @@ pub(crate) enum Credentials {
     Password { name: String, password: String },
     /// `--auth-jwt-token`.
     Token(String),
+    /// A password that is sent with the request instead of a login. Only `Snapshot` accepts it.
+    InRequest { name: String, password: String },
 }
 
 /// The values of [`FLAGS`].
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
-    /// As they were written, without spaces.
+    /// As they were written, without spaces and quotes.
     pub(crate) endpoints: Vec<String>,
     pub(crate) credentials: Option<Credentials>,
     pub(crate) dial: Dial,
     pub(crate) command_timeout: Duration,
+    /// How long the first request waits for a server, before its own timeout begins.
+    pub(crate) first_wait: Option<Duration>,
+    /// Whether an endpoint without a leader is of no use.
+    pub(crate) needs_leader: bool,
     /// `--insecure-transport=false`.
     needs_tls: bool,
     tls: TlsSettings,
@@ -112,20 +136,26 @@ impl Settings {
                 Some(Credentials::Password { name: name.to_owned(), password })
             }
         };
-        let endpoints = given.get("endpoints").split(',').map(|url| url.trim().to_owned());
-        let discovered = text("discovery-srv").filter(|_| !given.is_set("insecure-discovery"));
+        let discovered = domain(given).filter(|_| !given.is_set("insecure-discovery"));
+        let unless_zero =
+            |name| given.duration(name).map(|time| Some(time).filter(|time| !time.is_zero()));
+        let (dial_timeout, command_timeout) =
+            (unless_zero("dial-timeout")?, given.duration("command-timeout")?);
         Ok(Settings {
-            endpoints: endpoints.filter(|url| !url.is_empty()).collect(),
+            endpoints: items(given.get("endpoints")).map(str::to_owned).collect(),
             credentials,
             dial: Dial {
-                timeout: given.duration("dial-timeout")?,
-                ping_interval: given.duration("keepalive-time")?.max(CLIENT_PING_INTERVAL),
-                ping_timeout: Some(given.duration("keepalive-timeout")?)
-                    .filter(|timeout| !timeout.is_zero())
-                    .unwrap_or(DEFAULT_PING_TIMEOUT),
+                timeout: dial_timeout.unwrap_or(CONNECT_TIMEOUT),
+                ping_interval: unless_zero("keepalive-time")?
+                    .unwrap_or(NO_PINGS)
+                    .max(CLIENT_PING_INTERVAL),
+                ping_timeout: unless_zero("keepalive-timeout")?.unwrap_or(DEFAULT_PING_TIMEOUT),
                 ..Dial::default()
             },
-            command_timeout: given.duration("command-timeout")?,
+            command_timeout,
+            first_wait: dial_timeout
+                .filter(|wait| given.given("dial-timeout").is_some() && *wait > command_timeout),
+            needs_leader: given.get("consistency") != "s",
             needs_tls: given.given("insecure-transport") == Some("false"),
             tls: TlsSettings {
                 side: Side::Command,
@@ -154,40 +184,90 @@ impl Settings {
         let (scheme, address) = endpoint.split_once("://").unwrap_or(default);
         // For Go, `:2379` is on this machine.
         let host = if address.starts_with(':') { "127.0.0.1" } else { "" };
-        format!("{scheme}://{host}{address}")
+        format!("{}://{host}{address}", scheme.to_lowercase())
     }
 
     /// Returns a channel that connects when it is used. Call it within a tokio runtime.
     pub(crate) fn channel(&self, url: &str) -> Result<Channel, String> {
-        let tls = match url.starts_with("https:") || url.starts_with("unixs:") {
-            true => Some(ClientTls::load(self.tls.clone()).map_err(|error| error.to_string())?),
-            false => None,
-        };
-        connector_with(self.dial, tls)(url).map_err(|error| error.to_string())
+        connector_with(self.dial, self.tls_for(url)?)(url).map_err(|error| error.to_string())
     }
 
-    /// Returns the token for requests. It is `None` without credentials, and if the server has
+    pub(crate) fn tls_for(&self, url: &str) -> Result<Option<ClientTls>, String> {
+        let tls = has_tls(url).then(|| ClientTls::load(self.tls.clone()));
+        tls.transpose().map_err(|error| error.to_string())
+    }
+
+    /// Returns the metadata for requests. It is empty without credentials, and if the server has
     /// authentication disabled, as in etcdctl.
-    pub(crate) async fn token(
-        &self,
-        channel: Channel,
-    ) -> Result<Option<MetadataValue<Ascii>>, Status> {
+    pub(crate) async fn login(&self, channel: Channel) -> Result<MetadataMap, Status> {
+        let mut metadata = MetadataMap::new();
         let token = match self.credentials.clone() {
-            None => return Ok(None),
+            None => return Ok(metadata),
+            Some(Credentials::InRequest { name, password }) => {
+                let login = AuthenticateRequest { name, password }.encode_to_vec();
+                metadata.insert_bin(LOGIN_KEY, MetadataValue::from_bytes(&login));
+                return Ok(metadata);
+            }
             Some(Credentials::Token(token)) => token,
             Some(Credentials::Password { name, password }) => {
                 let login = AuthenticateRequest { name, password };
                 match AuthClient::new(channel).authenticate(login).await {
                     Ok(answer) => answer.into_inner().token,
                     Err(status) if status.message().ends_with("authentication is not enabled") => {
-                        return Ok(None);
+                        return Ok(metadata);
                     }
                     Err(status) => return Err(status),
                 }
             }
         };
         let token = token.parse();
-        token.map(Some).map_err(|_| Status::internal("the authentication token is invalid"))
+        metadata.insert(
+            "token",
+            token.map_err(|_| Status::internal("the authentication token is invalid"))?,
+        );
+        Ok(metadata)
+    }
+}
+
+pub(super) fn has_tls(url: &str) -> bool {
+    url.starts_with("https:") || url.starts_with("unixs:")
+}
+
+/// The domain whose records name the endpoints. Its variable does not replace `--endpoints` on the command line.
+pub(super) fn domain(given: &Arguments) -> Option<&str> {
+    let is_replaced =
+        given.written.contains("endpoints") && !given.written.contains("discovery-srv");
+    let is_unused =
+        |domain: &&str| is_replaced || (domain.is_empty() && given.given("endpoints").is_some());
+    given.given("discovery-srv").filter(|domain| !is_unused(domain))
+}
+
+/// Warns about variables that have no effect, because the command may then reach another server. Their values
+/// may be secret.
+pub(super) fn check_variables(given: &Arguments) {
+    let known = FLAGS.iter().map(|flag| variable_of("ETCDCTL_", flag));
+    let known: Vec<String> = known.chain(OTHER_VARIABLES.map(str::to_owned)).collect();
+    for (name, value) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        let is_default = given.given("endpoints").is_none() && domain(given).is_none();
+        let problem = if name == "ETCDCTL_ENDPOINTS" && is_default {
+            let state = if value.to_str().is_some() { "empty" } else { "not UTF-8" };
+            format!("{name} is {state}, so the endpoint is {}", given.get("endpoints"))
+        } else if name.to_uppercase().starts_with("ETCDCTL_")
+            && !known.iter().any(|known| *known == name)
+        {
+            let rests = known.iter().filter_map(|known| known.strip_prefix("ETCDCTL_"));
+            let meant = closest(name.to_uppercase().trim_start_matches("ETCDCTL_"), rests);
+            let meant =
+                meant.map(|meant| format!("; did you mean ETCDCTL_{meant}?")).unwrap_or_default();
+            format!(
+                "unrecognized environment variable {} has no effect{meant}",
+                name.escape_debug()
+            )
+        } else {
+            continue;
+        };
+        let _ = writeln!(io::stderr(), "Warning: {problem}");
     }
 }
 

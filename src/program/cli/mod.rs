@@ -1,8 +1,8 @@
-//! The commands that do not start a server: `kvorum help`, `version`, `completion`, `test-cluster`,
+//! The commands that do not start a server: `kvorum help`, `version`, `completion`, `test-cluster`, `top`, `history`,
 //! `kvorum state …` and `kvorum snapshot …`. The latter have the flags and the output of `etcdctl snapshot` and
 //! `etcdutl snapshot`.
 //!
-//! Each command below `state` and `snapshot` is a [`Command`]: its name, its flags and the function that runs
+//! Most commands are a [`Command`]: its name, its flags and the function that runs
 //! it. The syntax is that of etcd's tools: `--flag=v`, `--flag v`, `-w v`, and `--flag` alone for a
 //! boolean. Flags may stand before the command and anywhere between the arguments. `--` ends the
 //! flags. The flags of etcdctl's commands can also be set by environment variables:
@@ -25,25 +25,32 @@ pub(crate) mod client;
 pub(crate) mod completion;
 pub(crate) mod connection;
 mod encoded;
+mod endpoint;
+mod history;
+pub(crate) mod keys;
+mod offline;
 pub(crate) mod password;
+pub(crate) mod progress;
 mod rescue;
-mod restore;
+pub(crate) mod restore;
 pub(crate) mod save;
 mod state;
-mod status;
+pub(crate) mod status;
 pub(crate) mod table;
 mod test_cluster;
+mod top;
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use kvorum::config::{self, Outcome};
+use kvorum::version::ETCD_VERSION;
 
 use self::arguments::{Arguments, Flag, WRITE_OUT, did_you_mean, name_and_value};
 pub(crate) use super::failure::{EXIT_BAD_FEATURE, EXIT_ERROR, EXIT_SERVER, EXIT_USAGE, Failure};
 
-/// A command below `kvorum snapshot` or `kvorum state`, or `kvorum test-cluster`.
+/// A command with flags.
 pub(crate) struct Command {
     name: &'static str,
     /// The words that call it.
@@ -74,7 +81,7 @@ impl Command {
 }
 
 /// The commands of the program: name, arguments and a one-line description.
-const TOPICS: [(&str, &str, &str); 6] = [
+const TOPICS: [(&str, &str, &str); 8] = [
     ("help", "[command]", "Shows the flags of the server, or the help of a command"),
     ("version", "", "Shows the version of kvorum, and of etcd whose behaviour it implements"),
     ("completion", "bash|fish|zsh", "Prints a script for shell completion of commands and flags"),
@@ -88,6 +95,8 @@ const TOPICS: [(&str, &str, &str); 6] = [
         "save|diff|reset",
         "Saves the keys of a running server, shows what has changed, and puts them back",
     ),
+    (TOP.name, TOP.arguments, TOP.help),
+    (HISTORY.name, HISTORY.arguments, HISTORY.help),
     (test_cluster::COMMAND.name, test_cluster::COMMAND.arguments, test_cluster::COMMAND.help),
 ];
 
@@ -96,7 +105,55 @@ const GROUPS: [&str; 2] = ["snapshot", "state"];
 
 const CONNECTION: (&[Flag], &str) = (connection::WITHOUT_OUTPUT, "ETCDCTL_");
 
+const TOP: Command = Command {
+    name: "top",
+    path: "top",
+    arguments: "[options]",
+    help: "Shows the members, the keys that fill the store, and the busiest clients",
+    flags: &[(top::FLAGS, ""), CONNECTION],
+    run: top::run,
+};
+
+const HISTORY: Command = Command {
+    name: "history",
+    path: "history",
+    arguments: "<key> [options]",
+    help: "Shows the versions of a key that are not compacted, with their differences",
+    flags: &[(history::FLAGS, ""), CONNECTION],
+    run: history::run,
+};
+
+/// The commands that only `etcdutl` has.
+const ETCDUTL: &[Command] = &[
+    Command {
+        name: "defrag",
+        path: "etcdutl defrag",
+        arguments: "--data-dir <directory>",
+        help: "Frees the disk space of compacted versions in the data directory of a stopped member",
+        flags: &[(offline::DEFRAG_FLAGS, "")],
+        run: offline::defrag,
+    },
+    Command {
+        name: "hashkv",
+        path: "etcdutl hashkv",
+        arguments: "<filename> [options]",
+        help: "Prints a checksum of the keys and revisions in a snapshot file or data directory",
+        flags: &[(offline::HASHKV_FLAGS, "")],
+        run: offline::hashkv,
+    },
+    Command {
+        name: "version",
+        path: "etcdutl version",
+        arguments: "",
+        help: "Shows which etcd release this tool is compatible with",
+        flags: &[(&[WRITE_OUT], "")],
+        run: |_| Ok(version_of("etcdutl")),
+    },
+];
+
 const COMMANDS: &[Command] = &[
+    TOP,
+    HISTORY,
     Command {
         name: "save",
         path: "snapshot save",
@@ -118,7 +175,7 @@ const COMMANDS: &[Command] = &[
         path: "snapshot restore",
         arguments: "<filename> --data-dir {output dir} [options]",
         help: "Creates the data directory of a member of a new cluster from a snapshot file or data directory",
-        flags: &[(restore::FLAGS, "")],
+        flags: &[(restore::FLAGS, ""), (&[WRITE_OUT], "")],
         run: restore::run,
     },
     Command {
@@ -157,7 +214,10 @@ const COMMANDS: &[Command] = &[
 
 /// The commands below one of [`GROUPS`].
 fn commands_of(group: &str) -> impl Iterator<Item = &'static Command> {
-    COMMANDS.iter().filter(move |command| command.path.split(' ').next() == Some(group))
+    COMMANDS
+        .iter()
+        .chain(ETCDUTL)
+        .filter(move |command| command.path.split(' ').next() == Some(group))
 }
 
 /// Lists the commands of `etcdctl` for shell completion. That module uses this one.
@@ -169,39 +229,48 @@ pub(crate) fn run(arguments: impl Iterator<Item = OsString>, etcdctl: Etcdctl) -
     Some(print(answer(&arguments, etcdctl)?))
 }
 
-/// Runs a command of `etcdutl`: `snapshot status`, `snapshot restore`, `version` or `completion`.
+/// Runs a command of `etcdutl`. It also has those of `kvorum` that start no server.
 pub(crate) fn etcdutl(arguments: impl Iterator<Item = OsString>, etcdctl: Etcdctl) -> ExitCode {
-    let arguments: Vec<OsString> = arguments.collect();
-    let unknown = || {
-        let written = arguments.first().map_or_else(String::new, |word| format!(" {word:?}"));
-        let help = help_of_all("snapshot");
-        Err(Failure::new(format!("unknown command{written} for \"etcdutl\"\n\n{help}")))
+    let mut arguments: Vec<OsString> = arguments.collect();
+    let help = || {
+        let commands = commands_of("snapshot").chain(ETCDUTL);
+        let lines = commands.map(|command| {
+            format!("  {:<18}{}\n", command.path.trim_start_matches("etcdutl "), command.help)
+        });
+        format!(
+            "Usage:\n  etcdutl <command>\n\nCommands:\n{}\n`etcdutl <command> --help` shows a command's flags.\n",
+            lines.collect::<String>()
+        )
     };
-    let is_help = arguments
-        .first()
-        .is_none_or(|word| ["help", "--help", "-h"].iter().any(|help| word == *help));
-    print(if is_help {
-        Ok(help_of_all("snapshot"))
+    let at = flags_len(&arguments, &|| ETCDUTL.iter().flat_map(Command::flags));
+    let word = arguments
+        .get(at)
+        .map(|word| word.to_string_lossy().trim_end().to_owned())
+        .unwrap_or_default();
+    print(if ["", "help", "--help", "-h"].contains(&word.as_str()) {
+        Ok(help())
+    } else if ETCDUTL.iter().any(|command| command.name == word) {
+        let name = arguments.remove(at);
+        let arguments: Result<Vec<OsString>, Failure> =
+            [name].into_iter().chain(arguments).map(without_line_end).collect();
+        arguments.and_then(|arguments| dispatch("etcdutl", arguments.into_iter()))
     } else {
+        let unknown =
+            || Err(Failure::new(format!("unknown command {word:?} for \"etcdutl\"\n\n{}", help())));
         answer(&arguments, etcdctl).unwrap_or_else(unknown)
     })
 }
 
 /// Prints the result of a command.
-fn print(result: Result<String, Failure>) -> ExitCode {
-    match result {
-        Ok(text) => {
-            // Standard output may be a closed pipe. Then nobody waits for the text.
-            let _ = io::stdout().write_all(text.as_bytes());
-            ExitCode::SUCCESS
-        }
-        Err(Failure { message, exit_code }) => {
-            if !message.is_empty() {
-                let _ = writeln!(io::stderr(), "Error: {message}");
-            }
-            ExitCode::from(exit_code)
-        }
+pub(crate) fn print(result: Result<String, Failure>) -> ExitCode {
+    let Err(Failure { message, exit_code }) = result.and_then(super::stdout::write) else {
+        return ExitCode::SUCCESS;
+    };
+    // A command that reported the reason itself has no message.
+    if !message.is_empty() {
+        let _ = writeln!(io::stderr(), "Error: {}", message.trim_end());
     }
+    ExitCode::from(exit_code)
 }
 
 /// Returns the output of a command, or `None` if the command line starts a server.
@@ -211,7 +280,8 @@ fn answer(arguments: &[OsString], etcdctl: Etcdctl) -> Option<Result<String, Fai
         let rest = rest.iter().cloned().map(without_line_end).collect::<Result<_, _>>();
         return Some(rest.and_then(test_cluster::answer));
     }
-    let topic = TOPICS.into_iter().find(|(name, ..)| *first == **name && !GROUPS.contains(name));
+    let topic =
+        TOPICS.into_iter().find(|(name, ..)| *first == **name && commands_of(name).count() == 0);
     let Some(topic) = topic else {
         return command_first(arguments).map(|(group, arguments)| {
             let arguments: Result<Vec<OsString>, Failure> =
@@ -249,6 +319,9 @@ fn help_on(words: &[&str]) -> Result<String, Failure> {
     match words {
         [] | ["--help" | "-h"] => server(&["--help"]),
         [group] if GROUPS.contains(group) => Ok(help_of_all(group)),
+        [name @ ("top" | "history"), ..] => {
+            dispatch(name, [*name, "--help"].map(OsString::from).into_iter())
+        }
         ["test-cluster", ..] => Ok(test_cluster::help()),
         [group, name, ..] if GROUPS.contains(group) => {
             dispatch(group, [*name, "--help"].map(OsString::from).into_iter())
@@ -282,13 +355,16 @@ fn without_line_end(argument: OsString) -> Result<OsString, Failure> {
     }
 }
 
-/// Returns one of [`GROUPS`] and the arguments after it, with the name of the command first, or `None` if
-/// no group is called. Flags of the commands may stand before both words, as in `etcdctl`.
+/// Returns the first word of a [`Command`] and the arguments, with the name of the command first, or `None`
+/// if none is called. Flags of the commands may stand before both words, as in `etcdctl`.
 /// Any other flag belongs to the server, and so do the arguments after it.
 fn command_first(arguments: &[OsString]) -> Option<(&'static str, Vec<OsString>)> {
     let flags_len = |arguments| flags_len(arguments, &|| COMMANDS.iter().flat_map(Command::flags));
     let (flags, rest) = arguments.split_at_checked(flags_len(arguments))?;
     let (first, rest) = rest.split_first()?;
+    if let Some(name) = [TOP.name, HISTORY.name].into_iter().find(|name| first == *name) {
+        return Some((name, [std::slice::from_ref(first), flags, rest].concat()));
+    }
     let group = GROUPS.into_iter().find(|group| first == *group)?;
     let (more_flags, rest) = rest.split_at_checked(flags_len(rest))?;
     let (name, rest) = rest.split_at_checked(1).unwrap_or_default();
@@ -334,7 +410,17 @@ fn dispatch(group: &str, mut arguments: impl Iterator<Item = OsString>) -> Resul
 /// Reads an environment variable that sets a flag.
 pub(crate) fn variable(name: &str) -> Option<String> {
     let value = std::env::var(name).ok()?;
-    Some(value.trim_end_matches(['\r', '\n']).to_owned())
+    let value = value.trim_end_matches(['\r', '\n']);
+    // `docker run --env-file` keeps quotes. Those of a password may belong to it.
+    let unquoted =
+        ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+    Some(unquoted.filter(|_| name != "ETCDCTL_PASSWORD").unwrap_or(value).to_owned())
+}
+
+/// The output of `etcdctl version` or `etcdutl version`.
+pub(crate) fn version_of(tool: &str) -> String {
+    let api = ETCD_VERSION.rsplit_once('.').map_or("", |(api, _)| api);
+    format!("{tool} version: {ETCD_VERSION}\nAPI version: {api}\n")
 }
 
 fn help_of_all(group: &str) -> String {

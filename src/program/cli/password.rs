@@ -24,14 +24,18 @@ pub(super) fn ask() -> Result<String, Failure> {
     answer_to("Password: ")
 }
 
-/// Asks for the new password of a user, and again to detect typing errors. Standard input must be a
-/// terminal.
+/// Asks for the new password of a user, and again to detect typing errors. A script may leave out the
+/// second answer.
 pub(crate) fn ask_twice(user: &str) -> Result<String, Failure> {
     if !io::stdin().is_terminal() {
-        return Err(Failure::usage(format!(
-            "cannot ask for the password of {user:?}, because standard input is not a terminal: \
-             add --interactive=false to read the password from standard input"
-        )));
+        let empty = || Failure::usage("empty password: write the password to standard input");
+        let password = piped()?.ok_or_else(empty)?;
+        return match piped()? {
+            Some(again) if again != password => {
+                Err(Failure::usage("given passwords are different"))
+            }
+            _ => Ok(password),
+        };
     }
     let password = answer_to(&format!("Password of {user}: "))?;
     if password.is_empty() {

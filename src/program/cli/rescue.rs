@@ -8,6 +8,8 @@ use kvorum::startup::rescue::{self, Missing, Rescued, TemporaryDirectory};
 
 use super::Failure;
 use super::arguments::{Arguments, Flag, string};
+use super::progress::Progress;
+use crate::program::stdout;
 
 /// The exit code if the file was written and lacks data.
 const EXIT_INCOMPLETE: u8 = 3;
@@ -24,7 +26,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
     };
     let wal_dir = Some(arguments.get("wal-dir")).filter(|dir| !dir.is_empty()).map(Path::new);
     let file = Path::new(file);
+    let progress = Progress::begin("rescuing");
     let rescued = rescue::rescue(Path::new(data_dir), wal_dir, file).map_err(Failure::new)?;
+    drop(progress);
     let Rescued { revision, keys, is_alone, missing } = rescued;
     let mut text =
         format!("Snapshot saved at {}: revision {revision}, {keys} keys\n", file.display());
@@ -34,7 +38,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
     if missing.is_empty() {
         return Ok(text + "Nothing is missing.\n");
     }
-    let _ = writeln!(io::stdout(), "{text}Missing:{}", list(&missing));
+    stdout::write(format!("{text}Missing:{}\n", list(&missing)))?;
     let message = "the snapshot lacks the data listed above. If you have a backup or another member, \
                    compare it before you restore this file";
     Err(Failure { message: message.to_owned(), exit_code: EXIT_INCOMPLETE })

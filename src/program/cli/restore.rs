@@ -1,6 +1,6 @@
 //! `kvorum snapshot restore`: has the flags of `etcdutl snapshot restore`, and `--disable-auth`.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use kvorum::config::Url;
@@ -8,11 +8,12 @@ use kvorum::startup::join;
 use kvorum::startup::restore::{self, Restore, Restored};
 
 use super::Failure;
-use super::arguments::{Arguments, Flag, WRITE_OUT, duration, string, switch, uint};
+use super::arguments::{Arguments, Flag, duration, items, string, switch, uint};
+use super::progress::Progress;
 use super::rescue::Source;
 
-/// The flags.
-pub(super) const FLAGS: &[Flag] = &[
+/// The flags, without `--write-out`.
+pub(crate) const FLAGS: &[Flag] = &[
     string("data-dir", "", "Path to the output data directory; <name>.etcd when not set"),
     string("wal-dir", "", "Path to the WAL directory (use --data-dir if none given)"),
     string("name", "default", "Human-readable name for this member"),
@@ -44,11 +45,10 @@ pub(super) const FLAGS: &[Flag] = &[
     switch("disable-auth", "Disable authentication in the restored data; users and roles are kept"),
     uint("initial-memory-map-size", "0", "Accepted for compatibility with etcdutl; has no effect"),
     duration("timeout", "10s", "Accepted for compatibility with etcdutl; has no effect"),
-    WRITE_OUT,
 ];
 
 /// Runs the command.
-pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let file = PathBuf::from(arguments.only("snapshot restore requires exactly one argument")?);
     let bump = arguments.get("bump-revision");
     let bump_revision = bump.parse().map_err(|_| {
@@ -64,6 +64,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let directory =
         |name| Some(arguments.get(name)).filter(|dir| !dir.is_empty()).map(PathBuf::from);
     let skip_hash_check = arguments.is_set("skip-hash-check");
+    let progress = Progress::begin("restoring");
     let source = Source::of(&file, skip_hash_check)?;
     let restore = Restore {
         file: source.file.clone(),
@@ -76,9 +77,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
         bump_revision,
         disable_auth: arguments.is_set("disable-auth"),
     };
-    let mut progress = Progress { is_shown: io::stderr().is_terminal(), percent: None };
-    let restored = restore::restore(&restore, &mut |done, of| progress.show(done, of));
-    progress.end();
+    let restored = restore::restore(&restore, &mut |done, of| progress.set(done, of));
+    drop(progress);
     let Restored { member_id, cluster_id, revision, records } = restored.map_err(Failure::new)?;
     let _ = writeln!(
         io::stderr(),
@@ -94,7 +94,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
 fn cluster(text: &str) -> Result<Vec<(String, Vec<String>)>, Failure> {
     let wrong = |what: String| Failure::new(format!("--initial-cluster={text}: {what}"));
     let mut members: Vec<(String, Vec<String>)> = Vec::new();
-    for part in text.split(',') {
+    for part in items(text) {
         let (name, url) = part
             .split_once('=')
             .filter(|(name, _)| !name.is_empty())
@@ -107,6 +107,9 @@ fn cluster(text: &str) -> Result<Vec<(String, Vec<String>)>, Failure> {
             Some((_, urls)) => urls.push(url),
             None => members.push((name.to_owned(), vec![url])),
         }
+    }
+    if members.is_empty() {
+        return Err(wrong("give <name>=<peer url> for each member".to_owned()));
     }
     Ok(members)
 }
@@ -130,7 +133,7 @@ fn check_cluster(
     })?;
     let wrong = |what| Failure::new(format!("--initial-advertise-peer-urls={advertised}: {what}"));
     let mut own = Vec::new();
-    for url in advertised.split(',') {
+    for url in items(advertised) {
         own.push(url_of(url).map_err(|error| wrong(format!("{url:?}: {error}")))?);
     }
     join::same_urls(&own, urls, &join::resolve).map_err(|reason| {
@@ -139,35 +142,13 @@ fn check_cluster(
     })
 }
 
-/// The progress, shown only on a terminal.
-struct Progress {
-    is_shown: bool,
-    percent: Option<u64>,
-}
-
-impl Progress {
-    fn show(&mut self, done: u64, of: u64) {
-        let percent = done.saturating_mul(100) / of.max(1);
-        if self.is_shown && self.percent != Some(percent) {
-            self.percent = Some(percent);
-            let _ = write!(io::stderr(), "\rrestoring: {percent:3} % of {of} rows");
-        }
-    }
-
-    fn end(&self) {
-        if self.percent.is_some() {
-            let _ = writeln!(io::stderr());
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_member_has_to_be_where_its_cluster_says() {
-        let three = cluster("a=http://h:1,b=http://h:2,a=http://h:3").unwrap();
+        let three = cluster("a=http://h:1, b=http://h:2,a=http://h:3,").unwrap();
         assert_eq!(three.len(), 2);
         check_cluster("a", &three, "http://h:3,http://h:1").unwrap();
         check_cluster("b", &three, "http://h:2").unwrap();

@@ -6,118 +6,94 @@
 //! locked: a second save to the same file is refused. Saving from an etcd server works, too.
 //!
 //! Flags, their environment variables (`ETCDCTL_ENDPOINTS` for `--endpoints`), texts and exit codes
-//! are those of etcdctl. The system's root certificates are not used: an `https` endpoint needs
-//! `--cacert`. On a terminal the progress is shown.
+//! are those of etcdctl.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, IsTerminal as _, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use kvorum::Error;
 use kvorum::etcd_files::Digest;
-use kvorum::pb::etcdserverpb::SnapshotRequest;
-use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use kvorum::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
+use tonic::Streaming;
 
 use super::arguments::Arguments;
-use super::connection::{Settings, transport_error};
+use super::client::{Client, message};
+use super::connection::Credentials;
+use super::progress::Progress;
 use super::{EXIT_SERVER, Failure};
 
-/// Time between two updates of the progress.
-const PROGRESS_EVERY: Duration = Duration::from_millis(200);
-
-/// The parsed flags and arguments.
-#[derive(Debug)]
-struct Options {
-    file: PathBuf,
-    settings: Settings,
-    /// `None` unless it is set, because a snapshot takes longer than other commands.
-    command_timeout: Option<Duration>,
-}
+/// Without `--command-timeout`, a server that answers has so long to begin the snapshot.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the command. Blocks.
 pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
-    let failed = |message| Failure { message, exit_code: EXIT_SERVER };
-    let options = Options::from(arguments)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime =
-        runtime.map_err(|error| failed(format!("cannot start the async runtime: {error}")))?;
-    let version = runtime.block_on(options.save()).map_err(failed)?;
-    let mut said = format!("Snapshot saved at {}\n", options.file.display());
+    let file = Path::new(arguments.only("snapshot save expects one argument <filename>")?);
+    let mut client = Client::new(arguments)?;
+    let wait = client.settings.first_wait.take().unwrap_or(client.settings.command_timeout);
+    // A snapshot takes longer than other commands, so it has no timeout unless one is set.
+    let limit = arguments.given("command-timeout").map(|_| client.settings.command_timeout);
+    client.settings.command_timeout = limit.unwrap_or(BEGIN_TIMEOUT);
+    let saved = client.block_on(async {
+        if let endpoints @ [_, _, ..] = client.settings.endpoints.as_slice() {
+            let endpoints = endpoints.join(" ");
+            return Err(Failure::new(format!(
+                "snapshot must be requested to one selected node, not multiple [{endpoints}]"
+            )));
+        }
+        client.reach(wait).await?;
+        let saved = tokio::time::timeout(limit.unwrap_or(Duration::MAX), save(&client, file)).await;
+        saved.unwrap_or_else(|_| Err(Failure::new("context deadline exceeded")))
+    });
+    let version = saved.map_err(|failure| Failure { exit_code: EXIT_SERVER, ..failure })?;
+    let mut said = format!("Snapshot saved at {}\n", file.display());
     if !version.is_empty() {
         said.push_str(&format!("Server version {version}\n"));
     }
     Ok(said)
 }
 
-impl Options {
-    fn from(given: &Arguments) -> Result<Options, Failure> {
-        let file = given.only("snapshot save expects one argument <filename>")?;
-        let settings = Settings::from(given)?;
-        let command_timeout = given.given("command-timeout").map(|_| settings.command_timeout);
-        Ok(Options {
-            file: PathBuf::from(file),
-            settings,
-            command_timeout: command_timeout.filter(|limit| !limit.is_zero()),
-        })
+/// Saves the snapshot and returns the server's version.
+async fn save(client: &Client, file: &Path) -> Result<String, Failure> {
+    let mut stream = begin(client).await?;
+    if fs::metadata(file).is_ok_and(|found| !found.is_file()) {
+        let file = file.display();
+        return Err(Failure::new(format!(
+            "{file} is not a regular file: give the path of a new file or of a file to replace"
+        )));
     }
+    let mut part = Part::create(file).map_err(Failure::new)?;
+    let (progress, mut version) = (Progress::begin("saving"), String::new());
+    let failed = |status| Failure::new(message(client.url(), &status));
+    while let Some(response) = stream.message().await.map_err(failed)? {
+        part.add(&response.blob).map_err(Failure::new)?;
+        progress
+            .set(part.written_bytes, part.written_bytes.saturating_add(response.remaining_bytes));
+        version = response.version;
+    }
+    part.finish(file).map_err(Failure::new)?;
+    Ok(version)
+}
 
-    /// Returns the URL of the only endpoint.
-    fn url(&self) -> Result<String, String> {
-        match self.settings.endpoints.as_slice() {
-            [endpoint] => Ok(self.settings.url(endpoint)),
-            endpoints => Err(format!(
-                "snapshot must be requested to one selected node, not multiple [{}]",
-                endpoints.join(" ")
-            )),
+/// A login needs a majority. Without a leader, kvorum accepts the password in the request.
+async fn begin(client: &Client) -> Result<Streaming<SnapshotResponse>, Failure> {
+    const METHOD: &str = "/etcdserverpb.Maintenance/Snapshot";
+    if let Some(Credentials::Password { name, password }) = client.settings.credentials.clone()
+        && !client.has_leader().await
+    {
+        let mut direct = client.only(client.url())?;
+        direct.settings.credentials = Some(Credentials::InRequest { name, password });
+        match direct.download(METHOD, SnapshotRequest {}).await {
+            // etcd ignores that password.
+            Err(failure) if failure.message.ends_with(&Error::UserEmpty.to_string()) => {}
+            begun => return begun,
         }
     }
-
-    /// Saves the snapshot and returns the server's version.
-    async fn save(&self) -> Result<String, String> {
-        let saved = self.save_within_any_time();
-        match self.command_timeout {
-            None => saved.await,
-            Some(timeout) => tokio::time::timeout(timeout, saved)
-                .await
-                .unwrap_or_else(|_| Err("context deadline exceeded".to_owned())),
-        }
-    }
-
-    async fn save_within_any_time(&self) -> Result<String, String> {
-        let url = self.url()?;
-        let channel = self.settings.channel(&url)?;
-        let unanswered = |status: tonic::Status| match transport_error(&url, &status) {
-            Some(error) => error,
-            None => status.message().to_owned(),
-        };
-        let mut request = tonic::Request::new(SnapshotRequest {});
-        if let Some(token) = self.settings.token(channel.clone()).await.map_err(unanswered)? {
-            request.metadata_mut().insert("token", token);
-        }
-        let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
-        let mut stream = client.snapshot(request).await.map_err(unanswered)?.into_inner();
-        let is_other = fs::metadata(&self.file).is_ok_and(|found| !found.is_file());
-        if is_other {
-            let file = self.file.display();
-            return Err(format!(
-                "{file} is not a regular file: give the path of a new file or of a file to replace"
-            ));
-        }
-        let mut part = Part::create(&self.file)?;
-        let mut progress = Progress::new();
-        let mut version = String::new();
-        while let Some(response) = stream.message().await.map_err(unanswered)? {
-            part.add(&response.blob)?;
-            progress.show(part.written_bytes, response.remaining_bytes);
-            version = response.version;
-        }
-        progress.end();
-        part.finish(&self.file)?;
-        Ok(version)
-    }
+    client.download(METHOD, SnapshotRequest {}).await
 }
 
 /// The partial file. Dropping it removes the file, unless it has its final name.
@@ -216,80 +192,47 @@ impl Drop for Part {
     }
 }
 
-/// A progress line, shown only on a terminal.
-struct Progress {
-    is_shown: bool,
-    last: Option<Instant>,
-}
-
-impl Progress {
-    fn new() -> Progress {
-        Progress { is_shown: io::stderr().is_terminal(), last: None }
-    }
-
-    fn show(&mut self, written_bytes: u64, remaining_bytes: u64) {
-        if !self.is_shown || self.last.is_some_and(|last| last.elapsed() < PROGRESS_EVERY) {
-            return;
-        }
-        self.last = Some(Instant::now());
-        let total = written_bytes.saturating_add(remaining_bytes);
-        let percent = written_bytes.saturating_mul(100) / total.max(1);
-        let (written, total) = (written_bytes >> 20, total >> 20);
-        let _ = write!(io::stderr(), "\r{written} of {total} MiB, {percent} %  ");
-    }
-
-    fn end(&self) {
-        if self.last.is_some() {
-            let _ = writeln!(io::stderr());
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use kvorum::transport::connector::Dial;
 
-    use super::super::connection::Credentials;
+    use super::super::connection::Settings;
     use super::*;
 
-    fn parse(arguments: &str) -> Result<Options, Failure> {
+    fn parse(arguments: &str) -> Result<Arguments, Failure> {
         let command =
             crate::program::cli::COMMANDS.iter().find(|command| command.name == "save").unwrap();
         let variable = |name: &str| (name == "ETCDCTL_DIAL_TIMEOUT").then(|| "7s".to_owned());
-        let arguments = arguments.split_whitespace().map(Into::into);
-        Options::from(&command.parse(arguments, &variable)?.unwrap())
+        Ok(command.parse(arguments.split_whitespace().map(Into::into), &variable)?.unwrap())
     }
 
     #[test]
     fn flags_are_etcdctls() {
+        let settings = |line: &str| Settings::from(&parse(line).unwrap()).unwrap();
+        let url = |line: &str| settings(line).url(&settings(line).endpoints[0]);
         let line = "db --endpoints=https://a:1 --cacert ca --cert c --key k --user=u:p:w --command-timeout 1m";
-        let options = parse(line).unwrap();
-        assert_eq!(options.file, Path::new("db"));
-        assert_eq!(options.url().unwrap(), "https://a:1");
+        assert_eq!(url(line), "https://a:1");
         let login = Credentials::Password { name: "u".to_owned(), password: "p:w".to_owned() };
-        assert_eq!(options.settings.credentials, Some(login));
-        assert_eq!(options.settings.dial.timeout, Duration::from_secs(7));
-        assert_eq!(options.command_timeout, Some(Duration::from_secs(60)));
+        assert_eq!(settings(line).credentials, Some(login));
+        assert_eq!(settings(line).dial.timeout, Duration::from_secs(7));
+        assert_eq!(settings(line).command_timeout, Duration::from_secs(60));
         let pings = |line: &str| {
-            let Dial { ping_interval, ping_timeout, .. } = parse(line).unwrap().settings.dial;
+            let Dial { ping_interval, ping_timeout, .. } = settings(line).dial;
             (ping_interval.as_secs(), ping_timeout.as_secs())
         };
         assert_eq!(pings("db"), (10, 6));
         assert_eq!(pings("db --keepalive-time=30s --keepalive-timeout=20s"), (30, 20));
         assert_eq!(pings("db --keepalive-timeout=0s"), (10, 20));
-        assert_eq!(
-            parse("--dial-timeout=1s db").unwrap().settings.dial.timeout,
-            Duration::from_secs(1)
-        );
-        assert_eq!(parse("db").unwrap().url().unwrap(), "http://127.0.0.1:2379");
-        let insecure = parse("db --endpoints h:1 --insecure-skip-tls-verify").unwrap();
-        assert_eq!(insecure.url().unwrap(), "https://h:1");
+        assert_eq!(settings("--dial-timeout=1s db").dial.timeout, Duration::from_secs(1));
+        assert_eq!(url("db"), "http://127.0.0.1:2379");
+        assert_eq!(url("db --endpoints h:1 --insecure-skip-tls-verify"), "https://h:1");
     }
 
     #[test]
     fn mistakes_are_named() {
         let refused = |line: &str| {
-            let Failure { message, exit_code } = parse(line).unwrap_err();
+            let Failure { message, exit_code } =
+                parse(line).and_then(|line| run(&line)).unwrap_err();
             (message.lines().next().unwrap_or_default().to_owned(), exit_code)
         };
         assert_eq!(refused(""), ("snapshot save expects one argument <filename>".to_owned(), 2));
@@ -298,9 +241,8 @@ mod tests {
         assert_eq!(refused("a --cert"), ("flag needs an argument: --cert".to_owned(), 1));
         assert!(refused("a --dial-timeout 7").0.contains("missing unit"));
         assert!(refused("a --user root").0.contains("--password"));
-        let url = |line: &str| parse(line).unwrap().url().unwrap_err();
         assert_eq!(
-            url("a --endpoints h:1,h:2"),
+            refused("a --endpoints h:1,h:2").0,
             "snapshot must be requested to one selected node, not multiple [h:1 h:2]"
         );
     }

@@ -12,14 +12,14 @@ use kvorum::saved_state::{SavedState, Selection, Store};
 use serde_json::{Value, json};
 
 use super::Failure;
-use super::arguments::{Arguments, Flag, list, string, switch};
+use super::arguments::{Arguments, Flag, TEXT_OR_JSON, list, switch};
 use super::client::Client;
 
 /// The flags of all three commands. They have no variables.
 pub(super) const FLAGS: &[Flag] = &[
     list("prefix", "", "Select only keys with one of these prefixes, separated by commas"),
     list("exclude", "", "Leave out keys with one of these prefixes, separated by commas"),
-    string("write-out", "simple", "Print results as simple or json; -w for short"),
+    TEXT_OR_JSON,
 ];
 
 /// The further flags of `reset`.
@@ -56,15 +56,7 @@ impl Call<'_> {
         };
         let selection = prefixes("prefix")?.fold(Selection::default(), Selection::prefix);
         let selection = prefixes("exclude")?.fold(selection, Selection::exclude);
-        let is_json = match arguments.get("write-out").to_lowercase().as_str() {
-            "json" => true,
-            "simple" => false,
-            other => {
-                return Err(Failure::new(format!(
-                    "unsupported output format {other:?}: use simple or json"
-                )));
-            }
-        };
+        let is_json = arguments.wants_json()?;
         Ok(Call { file, selection, is_json, client: Client::new(arguments)? })
     }
 
@@ -109,17 +101,17 @@ pub(super) fn reset(arguments: &Arguments) -> Result<String, Failure> {
     Ok(call.output(&reset, || reset.to_json()))
 }
 
-/// If keys differ, this prints them itself and fails without a message.
+/// Prints the result itself. If keys differ, it fails without a message.
 pub(super) fn diff(arguments: &Arguments) -> Result<String, Failure> {
     let call = Call::new(arguments)?;
     let saved = call.read()?;
     let diff = call.client.block_on(saved.diff(&call.client)).map_err(Failure::new)?;
     call.warn_if(saved.key_count() == 0 && diff.changes.is_empty());
     let output = call.output(&diff, || diff.to_json());
+    crate::program::stdout::write(output)?;
     if diff.changes.is_empty() {
-        return Ok(output);
+        return Ok(String::new());
     }
-    super::print(Ok(output));
     Err(Failure { message: String::new(), exit_code: EXIT_DIFFERS })
 }
 

@@ -1,27 +1,29 @@
-//! `kvorum snapshot status`: prints the same as `etcdutl snapshot status`.
+//! `kvorum snapshot status`: prints the same as `etcdutl snapshot status`, and fails for a file that a
+//! restore would refuse.
 
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use kvorum::etcd_files::file::SnapshotFile;
 use kvorum::etcd_files::status::{Status, status};
+use kvorum::startup::stage;
 
+use super::progress::Progress;
 use super::rescue::Source;
 use super::table::{self, human_bytes};
 use super::{Arguments, EXIT_BAD_FEATURE, Failure};
 
 /// Runs the command.
-pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let path = arguments.only("snapshot status requires exactly one argument")?;
     let show = match arguments.get("write-out") {
         "simple" => simple,
         "json" => json,
         "fields" => fields,
         "table" => table,
-        _ => {
-            let message = "unsupported output format: set -w to fields, json, simple or table";
-            return Err(Failure { message: message.to_owned(), exit_code: EXIT_BAD_FEATURE });
-        }
+        _ => return Err(unsupported_format()),
     };
+    let progress = Progress::begin("checking");
     let source = Source::of(Path::new(path), true)?;
     let file = SnapshotFile::open(&source.file).map_err(Failure::new)?;
     let database = file.database().map_err(Failure::new)?;
@@ -29,7 +31,21 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
         let error = file.content_error(error);
         Failure::new(format!("snapshot file integrity check failed. 1 errors found.\n{error}"))
     })?;
+    // A database that was copied from a data directory has whole pages, and no checksum.
+    let is_copy = !file.has_hash() && file.database_bytes().is_multiple_of(512);
+    stage::Source::open(&source.file, is_copy).map_err(Failure::new)?;
+    drop(progress);
+    if is_copy {
+        let warning =
+            "has no checksum, so a changed value is not found. A restore needs --skip-hash-check";
+        let _ = writeln!(io::stderr(), "Warning: {} {warning}", source.file.display());
+    }
     Ok(show(&status))
+}
+
+pub(super) fn unsupported_format() -> Failure {
+    let message = "unsupported output format: set -w to fields, json, simple or table";
+    Failure { message: message.to_owned(), exit_code: EXIT_BAD_FEATURE }
 }
 
 fn simple(status: &Status) -> String {

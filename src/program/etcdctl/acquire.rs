@@ -4,13 +4,16 @@
 //! member: the first one deletes the key when it notices the broken connection.
 
 use bytes::Bytes;
+use kvorum::pb::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use kvorum::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
+use kvorum::pb::etcdserverpb::request_op::Request;
 use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
 use kvorum::pb::etcdserverpb::{
-    PutRequest, PutResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest,
-    WatchResponse,
+    Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
+    WatchRequest, WatchResponse,
 };
 use kvorum::pb::mvccpb::KeyValue;
+use prost::Message as _;
 
 use super::client::{RETRY_PAUSE, decode};
 use super::{Client, Failure};
@@ -28,11 +31,26 @@ pub(super) async fn acquire(
     let below = |end: &str| Bytes::from([name, end.as_bytes()].concat());
     let key = below(&format!("/{lease:x}"));
     let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
-    let created: PutResponse = client.send("/etcdserverpb.KV/Put", put).await?;
+    // It creates the key only once, so it can be sent again after a lost connection.
+    let create = TxnRequest {
+        compare: vec![Compare {
+            key: key.clone(),
+            target: CompareTarget::Create.into(),
+            target_union: Some(TargetUnion::CreateRevision(0)),
+            ..Compare::default()
+        }],
+        success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
+        failure: Vec::new(),
+    };
+    client.send_encoded("/etcdserverpb.KV/Txn", true, create.encode_to_vec().into()).await?;
+    let own = read(client, &key).await?;
+    let Some(created) = own.kvs.first().cloned().map(decode::<KeyValue>).transpose()? else {
+        return Ok(own);
+    };
     let previous = RangeRequest {
         key: below("/"),
         range_end: below("0"),
-        max_create_revision: created.header.unwrap_or_default().revision - 1,
+        max_create_revision: created.create_revision - 1,
         sort_target: SortTarget::Create.into(),
         sort_order: SortOrder::Descend.into(),
         limit: 1,
@@ -41,10 +59,28 @@ pub(super) async fn acquire(
     loop {
         let found: RangeResponse = client.send(RANGE, previous.clone()).await?;
         let Some(older) = first_key(&found)? else {
-            return client.send(RANGE, RangeRequest { key, ..RangeRequest::default() }).await;
+            return read(client, &key).await;
         };
         wait_for_change(client, older, found.header.unwrap_or_default().revision + 1).await?;
     }
+}
+
+pub(super) async fn read(client: &Client, key: &Bytes) -> Result<RangeResponse, Failure> {
+    client.send(RANGE, RangeRequest { key: key.clone(), ..RangeRequest::default() }).await
+}
+
+/// Returns when the key no longer exists. Errors are left to the renewal of its lease.
+pub(super) async fn deleted(client: &Client, key: &Bytes) {
+    while let Ok(found) = read(client, key).await {
+        if found.kvs.is_empty() {
+            return;
+        }
+        let next = found.header.unwrap_or_default().revision + 1;
+        if wait_for_change(client, key.clone(), next).await.is_err() {
+            break;
+        }
+    }
+    std::future::pending().await
 }
 
 pub(super) fn first_key(found: &RangeResponse) -> Result<Option<Bytes>, Failure> {

@@ -54,6 +54,7 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// Returns a client for each endpoint of `--endpoints`, or with `--cluster` of all members.
 pub(super) fn each(call: &Call, client: &Client) -> Result<Vec<(String, Client)>, Failure> {
+    call.no_arguments()?;
     let endpoints = match call.arguments.is_set("cluster") {
         false => client.settings.endpoints.clone(),
         true => {
@@ -163,7 +164,9 @@ struct HealthList(Vec<Health>);
 fn health(call: &Call) -> Result<(), Failure> {
     let client = call.connect()?;
     let clients = each(call, &client)?;
-    let checks = clients.iter().map(|(endpoint, client)| check(endpoint, client));
+    let checks = clients
+        .iter()
+        .map(|(endpoint, client)| check(endpoint, client, call.arguments.given("cert").is_some()));
     let list = HealthList(client.block_on(join_all(checks)));
     call.print(&list)?;
     let mut is_unhealthy = false;
@@ -181,12 +184,17 @@ fn health(call: &Call) -> Result<(), Failure> {
 }
 
 /// Reads a key, for which the member needs a leader, and the alarms.
-async fn check(endpoint: &str, client: &Client) -> Health {
+async fn check(endpoint: &str, client: &Client, has_certificate: bool) -> Health {
     let start = Instant::now();
     let request = RangeRequest { key: "health".into(), ..RangeRequest::default() };
     let read = client.send::<_, RangeResponse>("/etcdserverpb.KV/Range", request).await;
     let mut took = took(start);
     let error = match read {
+        // A certificate without a common name is no user, and only users get the alarms through gRPC.
+        Err(failure) if has_certificate && failure.message == "etcdserver: user name is empty" => {
+            let unhealthy = client.get("/health").await.ok().filter(|(status, _)| *status == 503);
+            unhealthy.map(|(_, text)| text.trim().escape_debug().to_string().replace("\\\"", "\""))
+        }
         // The cluster had to answer to refuse it.
         Err(failure) if failure.message != "etcdserver: permission denied" => {
             if failure.exit_code == EXIT_BAD_CONNECTION {

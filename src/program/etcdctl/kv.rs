@@ -136,6 +136,7 @@ pub(super) fn get_request(arguments: &Arguments) -> Result<RangeRequest, Failure
                 "get command needs one argument as key and an optional argument as range_end",
             ));
         }
+        [_, _, _, ..] => return Err(too_many("get")),
         [key, rest @ ..] => selected(arguments, key, rest.first())?,
     };
     if keys_only && count_only {
@@ -221,6 +222,13 @@ fn selected(
     })
 }
 
+/// The original ignores further arguments, and so stores only the first word of a value.
+fn too_many(command: &str) -> Failure {
+    bad_arguments(format!(
+        "{command} command has more than 2 arguments: put a key or a value with spaces in quotes"
+    ))
+}
+
 /// Returns an argument as it was written.
 pub(super) fn bytes(argument: &OsString) -> Bytes {
     Bytes::copy_from_slice(argument.as_bytes())
@@ -254,7 +262,8 @@ pub(super) fn put_request(
         }
         [key] if ignore_value => (key, Bytes::new()),
         [key] => (key, read().ok_or_else(missing)?.into()),
-        [key, value, ..] => (key, bytes(value)),
+        [key, value] => (key, bytes(value)),
+        _ => return Err(too_many("put")),
     };
     let lease = int(arguments.get("lease"), 16);
     let lease = lease
@@ -309,8 +318,7 @@ fn compaction(call: &Call) -> Result<(), Failure> {
     let physical = call.arguments.is_set("physical");
     let request = CompactionRequest { revision, physical };
     let _: CompactionResponse = call.connect()?.call("/etcdserverpb.KV/Compact", request)?;
-    write(format!("compacted revision {revision}\n").as_bytes());
-    Ok(())
+    write(format!("compacted revision {revision}\n"))
 }
 
 /// Decodes a key with its value, as responses contain it. Empty bytes mean that there is none.

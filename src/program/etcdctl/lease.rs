@@ -2,8 +2,10 @@
 //!
 //! In JSON, the header's fields are beside the others, as in etcdctl.
 
+use std::cell::Cell;
 use std::time::Duration;
 
+use kvorum::Error;
 use kvorum::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
@@ -12,7 +14,7 @@ use kvorum::pb::etcdserverpb::{
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
 
-use super::client::{Stream, message};
+use super::client::{RETRY_PAUSE, Stream, message};
 use super::json::{self, Json};
 use super::notation::{int, quote};
 use super::output::{Done, Format, Reply, write};
@@ -22,9 +24,6 @@ use crate::program::cli::EXIT_ERROR;
 use crate::program::cli::arguments::switch;
 
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-
-/// Pause before a lease is renewed on a new stream.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
@@ -123,6 +122,7 @@ fn time_to_live(call: &Call) -> Result<(), Failure> {
 }
 
 fn list(call: &Call) -> Result<(), Failure> {
+    call.no_arguments()?;
     let request = LeaseLeasesRequest {};
     let response = call.connect()?.call("/etcdserverpb.Lease/LeaseLeases", request);
     let response: LeaseLeasesResponse = response.map_err(no_connection)?;
@@ -134,14 +134,21 @@ fn keep_alive(call: &Call) -> Result<(), Failure> {
     let id = lease_id(id)?;
     let client = call.connect()?;
     if call.arguments.is_set("once") {
-        let renewed = client.block_on(renew_once(&client, id));
+        let limit =
+            client.settings.first_wait.unwrap_or_default() + client.settings.command_timeout;
+        let renewed = client.block_on(async { timeout(limit, renew_once(&client, id)).await });
+        let renewed = renewed.unwrap_or_else(|_| Err(Failure::new("context deadline exceeded")));
         return call.print(&renewed.map_err(no_connection)?);
     }
-    client.block_on(renew(&client, id, |response| call.print(response)))?;
+    let was_renewed = Cell::new(false);
+    client.block_on(renew(&client, id, |response| {
+        was_renewed.set(true);
+        call.print_next(response)
+    }))?;
     if call.output.format == Format::Simple {
-        write(format!("lease {id:016x} expired or revoked.\n").as_bytes());
+        write(format!("lease {id:016x} expired or revoked.\n"))?;
     }
-    Ok(())
+    if was_renewed.get() { Ok(()) } else { Err(no_connection(Failure::new(Error::LeaseNotFound))) }
 }
 
 async fn renew_once(client: &Client, id: i64) -> Result<LeaseKeepAliveResponse, Failure> {
@@ -154,7 +161,7 @@ async fn renew_once(client: &Client, id: i64) -> Result<LeaseKeepAliveResponse, 
     }
 }
 
-/// Renews a lease until it ends, or until the server could not be reached for as long as the lease
+/// Renews a lease until it ends. Fails if no server could be reached for as long as the lease
 /// lives. `renewed` gets each response.
 pub(super) async fn renew(
     client: &Client,
@@ -163,10 +170,13 @@ pub(super) async fn renew(
 ) -> Result<(), Failure> {
     // The TTL is not known yet. etcdctl waits as long.
     let mut limit = client.settings.dial.timeout + Duration::from_secs(1);
+    let unrenewed = || {
+        format!("no server has renewed lease {id:016x} in time; check --endpoints and the cluster")
+    };
     let mut stream = None;
     loop {
         let Ok(answer) = timeout(limit, next_answer(client, id, &mut stream)).await else {
-            return Ok(());
+            return Err(no_connection(Failure::new(unrenewed())));
         };
         let answer = answer?;
         let Some(ttl) = u64::try_from(answer.ttl).ok().filter(|ttl| *ttl > 0) else {

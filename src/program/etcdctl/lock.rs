@@ -12,6 +12,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::select;
 use kvorum::Error;
 use kvorum::pb::etcdserverpb::RangeResponse;
 use kvorum::pb::v3electionpb::{LeaderRequest, LeaderResponse};
@@ -20,7 +21,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::acquire::{acquire, first_key};
+use super::acquire::{acquire, deleted, first_key, read};
 use super::client::{RETRY_PAUSE, is_lost, message};
 use super::kv::bytes;
 use super::lease::{grant_lease, renew, revoke_lease};
@@ -61,8 +62,7 @@ impl Session {
         let mut client = call.connect()?;
         let ttl_secs = if ttl_secs > 0 { ttl_secs } else { DEFAULT_TTL_SECS };
         let lease = grant_lease(&client, ttl_secs)?.id;
-        let limit = Some(client.settings.command_timeout).filter(|limit| !limit.is_zero());
-        let limit = limit.unwrap_or(Duration::MAX);
+        let limit = client.settings.command_timeout;
         // The lock may be free after any time.
         client.settings.command_timeout = Duration::MAX;
         Ok(Session { client, lease, limit })
@@ -86,7 +86,7 @@ impl Session {
     }
 }
 
-fn signals() -> Result<Signals, Failure> {
+pub(super) fn signals() -> Result<Signals, Failure> {
     Signals::listen().map_err(|error| Failure::new(format!("cannot receive signals: {error}")))
 }
 
@@ -109,26 +109,34 @@ fn lock(call: &Call) -> Result<(), Failure> {
             let locked = locked?;
             let own =
                 first_key(&locked)?.ok_or_else(|| Failure::new("mutex: session is expired"))?;
-            if let [program, arguments @ ..] = command {
-                // The program also gets the signals of the terminal. The lock is held until it ends.
-                let mut running = pin!(execute(program, arguments, &own, &locked));
+            let mut lost = pin!(select(lost, Box::pin(deleted(&session.client, &own))));
+            let [program, arguments @ ..] = command else {
+                call.print(&locked)?;
                 return tokio::select! {
-                    ended = &mut running => ended,
-                    () = &mut lost => {
-                        let _ = writeln!(
-                            io::stderr(),
-                            "Warning: the lock was lost, because its lease ended; {program:?} \
-                             still runs"
-                        );
-                        running.await
-                    }
+                    _ = signals.next() => Ok(()),
+                    _ = lost => Err(Failure::new("session expired")),
                 };
-            }
-            call.print(&locked)?;
+            };
+            // The program also gets the signals of the terminal. The lock is held until it ends.
+            let mut running = pin!(execute(program, arguments, &own, &locked));
             tokio::select! {
-                _ = signals.next() => Ok(()),
-                () = &mut lost => Err(Failure::new("session expired")),
+                ended = &mut running => {
+                    ended?;
+                    let found = timeout(session.limit, read(&session.client, &own)).await;
+                    let unknown = |_| Failure::new("context deadline exceeded: the lock may have been lost");
+                    if !found.map_err(unknown)??.kvs.is_empty() {
+                        return Ok(());
+                    }
+                }
+                _ = &mut lost => {
+                    let _ = writeln!(io::stderr(), "Warning: the lock was lost; {program:?} still runs");
+                    running.await?;
+                }
             }
+            Err(Failure::new(format!(
+                "the lock was lost while {program:?} ran, so another holder may have run at the same time; \
+                 check its work, and consider a longer --ttl"
+            )))
         };
         let result = held.await;
         result.and(session.end().await)
@@ -193,13 +201,12 @@ fn campaign(call: &Call, name: Bytes, value: Bytes) -> Result<(), Failure> {
                 _ = signals.next() => Err(Failure::new("context canceled")),
             };
             let won = won?;
-            if won.kvs.is_empty() {
-                return Err(Failure::new("elect: session expired"));
-            }
+            let own = first_key(&won)?.ok_or_else(|| Failure::new("elect: session expired"))?;
             call.print(&won)?;
             tokio::select! {
                 _ = signals.next() => Ok(()),
                 () = &mut lost => Err(Failure::new("elect: session expired")),
+                () = deleted(&session.client, &own) => Err(Failure::new("elect: session expired")),
             }
         };
         let result = led.await;
@@ -225,14 +232,18 @@ fn observe(call: &Call, name: Bytes) -> Result<(), Failure> {
             let method = "/v3electionpb.Election/Observe";
             let mut last = None;
             loop {
-                let mut leaders = client.download(method, request.clone()).await?;
+                let mut leaders = client.watched(client.download(method, request.clone()).await?);
                 let status = loop {
                     match leaders.message().await {
                         // A new stream begins with the current leader.
                         Ok(Some(LeaderResponse { kv, .. })) if kv == last => {}
                         Ok(Some(LeaderResponse { header, kv })) => {
                             let kvs = kv.iter().map(|kv| kv.encode_to_vec().into()).collect();
-                            call.print(&RangeResponse { header, kvs, ..RangeResponse::default() })?;
+                            call.print_next(&RangeResponse {
+                                header,
+                                kvs,
+                                ..RangeResponse::default()
+                            })?;
                             last = kv;
                         }
                         Ok(None) => break None,

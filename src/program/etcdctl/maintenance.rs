@@ -1,8 +1,10 @@
-//! `alarm`, `defrag`, `downgrade`, `move-leader` and `snapshot save`.
+//! `alarm`, `defrag`, `downgrade`, `move-leader` and `snapshot`.
 
 use std::io::{self, Write as _};
 use std::time::Instant;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use kvorum::pb::etcdserverpb::alarm_request::AlarmAction;
 use kvorum::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use kvorum::pb::etcdserverpb::{
@@ -17,7 +19,8 @@ use super::notation::uint;
 use super::output::{Done, Reply, write};
 use super::text::Text;
 use super::{Call, Client, Command, Failure, bad_arguments, fields, with_etcdctls_code};
-use crate::program::cli::{EXIT_ERROR, save};
+use crate::program::cli::progress::Progress;
+use crate::program::cli::{EXIT_ERROR, restore, save, status};
 
 const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 
@@ -41,7 +44,7 @@ pub(super) const COMMANDS: &[Command] = &[
         arguments: "",
         help: "Frees unused disk space, on one server after the other",
         flags: &[CLUSTER],
-        run: defrag,
+        run: |call| defragment_each(call, &call.connect()?),
     },
     Command {
         words: "downgrade cancel",
@@ -76,7 +79,21 @@ pub(super) const COMMANDS: &[Command] = &[
         arguments: "<filename>",
         help: "Downloads a backup from one server into a file",
         flags: &[],
-        run: snapshot_save,
+        run: |call| write(save::run(&call.arguments).map_err(with_etcdctls_code)?),
+    },
+    Command {
+        words: "snapshot restore",
+        arguments: "<filename> [options]",
+        help: "Creates a data directory from a backup",
+        flags: restore::FLAGS,
+        run: |call| write(restore::run(&call.arguments).map_err(with_etcdctls_code)?),
+    },
+    Command {
+        words: "snapshot status",
+        arguments: "<filename>",
+        help: "Checks a backup, and prints its hash, revision, keys and size",
+        flags: &[],
+        run: |call| write(status::run(&call.arguments).map_err(with_etcdctls_code)?),
     },
 ];
 
@@ -131,17 +148,19 @@ impl Reply for AlarmResponse {
 }
 
 /// Defragments one member after the other.
-fn defrag(call: &Call) -> Result<(), Failure> {
-    let client = call.connect()?;
+pub(super) fn defragment_each(call: &Call, client: &Client) -> Result<(), Failure> {
     let mut has_failed = false;
-    for (endpoint, client) in each(call, &client)? {
+    for (endpoint, client) in each(call, client)? {
         let start = Instant::now();
         let method = "/etcdserverpb.Maintenance/Defragment";
-        match client.call::<_, DefragmentResponse>(method, DefragmentRequest {}) {
+        let progress = Progress::begin("defragmenting");
+        let answer = client.call::<_, DefragmentResponse>(method, DefragmentRequest {});
+        drop(progress);
+        match answer {
             Ok(_) => {
                 let took = took(start);
                 let line = format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n");
-                write(line.as_bytes());
+                write(line)?;
             }
             Err(Failure { message, exit_code: EXIT_ERROR }) => {
                 has_failed = true;
@@ -205,10 +224,17 @@ fn move_leader(call: &Call) -> Result<(), Failure> {
     let target_id = uint(id.trim(), 16).map_err(bad_arguments)?;
     let client = call.connect()?;
     let endpoints = &client.settings.endpoints;
-    for endpoint in endpoints {
-        let client = client.only(endpoint)?;
+    let clients: Vec<Client> =
+        endpoints.iter().map(|endpoint| client.only(endpoint)).collect::<Result<_, _>>()?;
+    // All are asked at once, so that one that is down does not hide the leader.
+    let ask = async |client| {
         let method = "/etcdserverpb.Maintenance/Status";
-        let status: StatusResponse = client.call(method, StatusRequest {})?;
+        (client, Client::send::<_, StatusResponse>(client, method, StatusRequest {}).await)
+    };
+    let mut statuses: FuturesUnordered<_> = clients.iter().map(ask).collect();
+    let mut failed = None;
+    while let Some((client, status)) = client.block_on(statuses.next()) {
+        let Ok(status) = status.map_err(|failure| failed = Some(failure)) else { continue };
         let leader = status.leader;
         if leader != status.header.unwrap_or_default().member_id {
             continue;
@@ -223,11 +249,7 @@ fn move_leader(call: &Call) -> Result<(), Failure> {
             sentence: format!("Leadership transferred from {leader:x} to {target_id:x}"),
         }));
     }
-    Err(bad_arguments(format!("no leader endpoint given at [{}]", endpoints.join(" "))))
-}
-
-fn snapshot_save(call: &Call) -> Result<(), Failure> {
-    let saved = save::run(&call.arguments).map_err(with_etcdctls_code)?;
-    write(saved.as_bytes());
-    Ok(())
+    let no_leader =
+        || bad_arguments(format!("no leader endpoint given at [{}]", endpoints.join(" ")));
+    Err(failed.unwrap_or_else(no_leader))
 }

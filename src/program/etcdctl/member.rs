@@ -14,7 +14,7 @@ use super::output::{Reply, unsupported};
 use super::text::Text;
 use super::words::member_id;
 use super::{Call, Command, Failure, Flag, bad_arguments, fields};
-use crate::program::cli::arguments::{string, switch};
+use crate::program::cli::arguments::{items, string, switch};
 use crate::program::cli::table::table;
 
 const PEER_URLS: Flag =
@@ -93,7 +93,7 @@ fn add(call: &Call) -> Result<(), Failure> {
         cluster(response.header),
         quote(name.as_bytes()),
         quote(members.collect::<Vec<_>>().join(",").as_bytes()),
-        quote(call.arguments.get("peer-urls").as_bytes()),
+        quote(peer_urls(call)?.join(",").as_bytes()),
     );
     call.print(&Members {
         message: "MemberAddResponse",
@@ -108,10 +108,10 @@ fn add(call: &Call) -> Result<(), Failure> {
 /// Reads `--peer-urls`.
 fn peer_urls(call: &Call) -> Result<Vec<String>, Failure> {
     let written = call.arguments.get("peer-urls");
-    if written.is_empty() {
+    if items(written).next().is_none() {
         return Err(bad_arguments("member peer urls not provided"));
     }
-    let urls = written.split(',').map(str::trim).map(|url| {
+    let urls = items(written).map(|url| {
         let checked: Result<Url, _> = url.parse();
         checked.map(|_| url.to_owned()).map_err(Failure::new)
     });
@@ -123,6 +123,7 @@ fn cluster(header: Option<ResponseHeader>) -> u64 {
 }
 
 fn list(call: &Call) -> Result<(), Failure> {
+    call.no_arguments()?;
     let linearizable = match call.arguments.get("consistency") {
         "l" => true,
         "s" => false,

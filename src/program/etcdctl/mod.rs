@@ -16,6 +16,7 @@
 //! | 128 | wrong arguments |
 
 mod acquire;
+mod check;
 mod endpoint;
 mod fields;
 mod json;
@@ -24,6 +25,7 @@ mod lease;
 mod lock;
 mod maintenance;
 mod member;
+mod mirror;
 mod notation;
 mod output;
 mod role;
@@ -43,7 +45,7 @@ use self::output::{Output, Reply};
 pub(crate) use self::utility::contexts;
 use super::cli::arguments::{self, Arguments, Flag, did_you_mean};
 use super::cli::client::{self, Client};
-use super::cli::connection;
+use super::cli::{self, connection};
 use super::cli::{EXIT_USAGE, Failure, flags_len, help_of_flags, variable};
 use super::failure::{EXIT_BAD_CONNECTION, bad_arguments};
 
@@ -77,6 +79,8 @@ const GROUPS: &[(&str, &[Command])] = &[
     ("Concurrency commands", lock::COMMANDS),
     ("Authentication commands", user::COMMANDS),
     ("Authentication commands", role::COMMANDS),
+    ("Utility commands", check::COMMANDS),
+    ("Utility commands", mirror::COMMANDS),
     ("Utility commands", utility::COMMANDS),
 ];
 
@@ -94,7 +98,12 @@ impl Call {
 
     /// Prints a response in the format of `--write-out`.
     fn print(&self, reply: &impl Reply) -> Result<(), Failure> {
-        self.output.print(reply)
+        output::write(self.output.render(reply)?)
+    }
+
+    /// Prints one of many responses. Ends the command if nobody reads them.
+    fn print_next(&self, reply: &impl Reply) -> Result<(), Failure> {
+        output::write_next(&self.output.render(reply)?)
     }
 }
 
@@ -108,14 +117,7 @@ fn with_etcdctls_code(failure: Failure) -> Failure {
 
 /// Runs the command that the arguments name.
 pub(crate) fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
-    let Err(Failure { message, exit_code }) = answer(arguments.collect()) else {
-        return ExitCode::SUCCESS;
-    };
-    // A command that reported the reason itself has no message.
-    if !message.is_empty() {
-        let _ = writeln!(io::stderr(), "Error: {}", message.trim_end());
-    }
-    ExitCode::from(exit_code)
+    cli::print(answer(arguments.collect()).map(|()| String::new()))
 }
 
 fn answer(mut arguments: Vec<OsString>) -> Result<(), Failure> {
@@ -129,14 +131,13 @@ fn answer(mut arguments: Vec<OsString>) -> Result<(), Failure> {
     let flags = [(command.flags, ""), (connection::FLAGS, "ETCDCTL_")];
     let parsed = arguments::parse(&flags, &help, arguments.into_iter(), &variable)?;
     let Some(arguments) = parsed.filter(|_| !is_help) else {
-        output::write(help().as_bytes());
-        return Ok(());
+        return output::write(help());
     };
     if arguments.is_set("debug") {
         let secret = |name| ["password", "user", "auth-jwt-token"].contains(&name);
         for flag in connection::FLAGS.iter().filter(|flag| !secret(flag.name)) {
-            let name = flag.name.to_uppercase().replace('-', "_");
-            let _ = writeln!(io::stderr(), "ETCDCTL_{name}={}", arguments.get(flag.name));
+            let name = arguments::variable_of("ETCDCTL_", flag);
+            let _ = writeln!(io::stderr(), "{name}={}", arguments.get(flag.name));
         }
     }
     let output = Output::new(&arguments)?;
@@ -210,8 +211,7 @@ fn help_of_group(words: &str, arguments: Vec<OsString>) -> Result<(), Failure> {
     text.push_str("\nFlags of all commands:\n");
     text.push_str(&help_of_flags(connection::FLAGS));
     text.push_str(&format!("\nUse \"{path} [command] --help\" for the flags of a command.\n"));
-    output::write(text.as_bytes());
-    Ok(())
+    output::write(text)
 }
 
 fn help_of(command: &Command) -> String {

@@ -112,45 +112,28 @@ fn digits(text: &mut std::str::Chars<'_>, count: usize, radix: u32) -> Option<u3
 }
 
 /// Splits a line into arguments, as `txn` and `watch -i` read them. `"…"` has Go's escapes, `'…'`
-/// has none. Returns `None` if an escape is invalid.
+/// has none. Returns `None` if an escape is invalid, or if a quote is not closed at the end of an argument.
+/// etcdctl then uses a part of the text.
 pub(super) fn split(line: &str) -> Option<Vec<Vec<u8>>> {
     let mut arguments = Vec::new();
     let mut rest = line.trim_start();
     while let Some(first) = rest.chars().next() {
-        let after = rest.get(first.len_utf8()..).unwrap_or_default();
-        let single = if first == '\'' { after.split_once('\'') } else { None };
-        if let Some((raw, after)) = single {
-            arguments.push(raw.as_bytes().to_vec());
-            rest = after;
-        } else if first == '"' && is_closed(after) {
-            let (text, after) = unquote(rest)?;
-            arguments.push(text);
-            rest = after;
-        } else if first == '\'' || first == '"' {
-            // etcdctl ignores a quote that nothing closes.
-            rest = after;
-        } else {
-            let end = rest.find(char::is_whitespace).unwrap_or(rest.len());
-            let (word, after) = rest.split_at(end);
-            arguments.push(word.as_bytes().to_vec());
-            rest = after;
+        let (argument, after) = match first {
+            '\'' => rest.get(1..)?.split_once('\'').map(|(raw, after)| (raw.into(), after))?,
+            '"' => unquote(rest)?,
+            _ => {
+                let (word, after) =
+                    rest.split_at(rest.find(char::is_whitespace).unwrap_or(rest.len()));
+                (word.into(), after)
+            }
+        };
+        if after.starts_with(|symbol: char| !symbol.is_whitespace()) {
+            return None;
         }
-        rest = rest.trim_start();
+        arguments.push(argument);
+        rest = after.trim_start();
     }
     Some(arguments)
-}
-
-/// Returns whether a text that began with a double quote has an end.
-fn is_closed(text: &str) -> bool {
-    let mut symbols = text.chars();
-    while let Some(symbol) = symbols.next() {
-        match symbol {
-            '"' => return true,
-            '\\' => drop(symbols.next()),
-            _ => {}
-        }
-    }
-    false
 }
 
 #[cfg(test)]
@@ -186,9 +169,10 @@ mod tests {
         assert_eq!(words(r#"put "a b" 'c "d"'"#), ["put", "a b", r#"c "d""#]);
         assert_eq!(words(r#"  put a\tb "x\ty"  "#), ["put", r"a\tb", "x\ty"]);
         assert_eq!(words(r#"--key="a b""#), [r#"--key="a"#, r#"b""#]);
-        assert_eq!(words(r#""open"#), ["open"]);
         assert_eq!(words(r#"put "" ''"#), ["put", "", ""]);
-        assert_eq!(split(r#"put "\q""#), None);
+        for line in [r#"put "\q""#, "put \"open", "put 'open", "put \"a\"b"] {
+            assert_eq!(split(line), None, "{line}");
+        }
     }
 
     #[test]

@@ -1,7 +1,5 @@
 //! The output formats of `--write-out`.
 
-use std::io::{self, Write as _};
-
 use kvorum::pb::etcdserverpb::ResponseHeader;
 use prost::Message;
 
@@ -9,6 +7,7 @@ use super::json::Json;
 use super::text::Text;
 use super::{Arguments, Failure, fields};
 use crate::program::cli::EXIT_BAD_FEATURE;
+pub(super) use crate::program::stdout::{write, write_next};
 
 /// A value of `--write-out`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,8 +93,8 @@ impl Output {
         Ok(Output { format, is_hex, is_value_only })
     }
 
-    /// Prints a response.
-    pub(super) fn print(&self, reply: &impl Reply) -> Result<(), Failure> {
+    /// The text of a response.
+    pub(super) fn render(&self, reply: &impl Reply) -> Result<Vec<u8>, Failure> {
         let Output { is_hex, is_value_only, .. } = *self;
         let mut text = Text { bytes: Vec::new(), is_hex, is_value_only };
         let shown = match self.format {
@@ -114,25 +113,11 @@ impl Output {
         let name = FORMATS.iter().find(|(_, format)| *format == self.format);
         let name = name.map_or("", |(name, _)| name);
         shown.ok_or_else(|| unsupported(&format!("{name} not supported as output format")))?;
-        write(&text.bytes);
-        Ok(())
+        Ok(text.bytes)
     }
 }
-
-/// What shells report for a program that SIGPIPE has ended.
-const EXIT_BROKEN_PIPE: i32 = 141;
 
 /// A flag has a value that is not supported.
 pub(super) fn unsupported(message: &str) -> Failure {
     Failure { message: message.to_owned(), exit_code: EXIT_BAD_FEATURE }
-}
-
-/// Writes to standard output at once. Ends the program if that is a closed pipe, as SIGPIPE ends the
-/// original: `etcdctl watch key | head -1` must end.
-pub(super) fn write(bytes: &[u8]) {
-    let mut stdout = io::stdout().lock();
-    let written = stdout.write_all(bytes).and_then(|()| stdout.flush());
-    if written.is_err_and(|error| error.kind() == io::ErrorKind::BrokenPipe) {
-        std::process::exit(EXIT_BROKEN_PIPE);
-    }
 }

@@ -4,8 +4,10 @@
 //! and the requests if not.
 
 use std::ffi::OsString;
-use std::io::{self, BufRead, StdinLock};
+use std::io::{self, IsTerminal as _, Read as _};
 use std::os::unix::ffi::OsStringExt as _;
+use std::sync::mpsc;
+use std::time::Duration;
 
 use kvorum::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum::pb::etcdserverpb::request_op::Request;
@@ -28,6 +30,11 @@ pub(super) const COMMANDS: &[Command] = &[Command {
     run: txn,
 }];
 
+const FORM: &str = "Nothing was sent. Write the comparisons, an empty line, the requests for success, an \
+                    empty line, and the requests for failure; each line needs its line end";
+/// How long the command waits for the end of its input, after the transaction.
+const END_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The input is invalid.
 fn invalid(message: impl ToString) -> Failure {
     Failure { message: message.to_string(), exit_code: EXIT_INVALID_INPUT }
@@ -37,40 +44,54 @@ fn txn(call: &Call) -> Result<(), Failure> {
     if !call.arguments.positional.is_empty() {
         return Err(bad_arguments("txn command does not accept argument"));
     }
-    let ask = |what: &str| {
-        if call.arguments.is_set("interactive") {
-            write(format!("{what}\n").as_bytes());
-        }
-    };
+    let is_interactive = call.arguments.is_set("interactive");
+    let ask = |what: &str| if is_interactive { write(format!("{what}\n")) } else { Ok(()) };
     let client = call.connect()?;
-    let mut input = io::stdin().lock();
-    ask("compares:");
-    let compare = lines(&mut input, compare)?;
-    ask("success requests (get, put, del):");
-    let success = lines(&mut input, request)?;
-    ask("failure requests (get, put, del):");
-    let failure = lines(&mut input, request)?;
+    let is_script = !io::stdin().is_terminal();
+    ask("compares:")?;
+    let compare = lines(compare, false)?;
+    ask("success requests (get, put, del):")?;
+    let success = lines(request, false)?;
+    ask("failure requests (get, put, del):")?;
+    let failure = lines(request, is_script)?;
+    if is_script && has_more_text() {
+        return Err(invalid(format!("the text continues after the transaction. {FORM}")));
+    }
     let request = TxnRequest { compare, success, failure };
     let response: TxnResponse = client.call("/etcdserverpb.KV/Txn", request)?;
     call.print(&response)
 }
 
-/// Reads lines up to an empty one.
-fn lines<T>(
-    input: &mut StdinLock<'_>,
-    parse: fn(&str) -> Result<T, Failure>,
-) -> Result<Vec<T>, Failure> {
+/// Reads lines up to an empty one. With `may_end`, the input can end instead.
+fn lines<T>(parse: fn(&str) -> Result<T, Failure>, may_end: bool) -> Result<Vec<T>, Failure> {
     let mut parsed = Vec::new();
     loop {
         let mut line = String::new();
-        input.read_line(&mut line).map_err(invalid)?;
+        io::stdin().read_line(&mut line).map_err(invalid)?;
         // An input that was cut off must not run in part.
-        let line = line.strip_suffix('\n').ok_or_else(|| invalid("EOF"))?;
+        if !(line.ends_with('\n') || (may_end && line.is_empty())) {
+            return Err(invalid(format!("EOF: the transaction is incomplete. {FORM}")));
+        }
         match line.trim_start_matches('\u{feff}').trim() {
             "" => return Ok(parsed),
             line => parsed.push(parse(line)?),
         }
     }
+}
+
+/// Whether more than empty lines follow. A program may keep the pipe open until it has the result.
+fn has_more_text() -> bool {
+    let (sender, found) = mpsc::channel();
+    std::thread::spawn(move || {
+        sender.send(
+            io::stdin()
+                .lock()
+                .bytes()
+                .map_while(Result::ok)
+                .any(|byte| !byte.is_ascii_whitespace()),
+        )
+    });
+    found.recv_timeout(END_TIMEOUT).unwrap_or(false)
 }
 
 /// Parses a comparison such as `mod("key") > "0"`.
@@ -84,7 +105,12 @@ fn compare(line: &str) -> Result<Compare, Failure> {
     let end = rest.find(|symbol| !"!=<>".contains(symbol)).unwrap_or(rest.len());
     let (written, rest) = rest.split_at(end);
     let value = unquote(rest.trim_start());
-    let (value, _) = value.ok_or_else(|| scanned(line, target, &key_text, written))?;
+    let (value, rest) = value.ok_or_else(|| scanned(line, target, &key_text, written))?;
+    if !rest.is_empty() {
+        return Err(invalid(format!(
+            "malformed comparison: {line} (write each comparison on its own line)"
+        )));
+    }
     let result = match written {
         "=" => CompareResult::Equal,
         "!=" => CompareResult::NotEqual,
@@ -125,7 +151,9 @@ fn scanned(line: &str, target: &str, key: &str, result: &str) -> Failure {
 /// Parses a request such as `put key value`.
 fn request(line: &str) -> Result<RequestOp, Failure> {
     let unknown = || invalid(format!("invalid txn request: {line}"));
-    let mut words = split(line).ok_or_else(unknown)?.into_iter();
+    let mut words = split(line)
+        .ok_or_else(|| invalid(format!("invalid txn request: {line} (check its quotes)")))?
+        .into_iter();
     let name = words.next().unwrap_or_default();
     if words.len() == 0 {
         return Err(invalid(format!("invalid txn compare request: {line}")));

@@ -170,9 +170,9 @@ fn get(call: &Call) -> Result<(), Failure> {
     if !call.arguments.is_set("detail") {
         return call.print(&User { name, response });
     }
-    write(format!("User: {name}\n").as_bytes());
+    write(format!("User: {name}\n"))?;
     for role in &response.roles {
-        write(b"\n");
+        write(b"\n")?;
         call.print(&Role::get(&client, role)?)?;
     }
     Ok(())
@@ -291,16 +291,14 @@ fn auth_enable(call: &Call) -> Result<(), Failure> {
         }
         enabled => drop(enabled?),
     }
-    write(b"Authentication Enabled\n");
-    Ok(())
+    write(b"Authentication Enabled\n")
 }
 
 fn auth_disable(call: &Call) -> Result<(), Failure> {
     let [] = call.exactly("auth disable command does not accept any arguments")?;
     let request = AuthDisableRequest {};
     let _: AuthDisableResponse = call.connect()?.call("/etcdserverpb.Auth/AuthDisable", request)?;
-    write(b"Authentication Disabled\n");
-    Ok(())
+    write(b"Authentication Disabled\n")
 }
 
 fn auth_status(call: &Call) -> Result<(), Failure> {

@@ -1,10 +1,8 @@
-//! `version` and `completion`.
-
-use kvorum::version::{ETCD_VERSION, Minor};
+//! `version`, `options` and `completion`.
 
 use super::{Call, Command, Failure, commands, output, with_etcdctls_code};
 use crate::program::cli::completion::{Context, script_of, shells};
-use crate::program::cli::connection;
+use crate::program::cli::{connection, help_of_flags, version_of};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
@@ -12,7 +10,14 @@ pub(super) const COMMANDS: &[Command] = &[
         arguments: "",
         help: "Shows which etcd release this client is compatible with",
         flags: &[],
-        run: version,
+        run: |_| output::write(version_of("etcdctl")),
+    },
+    Command {
+        words: "options",
+        arguments: "",
+        help: "Lists the flags that all commands have",
+        flags: &[],
+        run: |_| output::write(help_of_flags(connection::FLAGS)),
     },
     Command {
         words: "completion",
@@ -23,18 +28,10 @@ pub(super) const COMMANDS: &[Command] = &[
     },
 ];
 
-fn version(_: &Call) -> Result<(), Failure> {
-    let api = Minor::parse(ETCD_VERSION);
-    let api = api.map_or_else(String::new, |Minor { major, minor }| format!("{major}.{minor}"));
-    output::write(format!("etcdctl version: {ETCD_VERSION}\nAPI version: {api}\n").as_bytes());
-    Ok(())
-}
-
 fn completion(call: &Call) -> Result<(), Failure> {
     let shell = call.arguments.only("completion command needs 1 argument: bash, fish or zsh");
     let shell = shell.map_err(with_etcdctls_code)?.to_string_lossy();
-    output::write(script_of("etcdctl", &shell, &contexts())?.as_bytes());
-    Ok(())
+    output::write(script_of("etcdctl", &shell, &contexts())?)
 }
 
 /// What may follow each command, for shell completion.

@@ -179,8 +179,9 @@ impl Session<'_> {
             loop {
                 tokio::select! {
                     response = responses.message() => match response {
+                        Ok(Some(response)) if self.client.is_revision_old(&response.cancel_reason) => break,
                         Ok(Some(response)) => self.receive(response).await?,
-                        Err(status) if is_final(&status) => {
+                        Err(status) if is_final(&status, self.client.settings.endpoints.len()) => {
                             let reason = message("the server", &status);
                             for at in 0..self.watches.len() {
                                 self.end(at, &reason)?;
@@ -299,9 +300,9 @@ impl Session<'_> {
         watch.request.start_revision = last.unwrap_or(revision) + 1;
         let command = watch.command.clone();
         if events.is_empty() {
-            write(format!("progress notify: {revision}\n").as_bytes());
+            write(format!("progress notify: {revision}\n"))?;
         }
-        self.call.print(response)?;
+        self.call.print_next(response)?;
         match command.as_slice() {
             [] => Ok(()),
             command => execute_for(command, revision, events).await,
@@ -330,9 +331,9 @@ impl Session<'_> {
 }
 
 /// Returns whether a new stream would fail in the same way.
-fn is_final(status: &tonic::Status) -> bool {
+fn is_final(status: &tonic::Status, endpoints: usize) -> bool {
     let is_broken = is_lost(status) || [Code::Internal, Code::Cancelled].contains(&status.code());
-    !is_broken || status.message() == "etcdserver: no leader"
+    !is_broken || (endpoints == 1 && status.message() == "etcdserver: no leader")
 }
 
 /// Waits for a line of standard input, or forever if the command is not interactive.

@@ -12,6 +12,12 @@ impl Call {
         self.arguments.positional.iter().map(word).collect()
     }
 
+    /// The original ignores them, so `defrag HOST` would run on the default endpoint.
+    pub(super) fn no_arguments(&self) -> Result<(), Failure> {
+        self.exactly("this command has no arguments; to name a server, use --endpoints")
+            .map(|[]| ())
+    }
+
     /// Returns the arguments. Fails with `message` if their number is not `N`.
     pub(super) fn exactly<const N: usize>(&self, message: &str) -> Result<[&str; N], Failure> {
         self.words()?.try_into().map_err(|_| bad_arguments(message))

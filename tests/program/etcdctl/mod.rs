@@ -7,9 +7,10 @@
 //! that belong to one server (IDs, addresses, sizes, times) are masked before the comparison.
 //! [`users`] has the steps for users and roles.
 //!
-//! `KVORUM_SLOW_TESTS=1` adds `check perf`, which takes a minute per server.
+//! `KVORUM_SLOW_TESTS=1` adds `check perf`, which takes a minute per client.
 
 mod restarts;
+mod scripts;
 mod users;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -505,7 +506,9 @@ fn etcdctl_sees_no_difference() {
 #[test]
 fn kvorums_etcdctl_is_like_the_original() {
     let Some(judges) = judge::find("kvorum's etcdctl") else { return };
-    compare_clients(&judges.original_etcdctl, STEPS);
+    // The original stores the first word. kvorum's refuses the command.
+    let steps = STEPS.iter().filter(|step| !step.line.ends_with("with spaces"));
+    compare_clients(&judges.original_etcdctl, &steps.copied().collect::<Vec<_>>());
 }
 
 #[test]
@@ -564,10 +567,12 @@ fn etcdctl_check_perf_passes() {
     }
     let Some(judges) = judge::find("etcdctl check perf") else { return };
     let server = TestServer::start(&server::kvorum(), &[]);
-    let output = Command::new(&judges.etcdctl)
-        .args(["check", "perf", "--load=s", "--endpoints", &server.client_address()])
-        .output()
-        .expect("etcdctl starts");
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && !text.contains("FAIL"), "check perf: {text}");
+    for etcdctl in [judges.etcdctl, judge::own_etcdctl()] {
+        let output = Command::new(etcdctl)
+            .args(["check", "perf", "--load=s", "--endpoints", &server.client_address()])
+            .output()
+            .expect("etcdctl starts");
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && !text.contains("FAIL"), "check perf: {text}");
+    }
 }

@@ -1,0 +1,110 @@
+//! `kvorum history KEY`: the versions that are not compacted, with their differences.
+
+use std::io::{self, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvorum::client::prefix_range;
+use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
+use kvorum::pb::mvccpb::KeyValue;
+use kvorum::pb::mvccpb::event::EventType;
+use kvorum::saved_state::Change;
+
+use super::Failure;
+use super::arguments::{Arguments, Flag, TEXT_OR_JSON, switch};
+use super::client::Client;
+use super::keys::{Changes, Found, Pages, revision_of};
+use crate::program::stdout;
+
+pub(super) const FLAGS: &[Flag] =
+    &[switch("prefix", "Show all keys that begin with <key>"), TEXT_OR_JSON];
+
+/// Limit of the time between two changes. The server may search all revisions meanwhile.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
+    let key = Bytes::copy_from_slice(arguments.only("give one argument: the key")?.as_bytes());
+    let range = if arguments.is_set("prefix") { prefix_range(key) } else { (key, Bytes::new()) };
+    let is_json = arguments.wants_json()?;
+    let client = Client::new(arguments)?;
+    let mut is_empty = true;
+    let mut print = |revision: i64, previous: Option<&KeyValue>, current: Option<KeyValue>| {
+        is_empty = false;
+        let change = Change::between(previous, current);
+        let mut json = change.to_json();
+        let text = match json.as_object_mut().filter(|_| is_json) {
+            Some(fields) => {
+                fields.insert("revision".to_owned(), revision.into());
+                format!("{json}\n")
+            }
+            None => format!("revision {revision}: {change}"),
+        };
+        stdout::write_next(text.as_bytes())
+    };
+    client.block_on(list(&client, range, &mut print))?;
+    if is_empty {
+        let hint = if arguments.is_set("prefix") {
+            ""
+        } else {
+            ". For the keys below a prefix, add --prefix"
+        };
+        let _ = writeln!(io::stderr(), "No versions found{hint}");
+    }
+    Ok(String::new())
+}
+
+/// Gets a revision, the version before it, and the version that it wrote.
+type Print<'a> = &'a mut dyn FnMut(i64, Option<&KeyValue>, Option<KeyValue>) -> Result<(), Failure>;
+
+async fn list(client: &Client, range: (Bytes, Bytes), print: Print<'_>) -> Result<(), Failure> {
+    let (key, range_end) = range.clone();
+    let count = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+    let now: RangeResponse = client.send("/etcdserverpb.KV/Range", count).await?;
+    let from = |start_revision| {
+        let (key, range_end) = range.clone();
+        let request = WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            prev_kv: true,
+            ..Default::default()
+        };
+        Changes::new(client, request, now.header.map(|header| header.revision))
+    };
+    let (mut changes, mut has_begun) = (from(1), false);
+    loop {
+        let found = tokio::time::timeout(PATIENCE, changes.next()).await;
+        let found =
+            found.map_err(|_| Failure::new("the server does not answer; check that it runs"));
+        match found?? {
+            Found::End => return Ok(()),
+            Found::Compacted(_) if has_begun => {
+                return Err(Failure::new(
+                    "the history was compacted meanwhile; run the command again",
+                ));
+            }
+            Found::Compacted(oldest) => {
+                let _ =
+                    writeln!(io::stderr(), "The changes before revision {oldest} are compacted");
+                let mut pages = Pages::new(range.clone(), oldest);
+                while let Some(page) = pages.next(client).await? {
+                    page.into_iter().try_for_each(|kv| print(kv.mod_revision, None, Some(kv)))?;
+                }
+                changes = from(oldest + 1);
+            }
+            Found::Events(events) => {
+                for event in events {
+                    let revision = revision_of(&event);
+                    match event.r#type() {
+                        EventType::Put => print(revision, event.prev_kv.as_ref(), event.kv)?,
+                        EventType::Delete => {
+                            print(revision, event.prev_kv.or(event.kv).as_ref(), None)?
+                        }
+                    }
+                }
+            }
+        }
+        has_begun = true;
+    }
+}

@@ -1,0 +1,97 @@
+//! `etcdutl defrag` and `etcdutl hashkv`, which work on the files of a stopped member.
+
+use std::error::Error;
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use bytes::Bytes;
+use kvorum::etcd_files::decode;
+use kvorum::etcd_files::file::SnapshotFile;
+use kvorum::mvcc::Restore;
+use kvorum::startup::defragment::defragment;
+use kvorum::startup::rescue;
+
+use super::Failure;
+use super::arguments::{Arguments, Flag, WRITE_OUT, duration, string};
+use super::progress::Progress;
+use super::rescue::Source;
+use super::status::unsupported_format;
+use super::table::table;
+
+const TIMEOUT: Flag =
+    duration("timeout", "10s", "Accepted for compatibility with etcdutl; has no effect");
+
+pub(super) const DEFRAG_FLAGS: &[Flag] =
+    &[string("data-dir", "", "The data directory; no server may use it"), TIMEOUT, WRITE_OUT];
+
+pub(super) const HASHKV_FLAGS: &[Flag] = &[
+    string("rev", "0", "Leave out changes after this revision; 0 leaves out none"),
+    TIMEOUT,
+    WRITE_OUT,
+];
+
+pub(super) fn defrag(arguments: &Arguments) -> Result<String, Failure> {
+    let dir = arguments.get("data-dir");
+    if dir.is_empty() || !arguments.positional.is_empty() {
+        return Err(Failure::new(
+            "required flag(s) \"data-dir\" not set: run `etcdutl defrag --data-dir DIR`",
+        ));
+    }
+    let failed =
+        |why: String| Failure::new(format!("Failed to defragment etcd data[{dir}] ({why})"));
+    let member_dir = rescue::member_dir(Path::new(dir));
+    if let Some(data_dir) = member_dir.as_deref().and_then(Path::parent) {
+        let _progress = Progress::begin("defragmenting");
+        defragment(data_dir).map_err(|error| failed(error.to_string()))?;
+    } else if Path::new(dir).join("member/snap/db").is_file() {
+        // A unit that defragments before each start must also get through the first start of kvorum.
+        let note = "has the files of etcd, and is unchanged. kvorum converts them without free pages when it starts";
+        let _ = writeln!(io::stderr(), "Warning: {dir} {note}");
+    } else {
+        return Err(failed("it has no member; check --data-dir".to_owned()));
+    }
+    Ok(String::new())
+}
+
+pub(super) fn hashkv(arguments: &Arguments) -> Result<String, Failure> {
+    let path = arguments.only("hashkv requires exactly one argument")?;
+    let _progress = Progress::begin("hashing");
+    let source = Source::of(Path::new(path), true)?;
+    let [hash, revision, compacted] =
+        hash(&source.file, arguments.int("rev")?).map_err(Failure::new)?;
+    Ok(match arguments.get("write-out") {
+        "simple" => format!("{hash}, {revision}, {compacted}\n"),
+        "json" => format!(
+            "{{\"hash\":{hash},\"hashRevision\":{revision},\"compactRevision\":{compacted}}}\n"
+        ),
+        "fields" => format!(
+            "\"Hash\" : {hash}\n\"Hash revision\" : {revision}\n\"Compact revision\" : {compacted}\n"
+        ),
+        "table" => {
+            let row = [hash, revision, compacted].map(|number| number.to_string());
+            table(&["HASH", "HASH REVISION", "COMPACT REVISION"], &[row.to_vec()])
+        }
+        _ => return Err(unsupported_format()),
+    })
+}
+
+/// The hash, its revision and the compact revision. Holds all versions in memory.
+fn hash(path: &Path, revision: i64) -> Result<[i64; 3], Box<dyn Error>> {
+    let file = SnapshotFile::open(path)?;
+    if file.has_hash() {
+        file.check_hash()?;
+    }
+    let database = file.database()?;
+    let contents = decode::read(&database, |_, _, _| Ok::<_, decode::DecodeError>(()))?;
+    let at = if revision == 0 { contents.revision() } else { revision };
+    if at > contents.revision() {
+        return Err("mvcc: required revision is a future revision".into());
+    } else if at > 0 && at < contents.compact_revision {
+        return Err("mvcc: required revision has been compacted".into());
+    }
+    let mut store = Restore::new(contents.revision(), contents.compact_revision)?;
+    decode::read(&database, |revision, tombstone, kv| -> Result<(), Box<dyn Error>> {
+        Ok(store.add((revision, tombstone, Bytes::copy_from_slice(kv)), None)?)
+    })?;
+    Ok([store.finish().hash_kv(at)?.into(), at, contents.compact_revision])
+}

@@ -1,0 +1,168 @@
+//! `kvorum top`: the members, what fills the store, and who calls it.
+//!
+//! kvorum measures that itself, for root. Otherwise [`scan`] finds what etcd's API allows.
+
+mod report;
+mod scan;
+
+use std::io::{self, IsTerminal as _};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use kvorum::client::prefix_range;
+use kvorum::pb::etcdserverpb::{
+    Member, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
+};
+use kvorum::pb::kvorumpb::{UsageRequest, UsageResponse};
+use kvorum::usage::ROWS_MAX;
+use tokio::time::timeout;
+
+use self::report::{Report, Seen};
+use super::Failure;
+use super::arguments::{Arguments, Flag, TEXT_OR_JSON, duration, string, switch, uint};
+use super::client::Client;
+use crate::program::stdout;
+
+pub(super) const FLAGS: &[Flag] = &[
+    string("prefix", "", "Count only the keys that begin with this"),
+    uint("limit", "10", "Rows in each list; on a terminal, as many as fit"),
+    duration("interval", "1s", "How long writes and clients are counted, up to 1m"),
+    switch("once", "Print once, also on a terminal"),
+    TEXT_OR_JSON,
+];
+
+/// Time for a member's answer. A member that hangs must not delay the others for long.
+const PATIENCE: Duration = Duration::from_millis(1500);
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// Moves the cursor to the top, and clears the screen.
+const CLEAR: &str = "\x1b[H\x1b[J";
+/// The lines of a screen that are not rows of the four lists, with three members.
+const FIXED_LINES: usize = 18;
+
+struct Top {
+    client: Client,
+    /// A client for each URL that was asked, so that it logs in once.
+    members: Vec<(String, Client)>,
+    range: (Bytes, Bytes),
+    interval: Duration,
+    limit: usize,
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
+    let (limit, interval) = (arguments.int("limit")?, arguments.duration("interval")?);
+    let limit = usize::try_from(limit).ok().filter(|limit| (1..=ROWS_MAX).contains(limit));
+    let limit = limit.ok_or_else(|| Failure::usage(format!("--limit must be 1 to {ROWS_MAX}")))?;
+    if !(Duration::from_millis(100)..=INTERVAL_MAX).contains(&interval) {
+        return Err(Failure::usage("--interval must be 100ms to 1m"));
+    } else if !arguments.positional.is_empty() {
+        return Err(Failure::usage("top has no arguments: use --endpoints or --prefix"));
+    }
+    let is_json = arguments.wants_json()?;
+    let mut client = Client::new(arguments)?;
+    // It must also work while the majority is lost.
+    client.settings.needs_leader = false;
+    let range = prefix_range(Bytes::from(arguments.get("prefix").to_owned()));
+    let mut top = Top { client, members: Vec::new(), range, interval, limit };
+    if is_json || arguments.is_set("once") || !io::stdout().is_terminal() {
+        return top
+            .measure()
+            .map(|report| if is_json { format!("{}\n", report.json()) } else { report.text() });
+    }
+    let mut has_shown = false;
+    loop {
+        let lines = rustix::termios::tcgetwinsize(io::stdout()).map_or(0, |size| size.ws_row);
+        if lines > 0 && arguments.given("limit").is_none() {
+            top.limit = (usize::from(lines).saturating_sub(FIXED_LINES) / 4).max(2);
+        }
+        let screen = match top.measure() {
+            Ok(report) => report.text(),
+            Err(failure) if !has_shown => return Err(failure),
+            Err(failure) => {
+                std::thread::sleep(interval);
+                format!("Error: {}\n", failure.message)
+            }
+        };
+        has_shown = true;
+        stdout::write_next(format!("{CLEAR}{screen}").as_bytes())?;
+    }
+}
+
+impl Top {
+    fn measure(&mut self) -> Result<Report, Failure> {
+        let request = MemberListRequest { linearizable: false };
+        let listed: MemberListResponse =
+            self.client.call("/etcdserverpb.Cluster/MemberList", request)?;
+        let header = listed.header.unwrap_or_default();
+        // The URL that a member advertises may not be reachable from here.
+        let answered = self.client.url().to_owned();
+        let url_of = |member: &Member| match member.id == header.member_id {
+            true => Some(answered.clone()),
+            false => member.client_ur_ls.first().cloned(),
+        };
+        let urls: Vec<Option<String>> = listed.members.iter().map(url_of).collect();
+        self.members.retain(|(url, _)| urls.iter().flatten().any(|wanted| wanted == url));
+        for url in urls.iter().flatten() {
+            if self.members.iter().all(|(known, _)| known != url)
+                && let Ok(mut client) = self.client.only(url)
+            {
+                client.settings.command_timeout = Duration::MAX;
+                self.members.push((url.clone(), client));
+            }
+        }
+        let members = listed.members.into_iter().zip(urls).map(async |(member, url)| {
+            let client = self.members.iter().find(|(known, _)| Some(known) == url.as_ref());
+            let mut seen =
+                Seen { member, status: Err(String::new()), took: Duration::ZERO, usage: None };
+            match client {
+                Some((_, client)) => {
+                    self.ask(client, header.cluster_id, header.member_id, &mut seen).await
+                }
+                None => seen.status = Err("has no usable client URL".to_owned()),
+            }
+            seen
+        });
+        let mut members = self.client.block_on(join_all(members));
+        let measured = members.iter_mut().find_map(|seen| {
+            let usage = seen.usage.as_mut()?;
+            Some((usage.keys.take()?, Duration::from_millis(usage.interval_ms)))
+        });
+        let is_measured = measured.is_some();
+        let (keys, interval) = match measured {
+            Some(measured) => measured,
+            None => {
+                let scanned =
+                    scan::run(&self.client, self.range.clone(), self.interval, self.limit);
+                (self.client.block_on(scanned)?, self.interval)
+            }
+        };
+        Ok(Report { members, keys, interval, is_measured, limit: self.limit })
+    }
+
+    /// Only the member `counting` counts the keys.
+    async fn ask(&self, client: &Client, cluster_id: u64, counting: u64, seen: &mut Seen) {
+        let (began, counts) = (Instant::now(), seen.member.id == counting);
+        let status =
+            client.send::<_, StatusResponse>("/etcdserverpb.Maintenance/Status", StatusRequest {});
+        let patience = if counts { self.client.settings.command_timeout } else { PATIENCE };
+        seen.status = match timeout(patience, status).await {
+            Err(_) => Err(format!("{} does not answer", client.url())),
+            Ok(Err(failure)) => Err(failure.message),
+            Ok(Ok(status)) => match status.header.unwrap_or_default() {
+                header if (header.cluster_id, header.member_id) == (cluster_id, seen.member.id) => {
+                    Ok(status)
+                }
+                _ => Err(format!("another server answers at {}", client.url())),
+            },
+        };
+        seen.took = began.elapsed();
+        if seen.status.is_ok() {
+            let (key, range_end) = if counts { self.range.clone() } else { Default::default() };
+            let (interval_ms, limit) = (self.interval.as_millis() as u64, self.limit as u32);
+            let request = UsageRequest { interval_ms, limit, key, range_end };
+            let usage = client.send::<_, UsageResponse>("/kvorumpb.Usage/Measure", request);
+            let patience = self.interval + if counts { INTERVAL_MAX } else { PATIENCE };
+            seen.usage = timeout(patience, usage).await.ok().and_then(Result::ok);
+        }
+    }
+}

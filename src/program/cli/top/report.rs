@@ -1,0 +1,177 @@
+//! The tables of `kvorum top`, as text and as JSON.
+
+use std::time::Duration;
+
+use kvorum::pb::etcdserverpb::{Member, StatusResponse};
+use kvorum::pb::kvorumpb::{KeyUsage, KeysUsage, UsageResponse};
+use serde_json::{Map, Value, json};
+
+use crate::program::cli::table::human_bytes;
+
+/// What a member has answered.
+pub(super) struct Seen {
+    pub(super) member: Member,
+    pub(super) status: Result<StatusResponse, String>,
+    /// The time until the status arrived.
+    pub(super) took: Duration,
+    pub(super) usage: Option<UsageResponse>,
+}
+
+pub(super) struct Report {
+    pub(super) members: Vec<Seen>,
+    pub(super) keys: KeysUsage,
+    /// The time in which the writes were counted.
+    pub(super) interval: Duration,
+    /// Whether the server has counted the keys. Otherwise the size of their history is unknown.
+    pub(super) is_measured: bool,
+    pub(super) limit: usize,
+}
+
+/// The title of a column, its name in JSON, and a value.
+type Row = Vec<(&'static str, &'static str, Value)>;
+
+impl Report {
+    /// The names in JSON, and the rows.
+    fn tables(&self) -> [(&'static str, Vec<Row>); 5] {
+        let KeysUsage { total, prefixes, largest, most_written } = &self.keys;
+        let keys = |title, name, rows: &mut dyn Iterator<Item = &KeyUsage>| {
+            rows.map(|row| self.key_row(title, name, row)).collect()
+        };
+        [
+            ("members", self.members.iter().map(|seen| self.member_row(seen)).collect()),
+            ("prefixes", keys("PREFIX", "prefix", &mut total.iter().chain(prefixes))),
+            ("largest_keys", keys("LARGEST KEYS", "key", &mut largest.iter())),
+            ("most_written_keys", keys("MOST WRITTEN KEYS", "key", &mut most_written.iter())),
+            ("clients", self.client_rows()),
+        ]
+    }
+
+    fn member_row(&self, Seen { member, status, took, usage }: &Seen) -> Row {
+        let statuses = self.members.iter().filter_map(|seen| seen.status.as_ref().ok());
+        let last = statuses.map(|status| status.raft_index).max().unwrap_or_default();
+        let mut followers =
+            self.members.iter().flat_map(|seen| &seen.usage).flat_map(|usage| &usage.followers);
+        let lag = followers.find(|follower| follower.member_id == member.id);
+        let (role, errors) = match status {
+            Err(error) => ("unknown", error.clone()),
+            Ok(status) if status.leader == member.id => ("leader", status.errors.join(", ")),
+            Ok(status) if status.is_learner => ("learner", status.errors.join(", ")),
+            Ok(status) => ("follower", status.errors.join(", ")),
+        };
+        let status = status.as_ref().ok();
+        let behind = status.map(|status| last.saturating_sub(status.raft_applied_index));
+        vec![
+            ("MEMBER", "name", json!(shown(member.name.as_bytes()))),
+            ("ID", "id", json!(format!("{:x}", member.id))),
+            ("ROLE", "role", json!(role)),
+            ("BEHIND", "lag_entries", json!(lag.map(|lag| lag.entries).max(behind))),
+            ("LAG", "lag_ms", json!(lag.map(|lag| (lag.seconds * 1e3) as u64))),
+            ("ANSWER", "answer_ms", json!(status.map(|_| took.as_millis() as u64))),
+            ("IN USE", "in_use_bytes", json!(status.map(|status| status.db_size_in_use))),
+            ("DB SIZE", "db_size_bytes", json!(status.map(|status| status.db_size))),
+            (
+                "QUOTA",
+                "quota_bytes",
+                json!(status.map(|status| status.db_size_quota).filter(|quota| *quota > 0)),
+            ),
+            ("DISK", "disk_bytes", json!(usage.as_ref().map(|usage| usage.disk_used_bytes))),
+            ("ERRORS", "errors", json!(shown(errors.trim_end().as_bytes()))),
+        ]
+    }
+
+    fn key_row(&self, title: &'static str, name: &'static str, usage: &KeyUsage) -> Row {
+        let mut row = vec![(title, name, json!(shown(&usage.name)))];
+        row.extend((name == "prefix").then(|| ("KEYS", "keys", json!(usage.keys))));
+        row.extend([
+            ("SIZE", "current_bytes", json!(usage.bytes)),
+            ("VERSIONS", "versions", json!(usage.versions)),
+            ("WITH HISTORY", "stored_bytes", json!(self.is_measured.then_some(usage.stored_bytes))),
+            ("WRITES/S", "writes_per_second", rate(usage.writes, self.interval)),
+        ]);
+        row
+    }
+
+    fn client_rows(&self) -> Vec<Row> {
+        let usages =
+            self.members.iter().filter_map(|seen| Some((&seen.member, seen.usage.as_ref()?)));
+        let mut clients: Vec<_> = usages
+            .flat_map(|(member, usage)| {
+                usage.clients.iter().map(move |client| (client, member, usage))
+            })
+            .collect();
+        clients.sort_by_key(|(client, ..)| std::cmp::Reverse(kvorum::usage::load_of(client)));
+        let rows = clients.into_iter().take(self.limit).map(|(client, member, usage)| {
+            let rate = |count| rate(count, Duration::from_millis(usage.interval_ms));
+            vec![
+                ("CLIENT", "address", json!(shown(client.address.as_bytes()))),
+                ("USER", "user", json!(shown(client.user.as_bytes()))),
+                ("MEMBER", "member", json!(shown(member.name.as_bytes()))),
+                ("PREFIX", "prefix", json!(shown(&client.prefix))),
+                ("REQUESTS/S", "requests_per_second", rate(client.requests)),
+                ("SENDS/S", "request_bytes_per_second", rate(client.request_bytes)),
+                ("RECEIVES/S", "response_bytes_per_second", rate(client.response_bytes)),
+            ]
+        });
+        rows.collect()
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let object = |row: Row| {
+            row.into_iter().map(|(_, name, value)| (name.to_owned(), value)).collect::<Map<_, _>>()
+        };
+        let tables = self.tables().into_iter();
+        tables.map(|(name, rows)| (name, rows.into_iter().map(object).collect::<Value>())).collect()
+    }
+
+    pub(super) fn text(&self) -> String {
+        let mut parts: Vec<String> =
+            self.tables().iter().filter_map(|(_, rows)| table(rows)).collect();
+        if !self.is_measured {
+            parts.push(
+                "Only kvorum reports clients, disk space and history, to a user with the role root.\n\
+                 VERSIONS counts the puts since a key was created, also compacted ones.\n"
+                    .to_owned(),
+            );
+        }
+        parts.join("\n")
+    }
+}
+
+fn rate(count: u64, interval: Duration) -> Value {
+    json!((count as f64 * 10.0 / interval.as_secs_f64().max(1e-3)).round() / 10.0)
+}
+
+/// Text that cannot break a line or control the terminal.
+fn shown(bytes: &[u8]) -> String {
+    match str::from_utf8(bytes) {
+        Ok(text) => text.escape_debug().to_string().replace("\\\"", "\"").replace("\\'", "'"),
+        Err(_) => bytes.escape_ascii().to_string(),
+    }
+}
+
+/// Texts are at the left of their columns, and numbers at the right. `None` without rows.
+fn table(rows: &[Row]) -> Option<String> {
+    let cell = |(title, name, value): &(&str, &str, Value)| match value {
+        Value::String(text) if text.is_empty() && *title == "PREFIX" => "(all)".to_owned(),
+        Value::String(text) => text.clone(),
+        Value::Null => "-".to_owned(),
+        _ if name.contains("_bytes") => human_bytes(value.as_f64().unwrap_or_default() as u64),
+        _ if name.ends_with("_ms") => format!("{value} ms"),
+        _ => value.to_string(),
+    };
+    let first = rows.first()?;
+    let mut lines = vec![String::new(); rows.len() + 1];
+    for (at, (title, _, example)) in first.iter().enumerate() {
+        let cells = rows.iter().filter_map(|row| row.get(at)).map(cell);
+        let cells: Vec<String> = [(*title).to_owned()].into_iter().chain(cells).collect();
+        let width = cells.iter().map(|cell| cell.chars().count()).max().unwrap_or_default();
+        for (line, cell) in lines.iter_mut().zip(cells) {
+            line.push_str(&if example.is_string() {
+                format!("{cell:<width$}  ")
+            } else {
+                format!("{cell:>width$}  ")
+            });
+        }
+    }
+    Some(lines.iter().map(|line| format!("{}\n", line.trim_end())).collect())
+}

@@ -1,0 +1,23 @@
+//! Writes the results of commands. A result that is lost makes the command fail.
+
+use std::io::{self, Write as _};
+
+use super::failure::Failure;
+
+/// Writes at once. A reader that has closed the pipe is no error, and the command goes on.
+pub(crate) fn write(bytes: impl AsRef<[u8]>) -> Result<(), Failure> {
+    write_next(bytes.as_ref())
+        .or_else(|failure| if failure.exit_code == 0 { Ok(()) } else { Err(failure) })
+}
+
+/// For a command that only prints, and may never end: `etcdctl watch key | head -1` ends with exit code 0.
+pub(crate) fn write_next(bytes: &[u8]) -> Result<(), Failure> {
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| match error.kind() {
+        io::ErrorKind::BrokenPipe => Failure { message: String::new(), exit_code: 0 },
+        _ => Failure::new(format!(
+            "cannot write to standard output: {error}. The output is incomplete, and changes that the \
+             command has made remain; check the file and its disk"
+        )),
+    })
+}

@@ -1,0 +1,300 @@
+//! kvorum's etcdctl and etcdutl in scripts: which server they use, and when they fail.
+
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::common::ca::Ca;
+use crate::common::cluster::Cluster;
+use crate::common::judge;
+use crate::common::ports::free_port;
+use crate::common::server::{TestServer, kvorum};
+use crate::common::wait::until_blocking;
+use crate::shell::Shell;
+
+fn single(flags: &[&str]) -> (TestServer, Shell) {
+    let server = TestServer::start(&kvorum(), &[flags, &["--bcrypt-cost=4"]].concat());
+    let shell = Shell::new(&server.client_url());
+    (server, shell)
+}
+
+fn until_output(shell: &Shell, script: &str, expected: impl Fn(&str) -> bool) {
+    until_blocking(script, || expected(&shell.run(script).1).then_some(()));
+}
+
+#[test]
+fn a_command_that_is_understood_in_part_changes_nothing() {
+    let (_server, shell) = single(&[]);
+    for (script, code, text) in [
+        ("etcdctl put k two words", 128, "in quotes"),
+        ("etcdctl get a b c", 128, "in quotes"),
+        ("etcdctl defrag other:2379", 128, "--endpoints"),
+        ("etcdctl member list other:2379", 128, "--endpoints"),
+        ("etcdctl --discovery-srv= put k v", 0, "OK"),
+        ("etcdctl del k; ETCDCTL_ENDPOINTS= etcdctl --discovery-srv= put k v", 1, "is empty"),
+        ("etcdctl --command-timeout=0 put k v", 1, "context deadline exceeded"),
+        (r#"printf '\nput k {"a": 1}\n\n\n' | etcdctl txn"#, 128, "in quotes"),
+        (r#"printf '\nput k "a b\n\n\n' | etcdctl txn"#, 3, "check its quotes"),
+        (
+            r#"printf 'ver("k") = "0" && ver("l") = "1"\n\nput k v\n\n\n' | etcdctl txn"#,
+            3,
+            "own line",
+        ),
+        (r"printf '\n\n\nput k v\n\n' | etcdctl txn", 3, "continues after"),
+        (r"printf '\nput k v\n' | etcdctl txn", 3, "empty line"),
+        (r"printf '\nput k v\n\nput k cut' | etcdctl txn", 3, "line end"),
+        (r"printf 'one\ntwo\n' | etcdctl user add bob", 128, "different"),
+        ("etcdctl lease keep-alive 4d2", 2, "lease not found"),
+    ] {
+        shell.expect(script, code, text);
+    }
+    assert_eq!(shell.ok("etcdctl get k; etcdctl user list"), "");
+}
+
+#[test]
+fn input_is_read_as_scripts_give_it() {
+    let (_server, shell) = single(&[]);
+    for (script, text) in [
+        (r#"ETCDCTL_ENDPOINTS="\"$ETCDCTL_ENDPOINTS\"" etcdctl put k v"#, "OK"),
+        (r#"etcdctl --endpoints="['${ETCDCTL_ENDPOINTS^^}',]" put k v"#, "OK"),
+        ("ETCDCTL_DISCOVERY_SRV=none.invalid etcdctl --endpoints=$ETCDCTL_ENDPOINTS put k v", "OK"),
+        (
+            "ETCDCTL_ENDPOINT=other etcdctl put k v",
+            "ETCDCTL_ENDPOINT has no effect; did you mean ETCDCTL_ENDPOINTS?",
+        ),
+        ("etcdctl --dial-timeout=0 --keepalive-time=0 put k v", "OK"),
+        (r"printf '\nput k w\n\nget k\n' | etcdctl txn", "SUCCESS"),
+        (r"printf 'secret\r\nsecret\r\n' | etcdctl user add root; etcdctl auth enable", "Enabled"),
+        ("ETCDCTL_USER=\"'root:secret'\" etcdctl get k", "k\nw\n"),
+    ] {
+        shell.expect(script, 0, text);
+    }
+}
+
+#[test]
+fn output_that_is_lost_is_an_error_unless_the_reader_has_left() {
+    let (_server, shell) = single(&[]);
+    shell.ok("head -c 300000 /dev/zero | etcdctl put k; kvorum state save state");
+    let commands = [
+        "etcdctl get k",
+        "etcdctl watch --rev=1 k",
+        "etcdutl version",
+        "kvorum --help",
+        "kvorum history k",
+    ];
+    for command in commands {
+        shell.expect(&format!("{command} > /dev/full"), 1, "cannot write to standard output");
+        assert_eq!(shell.ok(&format!("{command} | head -c 1 | wc -c")), "1\n");
+    }
+    shell.expect("etcdctl del k; kvorum state diff state > /dev/full", 2, "cannot write");
+    let with_one_down =
+        format!("etcdctl --endpoints=:{} --command-timeout=1s endpoint health | true", free_port());
+    shell.expect(&with_one_down, 1, "unhealthy");
+}
+
+#[test]
+fn a_lock_that_is_lost_under_its_command_is_an_error() {
+    let (_server, shell) = single(&[]);
+    let lose = ["etcdctl del $ETCD_LOCK_KEY", "etcdctl lease revoke ${ETCD_LOCK_KEY#*/}"];
+    for lose in lose {
+        shell.expect(&format!("etcdctl lock job -- sh -c '{lose}'"), 1, "the lock was lost while");
+        shell.expect(&format!("etcdctl lock job -- sh -c '{lose}; exit 7'"), 7, "exit status 7");
+    }
+    let mut holder = shell.start("exec etcdctl lock job");
+    holder.wait_for_log("job/");
+    shell.ok("etcdctl del --prefix job/");
+    assert_eq!(holder.ended().code(), Some(1));
+    shell.ok("etcdctl lock job true");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_leave_an_endpoint_that_hangs_or_has_no_leader() {
+    let mut cluster = Cluster::start(&[]).await;
+    let first = cluster.follower().await;
+    let urls: Vec<String> =
+        (0..3).map(|at| cluster.members[(first + at) % 3].client_url()).collect();
+    let shell = Shell::new(&urls.join(","));
+    let watch = shell.start("etcdctl put k first; exec etcdctl watch --rev=1 k");
+    let holder = shell.start("exec etcdctl lock --ttl=60 job");
+    holder.wait_for_log("job/");
+    let mut waiter = shell.start("exec etcdctl lock --ttl=60 job echo locked");
+    let renewal =
+        shell.start("exec etcdctl lease keep-alive $(etcdctl lease grant 15 | cut -d' ' -f2)");
+    watch.wait_for_log("first");
+    renewal.wait_for_log("keepalived");
+    until_output(&shell, "etcdctl get --prefix --keys-only job/", |keys| {
+        keys.matches("job/").count() == 2
+    });
+
+    cluster.members[first].freeze();
+    let renewals = renewal.log().lines().count();
+    shell.ok("etcdctl --command-timeout=20s put k second");
+    watch.wait_for_log("second");
+    holder.signal(Signal::INT);
+    assert!(waiter.ended().success() && waiter.log().contains("locked"), "{}", waiter.log());
+    until_blocking("a renewal", || {
+        (renewal.log().matches("keepalived").count() > renewals).then_some(())
+    });
+
+    // The last member has no leader, and an unrelated server stands for the others.
+    cluster.members[first].kill();
+    cluster.members[(first + 1) % 3].kill();
+    let (other, _) = single(&[]);
+    let shell = Shell::new(&format!("{},{}", urls[2], other.client_url()));
+    until_output(&shell, "etcdctl endpoint status", |status| status.contains("no leader"));
+    assert_eq!(shell.ok("etcdctl put k third; etcdctl get k"), "OK\nk\nthird\n");
+    assert_eq!(shell.ok("etcdctl get --consistency=s k"), "k\nsecond\n");
+}
+
+#[test]
+fn a_command_waits_for_a_server_within_the_dial_timeout() {
+    let (mut server, shell) = single(&[]);
+    server.kill();
+    shell.expect("etcdctl --command-timeout=200ms snapshot save s.db", 5, "cannot reach");
+    let waiting = ["snapshot save s.db", "--command-timeout=2s get k"]
+        .map(|command| shell.start(&format!("exec etcdctl --dial-timeout=60s {command}")));
+    // Longer than the timeout of the command.
+    std::thread::sleep(Duration::from_millis(2500));
+    server.serve();
+    for mut process in waiting {
+        assert!(process.ended().success(), "{}", process.log());
+    }
+}
+
+#[test]
+fn certificates_are_named_as_the_cause_and_need_no_name_for_a_probe() {
+    let (port, ca, stranger) = (free_port(), Ca::new("ca"), Ca::new("stranger"));
+    let mut shell = Shell::new(&format!("https://127.0.0.1:{port}"));
+    let write =
+        |name: &str, text: &str| std::fs::write(shell.directory.path().join(name), text).unwrap();
+    write("ca.crt", &ca.pem);
+    for (name, (certificate, key)) in
+        [("root", ca.issue("root")), ("probe", ca.issue("")), ("other", stranger.issue("root"))]
+    {
+        write(&format!("{name}.crt"), &certificate);
+        write(&format!("{name}.key"), &key);
+    }
+    let server = shell.start(
+        "exec kvorum --in-memory --listen-peer-urls=http://127.0.0.1:0 --listen-client-urls=$ETCDCTL_ENDPOINTS \
+         --advertise-client-urls=$ETCDCTL_ENDPOINTS --cert-file=root.crt --key-file=root.key \
+         --trusted-ca-file=ca.crt --client-cert-auth --bcrypt-cost=4 --quota-backend-bytes=100000",
+    );
+    server.wait_for_log("ready to serve client requests");
+    shell.set("ETCDCTL_CACERT", "ca.crt");
+    for flags in ["", "--cert=other.crt --key=other.key"] {
+        let said = shell.expect(
+            &format!("etcdctl --command-timeout=2s {flags} put k v"),
+            1,
+            "--cert and --key",
+        );
+        assert!(!said.contains("may have been executed"), "{said}");
+    }
+    shell.set("ETCDCTL_CERT", "root.crt").set("ETCDCTL_KEY", "root.key");
+    shell.ok("etcdctl user add root:secret; etcdctl auth enable");
+    // Each new role makes the identity of the requests in progress old.
+    shell.ok("for n in $(seq 25); do etcdctl role add r$n & etcdctl put k $n; wait $!; done");
+    let probe = "etcdctl --cert=probe.crt --key=probe.key endpoint health";
+    shell.expect(probe, 0, "is healthy");
+    shell.expect("head -c 200000 /dev/zero | etcdctl put k", 1, "space exceeded");
+    until_output(&shell, probe, |said| said.contains("NOSPACE"));
+    shell.expect(probe, 1, "is unhealthy");
+}
+
+#[test]
+fn files_are_checked_restored_defragmented_and_hashed() {
+    let (mut server, mut shell) = single(&[]);
+    shell.set("DATA", server.data_dir().display());
+    shell.ok("for n in 1 2 3 4; do head -c 1000000 /dev/urandom | etcdctl put k; done; etcdctl put k precious; etcdctl put l v
+              etcdctl compaction --physical 7; etcdctl snapshot save s.db");
+    let online = shell.ok("etcdctl endpoint hashkv | cut -d' ' -f2-");
+    let hash = format!("{}, 7\n", online.trim_end());
+    assert_eq!(shell.ok("etcdutl hashkv s.db"), hash);
+    if let Some(judges) = judge::find("etcdutl hashkv") {
+        for arguments in [
+            "version",
+            "hashkv c.db -w json",
+            "-w fields hashkv c.db",
+            "hashkv c.db -w table --rev=7",
+        ] {
+            let [original, own] = [&judges.etcdutl.to_string_lossy(), "etcdutl"].map(|etcdutl| {
+                shell.ok(&format!(
+                    "cp s.db c.db; {etcdutl} {arguments} 2>/dev/null | sed 's/3\\.7\\..*/3.7/'"
+                ))
+            });
+            assert_eq!(original, own);
+        }
+    }
+    shell.expect("etcdutl hashkv s.db --rev=3", 1, "has been compacted");
+    shell.expect("etcdutl defrag --data-dir=$DATA", 1, "Failed to defragment");
+    shell.expect("etcdutl defrag --data-dir=none", 1, "it has no member");
+    shell.expect(
+        "LC_ALL=C sed s/precious/previous/ s.db > bad.db; etcdctl snapshot status bad.db",
+        1,
+        "expected sha256",
+    );
+    shell.expect("head -c -5 s.db > cut.db; etcdutl snapshot status cut.db", 1, "truncated");
+    shell.expect(
+        "head -c -32 s.db > copy.db; etcdutl snapshot status copy.db",
+        0,
+        "has no checksum",
+    );
+
+    // The checkpoint follows the log within a second.
+    let checkpoint_kib =
+        || shell.ok("du -sk $DATA/member/ckpt-* | cut -f1").trim().parse::<u64>().unwrap();
+    until_blocking("a smaller checkpoint", || {
+        std::thread::sleep(Duration::from_millis(1500));
+        server.kill();
+        shell.ok("etcdutl defrag --data-dir=$DATA");
+        let kib = checkpoint_kib();
+        server.serve();
+        (kib < 1500).then_some(())
+    });
+    assert_eq!(shell.ok("etcdctl endpoint hashkv | cut -d' ' -f2-"), online);
+
+    shell.ok("mkdir -p data/lost+found log/lost+found
+              etcdctl snapshot restore s.db --data-dir=data --wal-dir=log --initial-cluster=default=http://localhost:2380,
+              test -d data/lost+found -a -d log/lost+found");
+    server.kill();
+    server.move_to(&shell.directory.path().join("data"));
+    server.flags.push(format!("--wal-dir={}/log", shell.directory.path().display()));
+    server.serve();
+    assert_eq!(shell.ok("etcdctl get k"), "k\nprecious\n");
+}
+
+#[test]
+fn checks_delete_their_keys() {
+    let (_server, shell) = single(&["--unsafe-no-fsync"]);
+    let keys = "etcdctl get --prefix --keys-only --limit=1 ''";
+    let mut perf = shell.start("exec etcdctl check perf");
+    until_output(&shell, keys, |keys| keys.starts_with("/etcdctl-check-perf/"));
+    shell.expect("etcdctl check perf", 3, "has keys");
+    perf.signal(Signal::TERM);
+    assert_eq!(perf.ended().code(), Some(1));
+    shell.expect("etcdctl check perf --load=huge", 4, "unknown load option");
+    assert_eq!(shell.ok(keys), "");
+    let datascale = "etcdctl --command-timeout=60s check datascale --auto-compact --auto-defrag";
+    shell.expect(datascale, 0, "PASS: Approximate system memory used");
+    assert_eq!(shell.ok(keys), "");
+}
+
+#[test]
+fn a_mirror_copies_keys_and_changes_across_a_restart() {
+    let ((mut source, shell), (destination, mut other)) = (single(&[]), single(&[]));
+    other.ok("etcdctl user add root:secret; etcdctl auth enable");
+    other.set("ETCDCTL_USER", "root:secret");
+    shell.ok(r"(echo; seq -f 'put a/%g old' 100; echo) | etcdctl txn; etcdctl put b other");
+    let to = format!("--dest-user=root:secret {}", destination.client_url());
+    let _mirror = shell.start(&format!(
+        "exec etcdctl make-mirror --prefix=a/ --dest-prefix=c/ --max-txn-ops=30 {to}"
+    ));
+    let is_equal = || {
+        let expected = shell.ok("etcdctl get --prefix a/").replace("a/", "c/");
+        until_output(&other, "etcdctl get --prefix ''", |found| found == expected);
+    };
+    is_equal();
+    source.restart();
+    shell.ok("etcdctl del --prefix a/1; etcdctl put a/2 new; etcdctl compaction 3");
+    is_equal();
+    shell.expect(&format!("etcdctl make-mirror --rev=2 {to}"), 1, "has been compacted");
+}
