@@ -31,6 +31,7 @@ def root(staging):
     yield file(f"{PROGRAMS}/kvorum", (staging / "kvorum").read_bytes(), 0o755)
     yield link(f"{PROGRAMS}/etcd", "kvorum")
     yield link(f"{PROGRAMS}/etcdctl", "kvorum")
+    yield link(f"{PROGRAMS}/etcdutl", "kvorum")
     yield directory("licenses")
     for name in ["LICENSE", "THIRD-PARTY-LICENSES"]:
         yield file(f"licenses/{name}", (staging / name).read_bytes())

@@ -7,7 +7,7 @@ set -eu
 cat <<END
 .TH KVORUM 1 "" "kvorum $2"
 .SH NAME
-kvorum, etcd, etcdctl \\- an etcd\\-compatible key\\-value store
+kvorum, etcd, etcdctl, etcdutl \\- an etcd\\-compatible key\\-value store
 .SH DESCRIPTION
 kvorum serves the etcd v3 API, and accepts the flags, environment variables and configuration files of etcd.
 .PP

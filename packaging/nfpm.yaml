@@ -8,7 +8,7 @@ maintainer: The kvorum developers
 description: |-
   etcd-compatible key-value store
   Serves the etcd v3 API, with the flags of etcd. The package contains the
-  commands etcd and etcdctl, and replaces the packages of etcd.
+  commands etcd, etcdctl and etcdutl, and replaces the packages of etcd.
 license: Apache-2.0
 # The mode of a file does not depend on the umask of the build.
 umask: 0o022
@@ -22,6 +22,7 @@ contents:
   - { src: "${STAGING}/kvorum", dst: /usr/bin/kvorum, expand: true, file_info: { mode: 0o755 } }
   - { src: kvorum, dst: /usr/bin/etcd, type: symlink }
   - { src: kvorum, dst: /usr/bin/etcdctl, type: symlink }
+  - { src: kvorum, dst: /usr/bin/etcdutl, type: symlink }
   - { src: config/kvorum.service, dst: /usr/lib/systemd/system/kvorum.service, file_info: { mode: 0o644 } }
   - { src: config/kvorum.env, dst: /etc/default/kvorum, type: "config|noreplace", file_info: { mode: 0o644 } }
   - { src: "${STAGING}/kvorum.1.gz", dst: /usr/share/man/man1/kvorum.1.gz, expand: true, file_info: { mode: 0o644 } }

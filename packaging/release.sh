@@ -100,6 +100,7 @@ binary=$target_dir/$target/dist/kvorum
 install -m 755 "$binary" "$staging/kvorum"
 ln -s kvorum "$staging/etcd"
 ln -s kvorum "$staging/etcdctl"
+ln -s kvorum "$staging/etcdutl"
 install -m 644 LICENSE config/kvorum.service config/kvorum.env "$staging"
 # The manual, and the files that it links to.
 git ls-files ':(glob)*.md' clients config docs examples | while IFS= read -r file; do

@@ -104,6 +104,7 @@ tar -xzf "$work/layout/$layer" -C "$work/image"
 in_image=(chroot --userspec=65532:65532 "$work/image")
 start "${in_image[@]}" /usr/local/bin/etcd --data-dir=/var/lib/etcd/default.etcd
 put greeting hello
+"${in_image[@]}" /usr/local/bin/etcdutl version | grep "^etcdutl version" || fail "the image has no etcdutl"
 "${in_image[@]}" /usr/local/bin/etcdctl endpoint health 2>&1 | grep "is healthy" || fail "etcdctl in the image reports no healthy endpoint"
 stop
 pass "the image serves, and etcdctl in it reports a healthy endpoint"
