@@ -124,6 +124,8 @@ impl Engine {
         }
         let auth_revision = match self.verify_password(&name, password).await {
             Err(Error::AuthNotEnabled) => return self.snapshot(),
+            // `--auth-token` allows no passwords.
+            Ok(_) if matches!(self.parts.tokens, Tokens::None) => return Err(Error::AuthFailed),
             verified => verified.inspect_err(|error| self.note_login(error, &name))?.1,
         };
         let identity = Identity { user: name, auth_revision };

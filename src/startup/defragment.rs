@@ -30,9 +30,13 @@ pub fn defragment(data_dir: &Path) -> Result<(), OpenError> {
     let written = generations.begin().and_then(|mut next| {
         records::append(next.as_mut(), &mut records)?;
         records.error.take().map_or(Ok(()), Err)?;
-        records::fill(next.as_mut(), &rest)?;
-        generations.switch()
+        records::fill(next.as_mut(), &rest).map(|()| next)
     });
+    if written.is_ok() {
+        // After an error it is unknown which checkpoint `CURRENT` names on disk, so both stay.
+        generations.switch()?;
+    }
+    let written = written.map(drop);
     drop((records, state, old));
     generations.discard();
     Ok(written?)

@@ -130,11 +130,12 @@ fn bumped(last: Revision, by: u64) -> Result<Option<Revision>, StageError> {
 /// checks that it belongs to this member and is empty.
 fn check_directories(restore: &Restore) -> Result<(), RestoreError> {
     let (staging, wal_dir) = (stage::directory(&restore.data_dir), restore.wal_dir.as_deref());
+    let real_wal_dir = wal_dir.and_then(|dir| dir.canonicalize().ok());
     let is_empty = |dir: &Path| {
         let is_allowed = |entry: &PathBuf| {
             entry.ends_with(files::LOST_AND_FOUND)
                 || *entry == staging
-                || Some(entry.as_path()) == wal_dir
+                || entry.canonicalize().is_ok_and(|entry| Some(entry) == real_wal_dir)
         };
         files::entries(dir).is_ok_and(|entries| entries.iter().all(is_allowed))
     };

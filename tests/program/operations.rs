@@ -136,6 +136,11 @@ async fn one_member_continues_after_the_majority_is_lost() {
             error,
         );
     }
+    shell.expect(
+        "etcdctl --endpoints=$SURVIVOR --command-timeout=1s endpoint status",
+        2,
+        "needs a leader",
+    );
     shell.expect(save, 0, "Snapshot saved");
     survivor.kill();
     survivor.spawn_with(&["--force-new-cluster"]);
@@ -222,6 +227,7 @@ fn an_earlier_value_is_found_and_written_again() {
         let changes: Value =
             changes.map(|line| json!([line["revision"], line["change"]])).collect();
         assert_eq!(changes, json!([[3, "added"], [7, "deleted"], [9, "added"]]));
+        assert_eq!(shell.ok("kvorum history $KEY --rev=7").matches("revision").count(), 2);
         shell.expect("kvorum history /app/", 0, "No versions found");
     }
 }

@@ -81,7 +81,8 @@ impl Accounting {
         let client = self.proof.credentials(self.connection.as_deref());
         let (user, received) = ((settings.user_of)(&client), self.received.lock());
         let [key, range_end] = received.range(method);
-        if !self.method.streaming {
+        // `kvorum top` sends health checks itself.
+        if !self.method.streaming && method != "/grpc.health.v1.Health/Check" {
             settings.traffic.count(client.remote, &user, key, [received.bytes, self.sent_bytes]);
         }
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);

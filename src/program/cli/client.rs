@@ -115,8 +115,10 @@ pub(crate) struct Client {
     /// The endpoint to try first, and when it answered last.
     at: Rc<Cell<(usize, Option<Instant>)>>,
     login: RefCell<Option<Login>>,
+    /// Whether [`Settings::first_wait`] is over.
+    has_waited: Cell<bool>,
     request_bytes_max: usize,
-    response_bytes_max: usize,
+    response_bytes_max: Cell<usize>,
 }
 
 impl Client {
@@ -174,8 +176,9 @@ impl Client {
             endpoints,
             at,
             login,
+            has_waited: Cell::new(false),
             request_bytes_max,
-            response_bytes_max,
+            response_bytes_max: Cell::new(response_bytes_max),
         })
     }
 
@@ -184,7 +187,7 @@ impl Client {
         let mut settings = self.settings.clone();
         settings.endpoints = vec![endpoint.to_owned()];
         let runtime = Rc::clone(&self.runtime);
-        Client::with(runtime, settings, self.request_bytes_max, self.response_bytes_max)
+        Client::with(runtime, settings, self.request_bytes_max, self.response_bytes_max.get())
     }
 
     /// The URL of the endpoint that answered last.
@@ -194,6 +197,14 @@ impl Client {
 
     fn endpoint(&self) -> Option<&Endpoint> {
         self.endpoints.get(self.at.get().0)
+    }
+
+    /// Runs `requests`, and refuses their responses if they have more than `bytes_max`.
+    pub(crate) async fn within<T>(&self, bytes_max: usize, requests: impl Future<Output = T>) -> T {
+        let before = self.response_bytes_max.replace(bytes_max.min(self.response_bytes_max.get()));
+        let result = requests.await;
+        self.response_bytes_max.set(before);
+        result
     }
 
     /// Runs a future of a command.
@@ -374,7 +385,8 @@ impl Client {
     fn leave(&self, at: usize, text: String, problem: &Problem) {
         self.at.set(((at + 1) % self.endpoints.len(), None));
         if problem.is_untold.take() {
-            let _ = writeln!(io::stderr(), "{text}; waiting for a server");
+            let (cause, _advice) = text.rsplit_once("; check").unwrap_or((&text, ""));
+            let _ = writeln!(io::stderr(), "{cause}; waiting for a server");
         }
         // A server that refuses a certificate can reset the connection before its reason is read.
         let mut known = problem.text.borrow_mut();
@@ -410,8 +422,9 @@ impl Client {
                 "context deadline exceeded: --command-timeout is 0; set a longer one",
             ));
         }
-        if let Some(wait) = self.settings.first_wait.filter(|_| self.at.get().1.is_none()) {
+        if let Some(wait) = self.settings.first_wait.filter(|_| !self.has_waited.get()) {
             self.reach(wait).await?;
+            self.has_waited.set(true);
         }
         let problem =
             Problem { is_untold: Cell::new(limit == Duration::MAX), ..Problem::default() };
@@ -426,6 +439,9 @@ impl Client {
                         || (self.endpoints.len() > 1
                             && status.message() == Error::LearnerUnsupported.to_string())
                 };
+                if self.has_password() && problem.text.borrow().is_none() {
+                    problem.text.replace(Some(format!("{url} does not answer the login, which needs a leader; check that a majority of the members runs")));
+                }
                 let login = tokio::select! {
                     login = self.log_in(channel) => login,
                     status = failure() => Err(status),
@@ -493,7 +509,7 @@ impl Client {
         let service = InterceptedService::new(channel.clone(), login);
         let mut sender = Grpc::new(service)
             .max_encoding_message_size(self.request_bytes_max)
-            .max_decoding_message_size(self.response_bytes_max);
+            .max_decoding_message_size(self.response_bytes_max.get());
         sender.ready().await.map_err(|error| Status::from_error(error.into()))?;
         send(&mut sender).await
     }
@@ -542,7 +558,13 @@ pub(crate) fn message(url: &str, status: &Status) -> String {
                 Code::Cancelled => "Canceled".to_owned(),
                 code => format!("{code:?}"),
             };
-            format!("rpc error: code = {code} desc = {text}")
+            let is_http = text.contains("with status: ") || text.contains("from HTTP status");
+            let advice = if is_http {
+                "; check that the endpoint is a client port, not a peer port"
+            } else {
+                ""
+            };
+            format!("rpc error: code = {code} desc = {text}{advice}")
         }
     }
 }

@@ -250,7 +250,9 @@ pub(super) fn check_variables(given: &Arguments) {
     for (name, value) in std::env::vars_os() {
         let name = name.to_string_lossy();
         let is_default = given.given("endpoints").is_none() && domain(given).is_none();
-        let problem = if name == "ETCDCTL_ENDPOINTS" && is_default {
+        let problem = if ["ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV"].contains(&&*name)
+            && is_default
+        {
             let state = if value.to_str().is_some() { "empty" } else { "not UTF-8" };
             format!("{name} is {state}, so the endpoint is {}", given.get("endpoints"))
         } else if name.to_uppercase().starts_with("ETCDCTL_")

@@ -12,13 +12,16 @@ use kvorum::pb::mvccpb::event::EventType;
 use kvorum::saved_state::Change;
 
 use super::Failure;
-use super::arguments::{Arguments, Flag, TEXT_OR_JSON, switch};
+use super::arguments::{Arguments, Flag, TEXT_OR_JSON, string, switch};
 use super::client::Client;
 use super::keys::{Changes, Found, Pages, revision_of};
 use crate::program::stdout;
 
-pub(super) const FLAGS: &[Flag] =
-    &[switch("prefix", "Show all keys that begin with <key>"), TEXT_OR_JSON];
+pub(super) const FLAGS: &[Flag] = &[
+    switch("prefix", "Show all keys that begin with <key>"),
+    string("rev", "0", "Leave out the changes before this revision"),
+    TEXT_OR_JSON,
+];
 
 /// Limit of the time between two changes. The server may search all revisions meanwhile.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -42,7 +45,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
         };
         stdout::write_next(text.as_bytes())
     };
-    client.block_on(list(&client, range, &mut print))?;
+    client.block_on(list(&client, range, arguments.int("rev")?.max(1), &mut print))?;
     if is_empty {
         let hint = if arguments.is_set("prefix") {
             ""
@@ -57,7 +60,12 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
 /// Gets a revision, the version before it, and the version that it wrote.
 type Print<'a> = &'a mut dyn FnMut(i64, Option<&KeyValue>, Option<KeyValue>) -> Result<(), Failure>;
 
-async fn list(client: &Client, range: (Bytes, Bytes), print: Print<'_>) -> Result<(), Failure> {
+async fn list(
+    client: &Client,
+    range: (Bytes, Bytes),
+    first: i64,
+    print: Print<'_>,
+) -> Result<(), Failure> {
     let (key, range_end) = range.clone();
     let count = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     let now: RangeResponse = client.send("/etcdserverpb.KV/Range", count).await?;
@@ -72,7 +80,7 @@ async fn list(client: &Client, range: (Bytes, Bytes), print: Print<'_>) -> Resul
         };
         Changes::new(client, request, now.header.map(|header| header.revision))
     };
-    let (mut changes, mut has_begun) = (from(1), false);
+    let (mut changes, mut has_begun) = (from(first), false);
     loop {
         let found = tokio::time::timeout(PATIENCE, changes.next()).await;
         let found =

@@ -43,7 +43,14 @@ impl Pages {
     pub(crate) async fn next(&mut self, client: &Client) -> Result<Option<Vec<KeyValue>>, Failure> {
         let Some(mut request) = self.request.take() else { return Ok(None) };
         request.serializable = !client.settings.needs_leader;
-        let page: RangeResponse = client.send("/etcdserverpb.KV/Range", request.clone()).await?;
+        let read = |request| client.send::<_, RangeResponse>("/etcdserverpb.KV/Range", request);
+        let page = match client.within(4 * PAGE_BYTES, read(request.clone())).await {
+            // These keys are much larger than those before.
+            Err(failure) if failure.message.contains("message length too large") => {
+                read(RangeRequest { limit: PAGE_KEYS_MIN as i64, ..request.clone() }).await?
+            }
+            page => page?,
+        };
         if self.revision == 0 {
             (self.revision, self.count) =
                 (page.header.unwrap_or_default().revision, page.count.unsigned_abs());
@@ -108,11 +115,13 @@ impl Changes<'_> {
                 }
             };
             let response = match response {
-                Ok(Some(response)) => response,
+                Ok(Some(response)) if !self.client.is_revision_old(&response.cancel_reason) => {
+                    response
+                }
                 Err(status) if !is_lost(&status) => {
                     return Err(Failure::new(message("the server", &status)));
                 }
-                Ok(None) | Err(_) => {
+                Ok(_) | Err(_) => {
                     self.stream = None;
                     tokio::time::sleep(RETRY_PAUSE).await;
                     continue;

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io::{self, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -40,7 +41,16 @@ pub(super) fn defrag(arguments: &Arguments) -> Result<String, Failure> {
     let failed =
         |why: String| Failure::new(format!("Failed to defragment etcd data[{dir}] ({why})"));
     let member_dir = rescue::member_dir(Path::new(dir));
-    if let Some(data_dir) = member_dir.as_deref().and_then(Path::parent) {
+    if let Some(member_dir) = member_dir.as_deref().filter(|dir| dir.ends_with("member"))
+        && let Some(data_dir) = member_dir.parent()
+    {
+        let owner = member_dir.metadata().map_or(0, |metadata| metadata.uid());
+        if owner != 0 && rustix::process::geteuid().is_root() {
+            let why = "the server could not open files of root";
+            return Err(failed(format!(
+                "{why}; run the command as their owner: sudo -u '#{owner}'"
+            )));
+        }
         let _progress = Progress::begin("defragmenting");
         defragment(data_dir).map_err(|error| failed(error.to_string()))?;
     } else if Path::new(dir).join("member/snap/db").is_file() {

@@ -25,7 +25,7 @@ use super::arguments::Arguments;
 use super::client::{Client, message};
 use super::connection::Credentials;
 use super::progress::Progress;
-use super::{EXIT_SERVER, Failure};
+use super::{EXIT_SERVER, EXIT_USAGE, Failure};
 
 /// Without `--command-timeout`, a server that answers has so long to begin the snapshot.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,7 +33,11 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Runs the command. Blocks.
 pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let file = Path::new(arguments.only("snapshot save expects one argument <filename>")?);
-    let mut client = Client::new(arguments)?;
+    let failed = |failure: Failure| match failure.exit_code {
+        EXIT_USAGE => failure,
+        _ => Failure { exit_code: EXIT_SERVER, ..failure },
+    };
+    let mut client = Client::new(arguments).map_err(failed)?;
     let wait = client.settings.first_wait.take().unwrap_or(client.settings.command_timeout);
     // A snapshot takes longer than other commands, so it has no timeout unless one is set.
     let limit = arguments.given("command-timeout").map(|_| client.settings.command_timeout);
@@ -49,7 +53,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         let saved = tokio::time::timeout(limit.unwrap_or(Duration::MAX), save(&client, file)).await;
         saved.unwrap_or_else(|_| Err(Failure::new("context deadline exceeded")))
     });
-    let version = saved.map_err(|failure| Failure { exit_code: EXIT_SERVER, ..failure })?;
+    let version = saved.map_err(failed)?;
     let mut said = format!("Snapshot saved at {}\n", file.display());
     if !version.is_empty() {
         said.push_str(&format!("Server version {version}\n"));

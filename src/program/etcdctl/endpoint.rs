@@ -192,8 +192,11 @@ async fn check(endpoint: &str, client: &Client, has_certificate: bool) -> Health
     let error = match read {
         // A certificate without a common name is no user, and only users get the alarms through gRPC.
         Err(failure) if has_certificate && failure.message == "etcdserver: user name is empty" => {
-            let unhealthy = client.get("/health").await.ok().filter(|(status, _)| *status == 503);
-            unhealthy.map(|(_, text)| text.trim().escape_debug().to_string().replace("\\\"", "\""))
+            match client.get("/health").await {
+                Ok((200, _)) => None,
+                Ok((503, text)) => Some(text.trim().replace(char::is_control, " ")),
+                _ => Some("Unable to fetch the alarm list: this port has no /health; use a certificate with a common name".to_owned()),
+            }
         }
         // The cluster had to answer to refuse it.
         Err(failure) if failure.message != "etcdserver: permission denied" => {

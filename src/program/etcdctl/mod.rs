@@ -221,5 +221,5 @@ fn help_of(command: &Command) -> String {
     if !flags.is_empty() {
         text.push_str(&format!("\nFlags:\n{}", help_of_flags(*flags)));
     }
-    text + "\nUse \"etcdctl --help\" for the flags of all commands.\n"
+    text + "\nUse \"etcdctl --help\" for the flags of all commands. Write -- before arguments that begin with a dash.\n"
 }

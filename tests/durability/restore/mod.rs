@@ -630,7 +630,7 @@ async fn what_cannot_be_restored_is_refused_as_by_etcdutl() {
         &["restore"],
         &["restore", "missing", "--data-dir", "new"],
         &["restore", "saved", "--data-dir", "full"],
-        &["restore", "saved", "--data-dir", "new", "--wal-dir", "empty"],
+        &["restore", "saved", "--data-dir", "new", "--wal-dir", "full"],
         &["restore", "saved", "--data-dir", "new", "--name", "other"],
         &["restore", "saved", "--data-dir", "new", "--bump-revision", "5"],
         &["restore", "saved", "--data-dir", "new", "--mark-compacted"],

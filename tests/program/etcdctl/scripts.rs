@@ -143,7 +143,7 @@ async fn commands_leave_an_endpoint_that_hangs_or_has_no_leader() {
     let shell = Shell::new(&format!("{},{}", urls[2], other.client_url()));
     until_output(&shell, "etcdctl endpoint status", |status| status.contains("no leader"));
     assert_eq!(shell.ok("etcdctl put k third; etcdctl get k"), "OK\nk\nthird\n");
-    assert_eq!(shell.ok("etcdctl get --consistency=s k"), "k\nsecond\n");
+    until_output(&shell, "etcdctl get --consistency=s k", |found| found == "k\nsecond\n");
 }
 
 #[test]
@@ -159,6 +159,26 @@ fn a_command_waits_for_a_server_within_the_dial_timeout() {
     for mut process in waiting {
         assert!(process.ended().success(), "{}", process.log());
     }
+}
+
+#[test]
+fn a_lock_outlasts_an_outage_that_is_longer_than_the_dial_timeout() {
+    let (mut server, shell) = single(&[]);
+    let job = "sh -c 'echo begun; until [ -e done ]; do sleep 0.1; done'";
+    let mut lock = shell.start(&format!(
+        "exec etcdctl --command-timeout=2s --dial-timeout=2100ms lock --ttl=60 job -- {job}"
+    ));
+    lock.wait_for_log("begun");
+    let mut waiter = shell
+        .start("exec etcdctl --command-timeout=2s --dial-timeout=2100ms lock --ttl=60 job true");
+    until_output(&shell, "etcdctl get --prefix --keys-only job/", |keys| {
+        keys.matches("job/").count() == 2
+    });
+    server.kill();
+    std::thread::sleep(Duration::from_secs(3));
+    server.serve();
+    shell.ok("touch done");
+    assert!(lock.ended().success() && waiter.ended().success(), "{}{}", lock.log(), waiter.log());
 }
 
 #[test]
@@ -226,6 +246,11 @@ fn files_are_checked_restored_defragmented_and_hashed() {
     }
     shell.expect("etcdutl hashkv s.db --rev=3", 1, "has been compacted");
     shell.expect("etcdutl defrag --data-dir=$DATA", 1, "Failed to defragment");
+    shell.expect(
+        "cp -r $DATA/member $DATA/copy; etcdutl defrag --data-dir=$DATA/copy",
+        1,
+        "it has no member",
+    );
     shell.expect("etcdutl defrag --data-dir=none", 1, "it has no member");
     shell.expect(
         "LC_ALL=C sed s/precious/previous/ s.db > bad.db; etcdctl snapshot status bad.db",

@@ -34,6 +34,7 @@ pub(super) const FLAGS: &[Flag] = &[
 
 /// Time for a member's answer. A member that hangs must not delay the others for long.
 const PATIENCE: Duration = Duration::from_millis(1500);
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Moves the cursor to the top, and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
@@ -106,7 +107,7 @@ impl Top {
             if self.members.iter().all(|(known, _)| known != url)
                 && let Ok(mut client) = self.client.only(url)
             {
-                client.settings.command_timeout = Duration::MAX;
+                client.settings.command_timeout = 2 * INTERVAL_MAX;
                 self.members.push((url.clone(), client));
             }
         }
@@ -162,7 +163,21 @@ impl Top {
             let request = UsageRequest { interval_ms, limit, key, range_end };
             let usage = client.send::<_, UsageResponse>("/kvorumpb.Usage/Measure", request);
             let patience = self.interval + if counts { INTERVAL_MAX } else { PATIENCE };
-            seen.usage = timeout(patience, usage).await.ok().and_then(Result::ok);
+            // One answer can miss a member that pauses often.
+            let mut asked = None;
+            let probes = async {
+                loop {
+                    tokio::time::sleep(PROBE_INTERVAL).await;
+                    let began = *asked.insert(Instant::now());
+                    let _ = client.reach(patience).await;
+                    (seen.took, asked) = (seen.took.max(began.elapsed()), None);
+                }
+            };
+            seen.usage = tokio::select! {
+                usage = timeout(patience, usage) => usage.ok().and_then(Result::ok),
+                () = probes => None,
+            };
+            seen.took = seen.took.max(asked.map_or(Duration::ZERO, |began| began.elapsed()));
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::program::cli::table::human_bytes;
 pub(super) struct Seen {
     pub(super) member: Member,
     pub(super) status: Result<StatusResponse, String>,
-    /// The time until the status arrived.
+    /// The longest time until it answered.
     pub(super) took: Duration,
     pub(super) usage: Option<UsageResponse>,
 }
@@ -52,11 +52,13 @@ impl Report {
         let mut followers =
             self.members.iter().flat_map(|seen| &seen.usage).flat_map(|usage| &usage.followers);
         let lag = followers.find(|follower| follower.member_id == member.id);
+        // Without writes, a member that is down is not behind.
+        let lag = lag.filter(|lag| status.is_ok() || lag.entries > 0);
         let (role, errors) = match status {
             Err(error) => ("unknown", error.clone()),
-            Ok(status) if status.leader == member.id => ("leader", status.errors.join(", ")),
-            Ok(status) if status.is_learner => ("learner", status.errors.join(", ")),
-            Ok(status) => ("follower", status.errors.join(", ")),
+            Ok(status) if status.leader == member.id => ("leader", errors_of(status)),
+            Ok(status) if status.is_learner => ("learner", errors_of(status)),
+            Ok(status) => ("follower", errors_of(status)),
         };
         let status = status.as_ref().ok();
         let behind = status.map(|status| last.saturating_sub(status.raft_applied_index));
@@ -135,6 +137,16 @@ impl Report {
         }
         parts.join("\n")
     }
+}
+
+/// Alarms have their member's ID in decimal, which no other column has.
+fn errors_of(status: &StatusResponse) -> String {
+    let errors = status.errors.iter().map(|error| {
+        let alarm = error.strip_prefix("memberID:").and_then(|rest| rest.split_once(" alarm:"));
+        let alarm = alarm.and_then(|(id, name)| Some((id.parse::<u64>().ok()?, name.trim())));
+        alarm.map_or_else(|| error.clone(), |(id, name)| format!("alarm {name} of {id:x}"))
+    });
+    errors.collect::<Vec<_>>().join(", ")
 }
 
 fn rate(count: u64, interval: Duration) -> Value {

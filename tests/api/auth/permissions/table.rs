@@ -122,7 +122,8 @@ pub(super) fn cases(peer_urls: &[String]) -> Vec<Case> {
     cases.extend(users());
     cases.extend(queues());
     cases.extend([
-        case_of("kvorumpb.Usage/Measure", ROOT, ()),
+        // etcd has no such service.
+        Case { etcd: [NotServed; 8], ..case_of("kvorumpb.Usage/Measure", ROOT, ()) },
         case_of("grpc.health.v1.Health/Check", ANYONE, HealthCheckRequest::default()),
         case_of("grpc.health.v1.Health/Watch", ANYONE, HealthCheckRequest::default()),
     ]);
