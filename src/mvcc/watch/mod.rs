@@ -270,7 +270,8 @@ impl<O: Outbox> Watchers<O> {
             0 => revision + 1,
             start => start,
         };
-        let behind = next <= self.position;
+        // The registry may not have seen the changes yet that an acknowledged compaction has removed.
+        let behind = next <= self.position || next < compact_revision;
         let filters = |filter: FilterType| request.filters.contains(&i32::from(filter));
         let slot = self.slab.insert(Watcher {
             stream,

@@ -789,6 +789,19 @@ fn compaction_ends_those_who_want_what_is_gone() {
 }
 
 #[test]
+fn a_compaction_counts_before_its_changes_are_delivered() {
+    let mut bench = Bench::new();
+    bench.past.write(&[("a", Some(b"2"))]);
+    bench.past.write(&[("a", Some(b"3"))]);
+    bench.past.compact_revision = 3;
+    let responses = bench.create(watch("a", 2));
+    assert_eq!(
+        responses.iter().map(|response| response.compact_revision).collect::<Vec<_>>(),
+        [0, 3]
+    );
+}
+
+#[test]
 fn a_watcher_that_compaction_ended_is_there_until_the_client_cancels_it() {
     let mut bench = Bench::new();
     for value in [b"2", b"3", b"4"] {
