@@ -14,6 +14,7 @@ import (
 	"k8s.io/client-go/discovery"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/envtest"
+	"sigs.k8s.io/controller-runtime/pkg/log"
 )
 
 var etcd = flag.String("etcd", "", "the etcd that BenchmarkAPIServer compares with")
@@ -25,6 +26,7 @@ const objects, lists = 500, 100
 // the time until the control plane is ready, the time of each kind of request, and the share of that time
 // for which the API server has waited for the store.
 func BenchmarkAPIServer(b *testing.B) {
+	log.SetLogger(log.Log.WithSink(log.NullLogSink{}))
 	for _, store := range [][2]string{{"etcd", *etcd}, {"kvorum", os.Getenv("TEST_ASSET_ETCD")}} {
 		if store[1] == "" {
 			continue

@@ -15,9 +15,9 @@ use super::client::{Client, RETRY_PAUSE, Stream, decode, is_lost, message};
 
 /// A page has about this size, if its keys are like those of the page before.
 const PAGE_BYTES: usize = 16 << 20;
-/// Limits of the keys of a page.
+/// Limits of the keys of a page. etcd counts all remaining keys for each page, so small pages are slow.
 const PAGE_KEYS_MIN: usize = 16;
-const PAGE_KEYS_MAX: usize = 10_000;
+const PAGE_KEYS_MAX: usize = 100_000;
 /// Time between two questions how far a watch is. etcd ignores one while the watch is behind.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
