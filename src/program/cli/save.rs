@@ -25,7 +25,7 @@ use super::arguments::Arguments;
 use super::client::{Client, message};
 use super::connection::Credentials;
 use super::progress::Progress;
-use super::{EXIT_SERVER, EXIT_USAGE, Failure};
+use super::{EXIT_ERROR, EXIT_SERVER, EXIT_USAGE, Failure};
 
 /// Without `--command-timeout`, a server that answers has so long to begin the snapshot.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,11 +33,12 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Runs the command. Blocks.
 pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let file = Path::new(arguments.only("snapshot save expects one argument <filename>")?);
-    let failed = |failure: Failure| match failure.exit_code {
-        EXIT_USAGE => failure,
-        _ => Failure { exit_code: EXIT_SERVER, ..failure },
-    };
-    let mut client = Client::new(arguments).map_err(failed)?;
+    let failed = |failure: Failure| Failure { exit_code: EXIT_SERVER, ..failure };
+    // etcdctl finds invalid TLS settings and URLs only when it connects.
+    let mut client = Client::new(arguments).map_err(|failure| match failure.exit_code {
+        EXIT_ERROR | EXIT_USAGE => failure,
+        _ => failed(failure),
+    })?;
     let wait = client.settings.first_wait.take().unwrap_or(client.settings.command_timeout);
     // A snapshot takes longer than other commands, so it has no timeout unless one is set.
     let limit = arguments.given("command-timeout").map(|_| client.settings.command_timeout);
