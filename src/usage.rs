@@ -4,6 +4,7 @@
 //! open. Of the closed ones and of the keys, only the best are kept, so memory does not grow with the store.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -11,6 +12,8 @@ use crate::pb::kvorumpb::{ClientUsage, KeyUsage, KeysUsage};
 
 /// Limit of the rows of each list.
 pub const ROWS_MAX: usize = 1000;
+/// Limit of the time for which calls and writes are counted.
+pub const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Longer keys are cut, and longer prefixes are not counted apart.
 pub(crate) const NAME_BYTES_MAX: usize = 256;
 /// Limit of the prefixes of one key.

@@ -16,11 +16,10 @@ use crate::error::Error;
 use crate::mvcc::KeyRange;
 use crate::pb::kvorumpb::{ClientUsage, KeysUsage, UsageRequest, UsageResponse};
 use crate::state::Access;
-use crate::usage::{NAME_BYTES_MAX, ROWS_MAX, Tally, load_of, prefixes};
+use crate::usage::{INTERVAL_MAX, NAME_BYTES_MAX, ROWS_MAX, Tally, load_of, prefixes};
 
 /// Limit of the measurements that run at once.
 const MEASUREMENTS_MAX: usize = 8;
-const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Limit of the rows that a measurement counts apart. Further ones are added to a row without an address.
 const CLIENTS_MAX: usize = 4096;
 

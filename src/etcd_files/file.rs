@@ -14,7 +14,7 @@ use super::decode::DecodeError;
 use super::{Digest, TRAILER_BYTES, marker};
 
 /// The length of a database is a multiple of this, in bytes.
-const LENGTH_UNIT_BYTES: u64 = 512;
+pub const LENGTH_UNIT_BYTES: u64 = 512;
 /// Read size for hashing, in bytes.
 const HASHED_BYTES: usize = 256 << 10;
 

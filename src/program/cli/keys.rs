@@ -131,7 +131,7 @@ impl Changes<'_> {
                 return Ok(Found::Compacted(response.compact_revision));
             } else if response.canceled {
                 return Err(Failure::new(format!(
-                    "watch was canceled ({})",
+                    "watch was canceled ({}); remove the cause, and run the command again",
                     response.cancel_reason
                 )));
             } else if response.created {

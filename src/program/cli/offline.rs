@@ -33,10 +33,11 @@ pub(super) const HASHKV_FLAGS: &[Flag] = &[
 
 pub(super) fn defrag(arguments: &Arguments) -> Result<String, Failure> {
     let dir = arguments.get("data-dir");
-    if dir.is_empty() || !arguments.positional.is_empty() {
-        return Err(Failure::new(
-            "required flag(s) \"data-dir\" not set: run `etcdutl defrag --data-dir DIR`",
-        ));
+    let usage = |cause| Failure::new(format!("{cause}: run `etcdutl defrag --data-dir DIR`"));
+    if dir.is_empty() {
+        return Err(usage("required flag(s) \"data-dir\" not set"));
+    } else if !arguments.positional.is_empty() {
+        return Err(usage("defrag has no arguments"));
     }
     let failed =
         |why: String| Failure::new(format!("Failed to defragment etcd data[{dir}] ({why})"));
@@ -46,9 +47,9 @@ pub(super) fn defrag(arguments: &Arguments) -> Result<String, Failure> {
     {
         let owner = member_dir.metadata().map_or(0, |metadata| metadata.uid());
         if owner != 0 && rustix::process::geteuid().is_root() {
-            let why = "the server could not open files of root";
+            let why = "root would own the new files, and the server could not open them";
             return Err(failed(format!(
-                "{why}; run the command as their owner: sudo -u '#{owner}'"
+                "{why}; run the command as the owner of the directory: sudo -u '#{owner}'"
             )));
         }
         let _progress = Progress::begin("defragmenting");

@@ -4,7 +4,7 @@
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use kvorum::etcd_files::file::SnapshotFile;
+use kvorum::etcd_files::file::{LENGTH_UNIT_BYTES, SnapshotFile};
 use kvorum::etcd_files::status::{Status, status};
 use kvorum::startup::stage;
 
@@ -32,7 +32,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         Failure::new(format!("snapshot file integrity check failed. 1 errors found.\n{error}"))
     })?;
     // A database that was copied from a data directory has whole pages, and no checksum.
-    let is_copy = !file.has_hash() && file.database_bytes().is_multiple_of(512);
+    let is_copy = !file.has_hash() && file.database_bytes().is_multiple_of(LENGTH_UNIT_BYTES);
     stage::Source::open(&source.file, is_copy).map_err(Failure::new)?;
     drop(progress);
     if is_copy {

@@ -195,7 +195,13 @@ async fn check(endpoint: &str, client: &Client, has_certificate: bool) -> Health
             match client.get("/health").await {
                 Ok((200, _)) => None,
                 Ok((503, text)) => Some(text.trim().replace(char::is_control, " ")),
-                _ => Some("Unable to fetch the alarm list: this port has no /health; use a certificate with a common name".to_owned()),
+                other => Some(format!(
+                    "Unable to fetch the alarm list from /health ({}); use a certificate with a common name",
+                    other.map_or_else(
+                        |failure| failure.message,
+                        |(code, _)| format!("status {code}")
+                    )
+                )),
             }
         }
         // The cluster had to answer to refuse it.

@@ -251,6 +251,7 @@ fn files_are_checked_restored_defragmented_and_hashed() {
         1,
         "it has no member",
     );
+    shell.expect("etcdutl defrag --data-dir=$DATA more", 1, "defrag has no arguments");
     shell.expect("etcdutl defrag --data-dir=none", 1, "it has no member");
     shell.expect(
         "LC_ALL=C sed s/precious/previous/ s.db > bad.db; etcdctl snapshot status bad.db",

@@ -15,7 +15,7 @@ use kvorum::pb::etcdserverpb::{
     Member, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
 use kvorum::pb::kvorumpb::{UsageRequest, UsageResponse};
-use kvorum::usage::ROWS_MAX;
+use kvorum::usage::{INTERVAL_MAX, ROWS_MAX};
 use tokio::time::timeout;
 
 use self::report::{Report, Seen};
@@ -35,7 +35,6 @@ pub(super) const FLAGS: &[Flag] = &[
 /// Time for a member's answer. A member that hangs must not delay the others for long.
 const PATIENCE: Duration = Duration::from_millis(1500);
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
-const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Moves the cursor to the top, and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
 /// The lines of a screen that are not rows of the four lists, with three members.
