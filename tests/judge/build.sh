@@ -1,8 +1,8 @@
 #!/bin/sh
 # Builds the judges (etcd, etcdctl, etcdutl at the versions go.mod pins, and the
 # user of etcd's client in client/) into the directory given, by default
-# target/judge. What is there already and was built from the same go.mod and
-# sources is left alone. Needs Go and, the first time, the Go module proxy.
+# target/judge. What is there already and was built from the same go.mod, sources
+# and GOFLAGS is left alone. Needs Go and, the first time, the Go module proxy.
 #
 # After the directory, the minors of etcd that are wanted as well, each of which
 # has a go.mod of its own here: `build.sh target/judge v3.5 v3.6` builds these
@@ -20,15 +20,21 @@ PATH=$PATH:/usr/local/go/bin
 # As etcd's own releases are built: static, without cgo.
 export CGO_ENABLED=0 GOFLAGS="${GOFLAGS:-} -buildvcs=false"
 
+# What a program is built from: these files, and the flags. Those of CI make etcd too slow for a benchmark.
+inputs() {
+    echo "$GOFLAGS"
+    cat "$@"
+}
+
 # etcd, etcdctl and etcdutl by the go.mod of the present directory, into $1.
 build() {
-    if ! { [ -x "$1/etcd" ] && [ -x "$1/etcdctl" ] && [ -x "$1/etcdutl" ] && cmp -s go.sum "$1/go.sum"; }; then
+    if ! { [ -x "$1/etcd" ] && [ -x "$1/etcdctl" ] && [ -x "$1/etcdutl" ] && inputs go.sum | cmp -s - "$1/go.sum"; }; then
         mkdir -p "$1"
         rm -f "$1/go.sum" "$1/client.go"
         go build -mod=readonly -trimpath -o "$1/etcd" go.etcd.io/etcd/server/v3
         go build -mod=readonly -trimpath -o "$1/etcdctl" go.etcd.io/etcd/etcdctl/v3
         go build -mod=readonly -trimpath -o "$1/etcdutl" go.etcd.io/etcd/etcdutl/v3
-        cp go.sum "$1/go.sum"
+        inputs go.sum >"$1/go.sum"
     fi
 }
 
@@ -42,8 +48,8 @@ for wanted in "$@"; do
     cd "$here/$wanted"
     if [ "$wanted" != clusters ]; then
         build "$out/$wanted"
-    elif ! { [ -x "$out/clusters" ] && cat go.sum main.go | cmp -s - "$out/clusters.built"; }; then
+    elif ! { [ -x "$out/clusters" ] && inputs go.sum main.go | cmp -s - "$out/clusters.built"; }; then
         go build -mod=readonly -trimpath -o "$out/clusters" .
-        cat go.sum main.go >"$out/clusters.built"
+        inputs go.sum main.go >"$out/clusters.built"
     fi
 done
