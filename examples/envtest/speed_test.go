@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -22,24 +23,24 @@ var etcd = flag.String("etcd", "", "the etcd that BenchmarkAPIServer compares wi
 // The objects of one round, and how often it lists them.
 const objects, lists = 500, 100
 
-// BenchmarkAPIServer starts a control plane in each round, and sends one request after the other. It reports
-// the time until the control plane is ready, the time of each kind of request, and the share of that time
-// for which the API server has waited for the store.
+// BenchmarkAPIServer starts a control plane on each store in each round, and sends one request after the
+// other. It reports the time until the control plane is ready, the time of each kind of request, and the share
+// of that time for which the API server has waited for the store.
 func BenchmarkAPIServer(b *testing.B) {
 	log.SetLogger(log.Log.WithSink(log.NullLogSink{}))
-	for _, store := range [][2]string{{"etcd", *etcd}, {"kvorum", os.Getenv("TEST_ASSET_ETCD")}} {
-		if store[1] == "" {
-			continue
+	stores := [][2]string{{"etcd", *etcd}, {"kvorum", os.Getenv("TEST_ASSET_ETCD")}}
+	stores = slices.DeleteFunc(stores, func(store [2]string) bool { return store[1] == "" })
+	sums := map[string]map[string]float64{"etcd": {}, "kvorum": {}}
+	for b.Loop() {
+		for _, store := range stores {
+			round(b, store[1], sums[store[0]])
 		}
-		b.Run(store[0], func(b *testing.B) {
-			sums := map[string]float64{}
-			for b.Loop() {
-				round(b, store[1], sums)
-			}
-			for unit, sum := range sums {
-				b.ReportMetric(sum/float64(b.N), unit)
-			}
-		})
+		slices.Reverse(stores)
+	}
+	for store, ofStore := range sums {
+		for unit, sum := range ofStore {
+			b.ReportMetric(sum/float64(b.N), unit+"/"+store)
+		}
 	}
 }
 
