@@ -29,14 +29,12 @@ use super::chain::Chain;
 use super::record::{StoredRecord, record_bytes};
 use super::store::Store;
 use super::{Revision, Version};
-use crate::values::Kv;
+use crate::values::{Kv, Portion};
 
 /// Minimum window size in records, about 20 MiB.
 const WINDOW_RECORDS: usize = 1 << 18;
 /// Approximate maximum number of passes over the keys, for any number of keys.
 const WALKS_MAX: usize = 16;
-/// [`RevisionWalk::take_some`] ends with the record that reaches this size, in bytes.
-const TAKEN_BYTES: u64 = 256 << 10;
 
 /// Iterates over the records of a store at one revision, in revision order. Between steps the store
 /// may be written and compacted, as long as every [`Store::compact_step`] respects
@@ -187,11 +185,9 @@ impl RevisionWalk {
 
     /// Returns the next records, as many as should be read at once. Empty like [`RevisionWalk::take`].
     pub fn take_some(&mut self) -> Vec<StoredRecord> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
-        while bytes < TAKEN_BYTES
-            && let Some(record) = self.take()
-        {
-            bytes += record_bytes(record.2.len());
+        let (mut records, mut portion, mut is_complete) = (Vec::new(), Portion::default(), false);
+        while !is_complete && let Some(record) = self.take() {
+            is_complete = portion.add(&record.2);
             records.push(record);
         }
         records

@@ -28,6 +28,7 @@ pub fn defragment(data_dir: &Path) -> Result<(), OpenError> {
     let (mut rest, mut records) = records::snapshot(&state, &Arc::default());
     rest.head.installed = installed;
     let written = generations.begin().and_then(|mut next| {
+        while records.append_run(next.as_mut(), &mut |_, _| {})? {}
         records::append(next.as_mut(), &mut records)?;
         records.error.take().map_or(Ok(()), Err)?;
         records::fill(next.as_mut(), &rest).map(|()| next)

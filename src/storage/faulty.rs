@@ -24,7 +24,9 @@ use parking_lot::Mutex;
 
 use super::record_file::Directory;
 use super::version_file::{ExtendError, INDEX, VersionFile};
-use super::{Batch, MemoryStorage, Placed, Storage, StorageError, Table, Visit, VisitVersion};
+use super::{
+    Batch, MemoryStorage, Order, Placed, Storage, StorageError, Table, Visit, VisitVersion,
+};
 use crate::values::{DataFile, KvFile};
 
 /// The state that survives the storages opened on it, and the faults to inject. Clones share the
@@ -295,6 +297,7 @@ impl Storage for FaultyStorage {
     fn append_versions_at(
         &mut self,
         records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        order: Order,
         placed: &mut Placed<'_>,
     ) -> Result<(), StorageError> {
         if self.with_disk(|disk| Ok(disk.current.records.has_versions()))? {
@@ -309,7 +312,7 @@ impl Storage for FaultyStorage {
             Some(version_file) => version_file,
             none => none.insert(VersionFile::create(&self.disk, false).map_err(failed)?),
         };
-        version_file.extend(&mut records, placed).map_err(|error| match error {
+        version_file.extend(&mut records, order, placed).map_err(|error| match error {
             ExtendError::Io(error) => failed(error),
             ExtendError::OutOfOrder => StorageError::VersionOrder,
         })?;

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::{Batch, Placed, Storage, StorageError, Table, Visit};
+use super::{Batch, Order, Placed, Storage, StorageError, Table, Visit};
 
 /// A [`Storage`] in memory. All data is lost when it is dropped. A clone is an independent copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -50,10 +50,15 @@ impl Storage for MemoryStorage {
     fn append_versions_at(
         &mut self,
         records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        order: Order,
         _placed: &mut Placed<'_>,
     ) -> Result<(), StorageError> {
         if self.has_versions() {
             return Err(StorageError::VersionOrder);
+        }
+        let mut records: Vec<_> = records.collect();
+        if order == Order::Run {
+            records.sort_unstable();
         }
         for (key, value) in records {
             if self.last_version.as_ref() >= Some(&key) {

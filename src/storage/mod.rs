@@ -170,6 +170,15 @@ pub type VisitVersion<'a> = dyn FnMut(&[u8], Bytes, Option<Place>) -> ControlFlo
 /// Receives the place of each `KeyValue` that [`Storage::append_versions_at`] writes.
 pub type Placed<'a> = dyn FnMut(Place) + 'a;
 
+/// The order of the records that [`Storage::append_versions_at`] gets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    /// That of their keys, which are revisions.
+    Revisions,
+    /// Any order, which the version file keeps. The records are one run: see [`crate::values::RUN_BYTES`].
+    Run,
+}
+
 /// Stores records. See the module documentation.
 ///
 /// After a failed write or sync, the state of the written data is unknown and every further call
@@ -194,10 +203,10 @@ pub trait Storage: Send {
         &mut self,
         records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
     ) -> Result<(), StorageError> {
-        self.append_versions_at(records, &mut drop)
+        self.append_versions_at(records, Order::Revisions, &mut drop)
     }
 
-    /// Like [`Storage::append_versions`]. Calls `placed` for each record, in order, if the storage
+    /// Like [`Storage::append_versions`]. Calls `placed` for each record, in key order, if the storage
     /// keeps versions in a file.
     ///
     /// # Errors
@@ -205,6 +214,7 @@ pub trait Storage: Send {
     fn append_versions_at(
         &mut self,
         records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        order: Order,
         placed: &mut Placed<'_>,
     ) -> Result<(), StorageError>;
 
@@ -279,8 +289,8 @@ pub trait Storage: Send {
         true
     }
 
-    /// After a successful [`Storage::scan_versions`]: the directory, if the values of some versions may
-    /// be damaged nevertheless. If no other member has them (`is_only_copy`), all are checked.
+    /// The directory, if the values of some versions may be damaged although [`Storage::scan_versions`]
+    /// succeeds. If no other member has them (`is_only_copy`), all are checked.
     fn suspect(&self, _is_only_copy: bool) -> Option<&Path> {
         None
     }

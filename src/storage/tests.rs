@@ -486,7 +486,7 @@ fn a_newer_format_is_refused() {
         db.insert(key, sealed).unwrap();
     });
     let error = SledStorage::open(&checkpoint(&dir)).unwrap_err();
-    assert!(matches!(error, StorageError::NewerFormat { found: 7, known: 3, .. }), "{error}");
+    assert!(matches!(error, StorageError::NewerFormat { found: 7, known: 4, .. }), "{error}");
 }
 
 /// Changes the sled database of a closed checkpoint directly.

@@ -15,7 +15,7 @@ pub fn read_into(buffer: &mut [u8], mut parts: Vec<(usize, &Kv)>) -> Result<(), 
     // In the order of the files, neighbours are read and decompressed together.
     parts.sort_unstable_by_key(|(_, kv)| match kv {
         Kv::Memory(_) => None,
-        Kv::Disk(place) => Some((Arc::as_ptr(&place.file), place.location.end())),
+        Kv::Disk(place) => Some((Arc::as_ptr(&place.file), place.end())),
     });
     let mut rest = parts.as_slice();
     while !rest.is_empty() {

@@ -17,6 +17,7 @@ mod data_file;
 mod file;
 mod gather;
 mod place;
+mod run;
 #[cfg(test)]
 mod tests;
 
@@ -27,6 +28,7 @@ pub use self::data_file::DataFile;
 pub use self::file::{KvFile, ReadError};
 pub use self::gather::read_into;
 pub use self::place::{Location, Place};
+pub use self::run::{Portion, RUN_BYTES, bytes_in_run};
 
 /// Maximum versions on disk that an async thread reads itself, if they are in the page cache.
 /// A separate thread reads more than that.

@@ -124,6 +124,11 @@ impl Place {
         self.location.len as usize
     }
 
+    /// The offset after the last byte to read. The versions of a compressed block have the same.
+    pub(crate) fn end(&self) -> u64 {
+        self.location.end()
+    }
+
     /// Reads the version. Blocks.
     ///
     /// # Errors

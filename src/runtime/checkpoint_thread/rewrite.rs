@@ -281,6 +281,13 @@ impl CheckpointThread {
         // Do not pause while other work waits for this thread.
         let is_awaited =
             || self.shared.shortage.is_behind() || *self.shared.published.stopped.borrow();
+        let mut has_runs = true;
+        while has_runs && *written_bytes <= end_bytes {
+            has_runs = records.append_run(next.as_mut(), &mut |kv_len, yielded| {
+                *written_bytes += record_bytes(kv_len);
+                pace.note(kv_len, yielded, is_awaited);
+            })?;
+        }
         let mut step = std::iter::from_fn(|| {
             while *written_bytes <= end_bytes && !is_complete {
                 if let Some(record) = records.next() {

@@ -13,11 +13,11 @@
 mod load;
 
 use std::collections::VecDeque;
-use std::fs;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, panic, thread};
 
 use bytes::{Buf as _, Bytes};
 use parking_lot::RwLock;
@@ -30,8 +30,8 @@ use crate::os::time_slice::TimeSlice;
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::pb::leasepb::Lease;
 use crate::state::{AuthRow, AuthStore, AuthTable, Delta, Restored, StateMachine};
-use crate::storage::{Batch, SledStorage, Storage, StorageError, Table};
-use crate::values::{Place, ReadError, block};
+use crate::storage::{Batch, Order, SledStorage, Storage, StorageError, Table};
+use crate::values::{Place, RUN_BYTES, ReadError, block, bytes_in_run};
 
 /// Maximum keys or changes that [`Records`] looks up per hold of the state's lock.
 const LOOKUPS_PER_STEP: usize = 256;
@@ -135,7 +135,7 @@ pub fn write(
     let mut records =
         new().map(|(revision, tombstone, kv)| (key(*revision), value(*tombstone, kv)));
     let (mut unplaced, mut written) = (new(), Vec::new());
-    storage.append_versions_at(&mut records, &mut |place| {
+    storage.append_versions_at(&mut records, Order::Revisions, &mut |place| {
         if let Some((revision, false, kv)) = unplaced.next() {
             written.push(Written { revision: *revision, kv: kv.clone(), place });
         }
@@ -315,6 +315,43 @@ impl Records {
         self.slice.yielded()
     }
 
+    /// Adds the next records before the compact revision to a checkpoint that is not in use yet, as one run
+    /// in the order of the users' keys. Calls `each` with the length of each `KeyValue`, and
+    /// [`Records::yielded`]. Returns `false` if no such record was left.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn append_run(
+        &mut self,
+        storage: &mut dyn Storage,
+        each: &mut dyn FnMut(usize, Duration),
+    ) -> Result<bool, StorageError> {
+        let (mut run, mut bytes) = (Vec::new(), 0);
+        while let Some(record) = self.next() {
+            bytes += bytes_in_run(record.2.len());
+            if record.0.main >= self.compact_revision() || bytes > RUN_BYTES && !run.is_empty() {
+                self.read.push_front(record);
+                break;
+            }
+            run.push(record);
+        }
+        run.sort_by(|(.., one), (.., other)| key_of(one).cmp(key_of(other)));
+        let has_records = !run.is_empty();
+        let mut run = run.into_iter().map(|(revision, tombstone, kv)| {
+            self.yield_if_due();
+            each(kv.len(), self.yielded());
+            (key(revision), value(tombstone, &kv))
+        });
+        storage.append_versions_at(&mut run, Order::Run, &mut drop)?;
+        Ok(has_records)
+    }
+
+    fn yield_if_due(&mut self) {
+        if self.yields {
+            self.slice.yield_if_over();
+        }
+    }
+
     /// Continues with the records up to the current state, and returns the rest of that state.
     pub fn catch_up(&mut self) -> Delta {
         let state = self.state.read();
@@ -328,9 +365,7 @@ impl Iterator for Records {
 
     fn next(&mut self) -> Option<Record> {
         while self.error.is_none() {
-            if self.yields {
-                self.slice.yield_if_over();
-            }
+            self.yield_if_due();
             if let Some(record) = self.read.pop_front() {
                 return Some(record);
             }
@@ -370,19 +405,31 @@ pub fn has_head(storage: &dyn Storage) -> Result<bool, StorageError> {
 /// # Errors
 /// The store fails, or does not hold a valid checkpoint.
 pub fn recover(storage: &dyn Storage) -> Result<Restored, RecoverError> {
-    recover_with(storage, |restore| load::alone(storage, restore))
+    recover_with(storage, |restore, is_only_copy| {
+        load::alone(storage, restore).map(|()| storage.suspect(is_only_copy))
+    })
 }
 
-/// Like [`recover`], with a second thread.
+/// Like [`recover`], with more threads.
 pub(crate) fn recover_in_parallel(
     storage: &(dyn Storage + Sync),
 ) -> Result<Restored, RecoverError> {
-    recover_with(storage, |restore| load::in_parallel(storage, restore))
+    recover_with(storage, |restore, is_only_copy| {
+        thread::scope(|scope| {
+            let suspect = move || storage.suspect(is_only_copy);
+            let builder = thread::Builder::new().name("kvorum-check".to_owned());
+            let checker = builder.spawn_scoped(scope, suspect);
+            load::in_parallel(storage, restore)?;
+            let Ok(checker) = checker else { return Ok(suspect()) };
+            Ok(checker.join().unwrap_or_else(|cause| panic::resume_unwind(cause)))
+        })
+    })
 }
 
-fn recover_with(
+/// `add_versions` gets the argument of [`Storage::suspect`], and returns its result.
+fn recover_with<'a>(
     storage: &dyn Storage,
-    add_versions: impl FnOnce(&mut Restore) -> Result<(), RecoverError>,
+    add_versions: impl FnOnce(&mut Restore, bool) -> Result<Option<&'a Path>, RecoverError>,
 ) -> Result<Restored, RecoverError> {
     let head = storage.get(Table::Head, HEAD)?.ok_or_else(|| RecoverError::Record {
         table: Table::Head,
@@ -390,12 +437,11 @@ fn recover_with(
     })?;
     let head: CheckpointHead = decode(Table::Head, head)?;
     let mut store = Restore::new(head.revision, head.compact_revision).map_err(load::invalid)?;
-    add_versions(&mut store)?;
-    let store = store.finish();
     let members: Vec<MemberRecord> = decode_all(storage, Table::Member)?;
-    if let Some(dir) =
-        storage.suspect(members.iter().filter(|member| !member.is_learner).count() <= 1)
-    {
+    let is_only_copy = members.iter().filter(|member| !member.is_learner).count() <= 1;
+    let suspect = add_versions(&mut store, is_only_copy)?;
+    let store = store.finish();
+    if let Some(dir) = suspect {
         load::read_needed(&store).map_err(|error| StorageError::Damaged {
             dir: dir.to_owned(),
             detail: error.detail().to_owned(),

@@ -293,3 +293,51 @@ fn what_is_kept_does_not_depend_on_how_much_is_removed() {
     }
     assert_eq!(state.read().store().size_bytes(), at_first);
 }
+
+/// The number of blocks that have these versions, which are compressed.
+fn blocks<'a>(kvs: impl Iterator<Item = &'a crate::values::Kv>) -> usize {
+    let ends = kvs.map(|kv| match kv {
+        crate::values::Kv::Disk(place) => place.end(),
+        crate::values::Kv::Memory(_) => panic!("a version is in memory"),
+    });
+    ends.collect::<std::collections::BTreeSet<u64>>().len()
+}
+
+#[test]
+fn after_a_rewrite_neighbours_share_blocks_and_a_walk_reads_each_block_once() {
+    let mut state = StateMachine::of_new_member();
+    let name = |number: usize| format!("/pods/namespace-{:02}/{number}", number * 7 % 50);
+    for number in 0..12_000 {
+        let mut write = state.store_mut().write();
+        let noise = (0..200).map(|at| crc32c::crc32c(format!("{at} {number}").as_bytes()) as u8);
+        write.put(name(number).into(), noise.chain([7; 800]).collect(), 0);
+        write.commit();
+    }
+    let revision = state.store().revision();
+    state.store_mut().compact(revision - 5).unwrap();
+    let expected: Vec<Record> = state.store().records().collect();
+    let dir = tempfile::TempDir::new().unwrap();
+    let mut storage = SledStorage::open(&dir.path().join("ckpt-1")).unwrap();
+    let (rest, mut records) = snapshot(&Arc::new(RwLock::new(state)), &Arc::default());
+    while records.append_run(&mut storage, &mut |_, _| {}).unwrap() {}
+    fill_with(&mut storage, &rest, &mut records).unwrap();
+
+    let store = recover(&storage).unwrap().store;
+    assert!(store.records().collect::<Vec<Record>>() == expected);
+    let listed =
+        (0..12_000).step_by(50).map(|at| store.get(name(at).as_bytes(), revision).unwrap());
+    let listed: Vec<_> = listed.map(|found| found.kv.clone()).collect();
+    // 240 versions fill 8 blocks. They are in four runs.
+    assert!(blocks(listed.iter()) <= 8 + 2 * 4, "{} blocks", blocks(listed.iter()));
+    let (mut walk, mut all, mut read) = (store.walk(), Vec::new(), 0);
+    while !walk.is_done() {
+        walk.step(&store, usize::MAX, STEP_BYTES);
+        while let found = walk.take_some()
+            && !found.is_empty()
+        {
+            read += blocks(found.iter().map(|record| &record.2));
+            all.extend(found.into_iter().map(|record| record.2));
+        }
+    }
+    assert!(read <= blocks(all.iter()) * 11 / 10, "{read} reads of {}", blocks(all.iter()));
+}

@@ -64,7 +64,7 @@ impl Checkpoint {
     /// The highest revision of the head and the intact versions.
     fn last_revision(&self) -> Result<i64, RescueError> {
         let mut last = self.head().map_or(1, |head| head.revision);
-        versions(&self.dir, &mut |found| {
+        versions(&self.dir, b"", &mut |found| {
             last = last.max(records::revision(&found.key).unwrap_or_default().main);
         })?;
         Ok(last)
@@ -108,7 +108,8 @@ impl Checkpoint {
             return Ok(candidate);
         };
         let (mut last, mut is_lacking) = (Revision::default(), false);
-        versions(&self.dir, &mut |Found { key, value, place, lacks_value, follows_gap }| {
+        versions(&self.dir, &self.tables.last_version, &mut |found| {
+            let Found { key, value, place, lacks_value, follows_gap } = found;
             is_lacking |= follows_gap;
             let Ok((revision, tombstone, mut kv)) = records::version(&key, value) else { return };
             if revision.main > head.revision {
@@ -129,13 +130,17 @@ impl Checkpoint {
                 return;
             }
             if std::mem::take(&mut is_lacking) {
-                candidate.missing.push(between(last, revision.main - i64::from(revision.sub == 0)));
+                note_lost(
+                    &mut candidate.missing,
+                    last,
+                    revision.main - i64::from(revision.sub == 0),
+                );
             }
             last = revision;
         })?;
         let expected = records::revision(&self.tables.last_version).unwrap_or_default();
         if last < expected {
-            candidate.missing.push(between(last, expected.main));
+            note_lost(&mut candidate.missing, last, expected.main);
         }
         let tables = [AuthTable::Auth, AuthTable::User, AuthTable::Role];
         let rows = tables.into_iter().flat_map(|table| {
@@ -168,8 +173,12 @@ impl Checkpoint {
     }
 }
 
-/// The changes after the record `last`, up to a revision. The revision of `last` may have had more.
-fn between(last: Revision, to: i64) -> Missing {
+/// Adds the changes after the record `last`, up to a revision. The revision of `last` may have had more.
+fn note_lost(missing: &mut Vec<Missing>, last: Revision, to: i64) {
     let from = last.main.max(2);
-    Missing::Revisions { from, to: to.max(from) }
+    let to = to.max(from);
+    match missing.last_mut() {
+        Some(Missing::Revisions { to: end, .. }) if from <= *end + 1 => *end = to.max(*end),
+        _ => missing.push(Missing::Revisions { from, to }),
+    }
 }

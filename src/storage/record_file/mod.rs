@@ -1,4 +1,4 @@
-//! An append-only file of records in key order. The version file and its index have this format.
+//! An append-only file of records. The version file and its index have this format.
 //!
 //! ```text
 //! file      magic | format u32 | block | block | …
@@ -203,30 +203,27 @@ impl RecordFile {
         damaged(self.name, format_args!("invalid block at byte {offset}"))
     }
 
-    /// Visits all records, of which there must be `count`.
+    /// Visits all records in the order of the file. There must be `count`.
     pub(super) fn scan(
         &self,
         count: u64,
         visit: &mut VisitRecord<'_>,
     ) -> io::Result<ControlFlow<()>> {
         let (mut at, mut seen) = (FILE_HEADER_BYTES, 0);
-        let mut last = Vec::new();
         while at < self.len {
             let block = self.block(at)?;
-            let bad = || damaged(self.name, format_args!("invalid record in block at byte {at}"));
             let mut end = 0;
             for (key, value) in block.records() {
-                if seen > 0 && key <= &last[..] {
-                    return Err(bad());
-                }
                 (seen, end) = (seen + 1, value.end);
-                key.clone_into(&mut last);
                 if visit(key, &block, value)?.is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }
             if end != block.content.len() {
-                return Err(bad());
+                return Err(damaged(
+                    self.name,
+                    format_args!("invalid record in block at byte {at}"),
+                ));
             }
             at = block.end();
         }

@@ -43,13 +43,13 @@ use super::record::{
 };
 use super::sync_count::SyncCount;
 use super::version_file::{self, ExtendError, VersionFile};
-use super::{Batch, Placed, Storage, StorageError, Table, Visit, VisitVersion};
+use super::{Batch, Order, Placed, Storage, StorageError, Table, Visit, VisitVersion};
 use crate::os::{files, large_file};
 use crate::values::{KvFile, ReadError};
 
-/// The format described in [`super::record`].
-const FORMAT: u32 = 3;
-/// The same format, but the version file has no compression and no index. Such a checkpoint keeps its
+/// The format described in [`super::record`]. Format 3 is the same, but its version file has no runs.
+const FORMAT: u32 = 4;
+/// The same format, but the version file has no runs, no compression and no index. A checkpoint keeps its
 /// format until it is rewritten. No release used format 1.
 const FORMAT_PLAIN: u32 = 2;
 const FORMAT_KEY: &[u8] = b"format";
@@ -337,16 +337,17 @@ impl SledStorage {
     fn extend_version_file(
         &mut self,
         records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        order: Order,
         placed: &mut Placed<'_>,
     ) -> Result<(), ExtendError> {
         if let Some(version_file) = &mut self.version_file {
-            return version_file.extend(records, placed);
+            return version_file.extend(records, order, placed);
         }
         // The file name must be durable before sled refers to the file.
         self.names_synced = false;
         let version_file = VersionFile::create(self.db.dir.as_path(), self.format == FORMAT_PLAIN)?;
         self.sync_names()?;
-        self.version_file.insert(version_file).extend(records, placed)
+        self.version_file.insert(version_file).extend(records, order, placed)
     }
 
     /// The version file, if it belongs to this table. Its keys are smaller than those in sled.
@@ -401,6 +402,7 @@ impl Storage for SledStorage {
     fn append_versions_at(
         &mut self,
         records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        order: Order,
         placed: &mut Placed<'_>,
     ) -> Result<(), StorageError> {
         let in_sled = self.progress.counts.get(&(Table::Mvcc as u8)).copied().unwrap_or(0);
@@ -412,7 +414,7 @@ impl Storage for SledStorage {
         if records.peek().is_none() {
             return Ok(());
         }
-        match self.extend_version_file(&mut records, placed) {
+        match self.extend_version_file(&mut records, order, placed) {
             Ok(()) => {}
             Err(ExtendError::OutOfOrder) => {
                 self.db.fail();
@@ -536,7 +538,7 @@ impl Storage for SledStorage {
     }
 
     fn is_outdated(&self) -> bool {
-        self.format < FORMAT
+        self.format == FORMAT_PLAIN
             || self.version_file.as_ref().is_some_and(|version_file| !version_file.has_index())
     }
 

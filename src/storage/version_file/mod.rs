@@ -3,10 +3,11 @@
 //! For each byte of records, sled uses two bytes on disk and one in memory, and writes five. The
 //! records of a checkpoint's largest table arrive in key order and never change, so they are
 //! appended to a separate file. Nothing is removed from it. The next checkpoint is written without
-//! the compacted versions.
+//! the compacted versions, and has runs in the order of the users' keys ([`Order::Run`]).
 //!
-//! A second file, the index, has the same records without the values of the users' keys. A start reads
-//! only the index. Both are [record files](super::record_file), with these values:
+//! A second file, the index, has the same records without the values of the users' keys, always in
+//! revision order. A start reads only the index. Both are [record files](super::record_file), with these
+//! values:
 //!
 //! ```text
 //! frozen    flags, 1 byte | KeyValue
@@ -25,6 +26,7 @@
 //! may be compacted. So it is only reported here ([`VersionFile::is_suspect`],
 //! [`VersionFile::verify_some`]). The caller finds out whether a version that is needed is damaged.
 
+mod in_order;
 pub(super) mod salvage;
 
 use std::ops::{ControlFlow, Range};
@@ -36,10 +38,11 @@ use std::{fs, io};
 use bytes::Bytes;
 use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 
+use self::in_order::InOrder;
 use super::record_file::{self, Block, Directory, FILE_HEADER_BYTES, RecordFile};
-use super::{Placed, VERSION_FLAGS_BYTES, Visit, VisitVersion};
+use super::{Order, Placed, VERSION_FLAGS_BYTES, Visit, VisitVersion};
 use crate::os::large_file::ShortSteps;
-use crate::values::{KvFile, Location, Place, ReadError};
+use crate::values::{KvFile, Location, Place, RUN_BYTES, ReadError, bytes_in_run};
 
 /// The names of the version file and of its index in the checkpoint's directory.
 const FILE: &str = "frozen";
@@ -62,7 +65,7 @@ pub(super) struct VersionFile {
     index: Option<RecordFile>,
     index_path: PathBuf,
     records: u64,
-    last: Bytes,
+    last: Vec<u8>,
     /// The space that compression saves in `data`.
     saved_bytes: u64,
     /// The blocks that existed when the file was opened, and that nothing has checked since.
@@ -77,7 +80,7 @@ pub(super) struct VersionFile {
 pub(super) enum ExtendError {
     /// An I/O error.
     Io(io::Error),
-    /// The keys are not in order, or not greater than the existing ones.
+    /// The records are not as [`Order`] requires, or their keys are not greater than the existing ones.
     OutOfOrder,
 }
 
@@ -115,7 +118,7 @@ impl VersionFile {
             index,
             index_path: dir.join(INDEX),
             records: 0,
-            last: Bytes::new(),
+            last: Vec::new(),
             saved_bytes: 0,
             unverified: 0..0,
             is_verified: AtomicBool::new(false),
@@ -136,7 +139,7 @@ impl VersionFile {
         let data = RecordFile::open(dir, FILE, len)?;
         let index = (index_len > 0).then(|| RecordFile::open(dir, INDEX, index_len));
         let index = index.and_then(|index| index.inspect_err(warn_of_index).ok());
-        let last = Bytes::copy_from_slice(last);
+        let last = last.to_vec();
         let mut opened =
             VersionFile { records, last, saved_bytes, ..VersionFile::of(dir, data, index) };
         if opened.has_index() && !opened.is_small() {
@@ -154,27 +157,29 @@ impl VersionFile {
         ]
     }
 
-    /// Appends records and makes them durable. Their keys must be in order and greater than all
-    /// existing ones. `placed` gets the place of each.
+    /// Appends records and makes them durable. Their keys must be greater than all existing ones. `placed`
+    /// gets the place of each.
     pub(super) fn extend(
         &mut self,
         records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        order: Order,
         placed: &mut Placed<'_>,
     ) -> Result<(), ExtendError> {
         self.index.iter().chain([&self.data]).try_for_each(RecordFile::cut_leftovers)?;
+        let (mut blocks, mut run_bytes) = (Vec::new(), 0);
         for (key, value) in records {
-            if self.records > 0 && key <= self.last {
+            let is_first = run_bytes == 0;
+            run_bytes += bytes_in_run(value.len().saturating_sub(VERSION_FLAGS_BYTES));
+            if order == Order::Run && run_bytes > RUN_BYTES && !is_first {
                 return Err(ExtendError::OutOfOrder);
             }
-            if let Some(block) = self.data.push(&key, &[&value])? {
-                self.note_written(&block, placed)?;
+            blocks.extend(self.data.push(&key, &[&value])?);
+            if order == Order::Revisions && !blocks.is_empty() {
+                self.note_written(&std::mem::take(&mut blocks), order, placed)?;
             }
-            self.records += 1;
-            self.last = key;
         }
-        if let Some(block) = self.data.flush()? {
-            self.note_written(&block, placed)?;
-        }
+        blocks.extend(self.data.flush()?);
+        self.note_written(&blocks, order, placed)?;
         if let Some(index) = &mut self.index {
             index.flush()?;
             index.sync()?;
@@ -182,10 +187,25 @@ impl VersionFile {
         Ok(self.data.sync()?)
     }
 
-    /// Adds the records of a new block to the index, and reports their places.
-    fn note_written(&mut self, block: &Block, placed: &mut Placed<'_>) -> io::Result<()> {
-        self.saved_bytes += block.saved_bytes();
-        for (key, value) in block.records() {
+    /// Counts the records of new blocks, adds them to the index, and reports their places.
+    fn note_written(
+        &mut self,
+        blocks: &[Block],
+        order: Order,
+        placed: &mut Placed<'_>,
+    ) -> Result<(), ExtendError> {
+        self.saved_bytes += blocks.iter().map(Block::saved_bytes).sum::<u64>();
+        let records = blocks.iter().flat_map(|block| block.records().map(move |it| (it, block)));
+        let mut records: Vec<_> = records.collect();
+        if order == Order::Run {
+            records.sort_unstable_by_key(|((key, _), _)| *key);
+        }
+        for ((key, value), block) in records {
+            if self.records > 0 && key <= &self.last[..] {
+                return Err(ExtendError::OutOfOrder);
+            }
+            self.records += 1;
+            key.clone_into(&mut self.last);
             let location = locate(block, &value)?;
             if let Some(index) = &mut self.index {
                 let value = block.content.get(value).unwrap_or_default();
@@ -244,27 +264,31 @@ impl VersionFile {
         to: &[u8],
         visit: &mut Visit<'_>,
     ) -> io::Result<ControlFlow<()>> {
-        self.data.scan(self.records, &mut |key, block, value| {
-            Ok(if !to.is_empty() && key >= to {
+        self.scan_data(0, &mut |key, value, _| {
+            if !to.is_empty() && key >= to {
                 ControlFlow::Break(())
             } else if key < from {
                 ControlFlow::Continue(())
             } else {
-                visit(key, Bytes::copy_from_slice(&block.content.slice(value)))
-            })
+                visit(key, Bytes::copy_from_slice(&value))
+            }
         })
     }
 
     /// Passes all records and their places to `visit`, from the index as far as possible.
     pub(super) fn scan_places(&self, visit: &mut VisitVersion<'_>) -> io::Result<ControlFlow<()>> {
         let Some(index) = &self.index else { return self.scan_data(0, visit) };
-        let mut visited = 0;
+        let (mut visited, mut last) = (0, Vec::new());
         let scanned = index.scan(self.records, &mut |key, block, value| {
             let location = block.content.get(value.clone()).and_then(<[u8]>::first_chunk);
             let location = location.map(Location::decode).filter(|at| at.end() <= self.data.len);
             let location =
                 location.ok_or_else(|| record_file::damaged(INDEX, "invalid location"))?;
+            if visited > 0 && key <= &last[..] {
+                return Err(record_file::damaged(INDEX, "wrong order of records"));
+            }
             visited += 1;
+            key.clone_into(&mut last);
             let value = block.content.slice(value.start + Location::BYTES..value.end);
             Ok(visit(key, value, Some(Place::new(&self.reader, location))))
         });
@@ -283,14 +307,30 @@ impl VersionFile {
         mut skipped: u64,
         visit: &mut VisitVersion<'_>,
     ) -> io::Result<ControlFlow<()>> {
-        self.data.scan(self.records, &mut |key, block, value| {
-            if skipped > 0 {
-                skipped -= 1;
-                return Ok(ControlFlow::Continue(()));
+        let (mut held, mut last) = (InOrder::new(), None);
+        let wrong_order = || damaged("wrong order of records");
+        let mut pass_on = |held: &mut InOrder<(Bytes, Location)>, is_at_end: bool| {
+            while let Some((key, (value, location))) = held.pop(is_at_end) {
+                if last.replace(key.clone()).is_some_and(|last| key <= last) {
+                    return Err(wrong_order());
+                }
+                if skipped > 0 {
+                    skipped -= 1;
+                } else if visit(&key, value, Some(Place::new(&self.reader, location))).is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
             }
-            let place = Place::new(&self.reader, locate(block, &value)?);
-            Ok(visit(key, block.content.slice(value), Some(place)))
-        })
+            Ok(ControlFlow::Continue(()))
+        };
+        let scanned = self.data.scan(self.records, &mut |key, block, value| {
+            let location = locate(block, &value)?;
+            let record = (block.content.slice(value), location);
+            if !held.push(block.content.slice_ref(key), location.len(), record) {
+                return Err(wrong_order());
+            }
+            pass_on(&mut held, false)
+        })?;
+        if scanned.is_break() { Ok(scanned) } else { pass_on(&mut held, true) }
     }
 
     /// Whether some versions may be damaged although [`VersionFile::scan_places`] succeeds: a read has

@@ -9,11 +9,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::in_order::InOrder;
 use super::{FILE, INDEX, locate};
 use crate::os::files;
 use crate::storage::record_file::salvage::blocks;
 use crate::storage::{StorageError, VERSION_FLAGS_BYTES};
-use crate::values::{KvFile, Location, Place};
+use crate::values::{KvFile, Location, Place, RUN_BYTES, bytes_in_run};
 
 /// A record of [`Table::Mvcc`](crate::storage::Table::Mvcc) that was found.
 pub(crate) struct Found {
@@ -36,18 +37,22 @@ struct Record {
     follows_gap: bool,
 }
 
-/// Passes the records to `visit`, in key order.
+/// Passes the records to `visit`, in key order. `last` is the key of the last record that was written.
 ///
 /// # Errors
 /// A file exists and cannot be opened.
-pub(crate) fn versions(dir: &Path, visit: &mut dyn FnMut(Found)) -> Result<(), StorageError> {
+pub(crate) fn versions(
+    dir: &Path,
+    last: &[u8],
+    visit: &mut dyn FnMut(Found),
+) -> Result<(), StorageError> {
     let failed = |error| StorageError::io(dir, "open the version file", error);
     let open = |name| files::if_there(File::open(dir.join(name))).map_err(failed);
     let (data, index) = (open(FILE)?, open(INDEX)?);
     let reader =
         open(FILE)?.map(|file| Arc::new(KvFile::new(Arc::new(file), &dir.join(FILE), None)));
     let place = |record: &Record| reader.as_ref().map(|file| Place::new(file, record.location));
-    let mut data = data.iter().flat_map(|file| records(file, false)).peekable();
+    let mut data = data.iter().flat_map(|file| in_order(records(file, false), last)).peekable();
     let mut index = index.iter().flat_map(|file| records(file, true)).peekable();
     loop {
         let next = [data.peek(), index.peek()];
@@ -64,6 +69,41 @@ pub(crate) fn versions(dir: &Path, visit: &mut dyn FnMut(Found)) -> Result<(), S
         let lacks_value = place.is_none() && !has_value;
         visit(Found { key, value: record.value, place, lacks_value, follows_gap });
     }
+}
+
+/// Sorts the records of the version file. A lost block of a run had records from anywhere in the run, so
+/// all records near a gap follow one, unless the file has them in revision order.
+fn in_order(mut read: impl Iterator<Item = Record>, last: &[u8]) -> impl Iterator<Item = Record> {
+    let (mut held, mut greatest, mut is_at_end) = (InOrder::new(), Bytes::new(), false);
+    // The sizes of the records that were read and taken, and those at the last gap and the last record
+    // that was out of order.
+    let (mut read_bytes, mut taken_bytes, mut gap_at, mut run_at) = (0, 0, None, None);
+    std::iter::from_fn(move || {
+        let mut record: Record = loop {
+            match held.pop(is_at_end) {
+                Some((_, record)) => break record,
+                None if is_at_end => return None,
+                None => {}
+            }
+            let next = read.next();
+            is_at_end = next.is_none();
+            if next.as_ref().map_or(greatest < last, |next| next.follows_gap) {
+                gap_at = Some(read_bytes);
+            }
+            let Some(next) = next else { continue };
+            read_bytes += bytes_in_run(next.location.len());
+            if next.key < greatest {
+                run_at = Some(read_bytes);
+            } else {
+                greatest = next.key.clone();
+            }
+            held.push(next.key.clone(), next.location.len(), next);
+        };
+        let is_near = |at: Option<usize>| at.is_some_and(|at| taken_bytes <= at + RUN_BYTES);
+        record.follows_gap |= is_near(gap_at) && is_near(run_at);
+        taken_bytes += bytes_in_run(record.location.len());
+        Some(record)
+    })
 }
 
 fn records(file: &File, is_index: bool) -> impl Iterator<Item = Record> {

@@ -24,7 +24,7 @@ fn write(dir: &Path, versions: &[KeyValue], is_plain: bool) -> (VersionFile, Vec
         (Bytes::copy_from_slice(&number.to_be_bytes()), [vec![0], kv.encode_to_vec()].concat())
     });
     let mut places = Vec::new();
-    assert!(file.extend(&mut records, &mut |place| places.push(place)).is_ok());
+    assert!(file.extend(&mut records, Order::Revisions, &mut |place| places.push(place)).is_ok());
     (file, places)
 }
 
@@ -109,5 +109,77 @@ fn a_damaged_index_loses_nothing() {
         flip(file.index.as_ref().unwrap(), file.index_bytes() * percent / 100);
         assert_hold(&scan(&reopen(dir.path(), &file)).unwrap().1, &versions);
         assert!(!reopen(dir.path(), &file).has_index(), "the checkpoint is rewritten");
+    }
+}
+
+/// The versions with these numbers, in this order.
+fn numbered(numbers: impl Iterator<Item = u32>) -> impl Iterator<Item = (Bytes, Vec<u8>)> {
+    numbers.map(|number| {
+        let key = Bytes::copy_from_slice(&u128::from(number).to_be_bytes());
+        (key, [vec![0], version(number, 1000).encode_to_vec()].concat())
+    })
+}
+
+/// So many versions of 1,000 bytes nearly fill a run.
+const RUN: u32 = 3700;
+
+/// A file with three runs, and ten versions after them.
+fn with_runs(dir: &Path) -> (VersionFile, Vec<KeyValue>) {
+    let mut file = VersionFile::create(dir, false).unwrap();
+    for first in [0, RUN, 2 * RUN] {
+        // The first version is the last one in the file.
+        let mut run = numbered((1..=RUN).map(|at| first + at * 101 % RUN));
+        assert!(file.extend(&mut run, Order::Run, &mut drop).is_ok());
+    }
+    assert!(file.extend(&mut numbered(3 * RUN..3 * RUN + 10), Order::Revisions, &mut drop).is_ok());
+    (file, (0..3 * RUN + 10).map(|number| version(number, 1000)).collect())
+}
+
+#[test]
+fn runs_are_read_in_revision_order_with_and_without_the_index() {
+    let dir = TempDir::new().unwrap();
+    let (file, versions) = with_runs(dir.path());
+    assert_hold(&scan(&reopen(dir.path(), &file)).unwrap().1, &versions);
+    flip(file.index.as_ref().unwrap(), file.index_bytes() / 2);
+    assert_hold(&scan(&reopen(dir.path(), &file)).unwrap().1, &versions);
+    assert!(scan(&reopen(dir.path(), &file)).unwrap().0 == versions, "without the index");
+}
+
+#[test]
+fn a_run_that_could_not_be_read_in_order_is_refused() {
+    let too_large = (10..10 + 2 * RUN).collect();
+    for (numbers, is_ok) in [(vec![12, 10], true), (vec![12, 9], false), (too_large, false)] {
+        let dir = TempDir::new().unwrap();
+        let mut file = VersionFile::create(dir.path(), false).unwrap();
+        assert!(file.extend(&mut numbered(0..10), Order::Revisions, &mut drop).is_ok());
+        let written = file.extend(&mut numbered(numbers.into_iter()), Order::Run, &mut drop);
+        assert_eq!(written.is_ok(), is_ok);
+    }
+}
+
+#[test]
+fn a_rescue_without_the_index_reports_each_version_that_a_run_has_lost() {
+    for (percent, is_cut) in [(1, false), (32, false), (50, false), (98, false), (90, true)] {
+        let dir = TempDir::new().unwrap();
+        let (file, versions) = with_runs(dir.path());
+        fs::remove_file(dir.path().join(INDEX)).unwrap();
+        let at = file.data.len * percent / 100;
+        if is_cut {
+            file.data.file.set_len(at).unwrap()
+        } else {
+            flip(&file.data, at)
+        }
+        let (mut next, mut found, mut doubted) = (0, 0, 0);
+        let mut visit = |record: salvage::Found| {
+            let number = u128::from_be_bytes(record.key[..].try_into().unwrap()) as usize;
+            assert!(number == next || number > next && record.follows_gap, "{percent}: {number}");
+            assert!(record.place.unwrap().read().unwrap() == versions[number].encode_to_vec());
+            (next, found) = (number + 1, found + 1);
+            doubted += usize::from(record.follows_gap);
+        };
+        salvage::versions(dir.path(), file.last(), &mut visit).unwrap();
+        let lost = versions.len() - found;
+        assert!(lost > 0 && (is_cut || lost < 40), "{percent}: {lost} are lost");
+        assert!(doubted <= 2 * RUN as usize + 200, "{percent}: {doubted} follow a gap");
     }
 }

@@ -31,7 +31,7 @@ use crate::data_dir::rig::{checkpoint, config, everything, files_below, put, soo
 
 const MANIFEST: &str = "MANIFEST";
 /// All that were released.
-const FORMATS: &[&str] = &["format-1", "format-2", "format-3"];
+const FORMATS: &[&str] = &["format-1", "format-2", "format-3", "format-4"];
 
 fn released() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data_dir/released")
