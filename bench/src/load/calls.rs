@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum::pb::etcdserverpb::{
-    CompactionRequest, CompactionResponse, PutRequest, RangeRequest, RangeResponse, StatusRequest,
-    StatusResponse,
+    CompactionRequest, CompactionResponse, DefragmentRequest, DefragmentResponse, PutRequest,
+    RangeRequest, RangeResponse, StatusRequest, StatusResponse,
 };
 use prost::Message;
 
@@ -31,6 +31,13 @@ pub async fn compact(endpoint: &str, behind: i64) -> Result<(), Failure> {
         let method = "etcdserverpb.KV/Compact";
         let _: CompactionResponse = call(endpoint, method, &compact, WORK_TIMEOUT).await?;
     }
+    Ok(())
+}
+
+/// Defragments, and waits for the end.
+pub async fn defragment(endpoint: &str) -> Result<(), Failure> {
+    let method = "etcdserverpb.Maintenance/Defragment";
+    let _: DefragmentResponse = call(endpoint, method, &DefragmentRequest {}, WORK_TIMEOUT).await?;
     Ok(())
 }
 

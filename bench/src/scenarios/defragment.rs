@@ -11,8 +11,6 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use kvorum::pb::etcdserverpb::{DefragmentRequest, DefragmentResponse};
-
 use crate::args::Args;
 use crate::error::Failure;
 use crate::load::puts::{Latencies, Puts, RATE};
@@ -28,7 +26,7 @@ use crate::servers::server::Server;
 const CLIENTS: usize = 50;
 /// Bytes of a value of the state.
 const STATE_VALUE_BYTES: usize = 4 << 10;
-/// How long the state may take to load, and a defragmentation.
+/// How long the state may take to load.
 const TIMEOUT: Duration = Duration::from_secs(1_800);
 /// Idle time after loading, for checkpoints and rewrites.
 const SETTLING: Duration = Duration::from_secs(15);
@@ -108,9 +106,7 @@ async fn measure(program: &Path, parent: &Path, size: usize) -> Result<Measured,
     let memory = usage::PeakMemory::start(server.pid());
     let puts = Puts::start(&endpoint, RATE, None).await?;
     let begun = Instant::now();
-    let method = "etcdserverpb.Maintenance/Defragment";
-    let _: DefragmentResponse =
-        calls::call(&endpoint, method, &DefragmentRequest {}, TIMEOUT).await?;
+    calls::defragment(&endpoint).await?;
     let seconds = begun.elapsed().as_secs_f64();
     let meanwhile = puts.done().await;
     Ok(Measured {

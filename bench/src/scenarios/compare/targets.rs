@@ -104,7 +104,8 @@ impl Group {
                         (size.memory, Amount, AtMost(1.0)),
                     ]
                 };
-                lists::SIZES.iter().flat_map(of).collect()
+                let rewritten = (lists::REWRITTEN, Rate, AtLeast(1.5));
+                lists::SIZES.iter().flat_map(of).chain([rewritten]).collect()
             }
             Group::Watch => vec![(single::EVENTS, P99, AtMost(0.7))],
             Group::Cluster => vec![
