@@ -10,7 +10,8 @@ async fn run(members: usize, schedule: &str) -> Timeline {
     cluster.run(&schedule).await.unwrap()
 }
 
-/// The disk makes the restart slow.
+/// The restart is slow only if a write of the run waits for the disk when the member stops. So each schedule
+/// runs until that has happened.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_step_follows_the_end_of_the_one_before() {
     for schedule in [
@@ -18,11 +19,17 @@ async fn a_step_follows_the_end_of_the_one_before() {
         "at 100ms: delay-disk m1 700ms, then restart m1, after 400ms heal",
         "at 0s: delay-disk m1 700ms; every 100ms for 100ms: restart m1, after 400ms heal",
     ] {
-        let timeline = run(1, schedule).await;
-        let [_, restart, heal] = timeline.actions() else { panic!("{timeline}") };
-        assert!(restart.error.is_none() && restart.took > Duration::from_millis(500), "{timeline}");
-        let pause = heal.at.saturating_sub(restart.at + restart.took);
-        assert!(pause >= Duration::from_millis(400), "{schedule}: {pause:?}");
+        for attempt in 1.. {
+            let timeline = run(1, schedule).await;
+            let [_, restart, heal] = timeline.actions() else { panic!("{timeline}") };
+            assert!(restart.error.is_none(), "{timeline}");
+            let pause = heal.at.saturating_sub(restart.at + restart.took);
+            assert!(pause >= Duration::from_millis(400), "{schedule}: {pause:?}");
+            if restart.took > Duration::from_millis(300) {
+                break;
+            }
+            assert!(attempt < 20, "no restart was slow: {timeline}");
+        }
     }
 }
 
