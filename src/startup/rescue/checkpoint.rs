@@ -64,7 +64,7 @@ impl Checkpoint {
     /// The highest revision of the head and the intact versions.
     fn last_revision(&self) -> Result<i64, RescueError> {
         let mut last = self.head().map_or(1, |head| head.revision);
-        versions(&self.dir, b"", &mut |found| {
+        versions(&self.dir, b"", b"", &mut |found| {
             last = last.max(records::revision(&found.key).unwrap_or_default().main);
         })?;
         Ok(last)
@@ -108,7 +108,10 @@ impl Checkpoint {
             return Ok(candidate);
         };
         let (mut last, mut is_lacking) = (Revision::default(), false);
-        versions(&self.dir, &self.tables.last_version, &mut |found| {
+        let (mut added, mut lost) = (0, Vec::new());
+        let compacted = Revision { main: head.compact_revision, sub: 0 };
+        let runs_end = if compacted.main > 0 { records::key(compacted) } else { Bytes::new() };
+        versions(&self.dir, &self.tables.last_version, &runs_end, &mut |found| {
             let Found { key, value, place, lacks_value, follows_gap } = found;
             is_lacking |= follows_gap;
             let Ok((revision, tombstone, mut kv)) = records::version(&key, value) else { return };
@@ -130,18 +133,19 @@ impl Checkpoint {
                 return;
             }
             if std::mem::take(&mut is_lacking) {
-                note_lost(
-                    &mut candidate.missing,
-                    last,
-                    revision.main - i64::from(revision.sub == 0),
-                );
+                note_lost(&mut lost, last, revision.main - i64::from(revision.sub == 0));
             }
-            last = revision;
+            (last, added) = (revision, added + 1);
         })?;
         let expected = records::revision(&self.tables.last_version).unwrap_or_default();
-        if last < expected {
-            note_lost(&mut candidate.missing, last, expected.main);
+        // Gaps only show where versions may be lost. Their number shows whether any is.
+        match self.tables.version_count.filter(|_| last == expected) {
+            Some(written) if added == written => lost.clear(),
+            Some(_) if lost.is_empty() => note_lost(&mut lost, Revision::default(), last.main),
+            _ if last < expected => note_lost(&mut lost, last, expected.main),
+            _ => {}
         }
+        candidate.missing.append(&mut lost);
         let tables = [AuthTable::Auth, AuthTable::User, AuthTable::Role];
         let rows = tables.into_iter().flat_map(|table| {
             let row = move |(key, value): (&Bytes, &Bytes)| AuthRow {

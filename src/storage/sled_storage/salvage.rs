@@ -26,6 +26,8 @@ pub(crate) struct Tables {
     progress: Option<Progress>,
     /// The key of the last version that belongs to these records.
     pub(crate) last_version: Bytes,
+    /// The number of versions up to that one.
+    pub(crate) version_count: Option<u64>,
     /// Whether these are the records that were synced last. After damage, sled may show earlier ones.
     pub(crate) is_latest: bool,
 }
@@ -50,6 +52,10 @@ impl Tables {
         }
         tables.progress = own(PROGRESS_KEY).and_then(|progress| Progress::decode(&progress));
         let of_versions = own(VERSION_FILE_KEY).filter(|record| record.len() >= LAST_KEY_OFFSET);
+        tables.version_count = of_versions
+            .as_ref()
+            .and_then(|record| record.get(..LAST_KEY_OFFSET)?.last_chunk().copied())
+            .map(u64::from_le_bytes);
         tables.last_version = of_versions.map(|it| it.slice(LAST_KEY_OFFSET..)).unwrap_or_default();
         let synced = SyncCount::open(&copy.join(SYNC_COUNT_FILE))
             .ok()

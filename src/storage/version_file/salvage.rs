@@ -37,13 +37,15 @@ struct Record {
     follows_gap: bool,
 }
 
-/// Passes the records to `visit`, in key order. `last` is the key of the last record that was written.
+/// Passes the records to `visit`, in key order. `last` is the key of the last record that was written,
+/// or empty if that is unknown. Records with keys before `runs_end` can be in runs: none, if it is empty.
 ///
 /// # Errors
 /// A file exists and cannot be opened.
 pub(crate) fn versions(
     dir: &Path,
     last: &[u8],
+    runs_end: &[u8],
     visit: &mut dyn FnMut(Found),
 ) -> Result<(), StorageError> {
     let failed = |error| StorageError::io(dir, "open the version file", error);
@@ -52,7 +54,8 @@ pub(crate) fn versions(
     let reader =
         open(FILE)?.map(|file| Arc::new(KvFile::new(Arc::new(file), &dir.join(FILE), None)));
     let place = |record: &Record| reader.as_ref().map(|file| Place::new(file, record.location));
-    let mut data = data.iter().flat_map(|file| in_order(records(file, false), last)).peekable();
+    let mut data =
+        data.iter().flat_map(|file| in_order(records(file, false), last, runs_end)).peekable();
     let mut index = index.iter().flat_map(|file| records(file, true)).peekable();
     loop {
         let next = [data.peek(), index.peek()];
@@ -72,12 +75,17 @@ pub(crate) fn versions(
 }
 
 /// Sorts the records of the version file. A lost block of a run had records from anywhere in the run, so
-/// all records near a gap follow one, unless the file has them in revision order.
-fn in_order(mut read: impl Iterator<Item = Record>, last: &[u8]) -> impl Iterator<Item = Record> {
-    let (mut held, mut greatest, mut is_at_end) = (InOrder::new(), Bytes::new(), false);
-    // The sizes of the records that were read and taken, and those at the last gap and the last record
-    // that was out of order.
-    let (mut read_bytes, mut taken_bytes, mut gap_at, mut run_at) = (0, 0, None, None);
+/// any record near a gap may have lost its successors. The order of the intact records does not show
+/// whether they were in a run.
+fn in_order(
+    mut read: impl Iterator<Item = Record>,
+    last: &[u8],
+    runs_end: &[u8],
+) -> impl Iterator<Item = Record> {
+    let (mut held, mut last_read, mut is_at_end) = (InOrder::new(), Bytes::new(), false);
+    // The sizes of the records that were read and taken, and that of those before the last gap.
+    let (mut read_bytes, mut taken_bytes, mut gap_at) = (0, 0, None);
+    let mut follows_run = true;
     std::iter::from_fn(move || {
         let mut record: Record = loop {
             match held.pop(is_at_end) {
@@ -87,20 +95,17 @@ fn in_order(mut read: impl Iterator<Item = Record>, last: &[u8]) -> impl Iterato
             }
             let next = read.next();
             is_at_end = next.is_none();
-            if next.as_ref().map_or(greatest < last, |next| next.follows_gap) {
+            if next.as_ref().map_or(last.is_empty() || last_read < last, |next| next.follows_gap) {
                 gap_at = Some(read_bytes);
             }
             let Some(next) = next else { continue };
             read_bytes += bytes_in_run(next.location.len());
-            if next.key < greatest {
-                run_at = Some(read_bytes);
-            } else {
-                greatest = next.key.clone();
-            }
+            last_read = next.key.clone();
             held.push(next.key.clone(), next.location.len(), next);
         };
-        let is_near = |at: Option<usize>| at.is_some_and(|at| taken_bytes <= at + RUN_BYTES);
-        record.follows_gap |= is_near(gap_at) && is_near(run_at);
+        let is_near_gap = gap_at.is_some_and(|at| taken_bytes <= at + RUN_BYTES);
+        record.follows_gap |= is_near_gap && follows_run && !runs_end.is_empty();
+        follows_run = record.key < runs_end;
         taken_bytes += bytes_in_run(record.location.len());
         Some(record)
     })

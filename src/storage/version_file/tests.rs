@@ -124,11 +124,11 @@ fn numbered(numbers: impl Iterator<Item = u32>) -> impl Iterator<Item = (Bytes, 
 const RUN: u32 = 3700;
 
 /// A file with three runs, and ten versions after them.
-fn with_runs(dir: &Path) -> (VersionFile, Vec<KeyValue>) {
+fn with_runs(dir: &Path, stride: u32) -> (VersionFile, Vec<KeyValue>) {
     let mut file = VersionFile::create(dir, false).unwrap();
     for first in [0, RUN, 2 * RUN] {
-        // The first version is the last one in the file.
-        let mut run = numbered((1..=RUN).map(|at| first + at * 101 % RUN));
+        // The first version is the last one in the file. With a small stride, most neighbours ascend.
+        let mut run = numbered((1..=RUN).map(|at| first + at * stride % RUN));
         assert!(file.extend(&mut run, Order::Run, &mut drop).is_ok());
     }
     assert!(file.extend(&mut numbered(3 * RUN..3 * RUN + 10), Order::Revisions, &mut drop).is_ok());
@@ -138,7 +138,7 @@ fn with_runs(dir: &Path) -> (VersionFile, Vec<KeyValue>) {
 #[test]
 fn runs_are_read_in_revision_order_with_and_without_the_index() {
     let dir = TempDir::new().unwrap();
-    let (file, versions) = with_runs(dir.path());
+    let (file, versions) = with_runs(dir.path(), 101);
     assert_hold(&scan(&reopen(dir.path(), &file)).unwrap().1, &versions);
     flip(file.index.as_ref().unwrap(), file.index_bytes() / 2);
     assert_hold(&scan(&reopen(dir.path(), &file)).unwrap().1, &versions);
@@ -159,9 +159,11 @@ fn a_run_that_could_not_be_read_in_order_is_refused() {
 
 #[test]
 fn a_rescue_without_the_index_reports_each_version_that_a_run_has_lost() {
-    for (percent, is_cut) in [(1, false), (32, false), (50, false), (98, false), (90, true)] {
+    let damage = [(1, false), (32, false), (50, false), (98, false), (90, true), (10, true)];
+    for (stride, (percent, is_cut)) in [3, 101].into_iter().flat_map(|it| damage.map(|at| (it, at)))
+    {
         let dir = TempDir::new().unwrap();
-        let (file, versions) = with_runs(dir.path());
+        let (file, versions) = with_runs(dir.path(), stride);
         fs::remove_file(dir.path().join(INDEX)).unwrap();
         let at = file.data.len * percent / 100;
         if is_cut {
@@ -177,7 +179,8 @@ fn a_rescue_without_the_index_reports_each_version_that_a_run_has_lost() {
             (next, found) = (number + 1, found + 1);
             doubted += usize::from(record.follows_gap);
         };
-        salvage::versions(dir.path(), file.last(), &mut visit).unwrap();
+        let runs_end = u128::from(3 * RUN).to_be_bytes();
+        salvage::versions(dir.path(), file.last(), &runs_end, &mut visit).unwrap();
         let lost = versions.len() - found;
         assert!(lost > 0 && (is_cut || lost < 40), "{percent}: {lost} are lost");
         assert!(doubted <= 2 * RUN as usize + 200, "{percent}: {doubted} follow a gap");
