@@ -24,7 +24,7 @@
 use bytes::Bytes;
 
 use super::by_revision::RevisionWalk;
-use super::record::read_records;
+use super::record::read_records_with;
 use super::store::Store;
 use crate::values::ReadError;
 
@@ -98,7 +98,7 @@ impl HashKv {
         while let found = walk.take_some()
             && !found.is_empty()
         {
-            for (revision, tombstone, kv) in read_records(found)? {
+            for (revision, tombstone, kv) in read_records_with(found, &mut between)? {
                 between();
                 self.crc = crc32c::crc32c_append(self.crc, &revision.record_key(tombstone));
                 self.crc = crc32c::crc32c_append(self.crc, &kv);

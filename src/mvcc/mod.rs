@@ -42,6 +42,7 @@ use crate::values::Kv;
 
 pub use by_revision::RevisionWalk;
 pub use hash::HashKv;
+pub(crate) use record::read_records_with;
 pub use record::{Record, StoredRecord, key_of, read_records, record_bytes};
 pub use restore::{Checked, Checker, Restore, RestoreError, check as check_record};
 pub use store::{CompactStep, Store, WriteTxn};

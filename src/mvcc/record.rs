@@ -15,7 +15,7 @@ use prost::Message;
 
 use super::{Change, Revision, Version};
 use crate::pb::mvccpb::KeyValue;
-use crate::values::{Kv, ReadError, read_all};
+use crate::values::{Kv, ReadError, read_all_with};
 
 /// A record: its revision, whether it is a tombstone, and the encoded `KeyValue`.
 pub type Record = (Revision, bool, Bytes);
@@ -73,9 +73,17 @@ pub(super) fn record(key: &[u8], version: &Version) -> StoredRecord {
 /// # Errors
 /// A record cannot be read.
 pub fn read_records(records: Vec<StoredRecord>) -> Result<Vec<Record>, ReadError> {
+    read_records_with(records, &mut || {})
+}
+
+/// Like [`read_records`], and calls `between` after each read of a file.
+pub(crate) fn read_records_with(
+    records: Vec<StoredRecord>,
+    between: &mut dyn FnMut(),
+) -> Result<Vec<Record>, ReadError> {
     let (heads, kvs): (Vec<_>, _) =
         records.into_iter().map(|(revision, tombstone, kv)| ((revision, tombstone), kv)).unzip();
-    let records = heads.into_iter().zip(read_all(kvs)?);
+    let records = heads.into_iter().zip(read_all_with(kvs, between)?);
     Ok(records.map(|((revision, tombstone), kv)| (revision, tombstone, kv)).collect())
 }
 

@@ -12,6 +12,7 @@ use super::error::OpenError;
 use crate::snapshot::records;
 use crate::state::StateMachine;
 use crate::storage::{DiskGenerations, Generations as _, StorageError};
+use crate::values::RUN_BYTES;
 
 /// `data_dir` must have a member of kvorum. Blocks.
 ///
@@ -28,7 +29,7 @@ pub fn defragment(data_dir: &Path) -> Result<(), OpenError> {
     let (mut rest, mut records) = records::snapshot(&state, &Arc::default());
     rest.head.installed = installed;
     let written = generations.begin().and_then(|mut next| {
-        while records.append_run(next.as_mut(), &mut |_, _| {})? {}
+        while records.append_run(next.as_mut(), RUN_BYTES, &mut |_, _| {})? {}
         records::append(next.as_mut(), &mut records)?;
         records.error.take().map_or(Ok(()), Err)?;
         records::fill(next.as_mut(), &rest).map(|()| next)

@@ -169,6 +169,7 @@ impl Bench {
             directory: None,
             reopen: false,
             has_compacted: false,
+            sorts: true,
             full_retry: Duration::ZERO,
             catch_up_entries: 0,
             snapshots: VecDeque::new(),

@@ -117,6 +117,14 @@ impl Kv {
 /// # Errors
 /// A file cannot be read, or is damaged.
 pub fn read_all(kvs: Vec<Kv>) -> Result<Vec<Bytes>, ReadError> {
+    read_all_with(kvs, &mut || {})
+}
+
+/// Like [`read_all`], and calls `between` after each read of a file.
+pub(crate) fn read_all_with(
+    kvs: Vec<Kv>,
+    between: &mut dyn FnMut(),
+) -> Result<Vec<Bytes>, ReadError> {
     if kvs.iter().all(|kv| kv.in_memory().is_some()) {
         return kvs.into_iter().map(Kv::into_bytes).collect();
     }
@@ -128,7 +136,7 @@ pub fn read_all(kvs: Vec<Kv>) -> Result<Vec<Bytes>, ReadError> {
             Kv::Disk(place) => places.push((position, place)),
         }
     }
-    place::read_many(places, &mut found)?;
+    place::read_many(places, &mut found, between)?;
     Ok(found)
 }
 

@@ -163,8 +163,12 @@ impl Eq for Place {}
 /// A place, and the position in the result at which its version belongs.
 type Wanted = (usize, Place);
 
-/// Reads versions into their positions in `found`.
-pub(super) fn read_many(mut places: Vec<Wanted>, found: &mut [Bytes]) -> Result<(), ReadError> {
+/// Reads versions into their positions in `found`. Calls `between` after each read.
+pub(super) fn read_many(
+    mut places: Vec<Wanted>,
+    found: &mut [Bytes],
+    between: &mut dyn FnMut(),
+) -> Result<(), ReadError> {
     places.sort_unstable_by_key(|(_, place)| (Arc::as_ptr(&place.file), place.location.position));
     let is_neighbour = |(_, place): &Wanted, (_, next): &Wanted| {
         Arc::ptr_eq(&place.file, &next.file)
@@ -176,6 +180,7 @@ pub(super) fn read_many(mut places: Vec<Wanted>, found: &mut [Bytes]) -> Result<
             let fitting = run.partition_point(|(_, place)| place.location.end() <= end_max);
             let (together, rest) = run.split_at(fitting.max(1));
             read_neighbours(together, found)?;
+            between();
             run = rest;
         }
     }

@@ -10,12 +10,12 @@
 //!
 //! So a list finds its keys side by side in each run. Hashes, snapshots and the next rewrite need revision
 //! order, and read a run at once. If the whole file were in key order, they would read a block for each
-//! version. Watchers read only versions from the compact revision on.
+//! version. Watchers read older versions than the compact revision only for `prev_kv`.
 
 use super::{Kv, block};
 
-/// Maximum sum of [`bytes_in_run`] of a run with more than one version. Readers need so much memory. This
-/// is part of the disk format.
+/// Maximum sum of [`bytes_in_run`] of a run with more than one version. Readers need so much memory, and
+/// a rewrite three times as much. This limit and that function are part of the disk format.
 pub const RUN_BYTES: usize = 4 << 20;
 /// A [`Portion`] outside of runs ends with the version that reaches this size, in bytes.
 const PORTION_BYTES: usize = 256 << 10;

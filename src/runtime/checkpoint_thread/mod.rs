@@ -99,6 +99,9 @@ pub(crate) struct CheckpointThread {
     pub full_retry: Duration,
     /// Whether compaction removed data since the last rewrite, while the disk was short of space.
     pub has_compacted: bool,
+    /// Whether a rewrite sorts old versions by key. Values may compress much better in one order, so after a
+    /// rewrite that has filled the disk, the next one tries the other.
+    pub sorts: bool,
     /// `--snapshot-catchup-entries`.
     pub catch_up_entries: u64,
     /// Snapshots that the log still reaches back to, oldest first. The log is truncated at one of

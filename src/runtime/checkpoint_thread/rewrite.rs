@@ -16,6 +16,7 @@ use crate::runtime::space;
 use crate::snapshot::records::{self, Records};
 use crate::state::Delta;
 use crate::storage::{Storage, StorageError};
+use crate::values::RUN_BYTES;
 
 /// Maximum steps per delta for counting the needed data: a million changes to be removed, about a
 /// tenth of a second. If there are more, the checkpoint is rewritten later.
@@ -185,7 +186,7 @@ impl CheckpointThread {
                 self.replace_storage(rewrite.next);
                 self.generations.discard();
                 self.tell_places()?;
-                self.has_compacted = false;
+                (self.has_compacted, self.sorts) = (false, true);
                 Ok(())
             }
             // The version that cannot be read may be compacted by now.
@@ -218,6 +219,7 @@ impl CheckpointThread {
             return Err(error);
         }
         self.generations.discard();
+        self.sorts = !self.sorts;
         tracing::warn!(
             %error,
             "not enough disk space to rewrite the checkpoint; compact, delete keys or free space on \
@@ -226,8 +228,8 @@ impl CheckpointThread {
         Ok(Err(no_space(needed_bytes)))
     }
 
-    /// The space for the records of a new checkpoint. How well they compress is not known, but they take
-    /// no more than now.
+    /// The space for the records of a new checkpoint. How well they compress is not known, so this
+    /// assumes that they take no more than now. Each step checks the space again.
     fn rewritten_bytes(&self) -> Result<u64, StorageError> {
         let bytes = space::rewritten_bytes(records::kept_bytes(&self.shared.state, usize::MAX));
         let Some(storage) = &self.storage else { return Ok(bytes) };
@@ -281,15 +283,21 @@ impl CheckpointThread {
         // Do not pause while other work waits for this thread.
         let is_awaited =
             || self.shared.shortage.is_behind() || *self.shared.published.stopped.borrow();
-        let mut has_runs = true;
-        while has_runs && *written_bytes <= end_bytes {
-            has_runs = records.append_run(next.as_mut(), &mut |kv_len, yielded| {
+        let run_bytes = RUN_BYTES.min(step_bytes as usize).max(1);
+        let (mut runs_left, mut has_runs) = ((step_bytes as usize / run_bytes).max(1), self.sorts);
+        while has_runs && runs_left > 0 {
+            runs_left -= 1;
+            has_runs = records.append_run(next.as_mut(), run_bytes, &mut |kv_len, yielded| {
                 *written_bytes += record_bytes(kv_len);
                 pace.note(kv_len, yielded, is_awaited);
             })?;
         }
+        if has_runs {
+            // The next step writes what did not fill a run.
+            *grown_bytes = end_bytes.saturating_sub(*written_bytes) / 2;
+        }
         let mut step = std::iter::from_fn(|| {
-            while *written_bytes <= end_bytes && !is_complete {
+            while !has_runs && *written_bytes <= end_bytes && !is_complete {
                 if let Some(record) = records.next() {
                     *written_bytes += record_bytes(record.2.len());
                     pace.note(record.2.len(), records.yielded(), is_awaited);

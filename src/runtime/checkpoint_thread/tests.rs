@@ -59,6 +59,7 @@ impl Bench {
             directory: None,
             reopen: false,
             has_compacted: false,
+            sorts: true,
             full_retry: FULL_RETRY,
             catch_up_entries: 0,
             snapshots: VecDeque::new(),

@@ -12,7 +12,8 @@
 
 mod load;
 
-use std::collections::VecDeque;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -25,13 +26,15 @@ use prost::Message;
 
 use super::pins::{Pin, Pins};
 use crate::log::Identity;
-use crate::mvcc::{Record, Restore, Revision, RevisionWalk, key_of, read_records, record_bytes};
+use crate::mvcc::{
+    Record, Restore, Revision, RevisionWalk, key_of, read_records_with, record_bytes,
+};
 use crate::os::time_slice::TimeSlice;
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::pb::leasepb::Lease;
 use crate::state::{AuthRow, AuthStore, AuthTable, Delta, Restored, StateMachine};
 use crate::storage::{Batch, Order, SledStorage, Storage, StorageError, Table};
-use crate::values::{Place, RUN_BYTES, ReadError, block, bytes_in_run};
+use crate::values::{Place, ReadError, block, bytes_in_run};
 
 /// Maximum keys or changes that [`Records`] looks up per hold of the state's lock.
 const LOOKUPS_PER_STEP: usize = 256;
@@ -316,34 +319,38 @@ impl Records {
     }
 
     /// Adds the next records before the compact revision to a checkpoint that is not in use yet, as one run
-    /// in the order of the users' keys. Calls `each` with the length of each `KeyValue`, and
-    /// [`Records::yielded`]. Returns `false` if no such record was left.
+    /// in the order of the users' keys. `bytes_max` is at most [`RUN_BYTES`](crate::values::RUN_BYTES).
+    /// Calls `each` with the length of each `KeyValue`, and [`Records::yielded`]. Returns whether more such
+    /// records are left.
     ///
     /// # Errors
     /// The store fails.
     pub fn append_run(
         &mut self,
         storage: &mut dyn Storage,
+        bytes_max: usize,
         each: &mut dyn FnMut(usize, Duration),
     ) -> Result<bool, StorageError> {
-        let (mut run, mut bytes) = (Vec::new(), 0);
-        while let Some(record) = self.next() {
-            bytes += bytes_in_run(record.2.len());
-            if record.0.main >= self.compact_revision() || bytes > RUN_BYTES && !run.is_empty() {
-                self.read.push_front(record);
+        let (mut run, mut bytes, mut has_more) = (BTreeMap::new(), 0, false);
+        while let Some((revision, tombstone, kv)) = self.next() {
+            bytes += bytes_in_run(kv.len());
+            let is_old = revision.main < self.compact_revision();
+            if !is_old || bytes > bytes_max && !run.is_empty() {
+                self.read.push_front((revision, tombstone, kv));
+                has_more = is_old;
                 break;
             }
-            run.push(record);
+            run.insert((kv.slice_ref(key_of(&kv)), revision), (tombstone, kv));
         }
-        run.sort_by(|(.., one), (.., other)| key_of(one).cmp(key_of(other)));
-        let has_records = !run.is_empty();
-        let mut run = run.into_iter().map(|(revision, tombstone, kv)| {
-            self.yield_if_due();
-            each(kv.len(), self.yielded());
+        let this = RefCell::new(self);
+        let mut run = run.into_iter().map(|((_, revision), (tombstone, kv))| {
+            this.borrow_mut().yield_if_due();
+            each(kv.len(), this.borrow().yielded());
             (key(revision), value(tombstone, &kv))
         });
-        storage.append_versions_at(&mut run, Order::Run, &mut drop)?;
-        Ok(has_records)
+        storage
+            .append_versions_at(&mut run, Order::Run, &mut |_| this.borrow_mut().yield_if_due())?;
+        Ok(has_more)
     }
 
     fn yield_if_due(&mut self) {
@@ -369,7 +376,7 @@ impl Iterator for Records {
             if let Some(record) = self.read.pop_front() {
                 return Some(record);
             }
-            match read_records(self.walk.take_some()) {
+            match read_records_with(self.walk.take_some(), &mut || self.yield_if_due()) {
                 Ok(records) => self.read.extend(records),
                 Err(error) => self.error = Some(error),
             }

@@ -319,7 +319,7 @@ fn after_a_rewrite_neighbours_share_blocks_and_a_walk_reads_each_block_once() {
     let dir = tempfile::TempDir::new().unwrap();
     let mut storage = SledStorage::open(&dir.path().join("ckpt-1")).unwrap();
     let (rest, mut records) = snapshot(&Arc::new(RwLock::new(state)), &Arc::default());
-    while records.append_run(&mut storage, &mut |_, _| {}).unwrap() {}
+    while records.append_run(&mut storage, crate::values::RUN_BYTES, &mut |_, _| {}).unwrap() {}
     fill_with(&mut storage, &rest, &mut records).unwrap();
 
     let store = recover(&storage).unwrap().store;

@@ -36,7 +36,7 @@ use crate::etcd_files::bolt::write::{Plan, WriteError, Writer};
 use crate::etcd_files::encode::{self, Rest};
 use crate::etcd_files::{Bucket, Digest};
 use crate::metrics::Metrics;
-use crate::mvcc::{Record, RevisionWalk, read_records};
+use crate::mvcc::{Record, RevisionWalk, read_records_with};
 use crate::os::files;
 use crate::os::time_slice::TimeSlice;
 use crate::state::StateMachine;
@@ -233,7 +233,7 @@ impl Save {
             while let found = walk.take_some()
                 && !found.is_empty()
             {
-                for record in read_records(found)? {
+                for record in read_records_with(found, &mut || slice.yield_if_over())? {
                     slice.yield_if_over();
                     let (key, value) = encode::key_row(out.sink.replace(record));
                     writer.row(key, value)?;

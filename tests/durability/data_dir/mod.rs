@@ -12,6 +12,7 @@
 //! * [`formats`]: opens directories of released versions, which are in this repository.
 //! * [`lost_files`]: other programs remove, replace or truncate the files of a running member.
 //! * [`long_log`]: a start applies a long log with little memory.
+//! * [`sorted`]: a rewrite sorts the version file by key, and changes no result.
 
 mod current;
 mod etcds;
@@ -22,3 +23,4 @@ mod lost_files;
 mod mutated;
 mod repair;
 mod rig;
+mod sorted;
