@@ -7,6 +7,7 @@ use kvorum::Server;
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::startup::rescue::{Missing, rescue};
 
+use crate::common::wait::until;
 use crate::data_dir::rig::{checkpoint, config, everything, hash, put};
 
 /// With values of 32 KiB, these fill three runs.
@@ -39,6 +40,11 @@ async fn a_rewrite_sorts_old_versions_and_changes_no_result() {
         let revision = put(&server, "compacted", "here").await;
         server.engine().compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
         put(&server, "compacted", "before").await;
+        // A shutdown leaves the last writes in the raft log.
+        let path = checkpoint(dir.path()).join("frozen");
+        let has_last =
+            || fs::read(&path).unwrap().windows(6).rev().take(999).any(|it| it == b"before");
+        until("the checkpoint", || std::future::ready(has_last().then_some(()))).await;
         let expected = (hash(&server).await, everything(&server).await.kvs);
         if is_running {
             server.engine().defragment().await.unwrap();
