@@ -1,19 +1,61 @@
 //! Free ports for the servers of tests. The tests in `tests/` include this file too.
 
-use std::net::TcpListener;
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::collections::VecDeque;
+use std::net::{TcpListener, UdpSocket};
+use std::sync::{LazyLock, Mutex, PoisonError};
 
-/// Returns a free port that no other test of this process gets. It is below the range from which the
-/// kernel assigns ports, so no connection takes it before the server starts.
-pub(crate) fn free_port() -> u16 {
-    // Each process starts at a random port, so processes rarely try the same ones.
-    static NEXT: LazyLock<AtomicU16> =
-        LazyLock::new(|| AtomicU16::new(getrandom::u32().unwrap_or_default() as u16));
-    loop {
-        let port = 10_000 + NEXT.fetch_add(1, Ordering::Relaxed) % 22_000;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
+/// The ports are below the range from which the kernel assigns ports, so no connection takes one before its
+/// server starts.
+const FIRST_PORT: u16 = 10_000;
+const BLOCKS: u16 = 220;
+const BLOCK_PORTS: u16 = 100;
+/// A process keeps only its last blocks, so that a long campaign can use the ports again.
+const RESERVED_BLOCKS_MAX: usize = 32;
+
+/// A process reserves a block of ports by binding its first port for UDP, which leaves it free for TCP.
+/// Otherwise, two test processes that reach the same port go on to try the same ones.
+struct Ports {
+    next: u16,
+    reserved: VecDeque<UdpSocket>,
+}
+
+impl Ports {
+    fn take(&mut self) -> Option<u16> {
+        for _ in 0..BLOCKS * BLOCK_PORTS {
+            let port = FIRST_PORT + self.next;
+            let is_ours = !self.next.is_multiple_of(BLOCK_PORTS) || self.reserve(port);
+            self.next =
+                (self.next + if is_ours { 1 } else { BLOCK_PORTS }) % (BLOCKS * BLOCK_PORTS);
+            if is_ours && TcpListener::bind(("127.0.0.1", port)).is_ok() {
+                return Some(port);
+            }
         }
+        None
+    }
+
+    fn reserve(&mut self, port: u16) -> bool {
+        let Ok(socket) = UdpSocket::bind(("127.0.0.1", port)) else { return false };
+        self.reserved.truncate(RESERVED_BLOCKS_MAX - 1);
+        self.reserved.push_front(socket);
+        true
+    }
+}
+
+/// Returns a free port that no other test gets, in this process or another one.
+pub(crate) fn free_port() -> u16 {
+    static PORTS: LazyLock<Mutex<Ports>> = LazyLock::new(|| {
+        let block = getrandom::u32().unwrap_or_default() as u16 % BLOCKS;
+        Mutex::new(Ports { next: block * BLOCK_PORTS, reserved: VecDeque::new() })
+    });
+    let port = PORTS.lock().unwrap_or_else(PoisonError::into_inner).take();
+    port.expect("all ports for tests are taken: run fewer tests at once")
+}
+
+#[test]
+fn two_processes_that_begin_at_one_port_get_different_ports() {
+    let mut both = [0, 0].map(|next| Ports { next, reserved: VecDeque::new() });
+    let mut taken = std::collections::BTreeSet::new();
+    for _ in 0..2 * BLOCK_PORTS {
+        both.iter_mut().for_each(|ports| assert!(taken.insert(ports.take().unwrap())));
     }
 }
