@@ -34,14 +34,14 @@ impl Ports {
     }
 
     fn reserve(&mut self, port: u16) -> bool {
-        let Ok(socket) = UdpSocket::bind(("127.0.0.1", port)) else { return false };
         self.reserved.truncate(RESERVED_BLOCKS_MAX - 1);
+        let Ok(socket) = UdpSocket::bind(("127.0.0.1", port)) else { return false };
         self.reserved.push_front(socket);
         true
     }
 }
 
-/// Returns a free port that no other test gets, in this process or another one.
+/// Returns a free port that no other caller gets, in this process or another one.
 pub(crate) fn free_port() -> u16 {
     static PORTS: LazyLock<Mutex<Ports>> = LazyLock::new(|| {
         let block = getrandom::u32().unwrap_or_default() as u16 % BLOCKS;
