@@ -104,10 +104,15 @@ impl Rig {
 
     /// Waits until puts are refused for want of space; `false` if the server stopped.
     async fn wait_until_refused(&mut self) -> bool {
-        let began = Instant::now();
-        while began.elapsed() < PATIENCE {
+        let (mut shrank, mut least_free) = (Instant::now(), u64::MAX);
+        while shrank.elapsed() < PATIENCE {
             if self.node.exit_status().is_some() {
                 return false;
+            }
+            // A busy machine takes minutes to fill the disk.
+            let free = rustix::fs::statvfs(self.disk.path()).unwrap().f_bavail;
+            if free < least_free {
+                (shrank, least_free) = (Instant::now(), free);
             }
             match self.put().await {
                 Ok(()) => {}
