@@ -11,6 +11,7 @@ use crate::metrics::Op;
 use crate::mvcc::Store;
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::command::Request;
+use crate::state::answer::{List, ListAnswer};
 use crate::state::txn::{RangeScan, TxnScan};
 use crate::state::{Access, check};
 
@@ -23,16 +24,25 @@ impl Engine {
     /// [`Error::Compacted`], [`Error::FutureRevision`], [`Error::ResponseTooLarge`], or an invalid
     /// request.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        Ok(self.list(request, false).await?.response)
+    }
+
+    /// Like [`Engine::range`]. For `may_encode`, see [`ListAnswer`].
+    pub(crate) async fn list(
+        &self,
+        request: RangeRequest,
+        may_encode: bool,
+    ) -> Result<List, Error> {
         check::check_range(&request)?;
         let _span = self.span("range", || spans::range(&request));
         let began = Instant::now();
-        let answered = self.read_range(request).await;
+        let answered = self.read_range(request, may_encode).await;
         let durations = &self.parts.shared.metrics.server_request_duration_seconds;
         durations.observe(Op::Range, answered.is_ok(), began.elapsed());
         answered
     }
 
-    async fn read_range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+    async fn read_range(&self, request: RangeRequest, may_encode: bool) -> Result<List, Error> {
         self.before_read(request.serializable).await?;
         let began = Instant::now();
         let (key, range_end) = (request.key.clone(), request.range_end.clone());
@@ -41,15 +51,15 @@ impl Engine {
             |store: &Store| RangeScan::new(request, store.revision(), store.compact_revision());
         let scanned = self.scanned(access, begin, RangeScan::at, RangeScan::step).await;
         let read = match scanned {
-            Ok(scan) => self.read_records(scan.finish()).await,
+            Ok(scan) => self.read_records(ListAnswer { range: scan.finish(), may_encode }).await,
             Err(error) => Err(error),
         };
         let metrics = &self.parts.shared.metrics;
         metrics.server_range_duration_seconds.observe(read.is_ok(), began.elapsed());
         metrics.mvcc_range_total.inc();
-        let mut response = read?;
-        self.complete(&mut response.header);
-        Ok(response)
+        let mut list = read?;
+        self.complete(&mut list.response.header);
+        Ok(list)
     }
 
     /// Writes a key.

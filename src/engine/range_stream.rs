@@ -24,9 +24,10 @@ use super::caller::check_current;
 use super::read::KEYS_PER_STEP;
 use super::{Engine, spans};
 use crate::error::Error;
-use crate::pb::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
+use crate::pb::etcdserverpb::{RangeRequest, RangeStreamResponse};
 use crate::pb::kvorumpb::Identity;
 use crate::snapshot::pins::ClientPin;
+use crate::state::answer::{List, ListAnswer};
 use crate::state::chunks::{Chunks, Ready};
 use crate::state::{Access, check};
 use crate::trace::Span;
@@ -39,15 +40,15 @@ const STREAM_STALL_MAX: Duration = Duration::from_secs(60);
 /// While the client takes no message, the memory that its pin holds is measured at this interval.
 const STREAM_HELD_INTERVAL: Duration = Duration::from_secs(1);
 
-type Message = Result<RangeStreamResponse, Error>;
-
 /// The state of one streamed range.
-struct Reader {
+struct Reader<M> {
     engine: Engine,
     identity: Option<Identity>,
     chunks: Chunks,
     pin: ClientPin,
-    messages: mpsc::Sender<Message>,
+    messages: mpsc::Sender<Result<M, Error>>,
+    may_encode: bool,
+    as_message: fn(List) -> M,
     /// Ends with the stream.
     _span: Option<Span>,
 }
@@ -65,7 +66,18 @@ impl Engine {
     pub async fn range_stream(
         &self,
         request: RangeRequest,
-    ) -> Result<mpsc::Receiver<Message>, Error> {
+    ) -> Result<mpsc::Receiver<Result<RangeStreamResponse, Error>>, Error> {
+        let as_message = |list: List| RangeStreamResponse { range_response: Some(list.response) };
+        self.list_stream(request, false, as_message).await
+    }
+
+    /// Like [`Engine::range_stream`]. For `may_encode`, see [`ListAnswer`].
+    pub(crate) async fn list_stream<M: Send + 'static>(
+        &self,
+        request: RangeRequest,
+        may_encode: bool,
+        as_message: fn(List) -> M,
+    ) -> Result<mpsc::Receiver<Result<M, Error>>, Error> {
         check::check_range_stream(&request)?;
         let span = self.span("range_streaming", || spans::range_stream(&request));
         self.before_read(request.serializable).await?;
@@ -84,14 +96,17 @@ impl Engine {
         let (chunks, pin) =
             begun.inspect_err(|error| self.note_denied(error, identity.as_ref()))?;
         let engine = self.clone();
-        let reader = Reader { engine, identity, chunks, pin, messages, _span: span };
+        let reader =
+            Reader { engine, identity, chunks, pin, messages, may_encode, as_message, _span: span };
         tokio::spawn(reader.run());
         Ok(receiver)
     }
 }
 
-impl Reader {
+impl<M> Reader<M> {
     async fn run(mut self) {
+        let may_encode = self.may_encode;
+        let answer = |range| ListAnswer { range, may_encode };
         loop {
             let ready = {
                 let state = self.engine.parts.shared.state.read();
@@ -111,12 +126,12 @@ impl Reader {
                     }
                 }
                 Ok(Ready::Message) => {
-                    let message = self.engine.read_records(self.chunks.take()).await;
+                    let message = self.engine.read_records(answer(self.chunks.take())).await;
                     let Some(room) = room(&self.engine, &self.messages, &mut self.pin).await else {
                         return;
                     };
                     let has_failed = message.is_err();
-                    room.send(message.map(as_message));
+                    room.send(message.map(self.as_message));
                     if has_failed {
                         return;
                     }
@@ -130,21 +145,21 @@ impl Reader {
             self.pin.release_if_too_much(&self.engine.parts.shared.state);
         }
         drop(self.pin);
-        let last = self.engine.read_records(self.chunks.finish()).await;
+        let last = self.engine.read_records(answer(self.chunks.finish())).await;
         let last = last.map(|mut last| {
-            self.engine.complete(&mut last.header);
-            as_message(last)
+            self.engine.complete(&mut last.response.header);
+            (self.as_message)(last)
         });
         let _ = self.messages.send(last).await;
     }
 }
 
 /// Waits until there is space for a message; `None` if the client has disconnected.
-async fn room<'a>(
+async fn room<'a, M>(
     engine: &Engine,
-    messages: &'a mpsc::Sender<Message>,
+    messages: &'a mpsc::Sender<M>,
     pin: &mut ClientPin,
-) -> Option<Permit<'a, Message>> {
+) -> Option<Permit<'a, M>> {
     let mut room = pin!(messages.reserve());
     let stalled_at = Instant::now() + STREAM_STALL_MAX;
     loop {
@@ -157,8 +172,4 @@ async fn room<'a>(
         }
         pin.release_if_too_much(&engine.parts.shared.state);
     }
-}
-
-fn as_message(response: RangeResponse) -> RangeStreamResponse {
-    RangeStreamResponse { range_response: Some(response) }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
 use crate::error::Error;
 use crate::os::memory::{LARGE_BYTES, Reservation, TooLarge};
@@ -10,6 +11,9 @@ use crate::values::{Kv, ReadCache, ReadError, read_all, read_into};
 
 /// What a record of a response takes beside its bytes: the lists that refer to it.
 const RECORD_OVERHEAD_BYTES: usize = 48;
+/// Records in memory are encoded with those on disk if they are at most this fraction (a quarter) of all.
+/// More would take too much memory that the response does not need.
+const IN_MEMORY_PART_MAX: usize = 4;
 
 /// The memory of one response.
 #[derive(Debug, Default)]
@@ -57,14 +61,49 @@ impl Allowance {
 
     /// Returns the bytes of the records, in the same order. Blocks if some are on disk.
     pub(super) fn read(&mut self, kvs: Vec<Kv>) -> Result<Vec<Bytes>, Error> {
-        let Some(cache) = self.cache.clone() else { return self.read_uncached(kvs) };
-        let records = self.read_uncached(kvs.clone())?;
-        for (kv, record) in kvs.iter().zip(&records) {
-            if let Kv::Disk(place) = kv {
-                cache.offer(place, record);
-            }
+        if self.cache.is_none() {
+            return self.read_uncached(kvs);
         }
+        let records = self.read_uncached(kvs.clone())?;
+        kvs.iter().zip(&records).for_each(|(kv, record)| self.offer(kv, record));
         Ok(records)
+    }
+
+    /// Reads the records straight into the encoding of the repeated `field`. Blocks. `None` if too many of
+    /// them are in memory, or the encoding does not fit: the caller uses [`Allowance::read`] then.
+    pub(super) fn encode(&mut self, field: u32, kvs: &[Kv]) -> Result<Option<Bytes>, Error> {
+        let len_of = |kv: &Kv| key_len(field) + encoded_len_varint(kv.len() as u64) + kv.len();
+        let cost: usize = kvs.iter().map(Allowance::cost).sum();
+        if cost == 0 {
+            return Ok(None);
+        }
+        let len: usize = kvs.iter().map(len_of).sum();
+        let in_memory: usize = kvs.iter().filter(|kv| kv.in_memory().is_some()).map(len_of).sum();
+        if in_memory > len / IN_MEMORY_PART_MAX {
+            return Ok(None);
+        }
+        let Ok(reservation) = self.take(cost + in_memory) else { return Ok(None) };
+        let mut buffer = reservation.unwrap_or_default().into_buffer(len);
+        let (mut parts, mut rest) = (Vec::with_capacity(kvs.len()), buffer.bytes.as_mut_slice());
+        for kv in kvs {
+            encode_key(field, WireType::LengthDelimited, &mut rest);
+            encode_varint(kv.len() as u64, &mut rest);
+            parts.push((len - rest.len(), kv));
+            rest = rest.get_mut(kv.len()..).unwrap_or_default();
+        }
+        read_into(&mut buffer.bytes, parts)?;
+        let mut end = 0;
+        for kv in kvs {
+            end += len_of(kv);
+            self.offer(kv, buffer.bytes.get(end - kv.len()..end).unwrap_or_default());
+        }
+        Ok(Some(buffer.freeze()))
+    }
+
+    fn offer(&self, kv: &Kv, record: &[u8]) {
+        if let (Some(cache), Kv::Disk(place)) = (&self.cache, kv) {
+            cache.offer(place, record);
+        }
     }
 
     fn read_uncached(&mut self, kvs: Vec<Kv>) -> Result<Vec<Bytes>, Error> {
@@ -96,5 +135,33 @@ impl From<ReadError> for Error {
 impl From<TooLarge> for Error {
     fn from(error: TooLarge) -> Error {
         Error::ResponseTooLarge { sizes: error.to_string(), is_applied: false }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+    use crate::pb::etcdserverpb::RangeResponse;
+    use crate::values::Place;
+
+    #[test]
+    fn records_are_encoded_if_most_are_on_disk() {
+        let records =
+            [0, 127, 128, 20_000, LARGE_BYTES].map(|len| Bytes::from(vec![len as u8; len]));
+        let expected = RangeResponse { kvs: records.to_vec(), ..RangeResponse::default() };
+        let on_disk = records.clone().map(|record| Kv::Disk(Place::simulated(record)));
+        let cache = Arc::new(ReadCache::new(100 * LARGE_BYTES));
+        for (in_memory, is_encoded) in [(0, true), (3, true), (4, false)] {
+            let mut kvs = on_disk.clone();
+            kvs[in_memory] = Kv::Memory(records[in_memory].clone());
+            let mut allowance = Allowance { cache: Some(cache.clone()), ..Allowance::default() };
+            let encoded = allowance.encode(2, &kvs).unwrap();
+            assert!(encoded == is_encoded.then(|| expected.encode_to_vec().into()), "{in_memory}");
+        }
+        let mut read_twice = on_disk[2].clone();
+        assert!(cache.load(&mut read_twice));
+        assert_eq!(read_twice.in_memory(), Some(&records[2]));
     }
 }

@@ -4,6 +4,8 @@
 //! responses refer to records ([`Kv`]). The member that sends a response to a client reads them first
 //! ([`Answer::response`]). Other members that apply the same command do not.
 
+use bytes::Bytes;
+
 use super::allowance::Allowance;
 use super::by_value::ByValue;
 use crate::error::Error;
@@ -41,6 +43,26 @@ pub struct RangeAnswer {
     pub count: i64,
     /// Set if `kvs` are yet to be sorted by their values and cut to the limit.
     pub by_value: Option<Box<ByValue>>,
+}
+
+/// The answer to a range request that is not part of a transaction.
+pub(crate) struct ListAnswer {
+    pub(crate) range: RangeAnswer,
+    /// Whether the response may have [`List::encoded_kvs`].
+    pub(crate) may_encode: bool,
+}
+
+/// The response of a [`ListAnswer`].
+pub(crate) struct List {
+    pub(crate) response: RangeResponse,
+    /// Unless it is empty, the field `kvs` in wire format, which `response` then lacks. Records from disk are
+    /// read into it, so that a connection sends them without a second copy.
+    pub(crate) encoded_kvs: Bytes,
+}
+
+impl List {
+    /// The number of the field `kvs`.
+    const KVS: u32 = 2;
 }
 
 /// The answer to a put.
@@ -108,7 +130,19 @@ impl Answer for RangeAnswer {
     }
 
     fn response(self, allowance: &mut Allowance) -> Result<RangeResponse, Error> {
-        let RangeAnswer { header, kvs, more, count, by_value } = self;
+        Ok(ListAnswer { range: self, may_encode: false }.response(allowance)?.response)
+    }
+}
+
+impl Answer for ListAnswer {
+    type Response = List;
+
+    fn visit(&mut self, visit: &mut dyn FnMut(&mut Kv)) {
+        self.range.visit(visit);
+    }
+
+    fn response(self, allowance: &mut Allowance) -> Result<List, Error> {
+        let RangeAnswer { header, kvs, more, count, by_value } = self.range;
         let kvs = match by_value {
             Some(order) => {
                 let _values = allowance.take(order.cost())?;
@@ -116,7 +150,10 @@ impl Answer for RangeAnswer {
             }
             None => kvs,
         };
-        Ok(RangeResponse { header, kvs: allowance.read(kvs)?, more, count })
+        let encoded = if self.may_encode { allowance.encode(List::KVS, &kvs)? } else { None };
+        let kvs = if encoded.is_some() { Vec::new() } else { allowance.read(kvs)? };
+        let response = RangeResponse { header, kvs, more, count };
+        Ok(List { response, encoded_kvs: encoded.unwrap_or_default() })
     }
 }
 

@@ -15,7 +15,6 @@ pub(crate) mod block;
 mod cache;
 mod data_file;
 mod file;
-mod gather;
 mod place;
 mod run;
 #[cfg(test)]
@@ -26,7 +25,6 @@ use bytes::Bytes;
 pub use self::cache::ReadCache;
 pub use self::data_file::DataFile;
 pub use self::file::{KvFile, ReadError};
-pub use self::gather::read_into;
 pub use self::place::{Location, Place};
 pub use self::run::{Portion, RUN_BYTES, bytes_in_run};
 
@@ -129,15 +127,42 @@ pub(crate) fn read_all_with(
         return kvs.into_iter().map(Kv::into_bytes).collect();
     }
     let mut found = vec![Bytes::new(); kvs.len()];
-    let mut places = Vec::new();
-    for (position, (kv, found)) in kvs.into_iter().zip(&mut found).enumerate() {
-        match kv {
-            Kv::Memory(kv) => *found = kv,
-            Kv::Disk(place) => places.push((position, place)),
+    let keep = &mut |position: usize, kv: Bytes, is_sparse: bool| {
+        if let Some(found) = found.get_mut(position) {
+            *found = if is_sparse { Bytes::copy_from_slice(&kv) } else { kv };
         }
-    }
-    place::read_many(places, &mut found, between)?;
+    };
+    read_each(kvs.iter().enumerate(), keep, between)?;
     Ok(found)
+}
+
+/// Copies each version to its offset in `buffer`, with little memory beside it. Blocks if some are on disk.
+///
+/// # Errors
+/// A file cannot be read, or is damaged.
+pub fn read_into(buffer: &mut [u8], parts: Vec<(usize, &Kv)>) -> Result<(), ReadError> {
+    let copy = &mut |offset: usize, kv: Bytes, _| {
+        if let Some(target) = buffer.get_mut(offset..offset + kv.len()) {
+            target.copy_from_slice(&kv);
+        }
+    };
+    read_each(parts.into_iter(), copy, &mut || {})
+}
+
+/// Passes each version and its number to `found`, in any order.
+fn read_each<'a>(
+    kvs: impl Iterator<Item = (usize, &'a Kv)>,
+    found: &mut place::Found,
+    between: &mut dyn FnMut(),
+) -> Result<(), ReadError> {
+    let on_disk = kvs.filter_map(|(number, kv)| match kv {
+        Kv::Memory(kv) => {
+            found(number, kv.clone(), false);
+            None
+        }
+        Kv::Disk(place) => Some((number, place)),
+    });
+    place::read_many(on_disk.collect(), found, between)
 }
 
 /// Reads versions into the page cache. Blocks. The read that needs a version reports its error.

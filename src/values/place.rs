@@ -88,12 +88,16 @@ impl Location {
         }
     }
 
-    /// Takes the version from the result of [`Location::unpack`]. Unless it `copies`, the result keeps the
-    /// whole block in memory.
-    fn cut(self, unpacked: &Bytes, copies: bool) -> Option<Bytes> {
+    /// Takes the version from the result of [`Location::unpack`].
+    fn cut(self, unpacked: &Bytes) -> Option<Bytes> {
         let Some(within) = self.within() else { return Some(unpacked.clone()) };
-        let kv = unpacked.get(within..)?.get(..self.len as usize)?;
-        Some(if copies { Bytes::copy_from_slice(kv) } else { unpacked.slice_ref(kv) })
+        Some(unpacked.slice_ref(unpacked.get(within..)?.get(..self.len as usize)?))
+    }
+
+    /// The version in the bytes that were read. It does not keep a whole block in memory.
+    fn decode_alone(self, stored: Bytes) -> Option<Bytes> {
+        let kv = self.cut(&self.unpack(stored)?)?;
+        Some(if self.within().is_some() { Bytes::copy_from_slice(&kv) } else { kv })
     }
 }
 
@@ -136,14 +140,14 @@ impl Place {
     pub fn read(&self) -> Result<Bytes, ReadError> {
         let at = self.location;
         let stored = self.file.read(at.offset(), at.stored_len())?;
-        at.unpack(stored).and_then(|unpacked| at.cut(&unpacked, true)).ok_or_else(|| self.damaged())
+        at.decode_alone(stored).ok_or_else(|| self.damaged())
     }
 
     /// Reads the version if it is in the page cache. After an error too, the caller reads it again in
     /// the usual way.
     pub fn read_now(&self) -> Option<Bytes> {
         let at = self.location;
-        at.cut(&at.unpack(self.file.read_now(at.offset(), at.stored_len())?)?, true)
+        at.decode_alone(self.file.read_now(at.offset(), at.stored_len())?)
     }
 
     fn damaged(&self) -> ReadError {
@@ -160,13 +164,17 @@ impl PartialEq for Place {
 
 impl Eq for Place {}
 
-/// A place, and the position in the result at which its version belongs.
-type Wanted = (usize, Place);
+/// A number that the caller chooses, and a place.
+type Wanted<'a> = (usize, &'a Place);
 
-/// Reads versions into their positions in `found`. Calls `between` after each read.
+/// Gets the number of a place and its version. The version is a slice of a buffer, and keeps it in memory.
+/// The last argument says whether most of that buffer is not wanted.
+pub(super) type Found<'a> = dyn FnMut(usize, Bytes, bool) + 'a;
+
+/// Reads versions in the order of their files. Calls `between` after each read.
 pub(super) fn read_many(
     mut places: Vec<Wanted>,
-    found: &mut [Bytes],
+    found: &mut Found,
     between: &mut dyn FnMut(),
 ) -> Result<(), ReadError> {
     places.sort_unstable_by_key(|(_, place)| (Arc::as_ptr(&place.file), place.location.position));
@@ -188,12 +196,11 @@ pub(super) fn read_many(
 }
 
 /// Reads places that follow each other in a file with one system call, and decompresses each block once.
-fn read_neighbours(places: &[Wanted], found: &mut [Bytes]) -> Result<(), ReadError> {
+fn read_neighbours(places: &[Wanted], found: &mut Found) -> Result<(), ReadError> {
     let Some((_, first)) = places.first() else { return Ok(()) };
     let start = first.location.offset();
     let end = places.iter().map(|(_, place)| place.location.end()).fold(start, u64::max);
     let buffer = first.file.read(start, (end - start) as usize)?;
-    // Slices keep their whole buffer in memory, so they are copied if most of it is gaps.
     let is_mostly_unused = |places: &[Wanted], buffer: &[u8]| {
         places.iter().map(|(_, place)| place.len()).sum::<usize>() < buffer.len() / 2
     };
@@ -206,14 +213,11 @@ fn read_neighbours(places: &[Wanted], found: &mut [Bytes]) -> Result<(), ReadErr
         let Some((_, first)) = block.first() else { continue };
         let at = first.location;
         let stored = buffer.slice((at.offset() - start) as usize..(at.end() - start) as usize);
-        let stored = if is_sparse { Bytes::copy_from_slice(&stored) } else { stored };
         let unpacked = at.unpack(stored).ok_or_else(|| first.damaged())?;
-        let is_sparse = is_mostly_unused(block, &unpacked);
-        for (position, place) in block {
-            if let Some(found) = found.get_mut(*position) {
-                let kv = place.location.cut(&unpacked, is_sparse);
-                *found = kv.ok_or_else(|| place.damaged())?;
-            }
+        let is_sparse = at.within().map_or(is_sparse, |_| is_mostly_unused(block, &unpacked));
+        for (number, place) in block {
+            let kv = place.location.cut(&unpacked).ok_or_else(|| place.damaged())?;
+            found(*number, kv, is_sparse);
         }
     }
     Ok(())

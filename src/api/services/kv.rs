@@ -80,7 +80,9 @@ impl kv_server::Kv for Kv {
             return Err(status(Error::LearnerUnsupported));
         }
         let is_one_key = request.range_end.is_empty();
-        let range = async move { engine.range(request).await.map(pieces::respond).map_err(status) };
+        let range = async move {
+            engine.list(request, true).await.map(pieces::respond_with_list).map_err(status)
+        };
         if is_one_key { range.await } else { Box::pin(unary::apart(range)).await }
     }
 
@@ -93,8 +95,9 @@ impl kv_server::Kv for Kv {
         // The engine's queue is bounded, so a slow client slows the read. If the client
         // disconnects, the read ends.
         let engine = acting_for(&self.engine, &request).await;
-        let chunks = engine.range_stream(request.into_inner()).await.map_err(status)?;
-        let chunks = ReceiverStream::new(chunks).map(|chunk| chunk.map_err(status));
-        Ok(Response::new(Box::pin(chunks)))
+        let chunks = engine.list_stream(request.into_inner(), true, pieces::Chunk).await;
+        let chunks =
+            ReceiverStream::new(chunks.map_err(status)?).map(|chunk| chunk.map_err(status));
+        Ok(pieces::attach(Box::pin(tokio_stream::empty()), chunks))
     }
 }

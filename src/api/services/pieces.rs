@@ -28,6 +28,7 @@ use crate::pb::etcdserverpb::response_op::Response as Op;
 use crate::pb::etcdserverpb::{
     DeleteRangeResponse, RangeResponse, ResponseOp, TxnResponse, WatchResponse,
 };
+use crate::state::answer::List;
 
 /// A frame of a body ends with the message or record that makes it this large, in bytes.
 const FRAME_BYTES: usize = 64 << 10;
@@ -40,6 +41,8 @@ pub(super) enum Piece {
     Begin(u32, usize),
     /// The number and the content of a field.
     Record(u32, Bytes),
+    /// Encoded fields that are sent without a copy.
+    Shared(Bytes),
 }
 
 type Pieces = Box<dyn Iterator<Item = Piece> + Send>;
@@ -98,6 +101,49 @@ impl InPieces for ResponseOp {
     }
 }
 
+/// A message of a body.
+pub(super) trait Sent: 'static {
+    /// Writes the prefix to `frame`, and the message too unless it returns its pieces.
+    fn begin(self, frame: &mut BytesMut) -> Result<Option<Pieces>, Status>;
+}
+
+impl<M: InPieces> Sent for M {
+    fn begin(self, frame: &mut BytesMut) -> Result<Option<Pieces>, Status> {
+        let len = self.encoded_len();
+        if len >= LARGE_BYTES {
+            return put_prefix(frame, len).map(|()| Some(self.pieces()));
+        }
+        frame.reserve(PREFIX_BYTES + len);
+        put_prefix(frame, len)?;
+        self.encode_raw(frame);
+        Ok(None)
+    }
+}
+
+/// The length and the pieces of a list as a `RangeResponse`.
+fn list_pieces(List { response, encoded_kvs }: List) -> (usize, Pieces) {
+    let len = response.encoded_len() + encoded_kvs.len();
+    (len, Box::new(response.pieces().chain(once(Piece::Shared(encoded_kvs)))))
+}
+
+impl Sent for List {
+    fn begin(self, frame: &mut BytesMut) -> Result<Option<Pieces>, Status> {
+        let (len, pieces) = list_pieces(self);
+        put_prefix(frame, len).map(|()| Some(pieces))
+    }
+}
+
+/// A list as a `RangeStreamResponse`.
+pub(super) struct Chunk(pub(super) List);
+
+impl Sent for Chunk {
+    fn begin(self, frame: &mut BytesMut) -> Result<Option<Pieces>, Status> {
+        let (len, pieces) = list_pieces(self.0);
+        put_prefix(frame, encoding::key_len(1) + encoding::encoded_len_varint(len as u64) + len)?;
+        Ok(Some(Box::new(once(Piece::Begin(1, len)).chain(pieces))))
+    }
+}
+
 /// A body in the extensions of a response, which must be clonable.
 #[derive(Clone)]
 struct Attached(Arc<Mutex<Body>>);
@@ -115,13 +161,24 @@ pub(super) fn respond<M: InPieces + Default + Unpin>(message: M) -> tonic::Respo
     // Encoded here, the message does not delay the task of the connection.
     let mut frame = BytesMut::new();
     let mut body = Messages::<tokio_stream::Empty<Result<M, Status>>>::new(None);
-    body.end = Some(body.begin(message, &mut frame).err().unwrap_or_else(|| Status::ok("")));
-    body.encoded = frame;
+    body.end = Some(message.begin(&mut frame).err().unwrap_or_else(|| Status::ok("")));
+    body.encoded = frame.freeze();
     with_body(M::default(), Body::new(body))
 }
 
+/// The response of a range.
+pub(super) fn respond_with_list(list: List) -> tonic::Response<RangeResponse> {
+    if list.encoded_kvs.is_empty() {
+        return respond(list.response);
+    }
+    if list.encoded_kvs.len() >= FRAME_BYTES {
+        keep_buffers();
+    }
+    attach(RangeResponse::default(), tokio_stream::once(Ok(list)))
+}
+
 /// A response that has `messages` instead of `placeholder`.
-pub(super) fn attach<P, M: InPieces>(
+pub(super) fn attach<P, M: Sent>(
     placeholder: P,
     messages: impl Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
 ) -> tonic::Response<P> {
@@ -164,8 +221,8 @@ pub(super) fn put_prefix(data: &mut impl BufMut, len: usize) -> Result<(), Statu
 
 /// The body of a response with these messages.
 struct Messages<S> {
-    /// What is sent first.
-    encoded: BytesMut,
+    /// What is sent next, without a copy.
+    encoded: Bytes,
     /// `None` after the last one.
     messages: Option<S>,
     /// The rest of the large message that is being sent.
@@ -176,24 +233,11 @@ struct Messages<S> {
 
 impl<S> Messages<S> {
     fn new(messages: Option<S>) -> Messages<S> {
-        Messages { encoded: BytesMut::new(), messages, pieces: None, end: None }
-    }
-
-    fn begin(&mut self, message: impl InPieces, frame: &mut BytesMut) -> Result<(), Status> {
-        let len = message.encoded_len();
-        let is_large = len >= LARGE_BYTES;
-        frame.reserve(PREFIX_BYTES + if is_large { 0 } else { len });
-        put_prefix(frame, len)?;
-        if is_large {
-            self.pieces = Some(message.pieces());
-        } else {
-            message.encode_raw(frame);
-        }
-        Ok(())
+        Messages { encoded: Bytes::new(), messages, pieces: None, end: None }
     }
 }
 
-impl<M: InPieces, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for Messages<S> {
+impl<M: Sent, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for Messages<S> {
     type Data = Bytes;
     type Error = Status;
 
@@ -201,11 +245,16 @@ impl<M: InPieces, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body f
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let mut frame = std::mem::take(&mut self.encoded);
-        while frame.len() < FRAME_BYTES {
+        let mut frame = BytesMut::new();
+        while frame.len() < FRAME_BYTES && self.encoded.is_empty() {
             match self.pieces.as_mut().and_then(Iterator::next) {
                 Some(Piece::Fields(fields)) => frame.put_slice(&fields),
+                Some(Piece::Shared(fields)) => self.encoded = fields,
                 Some(Piece::Record(field, record)) => {
+                    // A frame that grows would copy its records again. The last one ends after the limit.
+                    if frame.capacity() < FRAME_BYTES {
+                        frame.reserve(FRAME_BYTES + 2 * record.len());
+                    }
                     encoding::bytes::encode(field, &record, &mut frame)
                 }
                 Some(Piece::Begin(field, len)) => {
@@ -217,14 +266,18 @@ impl<M: InPieces, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body f
                     let Some(messages) = &mut self.messages else { break };
                     let Poll::Ready(next) = Pin::new(messages).poll_next(cx) else { break };
                     let next = next.unwrap_or_else(|| Err(Status::ok("")));
-                    if let Err(end) = next.and_then(|message| self.begin(message, &mut frame)) {
-                        (self.messages, self.end) = (None, Some(end));
+                    match next.and_then(|message| message.begin(&mut frame)) {
+                        Ok(pieces) => self.pieces = pieces,
+                        Err(end) => (self.messages, self.end) = (None, Some(end)),
                     }
                 }
             }
         }
+        // The connection takes the next part only when the client reads, so a call can still end early.
+        let len = self.encoded.len().min(LARGE_BYTES);
+        let frame = if frame.is_empty() { self.encoded.split_to(len) } else { frame.freeze() };
         if !frame.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(frame.freeze()))));
+            return Poll::Ready(Some(Ok(Frame::data(frame))));
         }
         if self.messages.is_some() {
             return Poll::Pending;
@@ -241,7 +294,7 @@ mod tests {
     use http_body_util::BodyExt as _;
 
     use super::*;
-    use crate::pb::etcdserverpb::{PutResponse, ResponseHeader};
+    use crate::pb::etcdserverpb::{PutResponse, RangeStreamResponse, ResponseHeader};
 
     const RECORD_BYTES: usize = 30_000;
 
@@ -270,6 +323,33 @@ mod tests {
         }
         assert!(data.is_empty() && body.frame().await.is_none());
         assert_eq!(Status::from_header_map(&trailers).unwrap().message(), "the end");
+    }
+
+    #[tokio::test]
+    async fn encoded_records_are_sent_without_a_copy() {
+        let header = Some(ResponseHeader { revision: 7, ..ResponseHeader::default() });
+        let response = RangeResponse { header, kvs: Vec::new(), more: true, count: 41 };
+        let encoded = RangeResponse { kvs: records(), ..RangeResponse::default() }.encode_to_vec();
+        let encoded = Bytes::from(encoded);
+        let list = || List { response: response.clone(), encoded_kvs: encoded.clone() };
+        let receive = async |mut extensions| {
+            let mut body = detach(&mut extensions).unwrap();
+            let (mut data, mut shared_bytes) = (BytesMut::new(), 0);
+            while let Ok(frame) = body.frame().await.unwrap().unwrap().into_data() {
+                assert!(frame.len() <= LARGE_BYTES);
+                let is_shared = encoded.as_ptr_range().contains(&frame.as_ptr());
+                shared_bytes += if is_shared { frame.len() } else { 0 };
+                data.put(frame);
+            }
+            assert_eq!(shared_bytes, encoded.len());
+            assert_eq!(bytes::Buf::get_uint(&mut data, PREFIX_BYTES) as usize, data.len());
+            data
+        };
+        let expected = RangeResponse { kvs: records(), ..response.clone() };
+        let data = receive(respond_with_list(list()).into_parts().2).await;
+        assert!(RangeResponse::decode(data).unwrap() == expected);
+        let data = receive(attach((), tokio_stream::once(Ok(Chunk(list())))).into_parts().2).await;
+        assert!(RangeStreamResponse::decode(data).unwrap().range_response == Some(expected));
     }
 
     #[tokio::test]

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use kvorum::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum::pb::etcdserverpb::request_op::Request;
 use kvorum::pb::etcdserverpb::{
@@ -79,22 +80,30 @@ async fn forget(server: &Server) {
 
 /// Reads in every way that needs values.
 async fn read(server: &Server, from: i64) -> Vec<String> {
-    let engine = server.engine();
+    // gRPC reads lists straight into their encoding.
+    let (engine, mut kv) = (server.engine(), KvClient::new(server.channel()));
     let mut answers = Vec::new();
     let revision = engine.range(all()).await.unwrap().header.unwrap().revision;
     for at in (from..=revision).step_by(37) {
-        answers.push(text(engine.range(RangeRequest { revision: at, ..all() }).await));
+        let list = RangeRequest { revision: at, ..all() };
+        answers.push(text(engine.range(list.clone()).await));
+        answers.push(text(kv.range(list).await.map(tonic::Response::into_inner)));
         answers.push(text(engine.hash_kv(HashKvRequest { revision: at }).await));
     }
     for sort_target in [SortTarget::Value, SortTarget::Version, SortTarget::Mod] {
         let (sort_target, sort_order) = (sort_target as i32, SortOrder::Descend as i32);
         let sorted = RangeRequest { sort_target, sort_order, limit: 7, ..all() };
-        answers.push(text(engine.range(sorted).await));
+        answers.push(text(engine.range(sorted.clone()).await));
+        answers.push(text(kv.range(sorted).await.map(tonic::Response::into_inner)));
     }
     answers.push(text(engine.range(RangeRequest { keys_only: true, ..all() }).await));
     let mut messages = engine.range_stream(all()).await.unwrap();
     while let Some(message) = messages.recv().await {
         answers.push(text(message.map(|message| message.range_response.unwrap().kvs)));
+    }
+    let mut messages = kv.range_stream(all()).await.unwrap().into_inner();
+    while let Some(message) = messages.message().await.unwrap() {
+        answers.push(format!("{:?}", message.range_response.unwrap().kvs));
     }
     let watching = server.client().watch_prefix("key ").prev_kv().start_revision(from).await;
     let mut watcher = watching.unwrap();
