@@ -104,8 +104,9 @@ impl Rig {
 
     /// Waits until puts are refused for want of space; `false` if the server stopped.
     async fn wait_until_refused(&mut self) -> bool {
-        let (mut shrank, mut least_free) = (Instant::now(), u64::MAX);
-        while shrank.elapsed() < PATIENCE {
+        const FILLING_MAX: Duration = Duration::from_secs(300);
+        let (began, mut shrank, mut least_free) = (Instant::now(), Instant::now(), u64::MAX);
+        while shrank.elapsed() < PATIENCE && began.elapsed() < FILLING_MAX {
             if self.node.exit_status().is_some() {
                 return false;
             }
