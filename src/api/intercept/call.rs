@@ -210,7 +210,9 @@ impl Body for ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
+        // After a part of a message, a client reports a broken stream instead of the status.
         if let Some(running) = &mut this.running
+            && running.messages.is_between()
             && let Poll::Ready(status) = running.stops.poll(cx)
         {
             // Dropping the service's stream notifies the service.

@@ -124,6 +124,11 @@ pub(super) struct Passed {
 }
 
 impl Messages {
+    /// Whether the last chunk ended with a message.
+    pub(super) fn is_between(&self) -> bool {
+        self.rest == 0 && self.prefix_len == 0
+    }
+
     /// Processes a chunk. The error is the size of a message above `limit`.
     pub(super) fn pass(&mut self, mut piece: &[u8], limit: u32) -> Result<Passed, u32> {
         let mut passed = Passed::default();

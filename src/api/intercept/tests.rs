@@ -101,7 +101,10 @@ impl Dispatch for Fakes {
         &self,
         request: http::Request<RequestBody>,
     ) -> Option<BoxFuture<Response, Infallible>> {
-        if request.uri().path().starts_with("/etcdserverpb.KV/") {
+        if request.headers().contains_key("echo") {
+            let body = tonic::body::Body::new(request.into_body());
+            Some(Box::pin(async { Ok(Response::new(body)) }))
+        } else if request.uri().path().starts_with("/etcdserverpb.KV/") {
             Some(self.kv.clone().call(request))
         } else {
             Some(self.watch.clone().call(request))
@@ -416,6 +419,21 @@ async fn calls_that_need_a_leader_are_refused_without_one() {
     assert_eq!(rig.status(with(open_watch().0, "hasleader", b"true")).await, refusal);
     assert_eq!(rig.status(with(put(1).0, "hasleader", b"false")).await.0, Code::Ok);
     assert_eq!(rig.status(put(1).0).await.0, Code::Ok);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_does_not_end_within_a_message() {
+    let (watch, feed) = open_watch();
+    let watch = with(with(watch, "echo", b"true"), "grpc-timeout", b"1S");
+    let rig = rig();
+    let mut body = rig.call(watch).await.into_body();
+    for part in [vec![0, 0], vec![0, 0, 2, 8], vec![1]] {
+        feed.send(Ok(part.clone())).await.unwrap();
+        assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), part);
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    }
+    let trailers = body.frame().await.unwrap().unwrap().into_trailers().unwrap();
+    assert_eq!(Status::from_header_map(&trailers).unwrap().code(), Code::DeadlineExceeded);
 }
 
 #[tokio::test]
