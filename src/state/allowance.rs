@@ -47,8 +47,7 @@ impl Allowance {
 
     /// Memory for a part of the response; `None` while the response is small.
     pub(super) fn take(&mut self, bytes: usize) -> Result<Option<Reservation>, TooLarge> {
-        self.needed_bytes += bytes;
-        let is_large = bytes > 0 && self.needed_bytes >= LARGE_BYTES;
+        let is_large = bytes > 0 && self.needed_bytes + bytes >= LARGE_BYTES;
         let take = || {
             if self.is_admitted {
                 Ok(Reservation::admitted(bytes))
@@ -56,7 +55,7 @@ impl Allowance {
                 self.reserved.take(bytes)
             }
         };
-        is_large.then(take).transpose()
+        is_large.then(take).transpose().inspect(|_| self.needed_bytes += bytes)
     }
 
     /// Returns the bytes of the records, in the same order. Blocks if some are on disk.
@@ -145,6 +144,14 @@ mod tests {
     use super::*;
     use crate::pb::etcdserverpb::RangeResponse;
     use crate::values::Place;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_refused_part_does_not_make_the_response_large() {
+        let mut allowance = Allowance::default();
+        assert!(allowance.take(usize::MAX / 2).is_err());
+        assert!(allowance.take(1000).unwrap().is_none());
+    }
 
     #[test]
     fn records_are_encoded_if_most_are_on_disk() {

@@ -5,6 +5,7 @@
 //! ([`Answer::response`]). Other members that apply the same command do not.
 
 use bytes::Bytes;
+use prost::Message as _;
 
 use super::allowance::Allowance;
 use super::by_value::ByValue;
@@ -62,7 +63,12 @@ pub(crate) struct List {
 
 impl List {
     /// The number of the field `kvs`.
-    const KVS: u32 = 2;
+    pub(crate) const KVS: u32 = 2;
+
+    /// Its length as a `RangeResponse` in wire format.
+    pub(crate) fn encoded_len(&self) -> usize {
+        self.response.encoded_len() + self.encoded_kvs.len()
+    }
 }
 
 /// The answer to a put.

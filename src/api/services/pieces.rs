@@ -30,7 +30,7 @@ use crate::pb::etcdserverpb::{
 };
 use crate::state::answer::List;
 
-/// A frame of a body ends with the message or record that makes it this large, in bytes.
+/// Messages and records are copied into a frame until it is this large, in bytes. A larger record is not copied.
 const FRAME_BYTES: usize = 64 << 10;
 
 /// A part of an encoded message.
@@ -62,9 +62,8 @@ fn nested(field: u32, message: impl InPieces) -> Pieces {
 }
 
 impl InPieces for RangeResponse {
-    fn pieces(mut self) -> Pieces {
-        let records = std::mem::take(&mut self.kvs);
-        with_records(&self, 2, records)
+    fn pieces(self) -> Pieces {
+        list_pieces(List { response: self, encoded_kvs: Bytes::new() })
     }
 }
 
@@ -120,16 +119,18 @@ impl<M: InPieces> Sent for M {
     }
 }
 
-/// The length and the pieces of a list as a `RangeResponse`.
-fn list_pieces(List { response, encoded_kvs }: List) -> (usize, Pieces) {
-    let len = response.encoded_len() + encoded_kvs.len();
-    (len, Box::new(response.pieces().chain(once(Piece::Shared(encoded_kvs)))))
+/// The pieces of a list as a `RangeResponse`. The JSON gateway keeps the order of the fields.
+fn list_pieces(List { response, encoded_kvs }: List) -> Pieces {
+    let RangeResponse { header, kvs, more, count } = response;
+    let before = RangeResponse { header, ..RangeResponse::default() };
+    let after = RangeResponse { more, count, ..RangeResponse::default() }.encode_to_vec();
+    let rest = [Piece::Shared(encoded_kvs), Piece::Fields(after)];
+    Box::new(with_records(&before, List::KVS, kvs).chain(rest))
 }
 
 impl Sent for List {
     fn begin(self, frame: &mut BytesMut) -> Result<Option<Pieces>, Status> {
-        let (len, pieces) = list_pieces(self);
-        put_prefix(frame, len).map(|()| Some(pieces))
+        put_prefix(frame, self.encoded_len()).map(|()| Some(list_pieces(self)))
     }
 }
 
@@ -138,9 +139,9 @@ pub(super) struct Chunk(pub(super) List);
 
 impl Sent for Chunk {
     fn begin(self, frame: &mut BytesMut) -> Result<Option<Pieces>, Status> {
-        let (len, pieces) = list_pieces(self.0);
+        let len = self.0.encoded_len();
         put_prefix(frame, encoding::key_len(1) + encoding::encoded_len_varint(len as u64) + len)?;
-        Ok(Some(Box::new(once(Piece::Begin(1, len)).chain(pieces))))
+        Ok(Some(Box::new(once(Piece::Begin(1, len)).chain(list_pieces(self.0)))))
     }
 }
 
@@ -219,13 +220,18 @@ pub(super) fn put_prefix(data: &mut impl BufMut, len: usize) -> Result<(), Statu
     Ok(())
 }
 
+fn put_field_header(frame: &mut BytesMut, field: u32, len: usize) {
+    encoding::encode_key(field, WireType::LengthDelimited, frame);
+    encoding::encode_varint(len as u64, frame);
+}
+
 /// The body of a response with these messages.
 struct Messages<S> {
     /// What is sent next, without a copy.
     encoded: Bytes,
     /// `None` after the last one.
     messages: Option<S>,
-    /// The rest of the large message that is being sent.
+    /// The rest of the message that is being sent.
     pieces: Option<Pieces>,
     /// The status that follows the last message, until it is sent.
     end: Option<Status>,
@@ -250,6 +256,10 @@ impl<M: Sent, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for M
             match self.pieces.as_mut().and_then(Iterator::next) {
                 Some(Piece::Fields(fields)) => frame.put_slice(&fields),
                 Some(Piece::Shared(fields)) => self.encoded = fields,
+                Some(Piece::Record(field, record)) if record.len() >= FRAME_BYTES => {
+                    put_field_header(&mut frame, field, record.len());
+                    self.encoded = record;
+                }
                 Some(Piece::Record(field, record)) => {
                     // A frame that grows would copy its records again. The last one ends after the limit.
                     if frame.capacity() < FRAME_BYTES {
@@ -257,12 +267,12 @@ impl<M: Sent, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for M
                     }
                     encoding::bytes::encode(field, &record, &mut frame)
                 }
-                Some(Piece::Begin(field, len)) => {
-                    encoding::encode_key(field, WireType::LengthDelimited, &mut frame);
-                    encoding::encode_varint(len as u64, &mut frame);
-                }
+                Some(Piece::Begin(field, len)) => put_field_header(&mut frame, field, len),
                 None => {
-                    self.pieces = None;
+                    // A call can end early only after a frame that ends with a message.
+                    if self.pieces.take().is_some() && !frame.is_empty() {
+                        break;
+                    }
                     let Some(messages) = &mut self.messages else { break };
                     let Poll::Ready(next) = Pin::new(messages).poll_next(cx) else { break };
                     let next = next.unwrap_or_else(|| Err(Status::ok("")));
@@ -273,7 +283,7 @@ impl<M: Sent, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for M
                 }
             }
         }
-        // The connection takes the next part only when the client reads, so a call can still end early.
+        // The JSON gateway copies each frame.
         let len = self.encoded.len().min(LARGE_BYTES);
         let frame = if frame.is_empty() { self.encoded.split_to(len) } else { frame.freeze() };
         if !frame.is_empty() {
@@ -299,7 +309,8 @@ mod tests {
     const RECORD_BYTES: usize = 30_000;
 
     fn records() -> Vec<Bytes> {
-        (0..40).map(|number| vec![number; RECORD_BYTES].into()).collect()
+        let len = |number| if number % 9 == 0 { FRAME_BYTES } else { RECORD_BYTES };
+        (0..40).map(|number| vec![number; len(number)].into()).collect()
     }
 
     /// Sends the messages and an error, and checks what arrives.
@@ -347,7 +358,7 @@ mod tests {
         };
         let expected = RangeResponse { kvs: records(), ..response.clone() };
         let data = receive(respond_with_list(list()).into_parts().2).await;
-        assert!(RangeResponse::decode(data).unwrap() == expected);
+        assert!(data == expected.encode_to_vec());
         let data = receive(attach((), tokio_stream::once(Ok(Chunk(list())))).into_parts().2).await;
         assert!(RangeStreamResponse::decode(data).unwrap().range_response == Some(expected));
     }
