@@ -20,6 +20,9 @@ const DISCARDED_BYTES: usize = 1 << 30;
 /// Size of gRPC's prefix: one byte for compression and four for the length.
 const PREFIX_BYTES: usize = 5;
 
+/// A frame of a reply is converted in steps of this many bytes, so that a large one does not delay other tasks.
+const STEP_BYTES: usize = 64 << 10;
+
 /// Splits a body into JSON objects.
 pub(super) struct JsonObjects {
     body: Body,
@@ -207,6 +210,8 @@ impl http_body::Body for Requests {
 /// message, or a part of a large one.
 pub(super) struct Replies {
     reply: Body,
+    /// The rest of the last frame, which follows `input`.
+    unread: Bytes,
     input: BytesMut,
     call: Arc<Call>,
     /// The message that has begun.
@@ -228,6 +233,7 @@ impl Replies {
     ) -> Replies {
         Replies {
             reply,
+            unread: Bytes::new(),
             input: BytesMut::new(),
             call,
             converter: None,
@@ -273,9 +279,14 @@ impl Replies {
             if let Some(json) = self.convert()? {
                 return Poll::Ready(Ok(Some(json)));
             }
+            if !self.unread.is_empty() {
+                let step = self.unread.split_to(self.unread.len().min(STEP_BYTES));
+                self.input.extend_from_slice(&step);
+                continue;
+            }
             match std::task::ready!(Pin::new(&mut self.reply).poll_frame(cx)) {
                 Some(frame) => match frame.map_err(broken)?.into_data() {
-                    Ok(data) => self.input.extend_from_slice(&data),
+                    Ok(data) => self.unread = data,
                     Err(frame) => frame.trailers_ref().map_or(Ok(()), ended)?,
                 },
                 None if self.converter.is_none() && self.input.is_empty() => {

@@ -621,3 +621,27 @@ async fn grpc_and_json_and_probes_are_served_on_one_port() {
     assert!(answer.contains(r#""revision":"5""#), "{answer}");
     task.abort();
 }
+
+#[tokio::test]
+async fn a_large_frame_is_converted_in_steps() {
+    let pool = DescriptorPool::decode(crate::pb::DESCRIPTORS).unwrap();
+    let output = pool.get_message_by_name("etcdserverpb.RangeResponse").unwrap();
+    let kvs = vec![record(b"key", &[7; 1000]); 1000];
+    let message = pb::RangeResponse { kvs, ..Default::default() }.encode_to_vec();
+    let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+    let call = Call {
+        path: String::new(),
+        input: output.clone(),
+        output,
+        client_streaming: false,
+        server_streaming: false,
+    };
+    let mut replies = Replies::new(Body::from(frame), Arc::new(call), None);
+    let mut json = Vec::new();
+    while let Some(part) = replies.next().await.unwrap() {
+        assert!(part.len() < 2 * convert::IN_PARTS_BYTES, "{}", part.len());
+        json.extend_from_slice(&part);
+    }
+    let json: Value = serde_json::from_slice(&json).unwrap();
+    assert_eq!(json["kvs"].as_array().unwrap().len(), 1000);
+}
