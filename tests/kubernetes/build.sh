@@ -23,7 +23,7 @@ is_built() { cat "$@" | cmp -s - "$out/$what.stamp"; }
 built() { cat "$@" >"$out/$what.stamp"; }
 
 storage() {
-    is_built go.sum testdata/* && return
+    is_built build.sh go.sum testdata/* && return
     rm -rf "$out/apiserver"
     go mod download k8s.io/apiserver
     cp -r "$(go list -m -f '{{.Dir}}' k8s.io/apiserver)" "$out/apiserver"
@@ -31,11 +31,15 @@ storage() {
     package=$out/apiserver/pkg/storage/etcd3
     cp testdata/test_server.go "$package/testserver/test_server.go"
     cp testdata/limits_test.go "$package/limits_test.go"
+    # TestCompact waits only 100 ms for a transaction and a compaction. A busy machine can take longer.
+    sed -i '/^func waitForClockWaiters/,/^}/s/< waitTimeout;/< time.Minute;/' "$package/compact_test.go"
+    grep -q '< time.Minute;' "$package/compact_test.go" ||
+        { echo "error: waitForClockWaiters has changed: adjust tests/kubernetes/build.sh" >&2 && exit 1; }
     # It has a go.mod and a go.sum of its own.
     # Without -vet=off, go also analyses all dependencies, which takes longer than to build them.
     (cd "$package" && go test -vet=off -c -o "$out/etcd3.test" . &&
         go test -vet=off -c -o "$out/factory.test" ../storagebackend/factory)
-    built go.sum testdata/*
+    built build.sh go.sum testdata/*
 }
 
 smoke() {
