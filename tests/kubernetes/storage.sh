@@ -1,7 +1,7 @@
 #!/bin/sh
 # Runs Kubernetes' own storage tests against a server, kvorum or another program that takes etcd's
 # flags: storage.sh SERVER [flags of go test, such as -test.run=TestWatch]
-# Prints the tests that fail, and "N passed, N failed".
+# Prints the tests that fail with their output, and "N passed, N failed".
 set -eu
 
 server=$(readlink -f "$1")
@@ -19,7 +19,9 @@ for test in etcd3 storagebackend/factory; do
         "$built/$(basename "$test").test" -test.v -test.timeout=10m "$@" >>"$log" 2>&1) || status=1
 done
 awk '
-    /^ *--- FAIL: / { failed++; print }
+    /^=== / { test = $3; next }
+    /^ *--- FAIL: / { failed++; printf "%s\n%s", $0, output[$3]; next }
+    /^ +[^ -]/ { output[test] = output[test] substr($0, 1, 500) "\n" }
     /^ *--- PASS: / { passed++ }
     END { printf "%d passed, %d failed\n", passed, failed; exit !passed }
 ' "$log" || status=1
