@@ -31,8 +31,10 @@ const CONNECTIONS: usize = 10_000;
 const WATCHERS: usize = 1_000;
 /// How long puts are measured before.
 const USUAL: Duration = Duration::from_secs(15);
-/// Idle time after clients have connected or disconnected.
+/// Idle time after clients have connected.
 const SETTLING: Duration = Duration::from_secs(5);
+/// Idle time after they have disconnected. kvorum returns freed memory to the system within 15 s.
+const RETURNING: Duration = Duration::from_secs(20);
 /// How much memory kvorum may take for a connection that does nothing.
 const TARGET_CONNECTION_KIB: f64 = 64.0;
 /// How much it may take for an unread watch: its connection, the queue of its stream, and the data
@@ -129,7 +131,7 @@ async fn measure(program: &Path, parent: &Path, duration: Duration) -> Result<Me
     let memory_most_mib = memory.most_bytes() as f64 / MIB;
 
     drop((connections, watches));
-    tokio::time::sleep(SETTLING).await;
+    tokio::time::sleep(RETURNING).await;
     Ok(Measured {
         usual,
         meanwhile,

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use crate::args::Args;
 use crate::error::Failure;
 use crate::report::{ETCD, SIDES};
+use crate::servers::place::wait_for_idle_disk;
 
 /// The programs, the directory for their data, and `--assert`.
 pub struct Options {
@@ -45,6 +46,7 @@ impl Options {
         for (name, program) in
             SIDES.into_iter().zip(&self.programs).filter(|(name, _)| name.contains(only))
         {
+            wait_for_idle_disk().await;
             let measured = measure(program).await;
             sides
                 .push((name, measured.map_err(|error| format!("{}: {error}", program.display()))?));

@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use kvorum::random::Rng;
 
@@ -21,6 +21,8 @@ const PORTS: std::ops::Range<u16> = 10_000..32_000;
 const WAL: &str = "wal";
 /// The unit in which the kernel counts the blocks of a file.
 const BLOCK_BYTES: u64 = 512;
+/// How long removed files can keep a disk busy after a sync.
+const DISCARDING: Duration = Duration::from_secs(4);
 
 /// A directory and ports for a member. The directory is removed when this is dropped.
 pub struct Place {
@@ -146,6 +148,13 @@ fn sum_below(directory: &Path, skip: Option<&str>, size: fn(&Metadata) -> u64) -
             Err(_) => 0,
         })
         .sum()
+}
+
+/// Waits until the disk has discarded the files of earlier servers. That can block all syncs for
+/// hundreds of milliseconds, which would count as the latency of the next server.
+pub async fn wait_for_idle_disk() {
+    rustix::fs::sync();
+    tokio::time::sleep(DISCARDING).await;
 }
 
 /// Distinct ports that are not in use.
