@@ -24,7 +24,7 @@ async fn a_leader_that_stops_hands_over_to_a_member_that_lives() {
         others.rotate_left(round % 2);
         let [survives, dies] = others;
         cluster[dies].kill();
-        let began = Instant::now();
+        let (began, logged) = (Instant::now(), cluster[leader].log().len());
         cluster[leader].signal(Signal::TERM);
         until("the other member to lead", || async {
             let status = cluster[survives].status().await?;
@@ -35,6 +35,8 @@ async fn a_leader_that_stops_hands_over_to_a_member_that_lives() {
         eprintln!("round {round}: led by another member after {gap:?}");
         assert!(gap < ELECTION_TIMEOUT / 2, "{gap:?}");
         cluster[leader].ended();
+        let log = cluster[leader].log().split_off(logged);
+        assert!(!log.contains(&format!(r#""leader":"{:x}""#, ids[leader])), "lost itself: {log}");
         cluster.start_all().await;
     }
 }

@@ -581,6 +581,10 @@ impl RaftThread {
                     "{member} became leader at term {}",
                     role.term
                 );
+            } else if role.leader == 0 && before.is_leader && role.term > before.term {
+                // The usual end of a transfer. A leader without a majority steps down in its own term.
+                let term = role.term;
+                tracing::info!(member, term, "{member} became follower at term {term}");
             } else if role.leader == 0 {
                 let leader = format!("{:x}", before.leader);
                 tracing::warn!(
