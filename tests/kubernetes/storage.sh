@@ -21,8 +21,10 @@ done
 awk '
     /^=== / { test = $3; next }
     /^ *--- FAIL: / { failed++; printf "%s\n%s", $0, output[$3]; next }
-    /^ +[^ -]/ { output[test] = output[test] substr($0, 1, 500) "\n" }
-    /^ *--- PASS: / { passed++ }
+    /^ *--- PASS: / { passed++; next }
+    /^ / { output[test] = output[test] substr($0, 1, 500) "\n" }
+    /^panic: / { stack = 40 }
+    stack-- > 0
     END { printf "%d passed, %d failed\n", passed, failed; exit !passed }
 ' "$log" || status=1
 [ $status = 0 ] || echo "log: $log"
