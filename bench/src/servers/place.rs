@@ -150,7 +150,7 @@ fn sum_below(directory: &Path, skip: Option<&str>, size: fn(&Metadata) -> u64) -
         .sum()
 }
 
-/// Waits until the disk has discarded the files of earlier servers. That can block all syncs for
+/// Gives the disk time to discard the files of earlier servers. That can block all syncs for
 /// hundreds of milliseconds, which would count as the latency of the next server.
 pub async fn wait_for_idle_disk() {
     rustix::fs::sync();

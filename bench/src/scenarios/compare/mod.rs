@@ -29,6 +29,7 @@ use crate::scenarios::compare::targets::Group;
 use crate::scenarios::compare::verdicts::Measured;
 use crate::scenarios::plan::{self, Plan};
 use crate::scenarios::throughput;
+use crate::servers::place::wait_for_idle_disk;
 
 /// How long a round of one server may take, besides the time of [`RUNS_MAX`] runs.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -114,6 +115,7 @@ async fn in_turns(group: Group, plan: &Plan, sizes: &Sizes, rounds: usize) -> Me
         for &side in order {
             eprintln!("round {} of {rounds}, {}, {}", round + 1, group.name(), SIDES[side]);
             for tried in 1..=TRIES_MAX {
+                wait_for_idle_disk().await;
                 let (mut figures, since) = (Figures::default(), (Instant::now(), usage::stolen()));
                 let measuring = measure(group, plan, sizes, (round, side), &mut figures);
                 match tokio::time::timeout(timeout, measuring).await {

@@ -11,6 +11,7 @@ use crate::report::svg::{self, Panel, Plot};
 use crate::report::{self, SIDES};
 use crate::scenarios::plan::{self, Plan};
 use crate::scenarios::plots::growth::Sweep;
+use crate::servers::place::wait_for_idle_disk;
 
 /// `kvorum-bench plots`.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
@@ -26,6 +27,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     for sweep in sweeps {
         let (mut sides, mut notes) = ([Vec::new(), Vec::new()], notes.clone());
         for (side, name) in SIDES.iter().enumerate() {
+            wait_for_idle_disk().await;
             eprintln!("{}, {name}", sweep.name());
             sides[side] = sweep.measure(&plan, side).await;
             if let Some(failure) = sides[side].iter().find_map(|step| step.failure.as_ref()) {
