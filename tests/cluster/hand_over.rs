@@ -36,7 +36,7 @@ async fn a_leader_that_stops_hands_over_to_a_member_that_lives() {
         assert!(gap < ELECTION_TIMEOUT / 2, "{gap:?}");
         cluster[leader].ended();
         let log = cluster[leader].log().split_off(logged);
-        assert!(!log.contains(&format!(r#""leader":"{:x}""#, ids[leader])), "lost itself: {log}");
+        assert!(!log.contains("lost leader"), "{log}");
         cluster.start_all().await;
     }
 }

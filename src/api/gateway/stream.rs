@@ -20,7 +20,7 @@ const DISCARDED_BYTES: usize = 1 << 30;
 /// Size of gRPC's prefix: one byte for compression and four for the length.
 const PREFIX_BYTES: usize = 5;
 
-/// A frame of a reply is converted in steps of this many bytes, so that a large one does not delay other tasks.
+/// A frame of a reply is converted in steps of this many bytes, which limits the size of each part of the JSON.
 const STEP_BYTES: usize = 64 << 10;
 
 /// Splits a body into JSON objects.

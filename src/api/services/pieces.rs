@@ -283,7 +283,7 @@ impl<M: Sent, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for M
                 }
             }
         }
-        // A list can be larger than the 2 GiB that h2 accepts at once.
+        // h2 accepts at most 2 GiB at once, and a list can be larger. Any size below that would do.
         let len = self.encoded.len().min(LARGE_BYTES);
         let frame = if frame.is_empty() { self.encoded.split_to(len) } else { frame.freeze() };
         if !frame.is_empty() {

@@ -582,7 +582,7 @@ impl RaftThread {
                     role.term
                 );
             } else if role.leader == 0 && before.is_leader && role.term > before.term {
-                // The usual end of a transfer. A leader without a majority steps down in its own term.
+                // The usual end of a transfer. A leader that loses its majority keeps its term, and warns below.
                 let term = role.term;
                 tracing::info!(member, term, "{member} became follower at term {term}");
             } else if role.leader == 0 {
