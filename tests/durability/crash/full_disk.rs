@@ -35,6 +35,8 @@ const DISK_BYTES: u64 = 256 << 20;
 const FILLED_DISK_BYTES: u64 = 448 << 20;
 /// What is to be written anew when the disk fills meanwhile.
 const DEFRAGMENTED_BYTES: i64 = 80 << 20;
+/// The file of another program that fills the disk.
+const OTHER: &str = "other";
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 /// What a refusal says when the disk is the cause and not the quota, and what the member's status,
 /// `/readyz?verbose` and the log say.
@@ -57,6 +59,8 @@ struct Rig {
     follower: JoinHandle<()>,
     rng: Rng,
     disk: Disk,
+    /// What the last [`Rig::fill`] left free.
+    leave_bytes: u64,
     _directory: tempfile::TempDir,
 }
 
@@ -73,7 +77,7 @@ impl Rig {
         node.move_to(&disk.path().join("data"));
         let history = Arc::new(History::new());
         let follower = tokio::spawn(watcher::follow(node.channel(), Arc::clone(&history)));
-        Some(Rig { node, history, follower, rng, disk, _directory: directory })
+        Some(Rig { node, history, follower, rng, disk, leave_bytes: 0, _directory: directory })
     }
 
     async fn load_for(&mut self, time: Duration, mix: Mix) {
@@ -109,6 +113,10 @@ impl Rig {
         while shrank.elapsed() < PATIENCE && began.elapsed() < FILLING_MAX {
             if self.node.exit_status().is_some() {
                 return false;
+            }
+            // The server frees compacted data, which can end the shortage. The other file takes that space.
+            if let Ok(other) = File::options().append(true).open(self.disk.path().join(OTHER)) {
+                grow(&self.disk.path(), other, self.leave_bytes);
             }
             // A busy machine takes minutes to fill the disk.
             let free = rustix::fs::statvfs(self.disk.path()).unwrap().f_bavail;
@@ -176,8 +184,9 @@ impl Rig {
     }
 
     /// Another program's file that leaves this much free.
-    fn fill(&self, leave_bytes: u64) -> PathBuf {
-        let path = self.disk.path().join("other");
+    fn fill(&mut self, leave_bytes: u64) -> PathBuf {
+        let path = self.disk.path().join(OTHER);
+        self.leave_bytes = leave_bytes;
         fill(&self.disk.path(), &path, leave_bytes);
         path
     }
@@ -185,7 +194,10 @@ impl Rig {
 
 /// Writes a file until no more than `leave_bytes` are free.
 fn fill(disk: &Path, path: &Path, leave_bytes: u64) {
-    let mut file = File::create(path).unwrap();
+    grow(disk, File::create(path).unwrap(), leave_bytes);
+}
+
+fn grow(disk: &Path, mut file: File, leave_bytes: u64) {
     // Something a file system does not compress away or keep in the inode.
     let piece = vec![0x5a; 1 << 20];
     loop {
@@ -210,8 +222,7 @@ async fn what_takes_space_is_refused_until_there_is_some() {
         assert!(rig.wait_until_refused().await, "{}", rig.node.log_tail());
         rig.load_for(Duration::from_millis(300), Mix::Everything).await;
         rig.check_what_is_still_served().await;
-        // The server frees compacted data, which can end the shortage. Further files take that space.
-        let (mut others, began) = (vec![other], Instant::now());
+        let began = Instant::now();
         let (errors, ready) = loop {
             let errors = rig.status_errors().await;
             let ready = http::get(&rig.node.client_address(), "/readyz?verbose").unwrap();
@@ -221,9 +232,6 @@ async fn what_takes_space_is_refused_until_there_is_some() {
                 break (errors, ready);
             }
             assert!(began.elapsed() < PATIENCE, "{errors:?}, {}, {refused}", ready.text());
-            let more = rig.disk.path().join(format!("other-{}", others.len()));
-            fill(&rig.disk.path(), &more, leave_bytes);
-            others.push(more);
             assert!(rig.wait_until_refused().await, "{}", rig.node.log_tail());
         };
         let [error] = &errors[..] else { panic!("not one error: {errors:?}") };
@@ -231,7 +239,7 @@ async fn what_takes_space_is_refused_until_there_is_some() {
         assert!(error.contains(DISK_FULL) && error.contains(&disk), "{error}");
         assert_eq!(ready.status, 200, "{}", ready.text());
         assert!(ready.text().contains(&format!("[!]disk_space warning: the disk of {disk}")));
-        others.into_iter().for_each(|other| fs::remove_file(other).unwrap());
+        fs::remove_file(other).unwrap();
         rig.wait_until_accepted().await;
         assert_eq!(rig.status_errors().await, Vec::<String>::new());
         let ready = http::get(&rig.node.client_address(), "/readyz?verbose").unwrap();
