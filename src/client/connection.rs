@@ -17,6 +17,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::engine::{Engine, Snapshot, WatchStream};
 use crate::error::Error;
+use crate::os::task;
 use crate::pb::etcdserverpb::kv_client::KvClient;
 use crate::pb::etcdserverpb::lease_client::LeaseClient;
 use crate::pb::etcdserverpb::watch_client::WatchClient;
@@ -103,7 +104,7 @@ impl Connection {
                 let mut leader_lost = JoinSet::new();
                 if requires_leader {
                     engine.has_leader().then_some(()).ok_or(Error::NoLeader)?;
-                    leader_lost.spawn(engine.clone().leader_lost());
+                    leader_lost.spawn(task::boxed(engine.clone().leader_lost()));
                 }
                 stream.requests.send(create).await.map_err(|_| Error::Stopped)?;
                 Ok(Responses::Engine { stream, leader_lost })

@@ -18,6 +18,7 @@ use super::session::Session;
 use super::txn::{Compare, OpResponse};
 use super::{Client, RETRY_PAUSE, is_temporary};
 use crate::error::Error;
+use crate::os::task;
 use crate::pb::mvccpb::KeyValue;
 
 /// The keys with one name.
@@ -79,7 +80,8 @@ impl Queue {
             Place { client: self.client.clone(), session: session.clone(), key: self.key(session) };
         let (answer, answered) = oneshot::channel();
         let (deleted, is_deleted) = watch::channel(false);
-        let task = session.runtime.spawn(place.clone().keep(value, answer, deleted, turn));
+        let task =
+            session.runtime.spawn(task::boxed(place.clone().keep(value, answer, deleted, turn)));
         let revision = answered.await.map_err(|_| Error::Stopped)??;
         Ok(Guard { place, revision, is_deleted, task })
     }

@@ -18,6 +18,7 @@ use super::lease::Lease;
 use super::{Client, RETRY_PAUSE, is_temporary};
 use crate::error::Error;
 use crate::os::boot_clock::BootClock;
+use crate::os::task;
 
 /// Renewals per TTL, as in etcd's client.
 const RENEWALS: u32 = 3;
@@ -48,7 +49,7 @@ impl Session {
         let lease = client.lease_grant(ttl_secs).await?;
         let (deadline, in_use) = watch::channel(sent + lifetime(&lease));
         let deadline = Deadline(deadline);
-        tokio::spawn(keep(lease.clone(), deadline.clone(), sent));
+        task::spawn(keep(lease.clone(), deadline.clone(), sent));
         let (turns, runtime) = (Arc::default(), Handle::current());
         let session = Session { lease, deadline, _in_use: in_use, turns, runtime };
         if session.is_lost() { Err(Error::SessionLost) } else { Ok(session) }

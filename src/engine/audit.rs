@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::Engine;
 use crate::auth::tokens::fingerprint;
 use crate::error::Error;
+use crate::os::task;
 use crate::pb::kvorumpb::Identity;
 use crate::peer::Call;
 
@@ -136,7 +137,7 @@ impl Engine {
         W: Future<Output = Result<T, Error>> + Send + 'static,
     {
         let (engine, work) = (self.clone(), work(self.clone(), identity.clone()));
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             let changed = work.await;
             engine.note_change(change, &subject, identity.as_ref(), changed.as_ref().err());
             changed

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use super::Engine;
 use super::commit::response;
 use crate::error::Error;
+use crate::os::task;
 use crate::pb::etcdserverpb::{alarm_request::AlarmAction, *};
 use crate::pb::kvorumpb::command::Request;
 use crate::runtime::messages::CheckpointTask;
@@ -145,7 +146,7 @@ impl Engine {
     /// Computes a hash on a thread that may block.
     async fn work_out(&self, job: HashJob) -> Result<KeyValueHash, Error> {
         let engine = self.clone();
-        let worked = tokio::task::spawn_blocking(move || work_out(&engine.parts.shared.state, job));
+        let worked = task::spawn_blocking(move || work_out(&engine.parts.shared.state, job));
         let hashed = worked.await.map_err(|_| Error::Stopped)?;
         hashed.inspect_err(|error| self.note_unreadable(error))
     }

@@ -24,6 +24,7 @@ use super::caller::check_current;
 use super::read::KEYS_PER_STEP;
 use super::{Engine, spans};
 use crate::error::Error;
+use crate::os::task;
 use crate::pb::etcdserverpb::{RangeRequest, RangeStreamResponse};
 use crate::pb::kvorumpb::Identity;
 use crate::snapshot::pins::ClientPin;
@@ -98,7 +99,7 @@ impl Engine {
         let engine = self.clone();
         let reader =
             Reader { engine, identity, chunks, pin, messages, may_encode, as_message, _span: span };
-        tokio::spawn(reader.run());
+        task::spawn(reader.run());
         Ok(receiver)
     }
 }

@@ -13,6 +13,7 @@ use super::Engine;
 use super::caller::check_current;
 use crate::error::Error;
 use crate::mvcc::Store;
+use crate::os::task;
 use crate::pb::etcdserverpb::TxnRequest;
 use crate::state::Access;
 use crate::state::allowance::Allowance;
@@ -88,7 +89,7 @@ impl Engine {
         }
         let read = if must_wait {
             let cache = Arc::clone(cache);
-            let reading = tokio::task::spawn_blocking(move || {
+            let reading = task::spawn_blocking(move || {
                 if looked_up > KEYS_PER_STEP {
                     answer.visit(&mut |kv| _ = cache.load(kv));
                 }
@@ -108,7 +109,7 @@ impl Engine {
             tokio::time::sleep(READ_CACHE_PERIOD).await;
             let cache = Arc::clone(&self.parts.read_cache);
             // An error means that the runtime stops.
-            let _ = tokio::task::spawn_blocking(move || cache.free_unread()).await;
+            let _ = task::spawn_blocking(move || cache.free_unread()).await;
         }
     }
 
@@ -130,7 +131,7 @@ impl Engine {
             || !kvs.iter_mut().all(Kv::load_now)
         {
             // An error means that the runtime stops.
-            let _ = tokio::task::spawn_blocking(move || values::prefetch(&kvs)).await;
+            let _ = task::spawn_blocking(move || values::prefetch(&kvs)).await;
         }
     }
 

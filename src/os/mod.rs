@@ -9,6 +9,7 @@ pub(crate) mod large_file;
 pub(crate) mod localhost;
 pub(crate) mod may_block;
 pub(crate) mod memory;
+pub(crate) mod task;
 #[cfg(test)]
 pub(crate) mod test_ports;
 pub(crate) mod time_slice;

@@ -25,6 +25,7 @@ use tonic::{Code, Status};
 use super::identity::{Named, level_of};
 use super::{Peers, refusal};
 use crate::auth::sha256::{Hash, sha256};
+use crate::os::task;
 use crate::pb::kvorumpb::{ConfirmRequest, MembersRequest};
 
 /// Maximum number of proofs that are being confirmed. Further callers wait.
@@ -84,7 +85,7 @@ impl Peers {
             let turn = Arc::clone(&self.shared.confirmed.turns).acquire_owned().await;
             let peers = self.clone();
             // On a slow network the caller gives up first. The result then serves its next attempt.
-            let confirmed = tokio::spawn(async move {
+            let confirmed = task::spawn(async move {
                 let _turn = turn;
                 let confirmed = timeout(CONFIRM_TIMEOUT, peers.confirm(&named)).await;
                 confirmed.unwrap_or_else(|_| Err(format!("no answer within {CONFIRM_TIMEOUT:?}")))

@@ -39,6 +39,7 @@ use super::{
     RECONNECT_PAUSE, REFUSED_PAUSE, Shared, client, refusal,
 };
 use crate::metrics::PeerMetrics;
+use crate::os::task;
 use crate::pb::kvorumpb::refusal::Reason;
 use crate::pb::kvorumpb::{Identity, MemberRecord, MembersRequest, Proposal};
 use crate::version::Level;
@@ -116,7 +117,7 @@ impl Link {
             }
         }
         let (closing, closed) = watch::channel(false);
-        tokio::spawn(Arc::clone(&state).run(closed));
+        task::spawn(Arc::clone(&state).run(closed));
         Link { state, closing, has_started: false }
     }
 

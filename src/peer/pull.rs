@@ -23,6 +23,7 @@ use tonic::Status;
 
 use super::refusal;
 use super::snapshot::{CHUNKS_IN_FLIGHT, HasRoom, STALL_MAX, SnapshotSource, Throttle, next_data};
+use crate::os::task;
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::snapshot_chunk::Part;
 use crate::pb::kvorumpb::{PullImageRequest, SnapshotBegin, SnapshotChunk};
@@ -76,7 +77,7 @@ pub fn offer<I: SnapshotSource>(
     hold: impl Send + 'static,
 ) -> ImageChunks {
     let (chunks, stream) = mpsc::channel(CHUNKS_IN_FLIGHT);
-    tokio::spawn(async move {
+    task::spawn(async move {
         let _hold = hold;
         // An interrupted transfer may have left the snapshot at any offset.
         if snapshot.offset() > 0 {
@@ -167,7 +168,7 @@ where
 async fn blocking<R: Send + 'static>(
     work: impl FnOnce() -> R + Send + 'static,
 ) -> Result<R, PullError> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = task::spawn_blocking(work).await;
     done.map_err(|error| PullError::Disk(std::io::Error::other(error)))
 }
 

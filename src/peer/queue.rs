@@ -248,6 +248,7 @@ mod tests {
 
     use super::*;
     use crate::metrics::Metrics;
+    use crate::os::task;
 
     fn metrics() -> PeerMetrics {
         Metrics::new().unwrap().peer(1, 2)
@@ -339,7 +340,7 @@ mod tests {
     async fn a_new_connection_ends_the_stream_of_the_one_before() {
         let queue = Arc::new(Queue::new());
         let mut old = queue.connect(metrics());
-        let waiting = tokio::spawn(async move { old.next().await });
+        let waiting = task::spawn(async move { old.next().await });
         let mut new = queue.connect(metrics());
         queue.push("message".into(), Lane::Bulk);
         assert_eq!(waiting.await.unwrap(), None);

@@ -18,6 +18,7 @@ use super::mailbox::Mailbox;
 use super::messages::RaftInput;
 use super::raft_thread::Outbox;
 use crate::log::Mark;
+use crate::os::task;
 use crate::peer::snapshot::{self, SnapshotSource as _};
 use crate::peer::{Lane, Peers};
 use crate::raft::{Kind, Outgoing};
@@ -68,12 +69,12 @@ impl Outbox for PeerOutbox {
             Kind::Urgent => self.shared.peers.send(to, bytes, Lane::Urgent),
             Kind::Snapshot(mark) => {
                 let shared = Arc::clone(&self.shared);
-                self.shared.runtime.spawn(async move {
+                self.shared.runtime.spawn(task::boxed(async move {
                     let is_in_force = shared.send_snapshot(to, mark, bytes).await;
                     // The send fails only when raft has stopped. Then the result does not matter.
                     let index = mark.index;
                     let _ = shared.raft.send(RaftInput::SnapshotSent { to, index, is_in_force });
-                });
+                }));
                 true
             }
         }
@@ -93,7 +94,7 @@ impl Outbox for PeerOutbox {
         sources.made.remove(&to);
         drop(sources);
         let shared = Arc::clone(&self.shared);
-        self.shared.runtime.spawn(async move { shared.make(to, first_index).await });
+        self.shared.runtime.spawn(task::boxed(async move { shared.make(to, first_index).await }));
     }
 }
 
@@ -106,7 +107,7 @@ fn made_for(to: u64, source: &Source) -> RaftInput {
 impl Shared {
     async fn make(self: Arc<Self>, to: u64, first_index: u64) {
         let snapshots = Arc::clone(&self.snapshots);
-        let made = tokio::task::spawn_blocking(move || snapshots.source(to, first_index)).await;
+        let made = task::spawn_blocking(move || snapshots.source(to, first_index)).await;
         let made = made.map_err(|error| error.to_string());
         let source = match made.and_then(|made| made.map_err(|error| error.to_string())) {
             Ok(source) => source,

@@ -67,6 +67,7 @@ use crate::client::Client;
 use crate::config::{Config, ConfigErrors, Gate};
 use crate::engine::{Engine, Inconsistent};
 use crate::error::Error;
+use crate::os::task;
 use crate::runtime::fatal::FatalCell;
 use crate::startup::error::OpenError;
 use crate::transport::in_process::in_process_channel;
@@ -277,7 +278,7 @@ impl Server {
                     let serving = listener::run(listener, routes.clone(), options.clone(), stopped);
                     let (mut is_ready, is_held) =
                         (is_ready.clone(), is_for_clients && gate.is_none());
-                    listeners.push(tokio::spawn(async move {
+                    listeners.push(task::spawn(async move {
                         if !is_held || is_ready.wait_for(|is_ready| *is_ready).await.is_ok() {
                             serving.await;
                         }
@@ -296,7 +297,7 @@ impl Server {
         } else {
             let (member, stopped) = (member.readiness(), member.stop.stopped());
             let (config, is_early) = (config.clone(), gate.is_none());
-            waiting = Some(tokio::spawn(async move {
+            waiting = Some(task::spawn(async move {
                 // Without `true`, the end of this task tells that the server has failed or stopped.
                 tokio::select! {
                     reached = member.reached(&config, advertised) => {

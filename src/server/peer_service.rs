@@ -12,6 +12,7 @@ use crate::config::Config;
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::metrics::PeerMetrics;
+use crate::os::task;
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::{
     self, MembersResponse, Refusal, RollingHash, RollingHashesRequest, RollingHashesResponse,
@@ -144,7 +145,7 @@ impl Receiver for PeerService {
         };
         let snapshots = Arc::clone(&self.snapshots);
         // Copying the leases may take long.
-        let made = tokio::task::spawn_blocking(move || snapshots.source(from, at_least)).await;
+        let made = task::spawn_blocking(move || snapshots.source(from, at_least)).await;
         let source = made.map_err(|error| Status::internal(error.to_string()))?;
         let source = source.map_err(|error| Status::unavailable(error.to_string()))?;
         let index = source.index();

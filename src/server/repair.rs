@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use super::first_start::PeerListeners;
 use super::{StartError, discover};
+use crate::os::task;
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::peer::identity::{Caller, Secret};
 use crate::peer::pull::{PullError, Pulled, pull};
@@ -225,7 +226,7 @@ async fn pull_from(
 pub(super) async fn blocking<R: Send + 'static>(
     work: impl FnOnce() -> R + Send + 'static,
 ) -> Result<R, Fatal> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| Fatal::new(error.to_string()))
+    task::spawn_blocking(work).await.map_err(|error| Fatal::new(error.to_string()))
 }
 
 #[cfg(test)]

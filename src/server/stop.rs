@@ -17,6 +17,7 @@ use tokio::task::JoinHandle;
 
 use super::StartError;
 use crate::error::Error;
+use crate::os::task;
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::mailbox::Mailbox;
 use crate::runtime::messages::{CheckpointTask, RaftInput};
@@ -56,7 +57,7 @@ impl Stop {
         self.begin();
         if let Some(threads) = self.take_threads() {
             // Joining threads blocks. Ignore their panics here; `PanicGuard` reports them.
-            let _ = tokio::task::spawn_blocking(move || threads.join()).await;
+            let _ = task::spawn_blocking(move || threads.join()).await;
         }
         if let Some(export) = self.export.take() {
             export.finish().await;

@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, watch};
 use super::pins::{Pin, Pins};
 use crate::error::Error;
 use crate::mvcc::HashKv;
+use crate::os::task;
 use crate::os::time_slice::TimeSlice;
 use crate::state::StateMachine;
 
@@ -145,7 +146,7 @@ pub(crate) fn hasher(
             let state = Arc::clone(&state);
             let hashes = Arc::clone(&hashes);
             // Sorting and hashing take long and must not block the async threads.
-            let worked = tokio::task::spawn_blocking(move || {
+            let worked = task::spawn_blocking(move || {
                 match work_out(&state, job) {
                     Ok(hash) => hashes.keep(hash),
                     Err(Error::Compacted) => {}
@@ -206,7 +207,7 @@ mod tests {
         let under_way = UnderWay::begin(&hashes, 7);
         assert_eq!(hashes.get(0).await, None);
         assert_eq!(hashes.get(5).await, None);
-        let waiting = tokio::spawn({
+        let waiting = task::spawn({
             let hashes = Arc::clone(&hashes);
             async move { hashes.get(7).await }
         });

@@ -23,6 +23,7 @@ use super::own_runtime::OwnRuntime;
 use super::process::{Process, Processes};
 use super::timeline::Timeline;
 use crate::config::{self, ClusterState, Config, Outcome, Url};
+use crate::os::task;
 use crate::tls::test_certificates;
 
 /// The highest number of members at the start of a test cluster.
@@ -294,7 +295,7 @@ impl Builder {
         cluster.ready().await?;
         let enabled = cluster.admin().await?.enable_authentication().await;
         enabled.map_err(|status| Error::request("enable authentication", &status))?;
-        cluster.runtime.handle().spawn(cluster.observer().run());
+        cluster.runtime.handle().spawn(task::boxed(cluster.observer().run()));
         Ok(cluster)
     }
 }

@@ -22,6 +22,7 @@ use super::member::{Member, State};
 use super::names::{Names, UNNAMED};
 use super::network::{ClientRules, Network};
 use super::wait::PAUSE;
+use crate::os::task;
 
 /// The most named clients of a cluster. Each one has a port for each member.
 const CLIENTS_MAX: usize = 100;
@@ -141,7 +142,7 @@ impl Cluster {
             let listener = endpoint.listen()?;
             self.names.add(client, member.name(), format!("{scheme}://{}", listener.local_addr()?));
             self.endpoints.lock().push(Arc::downgrade(&endpoint));
-            tokio::spawn(endpoint.serve(listener));
+            task::spawn(endpoint.serve(listener));
             Ok(())
         };
         let next = "check the limit of open files, and that the first client URL has a port";
@@ -186,7 +187,7 @@ impl Endpoint {
                 && let Ok(accepted) = timeout(STATE_INTERVAL, open.accept()).await
             {
                 match accepted {
-                    Ok((caller, _)) => drop(tokio::spawn(Arc::clone(&self).carry(caller))),
+                    Ok((caller, _)) => drop(task::spawn(Arc::clone(&self).carry(caller))),
                     // There are too many open files, or the caller has hung up.
                     Err(_) => sleep(PAUSE).await,
                 }

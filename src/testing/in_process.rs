@@ -18,6 +18,7 @@ use crate::client::Client;
 use crate::config::{Config, Url};
 use crate::engine::Engine;
 use crate::faults::{Disk, Faults, Gate, Passage};
+use crate::os::task;
 use crate::pb::etcdserverpb::{
     LeaseTimeToLiveRequest, MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest,
 };
@@ -182,7 +183,7 @@ impl Member for InProcess {
             error: Box::new(error),
         })?;
         started.serve_in_process(&self.clients, gate.clone());
-        let supervisor = tokio::spawn({
+        let supervisor = task::spawn({
             let (fatal, member) = (started.fatal().clone(), Arc::downgrade(&self));
             async move {
                 let fatal = fatal.wait().await;

@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, du
 use tokio::sync::{mpsc, watch};
 
 use crate::faults::Gate;
+use crate::os::task;
 use crate::transport::connector::Wire;
 use crate::transport::listener::Io;
 
@@ -136,7 +137,7 @@ impl Network {
                 out.pass(Instant::now()).await;
                 let far = connecting.await?;
                 let (near, ours) = duplex(CHUNK_BYTES);
-                tokio::spawn(relay(ours, far, out, back, gate));
+                task::spawn(relay(ours, far, out, back, gate));
                 let near: Box<dyn Io> = Box::new(near);
                 Ok(near)
             })

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
 
 use super::error::Error;
+use crate::os::task;
 
 /// Many tests run at the same time, each with its own cluster.
 const WORKERS_MAX: usize = 4;
@@ -53,7 +54,7 @@ impl OwnRuntime {
         &self,
         operation: impl Future<Output = Result<(), Error>> + Send + 'static,
     ) -> Result<(), Error> {
-        match self.handle.spawn(operation).await {
+        match self.handle.spawn(task::boxed(operation)).await {
             Ok(result) => result,
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Err(_) => Err(Error::Nobody("the cluster has ended")),

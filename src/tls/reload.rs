@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::TlsError;
+use crate::os::task;
 
 /// Minimum time between two checks for changed files.
 pub const RELOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,7 +61,7 @@ impl<C: Send + Sync + 'static> Reloading<C> {
         }
         let this = Arc::clone(self);
         // This fails only if the runtime shuts down. The old value is still valid then.
-        let _ = tokio::task::spawn_blocking(move || this.reload()).await;
+        let _ = task::spawn_blocking(move || this.reload()).await;
         Arc::clone(&self.loaded.lock().config)
     }
 

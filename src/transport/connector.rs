@@ -26,6 +26,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use url::{Host, Url};
 
 use super::listener::{Io, unix_path};
+use crate::os::task;
 use crate::os::{dns, localhost};
 use crate::peer::{BadUrl, Connector};
 use crate::tls::client::ClientTls;
@@ -125,7 +126,7 @@ pub(crate) async fn send_http1(
     let stream = TokioIo::new(target.connect(Dial::default()).await?);
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(stream).await.map_err(io::Error::other)?;
-    tokio::spawn(connection);
+    task::spawn(connection);
     *request.version_mut() = http::Version::HTTP_11;
     // A request in HTTP/2 has no such header.
     request

@@ -171,6 +171,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
+    use crate::os::task;
 
     #[tokio::test(start_paused = true)]
     async fn the_end_is_reported_after_the_answer_is_sent() {
@@ -183,7 +184,7 @@ mod tests {
         let request = answering.begin();
         assert_eq!(reading.read(&mut [0; 8]).await.unwrap(), 3);
         let began = Instant::now();
-        tokio::spawn(async move {
+        task::spawn(async move {
             sleep(HALF_CLOSED_MAX / 4).await;
             drop(request.until_sent(Body::empty()));
             sleep(HALF_CLOSED_MAX / 4).await;

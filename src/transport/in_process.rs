@@ -12,6 +12,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::listener;
 use crate::faults::{Gate, Gated};
+use crate::os::task;
 
 /// Buffer size of an in-process connection in each direction, in bytes.
 const IN_PROCESS_BUFFER_BYTES: usize = 256 * 1024;
@@ -48,7 +49,7 @@ fn connect(router: &axum::Router) -> DuplexStream {
         .max_header_list_size(listener::HEADER_LIST_BYTES_MAX)
         .serve_connection(TokioIo::new(server), service);
     // The connection ends when the client disconnects. An error is not relevant to the server.
-    tokio::spawn(async move { connection.await.ok() });
+    task::spawn(async move { connection.await.ok() });
     client
 }
 

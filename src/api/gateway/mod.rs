@@ -58,6 +58,7 @@ use tower::Service as _;
 use super::http::clean_path::redirect;
 use super::http::is_websocket;
 use super::intercept::grpc_timeout;
+use crate::os::task;
 use crate::transport::listener::Connection;
 pub use certificates::without_certificates;
 use stream::{JsonObjects, Replies, Requests};
@@ -313,7 +314,7 @@ async fn first_message(
     let message = match object {
         Ok(object) if object.len() > OFFLOAD_BYTES => {
             let input = input.clone();
-            let decoding = tokio::task::spawn_blocking(move || to_proto(&input, &object));
+            let decoding = task::spawn_blocking(move || to_proto(&input, &object));
             decoding.await.unwrap_or_else(|error| Err(broken(error)))
         }
         object => object.and_then(|object| to_proto(input, &object)),

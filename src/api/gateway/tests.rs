@@ -12,6 +12,7 @@ use tonic::Streaming;
 use tower::ServiceExt as _;
 
 use super::*;
+use crate::os::task;
 use crate::pb::etcdserverpb as pb;
 use crate::pb::etcdserverpb::kv_server::{Kv, KvServer};
 use crate::pb::etcdserverpb::watch_server::{Watch, WatchServer};
@@ -124,7 +125,7 @@ impl Watch for Fake {
         use pb::watch_request::RequestUnion;
         let mut requests = request.into_inner();
         let (sender, receiver) = mpsc::channel(1);
-        tokio::spawn(async move {
+        task::spawn(async move {
             while let Some(request) = requests.next().await {
                 let Ok(request) = request else { return };
                 let watch_id = match request.request_union {

@@ -42,6 +42,7 @@ use tower::Service as _;
 use self::clean_path::cleaned;
 use crate::error::Error;
 use crate::metrics::Metrics;
+use crate::os::task;
 use crate::pb::etcdserverpb::AlarmMember;
 use crate::transport::listener::is_grpc;
 
@@ -225,7 +226,7 @@ async fn metrics_text<H: HealthSource>(
     let (source, metrics) = (Arc::clone(&endpoints.source), Arc::clone(&endpoints.metrics));
     let compressed = gzip::is_wanted(&headers);
     // Formatting thousands of lines and reading `/proc` would block a thread that serves requests.
-    let render = tokio::task::spawn_blocking(move || {
+    let render = task::spawn_blocking(move || {
         metrics.promhttp_metric_handler_requests_in_flight.inc();
         source.refresh_metrics();
         let text = metrics.render().map_err(|failure| failure.to_string());

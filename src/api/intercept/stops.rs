@@ -16,6 +16,7 @@ use super::super::status::status;
 use super::Shared;
 use super::grpc_timeout;
 use crate::error::Error;
+use crate::os::task;
 
 /// Number of consecutive checks without a leader, one election timeout apart, after which streams
 /// that require a leader are ended. New calls are refused immediately, but setting up a stream
@@ -36,7 +37,7 @@ pub(super) fn deadline(headers: &HeaderMap) -> Result<Option<Duration>, Status> 
 /// starts the task that checks for a leader. The task ends together with `Shared`.
 pub(super) fn watch_leader(shared: &Arc<Shared>) -> WatchStream<()> {
     if !shared.watching_leader.swap(true, Ordering::Relaxed) {
-        tokio::spawn(look_for_leader(Arc::downgrade(shared)));
+        task::spawn(look_for_leader(Arc::downgrade(shared)));
     }
     WatchStream::from_changes(shared.leader_lost.subscribe())
 }

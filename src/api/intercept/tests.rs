@@ -13,6 +13,7 @@ use tower::ServiceExt as _;
 use super::messages::Passed;
 use super::stops::LEADERLESS_CHECKS;
 use super::*;
+use crate::os::task;
 use crate::pb::etcdserverpb::kv_server::{Kv, KvServer};
 use crate::pb::etcdserverpb::watch_server::{Watch, WatchServer};
 use crate::pb::etcdserverpb::{
@@ -73,7 +74,7 @@ impl Watch for FakeWatch {
     ) -> Reply<Self::WatchStream> {
         let (responses, stream) = mpsc::channel(8);
         let dropped = self.dropped.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             let mut inbound = request.into_inner();
             let answer = async {
                 while let Some(message) = inbound.message().await.transpose() {

@@ -23,6 +23,7 @@ use tokio::task::JoinHandle;
 
 use crate::engine::{Engine, WatchStream};
 use crate::error::Error;
+use crate::os::task;
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::etcdserverpb::request_op::Request as OpRequest;
@@ -229,14 +230,14 @@ impl Session {
         let runtime = tokio::runtime::Handle::try_current().ok()?;
         let (engine, lease, granted) = (self.engine.for_member(), self.lease, self.granted);
         let key = self.key.take();
-        Some(runtime.spawn(async move {
+        Some(runtime.spawn(task::boxed(async move {
             // Ignore errors: the key is deleted when the lease ends.
             if granted {
                 let _ = engine.lease_revoke(LeaseRevokeRequest { id: lease }).await;
             } else if let Some((key, create_revision)) = key {
                 let _ = engine.txn(delete_if(key, create_revision)).await;
             }
-        }))
+        })))
     }
 }
 

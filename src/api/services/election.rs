@@ -21,6 +21,7 @@ use super::concurrency::{
 };
 use crate::api::status::unknown;
 use crate::engine::Engine;
+use crate::os::task;
 use crate::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest};
 use crate::pb::mvccpb;
 use crate::pb::v3electionpb::{
@@ -163,7 +164,7 @@ impl election_server::Election for Election {
         let (values, stream) = mpsc::channel(OBSERVED_VALUES);
         let Election { engine } = self.acting_for(&request).await;
         let queue = Queue::new(&request.into_inner().name);
-        tokio::spawn(async move {
+        task::spawn(async move {
             tokio::select! {
                 () = values.closed() => {}
                 failure = observe(&engine, &queue, &values) => {

@@ -14,6 +14,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
 use super::STALL_MAX;
+use crate::os::task;
 use crate::pb::kvorumpb::snapshot_chunk::Part;
 use crate::pb::kvorumpb::{SnapshotBegin, SnapshotChunk, SnapshotProgress};
 use crate::storage::received_snapshot::{
@@ -95,7 +96,7 @@ impl Incoming {
     ) -> ReceiverStream<Result<SnapshotProgress, Status>> {
         let (progress, receiver) = mpsc::channel(PROGRESS_MAX);
         let (incoming, chunks) = (self.clone(), Box::pin(chunks));
-        tokio::spawn(async move {
+        task::spawn(async move {
             let received = tokio::select! {
                 received = incoming.take(chunks, &progress) => received,
                 // The sender has disconnected. The received data stays in its slot.
@@ -187,7 +188,7 @@ impl Incoming {
                         return Err(no_room());
                     }
                     // If this future is dropped meanwhile, the received snapshot stays in the slot.
-                    let appending = tokio::task::spawn_blocking(move || {
+                    let appending = task::spawn_blocking(move || {
                         let appended =
                             held.as_mut().map(|received_snapshot| received_snapshot.append(data));
                         (held, appended)
@@ -205,7 +206,7 @@ impl Incoming {
                             "{received} bytes of a snapshot of {len} have arrived"
                         )));
                     }
-                    let checked = tokio::task::spawn_blocking(move || {
+                    let checked = task::spawn_blocking(move || {
                         let mut received_snapshot = received_snapshot;
                         received_snapshot.verify().map(|()| received_snapshot)
                     });

@@ -12,6 +12,7 @@ use tonic::codegen::Service;
 use tonic::{Code, Status};
 
 use super::*;
+use crate::os::task;
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::snapshot_chunk::Part;
 use crate::pb::kvorumpb::{SnapshotBegin, SnapshotChunk, SnapshotProgress};
@@ -163,7 +164,7 @@ async fn a_snapshot_arrives_and_is_done_when_it_is_in_force() {
     for dir in [None, Some(dir.path())] {
         let (incoming, mut arrived) = receiver(dir);
         let mut snapshot = Made::new(1, 100);
-        let sending = tokio::spawn({
+        let sending = task::spawn({
             let incoming = incoming.clone();
             async move { send_to(&incoming, &mut snapshot).await }
         });
@@ -217,7 +218,7 @@ async fn an_interrupted_snapshot_goes_on_where_it_was() {
 
             let mut snapshot = Made { offset: ahead, ..whole.clone() };
             let sending =
-                tokio::spawn(async move { (send_to(&incoming, &mut snapshot).await, snapshot) });
+                task::spawn(async move { (send_to(&incoming, &mut snapshot).await, snapshot) });
             let Arrived { mut received_snapshot, done, .. } =
                 arrived.recv().await.expect("it arrives");
             assert_eq!(received_snapshot.len(), whole.bytes.len() as u64);
@@ -256,7 +257,7 @@ async fn a_snapshot_that_is_lost_or_not_installed_is_an_error() {
     assert!(matches!(error, SendError::Lost(SnapshotLost::Replaced)), "{error}");
 
     let mut snapshot = Made::new(2, 100);
-    let sending = tokio::spawn(async move { send_to(&incoming, &mut snapshot).await });
+    let sending = task::spawn(async move { send_to(&incoming, &mut snapshot).await });
     drop(arrived.recv().await.expect("it arrives"));
     let error = sending.await.expect("no panic").expect_err("not in force");
     assert!(error.may_be_resumed(), "{error}");
@@ -313,7 +314,7 @@ async fn of_two_attempts_at_the_same_snapshot_the_later_goes_on() {
     let mut first = ByHand::begin(&incoming, 1);
     assert_eq!(first.received().await, Ok(0));
     first.push(Part::Data(snapshot.bytes.slice(..1000)));
-    let sending = tokio::spawn(async move { send_to(&incoming, &mut snapshot).await });
+    let sending = task::spawn(async move { send_to(&incoming, &mut snapshot).await });
     let Arrived { mut received_snapshot, done, .. } = arrived.recv().await.expect("it arrives");
     received_snapshot.verify().expect("intact");
     done.send(()).expect("somebody waits");
@@ -393,7 +394,7 @@ async fn a_throttle_spreads_the_bytes_over_time() {
     let began = Instant::now();
     let client = PeerClient::new(Direct(incoming));
     let sending =
-        tokio::spawn(async move { send(client, &mut snapshot, Bytes::new(), bytes / 10).await });
+        task::spawn(async move { send(client, &mut snapshot, Bytes::new(), bytes / 10).await });
     arrived.recv().await.expect("it arrives").done.send(()).expect("somebody waits");
     sending.await.expect("no panic").expect("it is in force");
     let took = began.elapsed().as_secs_f64();

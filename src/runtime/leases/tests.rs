@@ -6,6 +6,7 @@ use super::*;
 use crate::log::Mark;
 use crate::metrics::Metrics;
 use crate::os::boot_clock::BootClock;
+use crate::os::task;
 use crate::pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use crate::pb::kvorumpb::Command;
 use crate::raft::Role;
@@ -124,7 +125,7 @@ impl Rig {
     /// Sends a keepalive, and runs it as far as possible.
     async fn keep_alive(&self, id: i64) -> tokio::task::JoinHandle<Result<i64, Error>> {
         let (clock, proposer) = (Arc::clone(&self.shared.leases), Arc::clone(&self.proposer));
-        let asked = tokio::spawn(async move { clock.keep_alive(id, &proposer).await });
+        let asked = task::spawn(async move { clock.keep_alive(id, &proposer).await });
         settle().await;
         asked
     }
@@ -222,7 +223,7 @@ async fn what_takes_a_remainder_back_comes_after_it_in_the_log() {
     tokio::time::advance(2 * CHECKPOINT_INTERVAL).await;
     let duty = rig.duty();
     let checkpoint =
-        tokio::spawn(
+        task::spawn(
             async move { duty.shared.leases.commit_due_remainders(3, &duty.proposer).await },
         );
     settle().await;
@@ -241,7 +242,7 @@ async fn a_lease_is_not_ended_for_an_earlier_one_of_its_id() {
     let rig = rig();
     rig.take_over();
     let duty = rig.duty();
-    let expire = tokio::spawn(async move { duty.expire(3).await });
+    let expire = task::spawn(async move { duty.expire(3).await });
     settle().await;
     apply(
         &mut rig.shared.state.write(),
@@ -259,7 +260,7 @@ async fn a_lease_is_not_ended_for_an_earlier_one_of_its_id() {
 async fn deadlines_are_asked_for_once_they_are_there() {
     let rig = rig();
     let (clock, proposer) = (Arc::clone(&rig.shared.leases), Arc::clone(&rig.proposer));
-    let asked = tokio::spawn(async move { clock.taken_over(&proposer).await });
+    let asked = task::spawn(async move { clock.taken_over(&proposer).await });
     settle().await;
     assert!(!asked.is_finished(), "a lease that exists has no deadline yet");
     rig.take_over();
@@ -272,7 +273,7 @@ async fn what_is_left_is_committed_before_a_leader_stops() {
     let rig = rig();
     let hand_over = |rig: &Rig| {
         let (clock, proposer) = (Arc::clone(&rig.shared.leases), Arc::clone(&rig.proposer));
-        tokio::spawn(async move { clock.hand_over(&proposer).await })
+        task::spawn(async move { clock.hand_over(&proposer).await })
     };
     hand_over(&rig).await.unwrap();
     assert_eq!(rig.proposed(), None, "no deadlines before it has taken over");

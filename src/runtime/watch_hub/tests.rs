@@ -9,6 +9,7 @@ use prost::Message;
 use super::*;
 use crate::mvcc::watch::tests::{Client, Past, Seen, create_at_random};
 use crate::mvcc::watch::{Compacted, Page};
+use crate::os::task;
 use crate::pb::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest};
 use crate::pb::mvccpb::Event;
 
@@ -51,7 +52,7 @@ impl Member {
         let config =
             WatchConfig { progress_interval: PROGRESS_INTERVAL, max_request_bytes: 3 << 19, seed };
         let (hub, handle, feed) = WatchHub::with_limits(Arc::clone(&past), header, config, limits);
-        tokio::spawn(hub.run());
+        task::spawn(hub.run());
         Member { past, hub: handle, feed }
     }
 
@@ -247,7 +248,7 @@ async fn requests_wait_while_answers_are_not_read() {
     let mut stream = member.hub.open_stream(None);
     let requests = stream.requests.clone();
     let total = 2 * STREAM_RESPONSES as i64;
-    let sender = tokio::spawn(async move {
+    let sender = task::spawn(async move {
         for _ in 0..total {
             requests.send(create(watch("a", 0))).await.unwrap();
         }
@@ -468,7 +469,7 @@ async fn nobody_sleeps_through_a_wake_up() {
     let last = 20_000;
     for _ in 0..4 {
         let mut stream = member.watch(watch("a", 1)).await;
-        readers.push(tokio::spawn(async move {
+        readers.push(task::spawn(async move {
             let mut next = 2;
             while next <= last {
                 for revision in revisions(&stream.responses.recv().await.unwrap()) {

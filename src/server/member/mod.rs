@@ -33,6 +33,7 @@ use crate::engine::{Audit, Engine, Parts, SAVES_MAX, Versions};
 use crate::log::LogWithFaults;
 use crate::metrics::Metrics;
 use crate::os::boot_clock::BootClock;
+use crate::os::task;
 use crate::peer::snapshot::Incoming;
 use crate::peer::{Events, PeerEvent, Peers};
 use crate::runtime::assemble::{Durable, Network, assemble};
@@ -231,36 +232,36 @@ impl Member {
         };
 
         let mut tasks = vec![
-            tokio::spawn(assembled.hub.run()),
-            tokio::spawn(assembled.leases.run()),
-            tokio::spawn(assembled.hasher),
-            tokio::spawn(membership.follow()),
-            tokio::spawn(engine.clone().compare_states()),
-            tokio::spawn(engine.clone().follow_versions()),
-            tokio::spawn(engine.clone().free_unread_values()),
+            task::spawn(assembled.hub.run()),
+            task::spawn(assembled.leases.run()),
+            task::spawn(assembled.hasher),
+            task::spawn(membership.follow()),
+            task::spawn(engine.clone().compare_states()),
+            task::spawn(engine.clone().follow_versions()),
+            task::spawn(engine.clone().free_unread_values()),
         ];
         if !config.downgrade_check_time.is_zero() {
             let check = engine.clone().end_downgrades(config.downgrade_check_time);
-            tasks.push(tokio::spawn(check));
+            tasks.push(task::spawn(check));
         }
         if !config.corrupt_check_time.is_zero() {
             let check = engine.clone().check_periodically(config.corrupt_check_time);
-            tasks.push(tokio::spawn(check));
+            tasks.push(task::spawn(check));
         }
         if config.feature_gates.enabled(Gate::CompactHashCheck) {
             let check = engine.clone().check_compactions(config.compact_hash_check_time);
-            tasks.push(tokio::spawn(check));
+            tasks.push(task::spawn(check));
         }
         if let Some(retention) = retention(config) {
             let compaction = auto_compact::run(shared.clone(), assembled.proposer, retention);
-            tasks.push(tokio::spawn(compaction));
+            tasks.push(task::spawn(compaction));
         }
-        tasks.push(tokio::spawn(lag_watch::run(shared.clone(), engine.limits().election_timeout)));
+        tasks.push(task::spawn(lag_watch::run(shared.clone(), engine.limits().election_timeout)));
         if !directories.is_empty() {
-            tasks.push(tokio::spawn(space_watch::run(directories, shared.clone())));
+            tasks.push(task::spawn(space_watch::run(directories, shared.clone())));
         }
         let stop = Stop { signal, hub: hub.clone(), tasks, threads: Some(threads), export };
-        tokio::spawn(end_on_fatal(shared.clone(), hub, to_raft, stop.signal.clone()));
+        task::spawn(end_on_fatal(shared.clone(), hub, to_raft, stop.signal.clone()));
         let Shared { published, fatal, .. } = shared;
         Ok(Member { engine, peer_service, published, recovered_commit, fatal, stop })
     }

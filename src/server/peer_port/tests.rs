@@ -9,6 +9,7 @@ use tonic::Code;
 use url::Url;
 
 use super::*;
+use crate::os::task;
 use crate::os::test_ports::free_port;
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::refusal::Reason;
@@ -89,7 +90,7 @@ impl Receiver for Fake {
             let _ = self.received.send((sequence, command));
         }
         let refusals = refusals.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             tokio::time::sleep(Duration::from_millis(50)).await;
             for Proposal { sequence, .. } in refused {
                 let _ = refusals.send(Refusal { sequence, reason: Reason::Busy.into() });
@@ -481,7 +482,7 @@ async fn a_peer_that_does_not_read_fills_the_queue_and_no_more() {
             return ([(CONTENT_TYPE, "application/grpc")], axum::body::Body::new(body));
         }
         let (sender, never) = mpsc::channel::<Result<http_body::Frame<Bytes>, Error>>(1);
-        tokio::spawn(async move {
+        task::spawn(async move {
             let _held = (request, sender);
             std::future::pending::<()>().await;
         });
@@ -527,10 +528,10 @@ impl Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = Url::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
         let (frozen, is_frozen) = watch::channel(false);
-        tokio::spawn(async move {
+        task::spawn(async move {
             while let Ok((mut near, _)) = listener.accept().await {
                 let is_frozen = is_frozen.clone();
-                tokio::spawn(async move {
+                task::spawn(async move {
                     let mut far = tokio::net::TcpStream::connect(target).await.unwrap();
                     tokio::select! {
                         _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
@@ -671,7 +672,7 @@ async fn tools_see_the_members_and_the_version() {
     let stream = tokio::net::TcpStream::connect(server.url.socket_addrs(|| None).unwrap()[0]);
     let stream = hyper_util::rt::TokioIo::new(stream.await.unwrap());
     let (mut client, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
-    tokio::spawn(connection);
+    task::spawn(connection);
     let mut get = async |method: Method, path: &str| {
         let request = http::Request::builder().method(method).uri(path).header("host", "a");
         let request = request.body(http_body_util::Empty::<Bytes>::new()).unwrap();

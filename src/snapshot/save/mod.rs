@@ -38,6 +38,7 @@ use crate::etcd_files::{Bucket, Digest};
 use crate::metrics::Metrics;
 use crate::mvcc::{Record, RevisionWalk, read_records_with};
 use crate::os::files;
+use crate::os::task;
 use crate::os::time_slice::TimeSlice;
 use crate::state::StateMachine;
 use crate::values::ReadError;
@@ -139,7 +140,7 @@ impl Save {
     pub(crate) fn begin(mut self, metrics: Arc<Metrics>, slot: OwnedSemaphorePermit) -> Blobs {
         let (blobs, receiver) = mpsc::channel(BLOBS_WAITING);
         let runtime = tokio::runtime::Handle::current();
-        tokio::task::spawn_blocking(move || {
+        let _detached = task::spawn_blocking(move || {
             let _slot = slot;
             let began = Instant::now();
             let mut client = Client { blobs, runtime };

@@ -4,6 +4,7 @@ use super::*;
 use crate::etcd_files::bolt::write::tests::read;
 use crate::log::Mark;
 use crate::mvcc::{Record, Revision, Store};
+use crate::os::task;
 use crate::pb::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest,
 };
@@ -158,7 +159,7 @@ async fn a_client_that_goes_releases_its_pin() {
     assert_eq!(pins.readers(), 1);
     drop(blobs);
     // The runtime waits for the thread.
-    tokio::task::spawn_blocking(move || {
+    task::spawn_blocking(move || {
         let began = Instant::now();
         while pins.readers() > 0 {
             assert!(began.elapsed() < Duration::from_secs(20), "the pin is not released");

@@ -38,6 +38,7 @@ use super::records::{self, RecoverError};
 use crate::log::Mark;
 use crate::mvcc::{Record, RevisionWalk, read_records};
 use crate::os::may_block::may_block;
+use crate::os::task;
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::pb::leasepb::Lease;
 use crate::peer::snapshot::{SendError, SnapshotLost, SnapshotSource};
@@ -265,7 +266,7 @@ impl OutgoingSnapshots {
         }
         self.kept.lock().insert(member, Kept::new(source));
         let outgoing = Arc::clone(self);
-        tokio::spawn(async move {
+        task::spawn(async move {
             tokio::time::sleep(RESUME_MAX).await;
             outgoing.forget_old();
         });

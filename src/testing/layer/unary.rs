@@ -19,6 +19,7 @@ use super::wire::{MESSAGE_BYTES_MAX, decode, encode, error_in, failure, trailers
 use crate::api::status::status;
 use crate::client::error_of;
 use crate::error::Error;
+use crate::os::task;
 use crate::pb::etcdserverpb::{LeaseGrantResponse, MemberListResponse, TxnResponse};
 use crate::testing::timeline::clients::Seen;
 
@@ -92,7 +93,7 @@ async fn answer(passing: &Passing, call: &Call, mut request: Request) -> Result<
             // A task of its own, without the deadline: the write happens even if its client gives up.
             request.headers_mut().remove("grpc-timeout");
             let (by, services) = (*by, passing.services.clone());
-            let late = tokio::spawn(async move {
+            let late = task::spawn(async move {
                 tokio::time::sleep(by).await;
                 services(request).await
             });

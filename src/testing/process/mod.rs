@@ -50,6 +50,7 @@ use super::wait::until;
 use crate::client::{Client, error_of};
 use crate::config::{Config, LogLevel, Url};
 use crate::faults::{Gate, Passage};
+use crate::os::task;
 use crate::pb::etcdserverpb::{
     MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest, StatusResponse,
 };
@@ -184,7 +185,7 @@ impl Process {
             is_ended: AtomicBool::new(false),
             view: Mutex::new(View { leader: 0, is_leader: false, ..view }),
         });
-        let task = tokio::spawn({
+        let task = task::spawn({
             let (run, admin, remote) = (Arc::clone(&run), self.admin.clone(), self.remote.clone());
             async move {
                 tokio::select! {

@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::sender;
+use crate::os::task;
 use crate::testing::network::Network;
 use crate::testing::wait::PAUSE;
 
@@ -76,7 +77,8 @@ impl Proxies {
                 };
                 match accepted {
                     Ok((caller, from)) => {
-                        connections.spawn(proxies.clone().join(caller, from, member, behind));
+                        connections
+                            .spawn(task::boxed(proxies.clone().join(caller, from, member, behind)));
                     }
                     // There are too many open files, or the caller has hung up.
                     Err(_) => sleep(PAUSE).await,
@@ -123,6 +125,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+    use crate::os::task;
     use crate::testing::directory::Directory;
 
     const PATIENCE: Duration = Duration::from_secs(20);
@@ -138,7 +141,7 @@ mod tests {
         let ports = Arc::new(Directory::kept(directory.path().to_owned()).unwrap());
         let ports = ports.ports("m2").unwrap();
         let proxy = proxies.listen(1, ports.peer.number, ports.client.number).unwrap();
-        let proxy = tokio::spawn(proxy);
+        let proxy = task::spawn(proxy);
         let connect = async || {
             let address = (Ipv4Addr::LOCALHOST, ports.peer.number);
             let mut caller = TcpStream::connect(address).await.unwrap();

@@ -46,6 +46,7 @@ use tokio::time::timeout;
 use self::connection::Shared;
 use self::socket::Addresses;
 use crate::faults::{Gate, Gated};
+use crate::os::task;
 
 pub(super) use connection::{HEADER_LIST_BYTES_MAX, MAX_ERROR_RESETS};
 pub(crate) use next_protocol::NextProtocol;
@@ -142,7 +143,7 @@ pub fn serve(
     options: ServeOptions,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> JoinHandle<()> {
-    tokio::spawn(run(listener, routes.into(), options, shutdown))
+    task::spawn(run(listener, routes.into(), options, shutdown))
 }
 
 /// [`serve`] in the task of the caller. Dropping the future drops all connections.
@@ -184,10 +185,10 @@ pub(crate) async fn run(
                     Some(gate) => Box::new(Gated::new(stream, gate)),
                 };
                 let (shared, security) = (Arc::clone(&shared), listener.security.clone());
-                connections.spawn(async move {
+                connections.spawn(task::boxed(async move {
                     shared.connection(stream, addresses, security).await;
                     drop(slot);
-                });
+                }));
             }
             Err(error) if is_about_one_connection(&error) => {}
             Err(error) => {

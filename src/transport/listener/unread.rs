@@ -13,6 +13,8 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use tokio::runtime::Handle;
 
+use crate::os::task;
+
 /// Limits for the rest of a request. Beyond them, the stream is reset.
 pub(super) const UNREAD_FOR: Duration = Duration::from_secs(1);
 /// Bytes of an answered request that are read and discarded. Beyond them, the stream is reset.
@@ -54,7 +56,8 @@ impl Drop for ReadToEnd {
         {
             let mut rest = Limited::new(body, UNREAD_BYTES_MAX);
             let discard = async move { while let Some(Ok(_)) = rest.frame().await {} };
-            runtime.spawn(async move { tokio::time::timeout(UNREAD_FOR, discard).await });
+            runtime
+                .spawn(task::boxed(async move { tokio::time::timeout(UNREAD_FOR, discard).await }));
         }
     }
 }

@@ -27,6 +27,7 @@ use super::pieces;
 use crate::api::status::status;
 use crate::engine::{self, Engine, WatchStream};
 use crate::error::Error;
+use crate::os::task;
 use crate::pb::etcdserverpb::{WatchRequest, WatchResponse, watch_server};
 
 pub(super) struct Watch {
@@ -69,7 +70,7 @@ impl Responses {
         let WatchStream { requests, responses } = stream;
         responses.set_remote();
         let (failed, failure) = oneshot::channel();
-        let pump = tokio::spawn(pump(inbound, requests, failed, spans.clone()));
+        let pump = task::spawn(pump(inbound, requests, failed, spans.clone()));
         Responses { responses, failure: Some(failure), pump, spans }
     }
 }
@@ -176,7 +177,7 @@ mod tests {
             seed: 1,
         };
         let (task, hub, feed) = WatchHub::new(Empty, Arc::new(header), config);
-        tokio::spawn(task.run());
+        task::spawn(task.run());
         let (client, inbound) = mpsc::channel(4);
         let stream = Responses::new(ReceiverStream::new(inbound), hub.open_stream(None), None);
         Rig { client: Some(client), hub, stream, _feed: feed }

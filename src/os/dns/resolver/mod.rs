@@ -19,6 +19,7 @@ use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use tokio::time::timeout;
 
 use super::conf::Conf;
+use crate::os::task;
 
 /// While a server is silent, the next one is asked after this time too. Go waits for the whole
 /// timeout of 5 s, which is longer than the time limit for connecting to a peer.
@@ -42,7 +43,7 @@ impl Resolver {
     pub(crate) async fn of_system() -> Resolver {
         let read = |path| String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into();
         let paths = ["/etc/resolv.conf", "/etc/hosts", "/proc/sys/kernel/hostname"];
-        let texts = tokio::task::spawn_blocking(move || paths.map(read)).await;
+        let texts = task::spawn_blocking(move || paths.map(read)).await;
         let [conf, hosts, host_name]: [String; 3] = texts.unwrap_or_default();
         Resolver { conf: Conf::parse(&conf, host_name.trim()), hosts }
     }

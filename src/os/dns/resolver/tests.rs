@@ -4,6 +4,7 @@ use hickory_resolver::proto::rr::rdata::{A, PTR, SRV};
 use tokio::net::UdpSocket;
 
 use super::*;
+use crate::os::task;
 
 const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
 
@@ -28,7 +29,7 @@ async fn start(server: Server) -> SocketAddr {
     ];
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
-    tokio::spawn(async move {
+    task::spawn(async move {
         let mut buffer = [0; 512];
         loop {
             let (length, from) = socket.recv_from(&mut buffer).await.unwrap();

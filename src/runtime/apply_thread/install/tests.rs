@@ -6,6 +6,7 @@ use prost::Message as _;
 
 use super::*;
 use crate::log::Entry;
+use crate::os::task;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{
     CompactionRequest, PutRequest, WatchCreateRequest, WatchRequest, WatchResponse,
@@ -73,7 +74,7 @@ impl Bench {
             ..Default::default()
         });
         let (task, hub, feed) = WatchHub::new(history, header, config);
-        tokio::spawn(task.run());
+        task::spawn(task.run());
         let (hashes, _work) = hasher(Arc::clone(&shared.state), Arc::default());
         let (tasks, receiver) = mailbox();
         let (checkpoint, checkpoints) = mpsc::channel();

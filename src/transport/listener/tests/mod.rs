@@ -26,6 +26,7 @@ use url::Url;
 use super::connection::raised;
 use super::socket::Socket;
 use super::*;
+use crate::os::task;
 use crate::tls::tests::TestCa;
 use crate::tls::{RELOAD_CHECK_INTERVAL, Tls, TlsSettings, common_name};
 
@@ -96,7 +97,7 @@ async fn body(response: http::Response<Incoming>) -> String {
 
 async fn get_h1(io: impl Io, path: &str) -> hyper::Result<String> {
     let (mut client, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
-    tokio::spawn(connection);
+    task::spawn(connection);
     Ok(body(client.send_request(request(path)).await?).await)
 }
 
@@ -105,7 +106,7 @@ type H2Client = hyper::client::conn::http2::SendRequest<Empty<Bytes>>;
 async fn connect_h2(io: impl Io) -> hyper::Result<H2Client> {
     let (client, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(io)).await?;
-    tokio::spawn(connection);
+    task::spawn(connection);
     Ok(client)
 }
 
@@ -384,7 +385,7 @@ async fn shutdown_lets_requests_finish_and_says_goaway() {
     );
     let mut server = Server::serving(router, "http://127.0.0.1:0", None, ServeOptions::default());
     let mut client = connect_h2(server.tcp().await).await.unwrap();
-    let waiting = tokio::spawn(client.send_request(request("/wait")));
+    let waiting = task::spawn(client.send_request(request("/wait")));
     has_entered.wait_for(|entered| *entered).await.unwrap();
     server.stop();
     // After the GOAWAY, the client can send no new requests on this connection and cannot open
@@ -409,7 +410,7 @@ async fn shutdown_drops_requests_that_do_not_end() {
     let mut server = Server::start("http://127.0.0.1:0", None, options);
     let mut client = connect_h2(server.tcp().await).await.unwrap();
     client.send_request(request("/")).await.unwrap();
-    let stuck = tokio::spawn(client.send_request(request("/slow")));
+    let stuck = task::spawn(client.send_request(request("/slow")));
     server.stop();
     timeout(PATIENCE, &mut server.task).await.unwrap().unwrap();
     timeout(PATIENCE, stuck).await.unwrap().unwrap().expect_err("dropped");
@@ -422,7 +423,7 @@ async fn connections_beyond_the_limit_wait_for_their_turn() {
     let mut first = connect_h2(server.tcp().await).await.unwrap();
     first.send_request(request("/")).await.unwrap();
     let second = server.tcp().await;
-    let waiting = tokio::spawn(async move { get_h1(second, "/").await });
+    let waiting = task::spawn(async move { get_h1(second, "/").await });
     // The first connection continues to work.
     for _ in 0..10 {
         first.send_request(request("/")).await.unwrap();
@@ -526,7 +527,7 @@ async fn a_request_that_is_answered_before_its_body_is_not_reset() {
         Server::serving(Router::new(), "http://127.0.0.1:0", None, ServeOptions::default());
     let (mut client, mut connection) = h2::client::handshake(server.tcp().await).await.unwrap();
     let mut pings = connection.ping_pong().unwrap();
-    tokio::spawn(connection);
+    task::spawn(connection);
     let began = std::time::Instant::now();
     let post = http::Request::post("http://localhost/unknown").body(()).unwrap();
     let (response, mut body) = client.send_request(post, false).unwrap();
@@ -563,7 +564,7 @@ async fn headers_may_be_as_large_as_with_etcd() {
     for (count, bytes) in [(1, 1_000_000), (4000, 200)] {
         let io = TokioIo::new(server.tcp().await);
         let (mut client, connection) = hyper::client::conn::http1::handshake(io).await.unwrap();
-        tokio::spawn(connection);
+        task::spawn(connection);
         let response = client.send_request(with(count, bytes)).await.unwrap();
         assert_eq!(response.status(), http::StatusCode::OK, "{count} of {bytes} bytes");
         assert_eq!(body(response).await, (count * bytes).to_string());
@@ -679,11 +680,11 @@ async fn one_socket_serves_clients_with_and_without_tls() {
 async fn pinging(io: impl Io) -> (h2::PingPong, JoinHandle<Result<(), h2::Error>>) {
     let (mut client, mut connection) = h2::client::handshake(io).await.unwrap();
     let ping_pong = connection.ping_pong().unwrap();
-    let connection = tokio::spawn(connection);
+    let connection = task::spawn(connection);
     let request = http::Request::get("http://localhost/slow").body(()).unwrap();
     let (answer, _) = client.send_request(request, true).unwrap();
     // The connection stays open as long as its client exists.
-    tokio::spawn(async move { drop((answer.await, client)) });
+    task::spawn(async move { drop((answer.await, client)) });
     (ping_pong, connection)
 }
 
@@ -727,7 +728,7 @@ async fn pings_of_a_client_that_is_sent_data_are_no_trouble() {
     let server = Server::start("http://127.0.0.1:0", None, options);
     let (mut client, mut connection) = h2::client::handshake(server.tcp().await).await.unwrap();
     let mut ping_pong = connection.ping_pong().unwrap();
-    tokio::spawn(connection);
+    task::spawn(connection);
     for _ in 0..100 {
         let request = http::Request::get("http://localhost/").body(()).unwrap();
         let (answer, _) = client.send_request(request, true).unwrap();

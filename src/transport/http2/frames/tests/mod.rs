@@ -4,6 +4,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::super::hpack::tests::plain;
 use super::*;
+use crate::os::task;
 
 const URL: &str = "http://127.0.0.1:2379";
 
@@ -107,14 +108,14 @@ async fn the_goaway_follows_a_whole_frame() {
     let (mut reading, mut writing) = tokio::io::split(Frames::new(near, Some(pings)));
     let data = frame(TYPE_DATA, 0, &[7; 1000]);
     let sent = data.clone();
-    let writer = tokio::spawn(async move {
+    let writer = task::spawn(async move {
         writing.write_all(&sent).await.unwrap();
         // Data after the GOAWAY is discarded.
         writing.write_all(&sent).await.unwrap();
     });
     // Wait until the pipe is full.
     tokio::task::yield_now().await;
-    let reader = tokio::spawn(async move {
+    let reader = task::spawn(async move {
         let mut received = Vec::new();
         reading.read_to_end(&mut received).await.unwrap();
         received

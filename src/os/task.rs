@@ -1,0 +1,31 @@
+//! Starts tokio tasks, with little code for each caller.
+//!
+//! tokio compiles about 200 functions for each type of future, and 100 for each blocking closure. Every
+//! build checks and links them again. Boxed, all tasks with the same output share them.
+
+use std::any::Any;
+
+use futures_util::future::BoxFuture;
+use tokio::task::{JoinError, JoinHandle};
+
+/// The argument for `spawn` of a `JoinSet` or a `Handle`.
+pub(crate) fn boxed<T>(task: impl Future<Output = T> + Send + 'static) -> BoxFuture<'static, T> {
+    Box::pin(task)
+}
+
+/// Like [`tokio::spawn`].
+pub(crate) fn spawn<T: Send + 'static>(
+    task: impl Future<Output = T> + Send + 'static,
+) -> JoinHandle<T> {
+    tokio::spawn(boxed(task))
+}
+
+/// Like [`tokio::task::spawn_blocking`]: the work begins at once, and continues if the future is dropped.
+#[expect(clippy::expect_used, reason = "the box has the result of `work`")]
+pub(crate) fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = Result<T, JoinError>> {
+    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
+    let running = tokio::task::spawn_blocking(work);
+    async { Ok(*running.await?.downcast().expect("the result has its type")) }
+}
