@@ -53,8 +53,12 @@ impl KvFile {
     /// Reads a part of the file. Blocks.
     pub(super) fn read(&self, offset: u64, len: usize) -> Result<Bytes, ReadError> {
         let mut bytes = vec![0; len];
-        let read = self.file.read_exact_at(&mut bytes, offset);
-        read.map(|()| bytes.into()).map_err(|error| self.failed(offset, error))
+        self.read_into(&mut bytes, offset).map(|()| bytes.into())
+    }
+
+    /// Fills `target` with a part of the file. Blocks.
+    pub(super) fn read_into(&self, target: &mut [u8], offset: u64) -> Result<(), ReadError> {
+        self.file.read_exact_at(target, offset).map_err(|error| self.failed(offset, error))
     }
 
     /// Reads a part of the file if it is in the page cache.

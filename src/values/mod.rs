@@ -132,7 +132,8 @@ pub(crate) fn read_all_with(
             *found = if is_sparse { Bytes::copy_from_slice(&kv) } else { kv };
         }
     };
-    read_each(kvs.iter().enumerate(), keep, between)?;
+    let places = on_disk(kvs.iter().enumerate(), |position, kv| keep(position, kv.clone(), false));
+    place::in_groups(places, |group| place::read_neighbours(group, keep).map(|()| between()))?;
     Ok(found)
 }
 
@@ -141,28 +142,23 @@ pub(crate) fn read_all_with(
 /// # Errors
 /// A file cannot be read, or is damaged.
 pub fn read_into(buffer: &mut [u8], parts: Vec<(usize, &Kv)>) -> Result<(), ReadError> {
-    let copy = &mut |offset: usize, kv: Bytes, _| {
-        if let Some(target) = buffer.get_mut(offset..offset + kv.len()) {
-            target.copy_from_slice(&kv);
-        }
-    };
-    read_each(parts.into_iter(), copy, &mut || {})
+    let places = on_disk(parts.into_iter(), |offset, kv| place::copy_into(buffer, offset, kv));
+    place::in_groups(places, |group| place::read_neighbours_into(group, buffer))
 }
 
-/// Passes each version and its number to `found`, in any order.
-fn read_each<'a>(
+/// Returns the places of the versions on disk, and passes the others to `in_memory`. Each keeps its number.
+fn on_disk<'a>(
     kvs: impl Iterator<Item = (usize, &'a Kv)>,
-    found: &mut place::Found,
-    between: &mut dyn FnMut(),
-) -> Result<(), ReadError> {
-    let on_disk = kvs.filter_map(|(number, kv)| match kv {
+    mut in_memory: impl FnMut(usize, &Bytes),
+) -> Vec<place::Wanted<'a>> {
+    let places = kvs.filter_map(|(number, kv)| match kv {
         Kv::Memory(kv) => {
-            found(number, kv.clone(), false);
+            in_memory(number, kv);
             None
         }
         Kv::Disk(place) => Some((number, place)),
     });
-    place::read_many(on_disk.collect(), found, between)
+    places.collect()
 }
 
 /// Reads versions into the page cache. Blocks. The read that needs a version reports its error.

@@ -80,11 +80,16 @@ impl Location {
         (if self.within().is_some() { self.check } else { self.len }) as usize
     }
 
+    /// Checks a version that is not compressed.
+    fn is_intact(self, kv: &[u8]) -> bool {
+        crc32c::crc32c(kv) == self.check
+    }
+
     /// Checks and decompresses the bytes that were read.
     fn unpack(self, stored: Bytes) -> Option<Bytes> {
         match self.within() {
             Some(_) => block::decode(self.offset(), &stored),
-            None => (crc32c::crc32c(&stored) == self.check).then_some(stored),
+            None => self.is_intact(&stored).then_some(stored),
         }
     }
 
@@ -165,17 +170,16 @@ impl PartialEq for Place {
 impl Eq for Place {}
 
 /// A number that the caller chooses, and a place.
-type Wanted<'a> = (usize, &'a Place);
+pub(super) type Wanted<'a> = (usize, &'a Place);
 
 /// Gets the number of a place and its version. The version is a slice of a buffer, and keeps it in memory.
 /// The last argument says whether most of that buffer is not wanted.
 pub(super) type Found<'a> = dyn FnMut(usize, Bytes, bool) + 'a;
 
-/// Reads versions in the order of their files. Calls `between` after each read.
-pub(super) fn read_many(
+/// Passes the places to `read` in the order of their files, in groups for [`read_neighbours`].
+pub(super) fn in_groups(
     mut places: Vec<Wanted>,
-    found: &mut Found,
-    between: &mut dyn FnMut(),
+    mut read: impl FnMut(&[Wanted]) -> Result<(), ReadError>,
 ) -> Result<(), ReadError> {
     places.sort_unstable_by_key(|(_, place)| (Arc::as_ptr(&place.file), place.location.position));
     let is_neighbour = |(_, place): &Wanted, (_, next): &Wanted| {
@@ -187,16 +191,34 @@ pub(super) fn read_many(
             let end_max = first.location.offset() + READ_BYTES_MAX;
             let fitting = run.partition_point(|(_, place)| place.location.end() <= end_max);
             let (together, rest) = run.split_at(fitting.max(1));
-            read_neighbours(together, found)?;
-            between();
+            read(together)?;
             run = rest;
         }
     }
     Ok(())
 }
 
+/// Like [`read_neighbours`]. The number of a place is the offset in `buffer` for its version. One that is
+/// alone and not compressed is read straight there.
+pub(super) fn read_neighbours_into(places: &[Wanted], buffer: &mut [u8]) -> Result<(), ReadError> {
+    if let [(offset, place @ Place { file, location })] = places
+        && location.within().is_none()
+        && let Some(target) = buffer.get_mut(*offset..offset + location.len())
+    {
+        file.read_into(target, location.offset())?;
+        return if location.is_intact(target) { Ok(()) } else { Err(place.damaged()) };
+    }
+    read_neighbours(places, &mut |offset, kv, _| copy_into(buffer, offset, &kv))
+}
+
+pub(super) fn copy_into(buffer: &mut [u8], offset: usize, kv: &[u8]) {
+    if let Some(target) = buffer.get_mut(offset..offset + kv.len()) {
+        target.copy_from_slice(kv);
+    }
+}
+
 /// Reads places that follow each other in a file with one system call, and decompresses each block once.
-fn read_neighbours(places: &[Wanted], found: &mut Found) -> Result<(), ReadError> {
+pub(super) fn read_neighbours(places: &[Wanted], found: &mut Found) -> Result<(), ReadError> {
     let Some((_, first)) = places.first() else { return Ok(()) };
     let start = first.location.offset();
     let end = places.iter().map(|(_, place)| place.location.end()).fold(start, u64::max);

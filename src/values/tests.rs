@@ -53,7 +53,23 @@ fn neighbours_are_read_at_once_and_in_any_order() {
     places.reverse();
     expected.reverse();
     assert_eq!(read_all(places.clone()).unwrap(), expected);
+    // Every 50th version has no neighbour.
+    let into_buffer = |step| {
+        let (mut parts, mut len) = (Vec::new(), 0);
+        for kv in places.iter().step_by(step) {
+            parts.push((len, kv));
+            len += kv.len();
+        }
+        let mut buffer = vec![0; len];
+        read_into(&mut buffer, parts).map(|()| buffer)
+    };
+    for step in [1, 50] {
+        assert!(into_buffer(step).unwrap().iter().eq(expected.iter().step_by(step).flatten()));
+    }
     written.as_file().write_all_at(b"\xff", offset - 1).unwrap();
+    for step in [1, 50] {
+        assert!(into_buffer(step).unwrap_err().to_string().contains("wrong checksum"));
+    }
     assert!(read_all(places).unwrap_err().to_string().contains("wrong checksum"));
 }
 
