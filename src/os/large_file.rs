@@ -17,6 +17,12 @@ use std::time::{Duration, Instant};
 
 /// Number of bytes to write between two syncs.
 pub(crate) const SYNC_EVERY_BYTES: u64 = 512 << 10;
+/// In a long write, a step grows to this fraction (a sixteenth) of what is written. Such a write is a
+/// received snapshot, or a checkpoint or rewrite that is behind the log. Larger steps delay the log more, but
+/// new values stay in memory until the write ends.
+const LONG_WRITE_PART: u64 = 16;
+/// Limit of such a step, in bytes.
+const SYNC_EVERY_BYTES_MAX: u64 = 4 << 20;
 /// Number of bytes to free between two syncs.
 const SHRINK_STEP_BYTES: u64 = 4 << 20;
 /// [`SYNC_EVERY_BYTES`] in a short step.
@@ -44,9 +50,12 @@ impl ShortSteps {
         ShortSteps { are_wanted, slow: Duration::ZERO }
     }
 
-    /// Number of bytes to write before the next sync.
-    pub(crate) fn write_bytes(&self) -> u64 {
-        if self.are_used() { SHORT_SYNC_EVERY_BYTES } else { SYNC_EVERY_BYTES }
+    /// Number of bytes to write before the next sync, in a write that has reached `written_bytes`.
+    pub(crate) fn write_bytes(&self, written_bytes: u64) -> u64 {
+        if self.are_used() {
+            return SHORT_SYNC_EVERY_BYTES;
+        }
+        (written_bytes / LONG_WRITE_PART).clamp(SYNC_EVERY_BYTES, SYNC_EVERY_BYTES_MAX)
     }
 
     /// Number of bytes to free before the next sync.
@@ -158,7 +167,7 @@ mod tests {
         let after = |are_wanted, syncs_us: &[u64]| {
             let mut steps = ShortSteps::new(are_wanted);
             syncs_us.iter().for_each(|us| steps.note(Duration::from_micros(*us)));
-            (steps.write_bytes() >> 10, steps.shrink_bytes() >> 10)
+            (steps.write_bytes(0) >> 10, steps.shrink_bytes() >> 10)
         };
         let (short, normal) = ((128, 256), (512, 4096));
         assert_eq!(after(false, &[300]), normal);
@@ -167,6 +176,14 @@ mod tests {
         assert_eq!(after(true, &[3_000; 3]), normal);
         assert_eq!(after(true, &[30_000]), normal);
         assert_eq!(after(true, &[30_000, 300]), short, "the disk is fast again");
+    }
+
+    #[test]
+    fn only_normal_steps_grow_in_a_long_write() {
+        let kib = |is_short| {
+            [4, 8, 32, 1024].map(|mib| ShortSteps::new(is_short).write_bytes(mib << 20) >> 10)
+        };
+        assert_eq!([false, true].map(kib), [[512, 512, 2048, 4096], [128; 4]]);
     }
 
     #[test]

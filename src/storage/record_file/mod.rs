@@ -70,6 +70,8 @@ pub(super) struct RecordFile {
     name: &'static str,
     pub(super) len: u64,
     synced: u64,
+    /// The bytes that were written since [`RecordFile::begin_append`].
+    appended: u64,
     pub(super) steps: ShortSteps,
     compresses: bool,
     /// The records of the next block.
@@ -105,7 +107,16 @@ impl RecordFile {
         file.write_all_at(&[&MAGIC[..], &format.to_le_bytes()].concat(), 0)?;
         let len = FILE_HEADER_BYTES;
         let steps = ShortSteps::default();
-        Ok(RecordFile { file, name, len, synced: 0, steps, compresses, pending: Vec::new() })
+        Ok(RecordFile {
+            file,
+            name,
+            len,
+            synced: 0,
+            appended: 0,
+            steps,
+            compresses,
+            pending: Vec::new(),
+        })
     }
 
     /// Opens a file of which `len` bytes count. Reads only its header.
@@ -129,11 +140,21 @@ impl RecordFile {
             _ => return Err(damaged(name, "wrong file header")),
         };
         let steps = ShortSteps::default();
-        Ok(RecordFile { file, name, len, synced: len, steps, compresses, pending: Vec::new() })
+        Ok(RecordFile {
+            file,
+            name,
+            len,
+            synced: len,
+            appended: 0,
+            steps,
+            compresses,
+            pending: Vec::new(),
+        })
     }
 
-    /// Removes what a failed attempt has left beyond the length.
-    pub(super) fn cut_leftovers(&self) -> io::Result<()> {
+    /// Begins to add records. Removes what a failed attempt has left beyond the length.
+    pub(super) fn begin_append(&mut self) -> io::Result<()> {
+        self.appended = 0;
         self.file.set_len(self.len)
     }
 
@@ -165,7 +186,8 @@ impl RecordFile {
         failpoint::reach(Operation::Write)?;
         self.file.write_all_at(&stored, offset)?;
         self.len += stored.len() as u64;
-        if self.len - self.synced >= self.steps.write_bytes() {
+        self.appended += stored.len() as u64;
+        if self.len - self.synced >= self.steps.write_bytes(self.appended) {
             self.sync()?;
         }
         let stored_bytes = u32::try_from(stored.len()).map_err(io::Error::other)?;

@@ -165,7 +165,7 @@ impl VersionFile {
         order: Order,
         placed: &mut Placed<'_>,
     ) -> Result<(), ExtendError> {
-        self.index.iter().chain([&self.data]).try_for_each(RecordFile::cut_leftovers)?;
+        self.index.iter_mut().chain([&mut self.data]).try_for_each(RecordFile::begin_append)?;
         let (mut blocks, mut run_bytes) = (Vec::new(), 0);
         for (key, value) in records {
             let is_first = run_bytes == 0;
