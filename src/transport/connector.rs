@@ -26,8 +26,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use url::{Host, Url};
 
 use super::listener::{Io, unix_path};
-use crate::os::task;
-use crate::os::{dns, localhost};
+use crate::os::{dns, localhost, task};
 use crate::peer::{BadUrl, Connector};
 use crate::tls::client::ClientTls;
 

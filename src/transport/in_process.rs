@@ -43,6 +43,7 @@ fn connect(router: &axum::Router) -> DuplexStream {
     let (client, server) = tokio::io::duplex(IN_PROCESS_BUFFER_BYTES);
     let service = TowerToHyperService::new(router.clone());
     let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+        .auto_date_header(false)
         .max_concurrent_streams(None)
         .max_pending_accept_reset_streams(PENDING_RESETS)
         .max_local_error_reset_streams(Some(listener::MAX_ERROR_RESETS))

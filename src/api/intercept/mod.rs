@@ -37,7 +37,7 @@ use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::codegen::BoxFuture;
@@ -63,6 +63,10 @@ const ANSWERED_BY_LEARNERS: [&str; 4] = [
     "/etcdserverpb.Maintenance/Snapshot",
     call::MEASURE,
 ];
+
+// A lookup by a string would parse the name for each call.
+static API_VERSION_KEY: HeaderName = HeaderName::from_static("client-api-version");
+static HAS_LEADER_KEY: HeaderName = HeaderName::from_static("hasleader");
 
 /// A response of a service, before [`Intercept`] processes it.
 pub(super) type Response = http::Response<tonic::body::Body>;
@@ -190,12 +194,12 @@ impl<D: Dispatch> Intercept<D> {
             return Err(status(Error::LearnerUnsupported));
         }
         let version = headers
-            .get("client-api-version")
+            .get(&API_VERSION_KEY)
             .map(|version| std::str::from_utf8(version.as_bytes()))
             .transpose()
             .map_err(|_| status(Error::InvalidClientApiVersion))?;
         self.shared.metrics.count_client_request(streaming, version);
-        let needs_leader = headers.get("hasleader").is_some_and(|value| value == "true");
+        let needs_leader = headers.get(&HAS_LEADER_KEY).is_some_and(|value| value == "true");
         if needs_leader && !(self.shared.settings.has_leader)() {
             return Err(status(Error::NoLeader));
         }

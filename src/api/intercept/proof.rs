@@ -1,15 +1,16 @@
 //! The headers with which a client proves who it is.
 
-use http::{HeaderMap, HeaderValue};
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::engine::Credentials;
 use crate::transport::listener::Connection;
 
 /// The metadata keys with a token, in the order in which etcd looks for them. Its clients use the
 /// first one, and HTTP clients the second one.
-const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
+static TOKEN_KEYS: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
 /// etcd's JSON gateway passes a client's `Accept` header in this key. It can be in front of this server.
-const GATEWAY_KEY: &str = "grpcgateway-accept";
+static GATEWAY_KEY: HeaderName = HeaderName::from_static("grpcgateway-accept");
 
 /// It has no `Debug`, so that no token gets into a log.
 pub(in crate::api) struct Proof {
@@ -21,8 +22,8 @@ pub(in crate::api) struct Proof {
 
 impl Proof {
     pub(in crate::api) fn of(headers: &HeaderMap) -> Proof {
-        let token = TOKEN_KEYS.iter().find_map(|key| headers.get(*key)).cloned();
-        Proof { token, is_direct: !headers.contains_key(GATEWAY_KEY) }
+        let token = TOKEN_KEYS.iter().find_map(|key| headers.get(key)).cloned();
+        Proof { token, is_direct: !headers.contains_key(&GATEWAY_KEY) }
     }
 
     pub(in crate::api) fn credentials(&self, connection: Option<&Connection>) -> Credentials {

@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::response::Response;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -275,9 +277,11 @@ impl Shared {
         let mut serving =
             pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
         let mut stopped = self.stopped.clone();
+        // Each poll of `raised` takes a lock that connections share. The set polls it only after a change.
+        let mut stop = FuturesUnordered::from_iter([raised(&mut stopped)]);
         let ended = tokio::select! {
             ended = serving.as_mut() => ended,
-            () = raised(&mut stopped) => {
+            _ = stop.next() => {
                 serving.as_mut().graceful_shutdown();
                 serving.await
             }
@@ -299,6 +303,8 @@ fn builder(options: &ServeOptions, executor: Executor) -> auto::Builder<Executor
     let interval = options.keepalive_interval;
     builder
         .http2()
+        // `Routes` adds the date, except to gRPC responses. These have none in etcd.
+        .auto_date_header(false)
         .timer(TokioTimer::new())
         .max_concurrent_streams(options.max_concurrent_streams)
         .max_pending_accept_reset_streams(MAX_PENDING_RESET_STREAMS)

@@ -2,11 +2,13 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use axum::Router;
 use axum::body::Body;
 use axum::response::Response;
-use http::header::CONTENT_TYPE;
+use futures_util::TryFutureExt as _;
+use http::header::{CONTENT_TYPE, DATE};
 use http::{Request, Version};
 use hyper::body::Incoming;
 use tonic::codegen::BoxFuture;
@@ -46,11 +48,18 @@ impl Routes {
             Some(grpc) if is_grpc(&request) => grpc(request.map(Body::new)),
             // A router is always ready.
             _ if request.version() == Version::HTTP_2 && !is_grpc(&request) => {
-                Box::pin(self.router.clone().call(request.map(ReadToEnd::new)))
+                Box::pin(self.router.clone().call(request.map(ReadToEnd::new)).map_ok(with_date))
             }
             _ => Box::pin(self.router.clone().call(request)),
         }
     }
+}
+
+fn with_date(mut response: Response) -> Response {
+    if let Ok(date) = httpdate::fmt_http_date(SystemTime::now()).try_into() {
+        response.headers_mut().insert(DATE, date);
+    }
+    response
 }
 
 /// Whether a request is a gRPC call.

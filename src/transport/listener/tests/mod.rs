@@ -142,6 +142,19 @@ async fn secure(server: &Server, client: &TlsConnector) -> io::Result<Secured> {
     client.connect(name, server.tcp().await).await
 }
 
+/// A gRPC client would see the date as metadata, which etcd does not send.
+#[tokio::test]
+async fn only_grpc_responses_have_no_date() {
+    let server = Server::start("http://127.0.0.1:0", None, ServeOptions::default());
+    let mut client = connect_h2(server.tcp().await).await.unwrap();
+    for (kind, has_date) in [("application/json", true), ("application/grpc", false)] {
+        let mut request = request("/");
+        request.headers_mut().insert("content-type", kind.parse().unwrap());
+        let response = client.send_request(request).await.unwrap();
+        assert_eq!(response.headers().contains_key("date"), has_date, "{kind}");
+    }
+}
+
 #[tokio::test]
 async fn one_plain_port_speaks_both_versions_of_http() {
     let server = Server::start("http://127.0.0.1:0", None, ServeOptions::default());
