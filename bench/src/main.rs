@@ -89,7 +89,8 @@ commands for a running server
 
 flags of these commands
   --endpoint HOST:PORT (127.0.0.1:2379)
-  --clients N        requests in flight, ten on each connection (100)
+  --clients N        requests in flight (100)
+  --connections N    connections that they share, at most one each (one for ten clients)
   --seconds S        how long (10)
   --total N          stop after this number of operations instead
   --keys N           the number of keys (10000; load: 100000)

@@ -14,11 +14,13 @@ pub async fn run(kind: Kind, mut args: Args) -> Result<(), Failure> {
     let endpoint = args.text("endpoint", "127.0.0.1:2379");
     let clients = args.number("clients", 100)?.max(1);
     let duration = Duration::from_secs_f64(args.real("seconds", 10.0)?);
+    let usual = Load::new(&endpoint, kind, clients, duration);
     let load = Load {
+        conns: args.number("connections", usual.conns)?.clamp(1, clients),
         total: args.optional("total")?,
         keys: args.number("keys", if kind == Kind::Load { 100_000 } else { USUAL_KEYS })?.max(1),
         val_size: args.number("val-size", VALUE_BYTES)?,
-        ..Load::new(&endpoint, kind, clients, duration)
+        ..usual
     };
     args.finish()?;
     let pid = usage::listening_on(&endpoint);
