@@ -125,7 +125,6 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::os::task;
     use crate::testing::directory::Directory;
 
     const PATIENCE: Duration = Duration::from_secs(20);

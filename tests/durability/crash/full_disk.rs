@@ -361,7 +361,7 @@ async fn a_compaction_frees_space_on_an_almost_full_disk() {
         tokio::time::sleep(POLL).await;
     }
     // Enough for a small checkpoint, and less than twice the reserve.
-    fill(&disk.path(), &disk.path().join("other"), 6 << 20);
+    fill(&disk.path(), &disk.path().join(OTHER), 6 << 20);
     kv.compact(CompactionRequest { revision, physical: true }).await.unwrap();
     let began = Instant::now();
     while size().await > 10 * VALUE_BYTES as i64 {
@@ -507,7 +507,7 @@ fn a_checkpoint_that_ran_into_the_end_of_its_disk_is_opened_anew() {
         for number in 0..10 {
             put(&mut storage, number).unwrap();
         }
-        let other = disk.path().join("other");
+        let other = disk.path().join(OTHER);
         fill(&disk.path(), &other, 0);
         let mut synced = 10;
         let error = loop {
