@@ -1,4 +1,4 @@
-//! What kvorum needs from the operating system: files, memory, clocks, names and the scheduler.
+//! What kvorum needs from the operating system: files, memory, clocks, names, tasks and the scheduler.
 
 pub(crate) mod boot_clock;
 pub(crate) mod disk_space;
