@@ -24,8 +24,6 @@
 
 #[cfg(test)]
 mod corruption_tests;
-#[doc(hidden)]
-pub mod discover;
 mod discovery;
 mod events;
 mod first_start;
@@ -74,7 +72,7 @@ use crate::transport::in_process::in_process_channel;
 use crate::transport::listener::{self, Listener, ServeOptions};
 
 #[doc(inline)]
-pub use self::discover::NobodyAnswered;
+pub use self::discovery::peers::NobodyAnswered;
 pub use self::open_sockets::OpenSockets;
 #[doc(inline)]
 pub use self::own_urls::NotAdvertised;
@@ -87,9 +85,9 @@ pub use crate::auth::tokens::TokenOptionError;
 pub use crate::runtime::fatal::Fatal;
 #[doc(inline)]
 pub use crate::tls::TlsError;
-/// An older name of this module, which programs may use.
+/// Older names of these modules, which programs may use.
 #[doc(hidden)]
-pub use repair as heal;
+pub use {discovery::peers as discover, repair as heal};
 
 /// Why a server does not start. Each text names what to change. `Debug` gives the same text, because
 /// a `main` that returns an error prints that.
