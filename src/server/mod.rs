@@ -24,6 +24,8 @@
 
 #[cfg(test)]
 mod corruption_tests;
+#[doc(hidden)]
+pub mod discover;
 mod discovery;
 mod events;
 mod first_start;
@@ -72,7 +74,7 @@ use crate::transport::in_process::in_process_channel;
 use crate::transport::listener::{self, Listener, ServeOptions};
 
 #[doc(inline)]
-pub use self::discovery::peers::NobodyAnswered;
+pub use self::discover::NobodyAnswered;
 pub use self::open_sockets::OpenSockets;
 #[doc(inline)]
 pub use self::own_urls::NotAdvertised;
@@ -85,9 +87,9 @@ pub use crate::auth::tokens::TokenOptionError;
 pub use crate::runtime::fatal::Fatal;
 #[doc(inline)]
 pub use crate::tls::TlsError;
-/// Older names of these modules, which programs may use.
+/// An older name of this module, which programs may use.
 #[doc(hidden)]
-pub use {discovery::peers as discover, repair as heal};
+pub use repair as heal;
 
 /// Why a server does not start. Each text names what to change. `Debug` gives the same text, because
 /// a `main` that returns an error prints that.

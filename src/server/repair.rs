@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::first_start::PeerListeners;
-use super::{StartError, discovery};
+use super::{StartError, discover};
 use crate::os::task;
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::peer::identity::{Caller, Secret};
@@ -141,8 +141,7 @@ async fn attempt(
 ) -> Result<Result<Damage, (Damage, Vec<String>)>, StartError> {
     let received_snapshots = damage.received_snapshots().map_err(StartError::Snapshots)?;
     let own = damage.identity();
-    let asked =
-        discovery::peers::ask(damage.peer_urls(), &**connector, false, MEMBERS_TIMEOUT).await;
+    let asked = discover::ask(damage.peer_urls(), &**connector, false, MEMBERS_TIMEOUT).await;
     let cluster = match asked {
         Ok(cluster) => cluster,
         Err(errors) => return Ok(Err((damage, errors))),
@@ -238,7 +237,7 @@ mod tests {
 
     use axum::routing::post;
 
-    use super::discovery::peers::tests::{answering, refusing};
+    use super::discover::tests::{answering, refusing};
     use super::*;
     use crate::config::Config;
     use crate::pb::kvorumpb::{MemberRecord, MembersResponse};

@@ -1,6 +1,5 @@
-//! Finds the members of a cluster: in DNS, at a discovery service, or by asking peers.
+//! Finds the members of a new cluster: in DNS, or at a discovery service.
 
-pub mod peers;
 pub(super) mod registry;
 #[cfg(feature = "discovery")]
 pub(super) mod srv;
