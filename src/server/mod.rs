@@ -22,10 +22,9 @@
 //! 4. The raft thread stops, then the log thread (after an fsync), the apply thread and the
 //!    checkpoint thread.
 
+mod blocking;
 #[cfg(test)]
 mod corruption_tests;
-#[doc(hidden)]
-pub mod discover;
 mod discovery;
 mod events;
 mod first_start;
@@ -51,6 +50,7 @@ use std::time::Instant;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use self::blocking::blocking;
 #[cfg(feature = "discovery")]
 #[doc(hidden)]
 pub use self::discovery::srv::client_urls;
@@ -74,7 +74,7 @@ use crate::transport::in_process::in_process_channel;
 use crate::transport::listener::{self, Listener, ServeOptions};
 
 #[doc(inline)]
-pub use self::discover::NobodyAnswered;
+pub use self::discovery::peers::NobodyAnswered;
 pub use self::open_sockets::OpenSockets;
 #[doc(inline)]
 pub use self::own_urls::NotAdvertised;
@@ -87,9 +87,9 @@ pub use crate::auth::tokens::TokenOptionError;
 pub use crate::runtime::fatal::Fatal;
 #[doc(inline)]
 pub use crate::tls::TlsError;
-/// An older name of this module, which programs may use.
+/// Older names of these modules, which programs may use.
 #[doc(hidden)]
-pub use repair as heal;
+pub use {discovery::peers as discover, repair as heal};
 
 /// Why a server does not start. Each text names what to change. `Debug` gives the same text, because
 /// a `main` that returns an error prints that.
@@ -312,7 +312,7 @@ impl Server {
         let routers = match ready {
             Ok(()) => {
                 let (engine, config) = (engine.clone(), config.clone());
-                let routers = repair::blocking(move || Routers::new(&engine, &config, layer)).await;
+                let routers = blocking(move || Routers::new(&engine, &config, layer)).await;
                 routers.unwrap_or_else(|fatal| Err(fatal.into()))
             }
             Err(error) => Err(error),

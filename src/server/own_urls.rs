@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::StartError;
-use super::repair::blocking;
+use super::blocking::blocking;
 use crate::startup::join;
 
 /// No new lookup starts later than this after the first one; etcd's value.

@@ -23,9 +23,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::blocking::blocking;
 use super::first_start::PeerListeners;
-use super::{StartError, discover};
-use crate::os::task;
+use super::{StartError, discovery};
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::peer::identity::{Caller, Secret};
 use crate::peer::pull::{PullError, Pulled, pull};
@@ -141,7 +141,8 @@ async fn attempt(
 ) -> Result<Result<Damage, (Damage, Vec<String>)>, StartError> {
     let received_snapshots = damage.received_snapshots().map_err(StartError::Snapshots)?;
     let own = damage.identity();
-    let asked = discover::ask(damage.peer_urls(), &**connector, false, MEMBERS_TIMEOUT).await;
+    let asked =
+        discovery::peers::ask(damage.peer_urls(), &**connector, false, MEMBERS_TIMEOUT).await;
     let cluster = match asked {
         Ok(cluster) => cluster,
         Err(errors) => return Ok(Err((damage, errors))),
@@ -221,14 +222,6 @@ async fn pull_from(
     }
 }
 
-/// Runs a disk operation or a long computation on a thread that may block. On a thread of the runtime it
-/// would delay other tasks, for example those of other members in this process.
-pub(super) async fn blocking<R: Send + 'static>(
-    work: impl FnOnce() -> R + Send + 'static,
-) -> Result<R, Fatal> {
-    task::spawn_blocking(work).await.map_err(|error| Fatal::new(error.to_string()))
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -237,7 +230,7 @@ mod tests {
 
     use axum::routing::post;
 
-    use super::discover::tests::{answering, refusing};
+    use super::discovery::peers::tests::{answering, refusing};
     use super::*;
     use crate::config::Config;
     use crate::pb::kvorumpb::{MemberRecord, MembersResponse};

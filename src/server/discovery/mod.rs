@@ -1,5 +1,6 @@
-//! Finds the members of a new cluster: in DNS, or at a discovery service.
+//! Finds the members of a cluster: in DNS, at a discovery service, or by asking peers.
 
+pub mod peers;
 pub(super) mod registry;
 #[cfg(feature = "discovery")]
 pub(super) mod srv;

@@ -30,8 +30,8 @@ use tokio::time::{Instant, sleep};
 use crate::config::{Config, Url};
 use crate::os::dns::Resolver;
 use crate::server::StartError;
+use crate::server::blocking::blocking;
 use crate::server::own_urls::NotAdvertised;
-use crate::server::repair::blocking;
 use crate::startup::join;
 
 /// No new lookup starts later than this after the first one.

@@ -10,12 +10,13 @@ use crate::config::{ClusterState, Config, Url};
 use crate::engine::Limits;
 use crate::pb::kvorumpb::MemberRecord;
 use crate::peer::Connector;
+use crate::server::blocking::blocking;
 use crate::server::discovery::registry::Registry;
 #[cfg(feature = "discovery")]
 use crate::server::discovery::srv;
 use crate::server::first_start::PeerListeners;
 use crate::server::sockets::own_peer_urls;
-use crate::server::{StartError, discover, own_urls, repair};
+use crate::server::{StartError, discovery, own_urls, repair};
 use crate::snapshot::transfer::RESUME_MAX;
 use crate::startup::error::OpenError;
 use crate::startup::join;
@@ -40,7 +41,7 @@ pub(super) async fn look(place: &Place) -> Result<Found, StartError> {
         let is_new = recover::is_new(&place)?;
         Ok(Found { is_new, is_first_start: recover::is_first_start(&place)? })
     };
-    repair::blocking(look).await?.map_err(StartError::Open)
+    blocking(look).await?.map_err(StartError::Open)
 }
 
 /// Recovers the member from disk or creates a new one, and sets raft's timing.
@@ -64,7 +65,7 @@ pub(super) async fn open(
     let urls = bootstrap.other_peer_urls();
     if is_new && !bootstrap.joins {
         check_own_urls(config, &bootstrap).await?;
-        let question = discover::when_new(&urls, &**connector);
+        let question = discovery::peers::when_new(&urls, &**connector);
         bootstrap.running = listeners.refuse_during(question).await?;
     }
     if is_first_start && !(is_new && bootstrap.joins) {
@@ -73,17 +74,18 @@ pub(super) async fn open(
             bootstrap.own_peer_urls = own_peer_urls(config, listeners.bound());
         }
     }
-    let mut recovery =
-        match repair::open(place.clone(), bootstrap.clone(), connector, listeners).await {
-            // The member is new and joins a cluster. `NoPeerAnswered` excludes a member that only lost
-            // the files that show that it is not new.
-            Err(StartError::Open(OpenError::NoPeerAnswered)) => {
-                bootstrap.running = Some(discover::when_joining(&urls, &**connector).await?);
-                listeners.bind()?;
-                repair::open(place, bootstrap, connector, listeners).await?
-            }
-            opened => opened?,
-        };
+    let mut recovery = match repair::open(place.clone(), bootstrap.clone(), connector, listeners)
+        .await
+    {
+        // The member is new and joins a cluster. `NoPeerAnswered` excludes a member that only lost
+        // the files that show that it is not new.
+        Err(StartError::Open(OpenError::NoPeerAnswered)) => {
+            bootstrap.running = Some(discovery::peers::when_joining(&urls, &**connector).await?);
+            listeners.bind()?;
+            repair::open(place, bootstrap, connector, listeners).await?
+        }
+        opened => opened?,
+    };
     let Recovery { state, start, identity, is_new, .. } = &mut recovery;
     warn_of_flags(config, state, *is_new);
     start.election_ticks = limits.election_ticks() as usize;

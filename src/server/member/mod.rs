@@ -20,9 +20,9 @@ use tokio::sync::{Semaphore, watch};
 use self::settings::{
     limits, place, random, read_cache_bytes, retention, settings, tell_settings, tracing_settings,
 };
+use super::blocking::blocking;
 use super::first_start::PeerListeners;
 use super::peer_service::{PULLS_MAX, PeerService};
-use super::repair;
 use super::sockets::peer_connector;
 use super::stop::{Stop, Threads, end_on_fatal, spawn};
 use super::{Hooks, StartError};
@@ -87,7 +87,7 @@ impl Member {
             MetricsLevel::Extensive => Metrics::extensive,
             MetricsLevel::Basic => Metrics::new,
         };
-        let metrics = repair::blocking(build).await??;
+        let metrics = blocking(build).await??;
         let limits = limits(config);
         let recovery =
             data::open(config, place.clone(), found, &limits, &connector, listeners).await?;

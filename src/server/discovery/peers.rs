@@ -96,7 +96,7 @@ pub async fn when_joining<E: Error>(
 }
 
 /// Returns the first answer of any peer, or the error of each peer.
-pub(super) async fn ask<E: Error>(
+pub(in crate::server) async fn ask<E: Error>(
     peer_urls: &[String],
     connect: &Connect<E>,
     linearizable: bool,
@@ -143,7 +143,7 @@ async fn ask_one(
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(in crate::server) mod tests {
     use std::io;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,0 +1,12 @@
+//! Runs the blocking steps of a start.
+
+use crate::os::task;
+use crate::runtime::fatal::Fatal;
+
+/// Runs a disk operation or a long computation on a thread that may block. On a thread of the runtime it
+/// would delay other tasks, for example those of other members in this process.
+pub(super) async fn blocking<R: Send + 'static>(
+    work: impl FnOnce() -> R + Send + 'static,
+) -> Result<R, Fatal> {
+    task::spawn_blocking(work).await.map_err(|error| Fatal::new(error.to_string()))
+}
