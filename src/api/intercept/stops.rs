@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use tokio::time::Sleep;
 use tokio_stream::Stream as _;
 use tokio_stream::wrappers::WatchStream;
@@ -23,9 +23,11 @@ use crate::os::task;
 /// again is more expensive.
 pub(super) const LEADERLESS_CHECKS: u32 = 3;
 
+static TIMEOUT_KEY: HeaderName = HeaderName::from_static("grpc-timeout");
+
 /// Parses `grpc-timeout`: up to eight digits and a unit.
 pub(super) fn deadline(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
-    let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
+    let Some(value) = headers.get(&TIMEOUT_KEY) else { return Ok(None) };
     let text = value.to_str().unwrap_or_default();
     let is_short = text.len() <= 9 && text.starts_with(|first: char| first.is_ascii_digit());
     let limit = if is_short { grpc_timeout::parse(text) } else { None };

@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body::{Body, Frame};
 use prost::Message;
 use tokio::task::JoinSet;
@@ -23,6 +23,8 @@ use super::pieces;
 use crate::api::intercept::{PREFIX_BYTES, RequestBody, Response};
 use crate::api::status::status;
 use crate::error::Error;
+
+static ENCODING_KEY: HeaderName = HeaderName::from_static("grpc-encoding");
 
 /// Runs long work in its own task, so that it does not delay the other calls of the connection. Dropping
 /// the future cancels it.
@@ -54,7 +56,7 @@ where
         + Send
         + 'static,
 {
-    if request.headers().contains_key("grpc-encoding") {
+    if request.headers().contains_key(&ENCODING_KEY) {
         return pieces::call(generated, request);
     }
     Box::pin(async move {

@@ -13,7 +13,6 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
 use super::self_wakes::absorb_self_wakes;
-use crate::os::task;
 
 /// The methods that run in the task of their connection. `Range` starts a task itself if it reads more
 /// than one key.
@@ -76,7 +75,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executo
             // connection would never read or write. The send buffer limits the work of a call.
             arrived.calls.push(Box::pin(tokio::task::unconstrained(call)));
         } else {
-            task::spawn(call);
+            tokio::spawn(call);
         }
     }
 }
