@@ -84,6 +84,7 @@ impl Engine {
             }
         });
         let mut must_wait = !values::is_short_read(on_disk, bytes);
+        must_wait = must_wait || on_disk > 1 && shares_a_block(&mut answer);
         if on_disk > 0 && !must_wait {
             answer.visit(&mut |kv| must_wait |= !load_now(cache, kv));
         }
@@ -182,6 +183,19 @@ impl Engine {
             }
         }
     }
+}
+
+/// Whether two of the few records on disk are in one compressed block. [`load_now`] would decompress it
+/// for each.
+fn shares_a_block(answer: &mut impl Answer) -> bool {
+    let (mut places, mut is_shared) = (Vec::new(), false);
+    answer.visit(&mut |kv| {
+        if let Kv::Disk(place) = kv {
+            is_shared |= places.iter().any(|other| place.shares_block(other));
+            places.push(place.clone());
+        }
+    });
+    is_shared
 }
 
 /// Reads a record if it is in the page cache. Returns whether it is in memory now.

@@ -83,7 +83,7 @@ pub(crate) fn read_records_with(
 ) -> Result<Vec<Record>, ReadError> {
     let (heads, kvs): (Vec<_>, _) =
         records.into_iter().map(|(revision, tombstone, kv)| ((revision, tombstone), kv)).unzip();
-    let records = heads.into_iter().zip(read_all_with(kvs, between)?);
+    let records = heads.into_iter().zip(read_all_with(kvs, None, between)?);
     Ok(records.map(|((revision, tombstone), kv)| (revision, tombstone, kv)).collect())
 }
 

@@ -58,6 +58,6 @@ impl History for StateHistory {
     }
 
     fn read_into(&self, buffer: &mut [u8], parts: Vec<(usize, &Kv)>) -> bool {
-        may_block(|| read_into(buffer, parts)).map_err(&self.failed).is_ok()
+        may_block(|| read_into(buffer, parts, None)).map_err(&self.failed).is_ok()
     }
 }

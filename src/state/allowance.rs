@@ -7,12 +7,12 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, k
 
 use crate::error::Error;
 use crate::os::memory::{LARGE_BYTES, Reservation, TooLarge};
-use crate::values::{Kv, ReadCache, ReadError, read_all, read_into};
+use crate::values::{Kv, ReadCache, ReadError, read_all_with, read_into};
 
 /// What a record of a response takes beside its bytes: the lists that refer to it.
 const RECORD_OVERHEAD_BYTES: usize = 48;
-/// Records in memory are encoded with those on disk if they are at most this fraction (a quarter) of all.
-/// More would take too much memory that the response does not need.
+/// Records in memory are encoded with those on disk if they are at most this fraction (a quarter) of all, or
+/// less than [`LARGE_BYTES`]. More would take too much memory that the response does not need.
 const IN_MEMORY_PART_MAX: usize = 4;
 
 /// The memory of one response.
@@ -24,7 +24,7 @@ pub(crate) struct Allowance {
     pub(crate) is_admitted: bool,
     /// What the parts of the response have needed so far.
     needed_bytes: usize,
-    /// Is offered the records that are read from disk.
+    /// Is offered the records and blocks that are read from disk.
     pub(crate) cache: Option<Arc<ReadCache>>,
 }
 
@@ -78,7 +78,7 @@ impl Allowance {
         }
         let len: usize = kvs.iter().map(len_of).sum();
         let in_memory: usize = kvs.iter().filter(|kv| kv.in_memory().is_some()).map(len_of).sum();
-        if in_memory > len / IN_MEMORY_PART_MAX {
+        if in_memory >= LARGE_BYTES && in_memory > len / IN_MEMORY_PART_MAX {
             return Ok(None);
         }
         let Ok(reservation) = self.take(cost + in_memory) else { return Ok(None) };
@@ -90,7 +90,7 @@ impl Allowance {
             parts.push((len - rest.len(), kv));
             rest = rest.get_mut(kv.len()..).unwrap_or_default();
         }
-        read_into(&mut buffer.bytes, parts)?;
+        read_into(&mut buffer.bytes, parts, self.cache.as_deref())?;
         let mut end = 0;
         for kv in kvs {
             end += len_of(kv);
@@ -107,7 +107,7 @@ impl Allowance {
 
     fn read_uncached(&mut self, kvs: Vec<Kv>) -> Result<Vec<Bytes>, Error> {
         let Some(reservation) = self.take(kvs.iter().map(Allowance::cost).sum())? else {
-            return Ok(read_all(kvs)?);
+            return Ok(read_all_with(kvs, self.cache.as_deref(), &mut || {})?);
         };
         let (mut parts, mut len) = (Vec::new(), 0);
         for kv in kvs.iter().filter(|kv| kv.in_memory().is_none()) {
@@ -115,7 +115,7 @@ impl Allowance {
             len += kv.len();
         }
         let mut buffer = reservation.into_buffer(len);
-        read_into(&mut buffer.bytes, parts)?;
+        read_into(&mut buffer.bytes, parts, self.cache.as_deref())?;
         let mut rest = buffer.freeze();
         let records = kvs.into_iter().map(|kv| match kv {
             Kv::Memory(kv) => kv,
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_encoded_if_most_are_on_disk() {
+    fn records_are_encoded_unless_many_are_in_memory() {
         let records =
             [0, 127, 128, 20_000, LARGE_BYTES].map(|len| Bytes::from(vec![len as u8; len]));
         let expected = RangeResponse { kvs: records.to_vec(), ..RangeResponse::default() };
@@ -167,6 +167,11 @@ mod tests {
             let encoded = allowance.encode(2, &kvs).unwrap();
             assert!(encoded == is_encoded.then(|| expected.encode_to_vec().into()), "{in_memory}");
         }
+        let mostly_in_memory = [on_disk[2].clone(), Kv::Memory(records[3].clone())];
+        assert!(
+            Allowance::default().encode(2, &mostly_in_memory).unwrap().is_some(),
+            "it is small"
+        );
         let mut read_twice = on_disk[2].clone();
         assert!(cache.load(&mut read_twice));
         assert_eq!(read_twice.in_memory(), Some(&records[2]));

@@ -5,6 +5,9 @@
 //! unless it is several times as large as the cache, and compacted versions leave soon. A full cache keeps
 //! what is read most often.
 //!
+//! Lists whose keys were not written together need few versions of each compressed block, and different
+//! lists need the same blocks. So a block that two such reads decompress stays until the period ends.
+//!
 //! The content of a place never changes, so no entry becomes wrong.
 
 use std::fmt;
@@ -17,8 +20,9 @@ use quick_cache::sync::Cache;
 use quick_cache::{Equivalent, Weighter};
 
 use super::Kv;
-use super::file::KvFile;
-use super::place::{Location, Place};
+use super::block::CONTENT_BYTES;
+use super::file::{KvFile, ReadError};
+use super::place::{self, Found, Location, Place, Wanted};
 
 /// The memory that an entry needs beside its bytes, approximately.
 const OVERHEAD_BYTES: u64 = 160;
@@ -29,6 +33,10 @@ const BYTES_PER_WORD: usize = 4 * USUAL_BYTES;
 /// Limits of the number of its words.
 const WORDS_MIN: usize = 1 << 10;
 const WORDS_MAX: usize = 1 << 20;
+/// The blocks of a period take at most this fraction (a quarter) of the cache, and at most so many bytes.
+/// Nobody may want most of their versions.
+const BLOCKS_PART_MAX: u64 = 4;
+const BLOCKS_BYTES_MAX: u64 = 64 << 20;
 
 /// See the module documentation.
 pub struct ReadCache {
@@ -36,6 +44,8 @@ pub struct ReadCache {
     /// A Bloom filter of the places that were read from disk in this period. The first read allocates it.
     read: OnceLock<Box<[AtomicU64]>>,
     words: usize,
+    /// The size of the blocks that have entered the cache in this period.
+    blocks_bytes: AtomicU64,
 }
 
 /// A place. The reference prevents that another file gets the same address. It does not keep the file open.
@@ -62,6 +72,7 @@ impl ReadCache {
             entries: Cache::with_weighter(bytes_max / USUAL_BYTES, bytes_max as u64, BySize),
             read: OnceLock::new(),
             words: (bytes_max / BYTES_PER_WORD).clamp(WORDS_MIN, WORDS_MAX),
+            blocks_bytes: AtomicU64::new(0),
         }
     }
 
@@ -79,18 +90,61 @@ impl ReadCache {
     /// Notes that `kv` was read from this place, and keeps a copy if that has happened before.
     pub fn offer(&self, place: &Place, kv: &[u8]) {
         if self.note_read(place.location) && (kv.len() as u64) < self.entries.capacity() {
-            let key = Key(Arc::downgrade(&place.file), place.location);
-            let entry = Entry { kv: Bytes::copy_from_slice(kv), is_read: AtomicBool::new(true) };
-            self.entries.insert(key, entry);
+            self.entries.insert(Key::of(place), Entry::new(Bytes::copy_from_slice(kv)));
         }
+    }
+
+    /// Passes the versions in the blocks of the cache to `found`, and returns the other sorted places. Blocks.
+    pub(super) fn take_from_blocks<'a>(
+        &self,
+        places: &[Wanted<'a>],
+        found: &mut Found,
+    ) -> Result<Vec<Wanted<'a>>, ReadError> {
+        let mut others = Vec::with_capacity(places.len());
+        for wanted in place::by_block(places) {
+            let Some(content) = self.block(wanted)? else {
+                others.extend(wanted);
+                continue;
+            };
+            for (number, place) in wanted {
+                found(*number, place.cut(&content)?, true);
+            }
+        }
+        Ok(others)
+    }
+
+    /// The content of the block of these places, if the cache has it or takes it now.
+    fn block(&self, wanted: &[Wanted]) -> Result<Option<Bytes>, ReadError> {
+        let Some(block) = wanted.first().and_then(|(_, place)| place.block()) else {
+            return Ok(None);
+        };
+        let cached = self.get(&block);
+        let bytes_max = BLOCKS_BYTES_MAX.min(self.entries.capacity() / BLOCKS_PART_MAX);
+        let is_taken = cached.is_none()
+            && place::is_sparse(wanted, CONTENT_BYTES)
+            && self.blocks_bytes.load(Ordering::Relaxed) < bytes_max
+            && self.note_read(block.location);
+        if !is_taken {
+            return Ok(cached);
+        }
+        // Concurrent readers of the block wait for the first one.
+        let entry = self.entries.get_or_insert_with(&Key::of(&block), || {
+            let content = block.read_block()?;
+            self.blocks_bytes.fetch_add(content.len() as u64, Ordering::Relaxed);
+            Ok(Entry::new(content))
+        });
+        entry.map(|entry| Some(entry.kv))
     }
 
     /// Ends a period. Visits each entry, so it can take long.
     pub fn free_unread(&self) {
         let Some(read) = self.read.get() else { return };
         self.entries.retain(|key, entry| {
-            key.0.strong_count() > 0 && entry.is_read.swap(false, Ordering::Relaxed)
+            key.0.strong_count() > 0
+                && !key.1.is_block()
+                && entry.is_read.swap(false, Ordering::Relaxed)
         });
+        self.blocks_bytes.store(0, Ordering::Relaxed);
         read.iter().for_each(|word| word.store(0, Ordering::Relaxed));
     }
 
@@ -122,6 +176,10 @@ impl Address {
 }
 
 impl Key {
+    fn of(place: &Place) -> Key {
+        Key(Arc::downgrade(&place.file), place.location)
+    }
+
     fn address(&self) -> Address {
         Address(self.0.as_ptr().addr(), self.1)
     }
@@ -147,11 +205,17 @@ impl Equivalent<Key> for Address {
     }
 }
 
+impl Entry {
+    fn new(kv: Bytes) -> Entry {
+        Entry { kv, is_read: AtomicBool::new(true) }
+    }
+}
+
 /// The cache clones an entry for each lookup, and gives no other access to it.
 impl Clone for Entry {
     fn clone(&self) -> Entry {
         self.is_read.store(true, Ordering::Relaxed);
-        Entry { kv: self.kv.clone(), is_read: AtomicBool::new(true) }
+        Entry::new(self.kv.clone())
     }
 }
 

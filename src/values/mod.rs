@@ -115,12 +115,13 @@ impl Kv {
 /// # Errors
 /// A file cannot be read, or is damaged.
 pub fn read_all(kvs: Vec<Kv>) -> Result<Vec<Bytes>, ReadError> {
-    read_all_with(kvs, &mut || {})
+    read_all_with(kvs, None, &mut || {})
 }
 
-/// Like [`read_all`], and calls `between` after each read of a file.
+/// Like [`read_all`]. Uses the blocks of `cache`, and calls `between` after each read of a file.
 pub(crate) fn read_all_with(
     kvs: Vec<Kv>,
+    cache: Option<&ReadCache>,
     between: &mut dyn FnMut(),
 ) -> Result<Vec<Bytes>, ReadError> {
     if kvs.iter().all(|kv| kv.in_memory().is_some()) {
@@ -132,8 +133,8 @@ pub(crate) fn read_all_with(
             *found = if is_sparse { Bytes::copy_from_slice(&kv) } else { kv };
         }
     };
-    let places = on_disk(kvs.iter().enumerate(), |position, kv| keep(position, kv.clone(), false));
-    place::in_groups(places, |group| place::read_neighbours(group, keep).map(|()| between()))?;
+    let places = to_read(kvs.iter().enumerate(), cache, keep)?;
+    place::in_groups(&places, |group| place::read_neighbours(group, keep).map(|()| between()))?;
     Ok(found)
 }
 
@@ -141,24 +142,35 @@ pub(crate) fn read_all_with(
 ///
 /// # Errors
 /// A file cannot be read, or is damaged.
-pub fn read_into(buffer: &mut [u8], parts: Vec<(usize, &Kv)>) -> Result<(), ReadError> {
-    let places = on_disk(parts.into_iter(), |offset, kv| place::copy_into(buffer, offset, kv));
-    place::in_groups(places, |group| place::read_neighbours_into(group, buffer))
+pub fn read_into(
+    buffer: &mut [u8],
+    parts: Vec<(usize, &Kv)>,
+    cache: Option<&ReadCache>,
+) -> Result<(), ReadError> {
+    let copy = &mut |offset, kv: Bytes, _| place::copy_into(buffer, offset, &kv);
+    let places = to_read(parts.into_iter(), cache, copy)?;
+    place::in_groups(&places, |group| place::read_neighbours_into(group, buffer))
 }
 
-/// Returns the places of the versions on disk, and passes the others to `in_memory`. Each keeps its number.
-fn on_disk<'a>(
+/// Passes the versions that are in memory or in a block of `cache` to `found`. Returns the sorted places of
+/// the others. Each keeps its number.
+fn to_read<'a>(
     kvs: impl Iterator<Item = (usize, &'a Kv)>,
-    mut in_memory: impl FnMut(usize, &Bytes),
-) -> Vec<place::Wanted<'a>> {
-    let places = kvs.filter_map(|(number, kv)| match kv {
-        Kv::Memory(kv) => {
-            in_memory(number, kv);
-            None
+    cache: Option<&ReadCache>,
+    found: &mut place::Found,
+) -> Result<Vec<place::Wanted<'a>>, ReadError> {
+    let mut places = Vec::new();
+    for (number, kv) in kvs {
+        match kv {
+            Kv::Memory(kv) => found(number, kv.clone(), false),
+            Kv::Disk(place) => places.push((number, place)),
         }
-        Kv::Disk(place) => Some((number, place)),
-    });
-    places.collect()
+    }
+    place::sort(&mut places);
+    match cache {
+        Some(cache) => cache.take_from_blocks(&places, found),
+        None => Ok(places),
+    }
 }
 
 /// Reads versions into the page cache. Blocks. The read that needs a version reports its error.

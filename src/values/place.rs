@@ -15,6 +15,8 @@ use super::file::{KvFile, ReadError};
 const GAP_BYTES_MAX: u64 = 4096;
 /// Maximum size of such a read, in bytes.
 const READ_BYTES_MAX: u64 = 256 << 10;
+/// This offset in the content of a compressed block stands for all of it. The header of a record is there.
+const WHOLE_BLOCK: u16 = 1;
 
 /// Where an encoded `mvccpb.KeyValue` is in its file. The store has one for each version, so it is
 /// small.
@@ -66,6 +68,11 @@ impl Location {
     /// Differs between the versions of a file.
     pub(super) fn position(self) -> u64 {
         self.position
+    }
+
+    /// Whether it is that of a [`Place::block`].
+    pub(super) fn is_block(self) -> bool {
+        self.within() == Some(WHOLE_BLOCK.into())
     }
 
     fn offset(self) -> u64 {
@@ -148,6 +155,32 @@ impl Place {
         at.decode_alone(stored).ok_or_else(|| self.damaged())
     }
 
+    /// The place of its whole block, if that is compressed. [`Place::read_block`] reads it.
+    pub(super) fn block(&self) -> Option<Place> {
+        let at = self.location;
+        let block = Location::compressed(at.offset(), at.check, WHOLE_BLOCK, &[]);
+        at.within().map(|_| Place::new(&self.file, block))
+    }
+
+    /// Reads the content of its compressed block. Blocks.
+    pub(super) fn read_block(&self) -> Result<Bytes, ReadError> {
+        let at = self.location;
+        at.unpack(self.file.read(at.offset(), at.stored_len())?).ok_or_else(|| self.damaged())
+    }
+
+    /// Takes the version from the content of its block.
+    pub(super) fn cut(&self, content: &Bytes) -> Result<Bytes, ReadError> {
+        self.location.cut(content).ok_or_else(|| self.damaged())
+    }
+
+    /// Whether both are in one compressed block. An empty version at the end of a block has the same offset
+    /// as the next block.
+    pub(crate) fn shares_block(&self, other: &Place) -> bool {
+        Arc::ptr_eq(&self.file, &other.file)
+            && self.location.within().and(other.location.within()).is_some()
+            && self.location.offset() == other.location.offset()
+    }
+
     /// Reads the version if it is in the page cache. After an error too, the caller reads it again in
     /// the usual way.
     pub fn read_now(&self) -> Option<Bytes> {
@@ -176,12 +209,26 @@ pub(super) type Wanted<'a> = (usize, &'a Place);
 /// The last argument says whether most of that buffer is not wanted.
 pub(super) type Found<'a> = dyn FnMut(usize, Bytes, bool) + 'a;
 
-/// Passes the places to `read` in the order of their files, in groups for [`read_neighbours`].
+/// Puts the places in the order of their files.
+pub(super) fn sort(places: &mut [Wanted]) {
+    places.sort_unstable_by_key(|(_, place)| (Arc::as_ptr(&place.file), place.location.position));
+}
+
+/// Divides sorted places into those of each compressed block, and single others.
+pub(super) fn by_block<'a, 'p>(places: &'a [Wanted<'p>]) -> impl Iterator<Item = &'a [Wanted<'p>]> {
+    places.chunk_by(|(_, one), (_, next)| one.shares_block(next))
+}
+
+/// Whether the versions are less than half of so many bytes.
+pub(super) fn is_sparse(places: &[Wanted], bytes: usize) -> bool {
+    places.iter().map(|(_, place)| place.len()).sum::<usize>() < bytes / 2
+}
+
+/// Passes sorted places to `read`, in groups for [`read_neighbours`].
 pub(super) fn in_groups(
-    mut places: Vec<Wanted>,
+    places: &[Wanted],
     mut read: impl FnMut(&[Wanted]) -> Result<(), ReadError>,
 ) -> Result<(), ReadError> {
-    places.sort_unstable_by_key(|(_, place)| (Arc::as_ptr(&place.file), place.location.position));
     let is_neighbour = |(_, place): &Wanted, (_, next): &Wanted| {
         Arc::ptr_eq(&place.file, &next.file)
             && next.location.offset() <= place.location.end() + GAP_BYTES_MAX
@@ -223,23 +270,15 @@ pub(super) fn read_neighbours(places: &[Wanted], found: &mut Found) -> Result<()
     let start = first.location.offset();
     let end = places.iter().map(|(_, place)| place.location.end()).fold(start, u64::max);
     let buffer = first.file.read(start, (end - start) as usize)?;
-    let is_mostly_unused = |places: &[Wanted], buffer: &[u8]| {
-        places.iter().map(|(_, place)| place.len()).sum::<usize>() < buffer.len() / 2
-    };
-    let is_sparse = is_mostly_unused(places, &buffer);
-    // An empty version at the end of a block has the same offset as the next block.
-    let is_same = |(_, one): &Wanted, (_, next): &Wanted| {
-        one.location.within().is_some() && one.location.offset() == next.location.offset()
-    };
-    for block in places.chunk_by(is_same) {
+    let is_buffer_sparse = is_sparse(places, buffer.len());
+    for block in by_block(places) {
         let Some((_, first)) = block.first() else { continue };
         let at = first.location;
         let stored = buffer.slice((at.offset() - start) as usize..(at.end() - start) as usize);
         let unpacked = at.unpack(stored).ok_or_else(|| first.damaged())?;
-        let is_sparse = at.within().map_or(is_sparse, |_| is_mostly_unused(block, &unpacked));
+        let is_sparse = at.within().map_or(is_buffer_sparse, |_| is_sparse(block, unpacked.len()));
         for (number, place) in block {
-            let kv = place.location.cut(&unpacked).ok_or_else(|| place.damaged())?;
-            found(*number, kv, is_sparse);
+            found(*number, place.cut(&unpacked)?, is_sparse);
         }
     }
     Ok(())

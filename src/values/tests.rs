@@ -61,7 +61,7 @@ fn neighbours_are_read_at_once_and_in_any_order() {
             len += kv.len();
         }
         let mut buffer = vec![0; len];
-        read_into(&mut buffer, parts).map(|()| buffer)
+        read_into(&mut buffer, parts, None).map(|()| buffer)
     };
     for step in [1, 50] {
         assert!(into_buffer(step).unwrap().iter().eq(expected.iter().step_by(step).flatten()));
@@ -119,4 +119,55 @@ fn the_cache_keeps_what_is_read_repeatedly_within_its_limit() {
     assert_eq!(Arc::strong_count(&file), 1, "the cache does not keep the file open");
     let other = Place::simulated(content.slice(..100));
     assert_eq!(cache.get(&other), None, "the same place in another file");
+}
+
+#[test]
+fn lists_that_share_blocks_decompress_them_twice_within_a_limit() {
+    const BLOCKS: usize = 40;
+    let value = |block: usize, number: usize| [block as u8, number as u8].repeat(500);
+    let (mut stored, mut locations) = (Vec::new(), Vec::new());
+    for block in 0..BLOCKS {
+        let content: Vec<u8> = (0..32).flat_map(|number| value(block, number)).collect();
+        let (encoded, _) = block::encode(stored.len() as u64, &content, true).unwrap();
+        locations.push((stored.len() as u64, encoded.len() as u32));
+        stored.extend(encoded);
+    }
+    let disk = Arc::new(parking_lot::Mutex::new(stored.clone()));
+    let file = Arc::new(KvFile::new(disk.clone(), "(memory)".as_ref(), None));
+    let kv = |(block, number): (usize, usize)| {
+        let (offset, bytes) = locations[block];
+        let at = Location::compressed(offset, bytes, number as u16 * 1000, &value(block, number));
+        Kv::Disk(Place::new(&file, at))
+    };
+    // Reads the versions with these numbers of each block, in both ways.
+    let list = |cache: &ReadCache, numbers: std::ops::Range<usize>| {
+        let is_even = numbers.start.is_multiple_of(2);
+        let wanted: Vec<_> =
+            numbers.flat_map(|n| (0..BLOCKS).map(move |block| (block, n))).collect();
+        let kvs: Vec<_> = wanted.iter().copied().map(kv).collect();
+        let mut read = vec![0; kvs.len() * 1000];
+        if is_even {
+            read = read_all_with(kvs, Some(cache), &mut || {})?.concat();
+        } else {
+            read_into(&mut read, (0..).step_by(1000).zip(&kvs).collect(), Some(cache))?;
+        }
+        assert!(read.into_iter().eq(wanted.into_iter().flat_map(|(block, n)| value(block, n))));
+        Ok::<_, ReadError>(cache.size_bytes() as usize / 32_000)
+    };
+    let cache = ReadCache::new(100 << 20);
+    assert_eq!([1..30, 2..30].map(|most| list(&cache, most).unwrap()), [0, 0]);
+    assert_eq!([1..3, 3..4].map(|few| list(&cache, few).unwrap()), [0, BLOCKS]);
+    disk.lock().fill(0);
+    assert_eq!([4..5, 5..32].map(|others| list(&cache, others).unwrap()), [BLOCKS; 2]);
+    cache.free_unread();
+    assert_eq!(cache.size_bytes(), 0);
+    for _ in 0..2 {
+        assert!(list(&cache, 1..2).unwrap_err().to_string().contains("wrong checksum"));
+    }
+    *disk.lock() = stored;
+    let small = ReadCache::new(4 * 20 * 32_000);
+    for _ in 0..2 {
+        assert_eq!([1..2, 2..3, 3..4].map(|one| list(&small, one).unwrap()), [0, 20, 20]);
+        small.free_unread();
+    }
 }

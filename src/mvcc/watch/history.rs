@@ -31,7 +31,7 @@ pub(crate) trait History {
 
     /// Copies each record to its offset in `buffer`. Returns whether all could be read.
     fn read_into(&self, buffer: &mut [u8], parts: Vec<(usize, &Kv)>) -> bool {
-        read_into(buffer, parts).is_ok()
+        read_into(buffer, parts, None).is_ok()
     }
 }
 

@@ -139,6 +139,33 @@ async fn a_list_stays_in_memory_from_its_second_time_on() {
     server.shutdown().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_of_different_keys_share_their_compressed_blocks() {
+    const VALUE_BYTES: usize = 500;
+    let directory = tempfile::tempdir().unwrap();
+    let server = cold(directory.path()).await;
+    // One transaction, so that the checkpoint has all values in one block.
+    let success = (0..KEYS).map(|number| op(Request::RequestPut(put(number, VALUE_BYTES))));
+    let txn = TxnRequest { success: success.collect(), ..TxnRequest::default() };
+    server.engine().txn(txn).await.unwrap();
+    let written = server.engine().range(all()).await.unwrap().kvs;
+    forget(&server).await;
+    server.shutdown().await.unwrap();
+
+    let server = Server::start(Config::for_test(directory.path())).await.unwrap();
+    let address = server.client_urls()[0].authority().to_owned();
+    let mut client = KvClient::new(server.channel());
+    let mut cached = Vec::new();
+    for first in [0, 5, 10] {
+        let list = RangeRequest { key: key(first), range_end: key(first + 5), ..all() };
+        assert!(client.range(list).await.unwrap().into_inner().kvs == written[first..first + 5]);
+        let bytes = Scrape::of(&address).value("kvorum_read_cache_bytes") as usize;
+        cached.push(bytes / (KEYS * VALUE_BYTES));
+    }
+    assert_eq!(cached, [0, 1, 1]);
+    server.shutdown().await.unwrap();
+}
+
 /// Writes in every way that needs earlier values.
 async fn write(server: &Server) -> Vec<String> {
     let engine = server.engine();

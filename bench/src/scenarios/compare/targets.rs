@@ -104,8 +104,9 @@ impl Group {
                         (size.memory, Amount, AtMost(1.0)),
                     ]
                 };
-                let rewritten = (lists::REWRITTEN, Rate, AtLeast(1.5));
-                lists::SIZES.iter().flat_map(of).chain([rewritten]).collect()
+                let compressed =
+                    [lists::COMPRESSED, lists::REWRITTEN].map(|name| (name, Rate, AtLeast(1.5)));
+                lists::SIZES.iter().flat_map(of).chain(compressed).collect()
             }
             Group::Watch => vec![(single::EVENTS, P99, AtMost(0.7))],
             Group::Cluster => vec![
