@@ -79,12 +79,11 @@ impl Engine {
             if kv.in_memory().is_none() {
                 looked_up += 1;
                 if looked_up > KEYS_PER_STEP || !cache.load(kv) {
-                    (on_disk, bytes) = (on_disk + 1, bytes + kv.len());
+                    (on_disk, bytes) = (on_disk + 1, bytes + kv.read_bytes());
                 }
             }
         });
         let mut must_wait = !values::is_short_read(on_disk, bytes);
-        must_wait = must_wait || on_disk > 1 && shares_a_block(&mut answer);
         if on_disk > 0 && !must_wait {
             answer.visit(&mut |kv| must_wait |= !load_now(cache, kv));
         }
@@ -128,7 +127,7 @@ impl Engine {
             let Ok(()) = state.authorize(identity.as_ref(), Access::Txn(request)) else { return };
             needed.on_disk(state.store())
         };
-        if !values::is_short_read(kvs.len(), kvs.iter().map(Kv::len).sum())
+        if !values::is_short_read(kvs.len(), kvs.iter().map(Kv::read_bytes).sum())
             || !kvs.iter_mut().all(Kv::load_now)
         {
             // An error means that the runtime stops.
@@ -183,19 +182,6 @@ impl Engine {
             }
         }
     }
-}
-
-/// Whether two of the few records on disk are in one compressed block. [`load_now`] would decompress it
-/// for each.
-fn shares_a_block(answer: &mut impl Answer) -> bool {
-    let (mut places, mut is_shared) = (Vec::new(), false);
-    answer.visit(&mut |kv| {
-        if let Kv::Disk(place) = kv {
-            is_shared |= places.iter().any(|other| place.shares_block(other));
-            places.push(place.clone());
-        }
-    });
-    is_shared
 }
 
 /// Reads a record if it is in the page cache. Returns whether it is in memory now.

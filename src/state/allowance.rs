@@ -61,9 +61,9 @@ impl Allowance {
     /// Returns the bytes of the records, in the same order. Blocks if some are on disk.
     pub(super) fn read(&mut self, kvs: Vec<Kv>) -> Result<Vec<Bytes>, Error> {
         if self.cache.is_none() {
-            return self.read_uncached(kvs);
+            return self.read_without_offer(kvs);
         }
-        let records = self.read_uncached(kvs.clone())?;
+        let records = self.read_without_offer(kvs.clone())?;
         kvs.iter().zip(&records).for_each(|(kv, record)| self.offer(kv, record));
         Ok(records)
     }
@@ -105,7 +105,7 @@ impl Allowance {
         }
     }
 
-    fn read_uncached(&mut self, kvs: Vec<Kv>) -> Result<Vec<Bytes>, Error> {
+    fn read_without_offer(&mut self, kvs: Vec<Kv>) -> Result<Vec<Bytes>, Error> {
         let Some(reservation) = self.take(kvs.iter().map(Allowance::cost).sum())? else {
             return Ok(read_all_with(kvs, self.cache.as_deref(), &mut || {})?);
         };

@@ -1,12 +1,13 @@
 //! Keeps the versions in memory that are read from disk repeatedly.
 //!
 //! Time is divided into periods ([`ReadCache::free_unread`]). A version enters the cache when it is read for
-//! the second time in a period, and leaves it after a period without a read. So one list takes no memory,
+//! the second time in a period, and leaves it after a period without a read. So one list keeps no versions,
 //! unless it is several times as large as the cache, and compacted versions leave soon. A full cache keeps
 //! what is read most often.
 //!
 //! Lists whose keys were not written together need few versions of each compressed block, and different
-//! lists need the same blocks. So a block that two such reads decompress stays until the period ends.
+//! lists need the same blocks. So a block that two reads need for different versions stays until the period
+//! ends.
 //!
 //! The content of a place never changes, so no entry becomes wrong.
 
@@ -46,6 +47,7 @@ pub struct ReadCache {
     words: usize,
     /// The size of the blocks that have entered the cache in this period.
     blocks_bytes: AtomicU64,
+    pub(super) blocks_bytes_max: u64,
 }
 
 /// A place. The reference prevents that another file gets the same address. It does not keep the file open.
@@ -73,6 +75,7 @@ impl ReadCache {
             read: OnceLock::new(),
             words: (bytes_max / BYTES_PER_WORD).clamp(WORDS_MIN, WORDS_MAX),
             blocks_bytes: AtomicU64::new(0),
+            blocks_bytes_max: BLOCKS_BYTES_MAX.min(bytes_max as u64 / BLOCKS_PART_MAX),
         }
     }
 
@@ -115,14 +118,14 @@ impl ReadCache {
 
     /// The content of the block of these places, if the cache has it or takes it now.
     fn block(&self, wanted: &[Wanted]) -> Result<Option<Bytes>, ReadError> {
-        let Some(block) = wanted.first().and_then(|(_, place)| place.block()) else {
-            return Ok(None);
-        };
+        let Some((_, first)) = wanted.first() else { return Ok(None) };
+        let Some(block) = first.block() else { return Ok(None) };
         let cached = self.get(&block);
-        let bytes_max = BLOCKS_BYTES_MAX.min(self.entries.capacity() / BLOCKS_PART_MAX);
+        // A list that is repeated needs only its versions, which `offer` keeps.
         let is_taken = cached.is_none()
             && place::is_sparse(wanted, CONTENT_BYTES)
-            && self.blocks_bytes.load(Ordering::Relaxed) < bytes_max
+            && self.blocks_bytes.load(Ordering::Relaxed) < self.blocks_bytes_max
+            && !self.was_read(first.location)
             && self.note_read(block.location);
         if !is_taken {
             return Ok(cached);
@@ -130,7 +133,7 @@ impl ReadCache {
         // Concurrent readers of the block wait for the first one.
         let entry = self.entries.get_or_insert_with(&Key::of(&block), || {
             let content = block.read_block()?;
-            self.blocks_bytes.fetch_add(content.len() as u64, Ordering::Relaxed);
+            self.blocks_bytes.fetch_add(content.len() as u64 + OVERHEAD_BYTES, Ordering::Relaxed);
             Ok(Entry::new(content))
         });
         entry.map(|entry| Some(entry.kv))
@@ -139,12 +142,14 @@ impl ReadCache {
     /// Ends a period. Visits each entry, so it can take long.
     pub fn free_unread(&self) {
         let Some(read) = self.read.get() else { return };
+        // Blocks that enter meanwhile may stay, and count for the next period.
+        let blocks_bytes = self.blocks_bytes.load(Ordering::Relaxed);
         self.entries.retain(|key, entry| {
             key.0.strong_count() > 0
                 && !key.1.is_block()
                 && entry.is_read.swap(false, Ordering::Relaxed)
         });
-        self.blocks_bytes.store(0, Ordering::Relaxed);
+        self.blocks_bytes.fetch_sub(blocks_bytes, Ordering::Relaxed);
         read.iter().for_each(|word| word.store(0, Ordering::Relaxed));
     }
 
@@ -153,13 +158,24 @@ impl ReadCache {
         self.entries.weight()
     }
 
-    /// Returns whether the place was read before in this period. Rarely, the result is wrongly `true`.
+    /// Whether the place was read in this period. Rarely, the result is wrongly `true`.
+    fn was_read(&self, location: Location) -> bool {
+        self.bits_of(location)
+            .is_some_and(|(word, bits)| word.load(Ordering::Relaxed) & bits == bits)
+    }
+
+    /// Notes a read. Returns what [`ReadCache::was_read`] did before.
     fn note_read(&self, location: Location) -> bool {
+        self.bits_of(location)
+            .is_some_and(|(word, bits)| word.fetch_or(bits, Ordering::Relaxed) & bits == bits)
+    }
+
+    /// The word of the filter for a place, and its bits in it.
+    fn bits_of(&self, location: Location) -> Option<(&AtomicU64, u64)> {
         let read = self.read.get_or_init(|| (0..self.words).map(|_| AtomicU64::new(0)).collect());
         let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(location.position());
         let bits = 1 << (hash & 63) | 1 << (hash >> 6 & 63) | 1 << (hash >> 12 & 63);
-        let word = read.get((hash >> 32) as usize % self.words);
-        word.is_some_and(|word| word.fetch_or(bits, Ordering::Relaxed) & bits == bits)
+        Some((read.get((hash >> 32) as usize % self.words)?, bits))
     }
 }
 

@@ -31,10 +31,11 @@ pub use self::run::{Portion, RUN_BYTES, bytes_in_run};
 /// Maximum versions on disk that an async thread reads itself, if they are in the page cache.
 /// A separate thread reads more than that.
 const READS_AT_ONCE: usize = 32;
-/// Their maximum size, in bytes.
+/// Their maximum [`Kv::read_bytes`]. The async thread decompresses a block for each version, and waking
+/// another thread takes about as long as a few blocks.
 const READ_AT_ONCE_BYTES: usize = 256 << 10;
 
-/// Whether an async thread may read so many versions of this total size from the page cache.
+/// Whether an async thread may read so many versions with this sum of [`Kv::read_bytes`] from the page cache.
 pub fn is_short_read(count: usize, bytes: usize) -> bool {
     count <= READS_AT_ONCE && bytes <= READ_AT_ONCE_BYTES
 }
@@ -60,6 +61,14 @@ impl Kv {
         match self {
             Kv::Memory(kv) => kv.len(),
             Kv::Disk(place) => place.len(),
+        }
+    }
+
+    /// About how many bytes reading it alone processes: a compressed version needs its whole block.
+    pub fn read_bytes(&self) -> usize {
+        match self {
+            Kv::Disk(place) if place.is_compressed() => place.len().max(block::CONTENT_BYTES),
+            _ => self.len(),
         }
     }
 

@@ -15,7 +15,7 @@ use super::file::{KvFile, ReadError};
 const GAP_BYTES_MAX: u64 = 4096;
 /// Maximum size of such a read, in bytes.
 const READ_BYTES_MAX: u64 = 256 << 10;
-/// This offset in the content of a compressed block stands for all of it. The header of a record is there.
+/// No version begins at this offset in the content of a block, so it stands for the whole block.
 const WHOLE_BLOCK: u16 = 1;
 
 /// Where an encoded `mvccpb.KeyValue` is in its file. The store has one for each version, so it is
@@ -155,11 +155,15 @@ impl Place {
         at.decode_alone(stored).ok_or_else(|| self.damaged())
     }
 
+    pub(super) fn is_compressed(&self) -> bool {
+        self.location.within().is_some()
+    }
+
     /// The place of its whole block, if that is compressed. [`Place::read_block`] reads it.
     pub(super) fn block(&self) -> Option<Place> {
         let at = self.location;
         let block = Location::compressed(at.offset(), at.check, WHOLE_BLOCK, &[]);
-        at.within().map(|_| Place::new(&self.file, block))
+        self.is_compressed().then(|| Place::new(&self.file, block))
     }
 
     /// Reads the content of its compressed block. Blocks.
@@ -175,9 +179,10 @@ impl Place {
 
     /// Whether both are in one compressed block. An empty version at the end of a block has the same offset
     /// as the next block.
-    pub(crate) fn shares_block(&self, other: &Place) -> bool {
+    fn shares_block(&self, other: &Place) -> bool {
         Arc::ptr_eq(&self.file, &other.file)
-            && self.location.within().and(other.location.within()).is_some()
+            && self.is_compressed()
+            && other.is_compressed()
             && self.location.offset() == other.location.offset()
     }
 

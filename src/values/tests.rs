@@ -139,7 +139,7 @@ fn lists_that_share_blocks_decompress_them_twice_within_a_limit() {
         let at = Location::compressed(offset, bytes, number as u16 * 1000, &value(block, number));
         Kv::Disk(Place::new(&file, at))
     };
-    // Reads the versions with these numbers of each block, in both ways.
+    // Reads the versions with these numbers of each block. The parity of the first selects the function.
     let list = |cache: &ReadCache, numbers: std::ops::Range<usize>| {
         let is_even = numbers.start.is_multiple_of(2);
         let wanted: Vec<_> =
@@ -154,7 +154,11 @@ fn lists_that_share_blocks_decompress_them_twice_within_a_limit() {
         assert!(read.into_iter().eq(wanted.into_iter().flat_map(|(block, n)| value(block, n))));
         Ok::<_, ReadError>(cache.size_bytes() as usize / 32_000)
     };
-    let cache = ReadCache::new(100 << 20);
+    assert!(
+        !is_short_read(9, 9 * kv((0, 1)).read_bytes()),
+        "they would be decompressed one by one"
+    );
+    let cache = ReadCache::new(1 << 30);
     assert_eq!([1..30, 2..30].map(|most| list(&cache, most).unwrap()), [0, 0]);
     assert_eq!([1..3, 3..4].map(|few| list(&cache, few).unwrap()), [0, BLOCKS]);
     disk.lock().fill(0);
@@ -165,7 +169,8 @@ fn lists_that_share_blocks_decompress_them_twice_within_a_limit() {
         assert!(list(&cache, 1..2).unwrap_err().to_string().contains("wrong checksum"));
     }
     *disk.lock() = stored;
-    let small = ReadCache::new(4 * 20 * 32_000);
+    let mut small = ReadCache::new(1 << 30);
+    small.blocks_bytes_max = 20 * 32_000;
     for _ in 0..2 {
         assert_eq!([1..2, 2..3, 3..4].map(|one| list(&small, one).unwrap()), [0, 20, 20]);
         small.free_unread();

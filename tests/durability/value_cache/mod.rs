@@ -156,13 +156,13 @@ async fn lists_of_different_keys_share_their_compressed_blocks() {
     let address = server.client_urls()[0].authority().to_owned();
     let mut client = KvClient::new(server.channel());
     let mut cached = Vec::new();
-    for first in [0, 5, 10] {
-        let list = RangeRequest { key: key(first), range_end: key(first + 5), ..all() };
-        assert!(client.range(list).await.unwrap().into_inner().kvs == written[first..first + 5]);
+    for first in [0, 0, 10, 20] {
+        let list = RangeRequest { key: key(first), range_end: key(first + 10), ..all() };
+        assert!(client.range(list).await.unwrap().into_inner().kvs == written[first..first + 10]);
         let bytes = Scrape::of(&address).value("kvorum_read_cache_bytes") as usize;
         cached.push(bytes / (KEYS * VALUE_BYTES));
     }
-    assert_eq!(cached, [0, 1, 1]);
+    assert_eq!(cached, [0, 0, 1, 1], "a repeated list keeps only its values");
     server.shutdown().await.unwrap();
 }
 
