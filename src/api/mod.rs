@@ -47,9 +47,8 @@ pub fn max_message_bytes(limits: &Limits) -> usize {
 /// engine stops or their connection closes.
 pub fn grpc_routes(engine: Engine, metrics: Arc<Metrics>) -> listener::Routes {
     let limits = engine.limits();
-    let max_message_bytes = max_message_bytes(limits);
     let settings = Settings {
-        max_message_bytes: u32::try_from(max_message_bytes).unwrap_or(u32::MAX),
+        max_message_bytes: u32::try_from(max_message_bytes(limits)).unwrap_or(u32::MAX),
         election_timeout: limits.election_timeout,
         slow_unary: limits.warning_unary_request_duration,
         tracer: engine.tracer().cloned(),
@@ -67,7 +66,7 @@ pub fn grpc_routes(engine: Engine, metrics: Arc<Metrics>) -> listener::Routes {
             Box::new(move || engine.is_learner())
         },
     };
-    let services = Services::new(&engine, max_message_bytes);
+    let services = Services::new(&engine);
     let intercept = Intercept::new(services, settings, metrics);
     let router = axum::Router::new().fallback_service(intercept.clone());
     let grpc: listener::Grpc = Arc::new(move |request| {

@@ -16,6 +16,7 @@ mod auth;
 mod certificates;
 mod cluster;
 mod concurrency;
+mod framing;
 mod http;
 mod kubernetes;
 mod lease;

@@ -1,43 +1,37 @@
 //! The Auth service. The engine does the work.
 
-use tonic::{Request, Response, Status};
+use tonic::Status;
+use tonic::body::Body;
 
-use super::caller::acting_for;
-use super::forward::forward;
+use super::call::{Call, Method, answer, forward};
+use super::pieces::encode;
 use crate::api::status::status;
-use crate::engine::Engine;
-use crate::pb::etcdserverpb::*;
+use crate::pb::etcdserverpb::AuthStatusRequest;
 
-pub(super) struct Auth {
-    pub(super) engine: Engine,
+pub(super) fn method(name: &str) -> Option<Method> {
+    Some(match name {
+        "Authenticate" => forward!(authenticate),
+        "AuthEnable" => forward!(auth_enable),
+        "AuthDisable" => forward!(auth_disable),
+        "UserAdd" => forward!(user_add),
+        "UserGet" => forward!(user_get),
+        "UserList" => forward!(user_list),
+        "UserDelete" => forward!(user_delete),
+        "UserChangePassword" => forward!(user_change_password),
+        "UserGrantRole" => forward!(user_grant_role),
+        "UserRevokeRole" => forward!(user_revoke_role),
+        "RoleAdd" => forward!(role_add),
+        "RoleGet" => forward!(role_get),
+        "RoleList" => forward!(role_list),
+        "RoleDelete" => forward!(role_delete),
+        "RoleGrantPermission" => forward!(role_grant_permission),
+        "RoleRevokePermission" => forward!(role_revoke_permission),
+        "AuthStatus" => |call| answer(auth_status(call)),
+        _ => return None,
+    })
 }
 
-#[tonic::async_trait]
-impl auth_server::Auth for Auth {
-    forward! {
-        authenticate(AuthenticateRequest) -> AuthenticateResponse;
-        auth_enable(AuthEnableRequest) -> AuthEnableResponse;
-        auth_disable(AuthDisableRequest) -> AuthDisableResponse;
-        user_add(AuthUserAddRequest) -> AuthUserAddResponse;
-        user_get(AuthUserGetRequest) -> AuthUserGetResponse;
-        user_list(AuthUserListRequest) -> AuthUserListResponse;
-        user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse;
-        user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse;
-        user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse;
-        user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse;
-        role_add(AuthRoleAddRequest) -> AuthRoleAddResponse;
-        role_get(AuthRoleGetRequest) -> AuthRoleGetResponse;
-        role_list(AuthRoleListRequest) -> AuthRoleListResponse;
-        role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse;
-        role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse;
-        role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse;
-    }
-
-    async fn auth_status(
-        &self,
-        request: Request<AuthStatusRequest>,
-    ) -> Result<Response<AuthStatusResponse>, Status> {
-        let engine = acting_for(&self.engine, &request).await;
-        engine.current_auth_status().await.map(Response::new).map_err(status)
-    }
+async fn auth_status(call: Call) -> Result<Body, Status> {
+    let (engine, AuthStatusRequest {}) = call.request().await?;
+    encode(&engine.current_auth_status().await.map_err(status)?)
 }

@@ -1,25 +1,15 @@
-//! The Cluster service, which lists and changes the members. The [`Engine`] does all checks and
+//! The Cluster service, which lists and changes the members. The engine does all checks and
 //! sets the headers.
 
-use super::forward::forward;
-use crate::engine::Engine;
-use crate::pb::etcdserverpb::{
-    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
-    MemberUpdateRequest, MemberUpdateResponse, cluster_server,
-};
+use super::call::{Method, forward};
 
-pub(super) struct Cluster {
-    pub(super) engine: Engine,
-}
-
-#[tonic::async_trait]
-impl cluster_server::Cluster for Cluster {
-    forward! {
-        member_list(MemberListRequest) -> MemberListResponse;
-        member_add(MemberAddRequest) -> MemberAddResponse;
-        member_remove(MemberRemoveRequest) -> MemberRemoveResponse;
-        member_update(MemberUpdateRequest) -> MemberUpdateResponse;
-        member_promote(MemberPromoteRequest) -> MemberPromoteResponse;
-    }
+pub(super) fn method(name: &str) -> Option<Method> {
+    Some(match name {
+        "MemberList" => forward!(member_list),
+        "MemberAdd" => forward!(member_add),
+        "MemberRemove" => forward!(member_remove),
+        "MemberUpdate" => forward!(member_update),
+        "MemberPromote" => forward!(member_promote),
+        _ => return None,
+    })
 }

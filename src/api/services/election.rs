@@ -12,13 +12,14 @@ use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::codegen::BoxStream;
-use tonic::{Request, Response, Status};
+use tonic::Status;
+use tonic::body::Body;
 
-use super::caller::acting_for;
+use super::call::{Call, Method, answer};
 use super::concurrency::{
     Failure, Queue, Session, Watcher, delete_if, enter, first_kv, put_if, read_kv, revision,
 };
+use super::pieces::{self, InPieces, encode};
 use crate::api::status::unknown;
 use crate::engine::Engine;
 use crate::os::task;
@@ -26,22 +27,49 @@ use crate::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest};
 use crate::pb::mvccpb;
 use crate::pb::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
-    ProclaimResponse, ResignRequest, ResignResponse, election_server,
+    ProclaimResponse, ResignRequest, ResignResponse,
 };
 
 /// Number of values that are buffered for a slow observer.
 const OBSERVED_VALUES: usize = 16;
 
-pub(super) struct Election {
-    pub(super) engine: Engine,
+pub(super) fn method(name: &str) -> Option<Method> {
+    Some(match name {
+        "Campaign" => |call| answer(campaign(call)),
+        "Proclaim" => |call| answer(proclaim(call)),
+        "Leader" => |call| answer(leader(call)),
+        "Resign" => |call| answer(resign(call)),
+        "Observe" => |call| answer(observe(call)),
+        _ => return None,
+    })
+}
+
+async fn campaign(call: Call) -> Result<Body, Status> {
+    let (engine, request) = call.request().await?;
+    encode(&Election { engine }.stand(request).await.map_err(unknown)?)
+}
+
+async fn proclaim(call: Call) -> Result<Body, Status> {
+    let (engine, request) = call.request().await?;
+    encode(&Election { engine }.say(request).await.map_err(unknown)?)
+}
+
+async fn leader(call: Call) -> Result<Body, Status> {
+    let (engine, request) = call.request().await?;
+    encode(&Election { engine }.current(request).await.map_err(unknown)?)
+}
+
+async fn resign(call: Call) -> Result<Body, Status> {
+    let (engine, request) = call.request().await?;
+    encode(&Election { engine }.step_down(request).await.map_err(unknown)?)
+}
+
+/// The service for one client.
+struct Election {
+    engine: Engine,
 }
 
 impl Election {
-    /// The service for one client.
-    async fn acting_for<T>(&self, request: &Request<T>) -> Election {
-        Election { engine: acting_for(&self.engine, request).await }
-    }
-
     async fn stand(&self, request: CampaignRequest) -> Result<CampaignResponse, Failure> {
         let mut session = Session::open(&self.engine, request.lease).await?;
         let queue = Queue::new(&request.name);
@@ -117,85 +145,31 @@ impl Election {
     }
 }
 
-#[tonic::async_trait]
-impl election_server::Election for Election {
-    async fn campaign(
-        &self,
-        request: Request<CampaignRequest>,
-    ) -> Result<Response<CampaignResponse>, Status> {
-        self.acting_for(&request)
-            .await
-            .stand(request.into_inner())
-            .await
-            .map(Response::new)
-            .map_err(unknown)
-    }
-
-    async fn proclaim(
-        &self,
-        request: Request<ProclaimRequest>,
-    ) -> Result<Response<ProclaimResponse>, Status> {
-        self.acting_for(&request)
-            .await
-            .say(request.into_inner())
-            .await
-            .map(Response::new)
-            .map_err(unknown)
-    }
-
-    async fn leader(
-        &self,
-        request: Request<LeaderRequest>,
-    ) -> Result<Response<LeaderResponse>, Status> {
-        self.acting_for(&request)
-            .await
-            .current(request.into_inner())
-            .await
-            .map(Response::new)
-            .map_err(unknown)
-    }
-
-    type ObserveStream = BoxStream<LeaderResponse>;
-
-    async fn observe(
-        &self,
-        request: Request<LeaderRequest>,
-    ) -> Result<Response<Self::ObserveStream>, Status> {
-        let (values, stream) = mpsc::channel(OBSERVED_VALUES);
-        let Election { engine } = self.acting_for(&request).await;
-        let queue = Queue::new(&request.into_inner().name);
-        task::spawn(async move {
-            tokio::select! {
-                () = values.closed() => {}
-                failure = observe(&engine, &queue, &values) => {
-                    // An error means that the client has disconnected.
-                    if let Err(failure) = failure {
-                        let _ = values.send(Err(unknown(failure))).await;
-                    }
+async fn observe(call: Call) -> Result<Body, Status> {
+    let (engine, LeaderRequest { name }) = call.request().await?;
+    let (values, stream) = mpsc::channel(OBSERVED_VALUES);
+    let queue = Queue::new(&name);
+    task::spawn(async move {
+        tokio::select! {
+            () = values.closed() => {}
+            failure = send_values(&engine, &queue, &values) => {
+                // An error means that the client has disconnected.
+                if let Err(failure) = failure {
+                    let _ = values.send(Err(unknown(failure))).await;
                 }
             }
-        });
-        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
-    }
-
-    async fn resign(
-        &self,
-        request: Request<ResignRequest>,
-    ) -> Result<Response<ResignResponse>, Status> {
-        self.acting_for(&request)
-            .await
-            .step_down(request.into_inner())
-            .await
-            .map(Response::new)
-            .map_err(unknown)
-    }
+        }
+    });
+    Ok(pieces::stream(ReceiverStream::new(stream)))
 }
 
-/// The channel to which [`observe`] sends values.
+impl InPieces for LeaderResponse {}
+
+/// The channel to which [`send_values`] sends values.
 type Values = mpsc::Sender<Result<LeaderResponse, Status>>;
 
 /// Sends the values of the current leader and of later leaders until the client disconnects.
-async fn observe(engine: &Engine, queue: &Queue, values: &Values) -> Result<(), Failure> {
+async fn send_values(engine: &Engine, queue: &Queue, values: &Values) -> Result<(), Failure> {
     loop {
         let response = engine.range(queue.oldest()).await?;
         let (header, kv) = match first_kv(&response)? {

@@ -4,71 +4,67 @@
 //! `SERVING`. Use `/readyz` and `/livez` to check whether the member can serve reads and writes.
 
 use tokio::sync::watch;
-use tokio_stream::StreamExt as _;
-use tonic::codegen::BoxStream;
-use tonic::{Request, Response, Status};
+use tokio_stream::{Stream, StreamExt as _};
+use tonic::Status;
 
+use super::call::{Method, answer};
+use super::pieces::{self, InPieces, encode};
 use super::until_stopped::UntilStopped;
 use crate::pb::health::health_check_response::ServingStatus;
-use crate::pb::health::{HealthCheckRequest, HealthCheckResponse, health_server};
+use crate::pb::health::{HealthCheckRequest, HealthCheckResponse};
 
-pub(super) struct Health {
-    /// Becomes true when the server begins to stop.
-    pub(super) stopping: watch::Receiver<bool>,
+pub(super) fn method(name: &str) -> Option<Method> {
+    Some(match name {
+        "Check" => |call| answer(async { encode(&check(&call.request().await?.1)?) }),
+        "Watch" => |call| {
+            answer(async {
+                let (engine, request) = call.request().await?;
+                Ok(pieces::stream(statuses(&request, engine.stopping())))
+            })
+        },
+        _ => return None,
+    })
 }
 
-#[tonic::async_trait]
-impl health_server::Health for Health {
-    async fn check(
-        &self,
-        request: Request<HealthCheckRequest>,
-    ) -> Result<Response<HealthCheckResponse>, Status> {
-        if !request.into_inner().service.is_empty() {
-            return Err(Status::not_found("unknown service"));
-        }
-        Ok(Response::new(HealthCheckResponse { status: ServingStatus::Serving.into() }))
+fn check(request: &HealthCheckRequest) -> Result<HealthCheckResponse, Status> {
+    if !request.service.is_empty() {
+        return Err(Status::not_found("unknown service"));
     }
-
-    type WatchStream = UntilStopped<BoxStream<HealthCheckResponse>>;
-
-    async fn watch(
-        &self,
-        request: Request<HealthCheckRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        let status = match request.into_inner().service.as_str() {
-            "" => ServingStatus::Serving,
-            _ => ServingStatus::ServiceUnknown,
-        };
-        // The status does not change while the server runs. The stream stays open, because clients
-        // interpret its end as a failure.
-        let current =
-            tokio_stream::once(Ok::<_, Status>(HealthCheckResponse { status: status.into() }));
-        let statuses = current.chain(tokio_stream::pending());
-        Ok(Response::new(UntilStopped::new(Box::pin(statuses), self.stopping.clone())))
-    }
+    Ok(HealthCheckResponse { status: ServingStatus::Serving.into() })
 }
+
+/// The status does not change while the server runs. The stream stays open until `stopping` is true, because
+/// clients interpret its end as a failure.
+fn statuses(
+    request: &HealthCheckRequest,
+    stopping: watch::Receiver<bool>,
+) -> impl Stream<Item = Result<HealthCheckResponse, Status>> + use<> {
+    let status = match request.service.as_str() {
+        "" => ServingStatus::Serving,
+        _ => ServingStatus::ServiceUnknown,
+    };
+    let current = tokio_stream::once(Ok(HealthCheckResponse { status: status.into() }));
+    UntilStopped::new(current.chain(tokio_stream::pending()), stopping)
+}
+
+impl InPieces for HealthCheckResponse {}
 
 #[cfg(test)]
 mod tests {
     use std::pin::Pin;
     use std::task::{Context, Poll};
 
-    use tokio_stream::Stream as _;
-
-    use super::health_server::Health as _;
     use super::*;
 
-    fn request(service: &str) -> Request<HealthCheckRequest> {
-        Request::new(HealthCheckRequest { service: service.to_owned() })
+    fn request(service: &str) -> HealthCheckRequest {
+        HealthCheckRequest { service: service.to_owned() }
     }
 
-    #[tokio::test]
-    async fn only_the_whole_server_is_known() {
-        let (_stop, stopping) = watch::channel(false);
-        let health = Health { stopping };
-        let answer = health.check(request("")).await.unwrap().into_inner();
+    #[test]
+    fn only_the_whole_server_is_known() {
+        let answer = check(&request("")).unwrap();
         assert_eq!(answer.status(), ServingStatus::Serving);
-        let refusal = health.check(request("etcdserverpb.KV")).await.unwrap_err();
+        let refusal = check(&request("etcdserverpb.KV")).unwrap_err();
         assert_eq!(refusal.code(), tonic::Code::NotFound);
         assert_eq!(refusal.message(), "unknown service");
     }
@@ -76,11 +72,10 @@ mod tests {
     #[tokio::test]
     async fn watching_sends_the_status_once_and_stays_open() {
         let (_stop, stopping) = watch::channel(false);
-        let health = Health { stopping };
         for (service, expected) in
             [("", ServingStatus::Serving), ("other", ServingStatus::ServiceUnknown)]
         {
-            let mut stream = health.watch(request(service)).await.unwrap().into_inner();
+            let mut stream = statuses(&request(service), stopping.clone());
             let mut cx = Context::from_waker(std::task::Waker::noop());
             match Pin::new(&mut stream).poll_next(&mut cx) {
                 Poll::Ready(Some(Ok(answer))) => assert_eq!(answer.status(), expected),

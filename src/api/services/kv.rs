@@ -1,103 +1,72 @@
-//! The KV service. It passes requests to the [`Engine`] and returns its responses unchanged. The
+//! The KV service. It passes requests to the engine and returns its responses unchanged. The
 //! engine does all checks and sets the headers.
 
-use std::convert::Infallible;
-use std::sync::Arc;
-
+use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::codegen::{BoxFuture, BoxStream};
-use tonic::{Request, Response, Status};
+use tonic::Status;
+use tonic::body::Body;
 
-use super::caller::acting_for;
-use super::forward::forward;
-use super::{pieces, unary};
-use crate::api::intercept::{self, RequestBody};
+use super::call::{Call, Method, answer, forward};
+use super::pieces;
 use crate::api::status::status;
-use crate::engine::Engine;
 use crate::error::Error;
-use crate::pb::etcdserverpb::kv_server::{Kv as _, KvServer};
-use crate::pb::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
-    kv_server,
-};
+use crate::pb::etcdserverpb::RangeRequest;
 
-pub(super) struct Kv {
-    pub(super) engine: Engine,
+pub(super) fn method(name: &str) -> Option<Method> {
+    Some(match name {
+        "Put" => forward!(put),
+        "Compact" => forward!(compact),
+        "Range" => |call| answer(range(call)),
+        "Txn" => |call| answer(txn(call)),
+        "DeleteRange" => |call| answer(delete_range(call)),
+        "RangeStream" => |call| answer(range_stream(call)),
+        _ => return None,
+    })
 }
 
-impl Kv {
-    /// Answers a call of this service. The frequent methods take a shorter way than `generated`.
-    pub(super) fn answer(
-        self: Arc<Kv>,
-        call: http::Request<RequestBody>,
-        generated: KvServer<Kv>,
-    ) -> BoxFuture<intercept::Response, Infallible> {
-        match call.uri().path() {
-            "/etcdserverpb.KV/Put" => {
-                unary::answer(call, generated, |put| async move { self.put(put).await })
-            }
-            "/etcdserverpb.KV/Range" => {
-                unary::answer(call, generated, |range| async move { self.range(range).await })
-            }
-            "/etcdserverpb.KV/Txn" => {
-                unary::answer(call, generated, |txn| async move { self.txn(txn).await })
-            }
-            _ => pieces::call(generated, call),
-        }
-    }
+async fn delete_range(call: Call) -> Result<Body, Status> {
+    let (engine, request) = call.request().await?;
+    pieces::respond(engine.delete_range(request).await.map_err(status)?)
 }
 
-#[tonic::async_trait]
-impl kv_server::Kv for Kv {
-    forward! {
-        put(PutRequest) -> PutResponse;
-        compact(CompactionRequest) -> CompactionResponse;
-    }
+async fn txn(call: Call) -> Result<Body, Status> {
+    let (engine, request) = call.request().await?;
+    pieces::respond(engine.txn(request).await.map_err(status)?)
+}
 
-    async fn delete_range(
-        &self,
-        request: Request<DeleteRangeRequest>,
-    ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let engine = acting_for(&self.engine, &request).await;
-        engine.delete_range(request.into_inner()).await.map(pieces::respond).map_err(status)
+async fn range(call: Call) -> Result<Body, Status> {
+    let (engine, request) = call.request::<RangeRequest>().await?;
+    // `intercept` refuses all other calls that learners do not support.
+    if engine.is_learner() && !request.serializable {
+        return Err(status(Error::LearnerUnsupported));
     }
+    let is_one_key = request.range_end.is_empty();
+    let range =
+        async move { pieces::respond_with_list(engine.list(request, true).await.map_err(status)?) };
+    if is_one_key { range.await } else { Box::pin(apart(range)).await }
+}
 
-    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let engine = acting_for(&self.engine, &request).await;
-        engine.txn(request.into_inner()).await.map(pieces::respond).map_err(status)
-    }
+async fn range_stream(call: Call) -> Result<Body, Status> {
+    // The engine's queue is bounded, so a slow client slows the read. If the client
+    // disconnects, the read ends.
+    let (engine, request) = call.request().await?;
+    let chunks = engine.list_stream(request, true, pieces::Chunk).await.map_err(status)?;
+    Ok(pieces::stream(ReceiverStream::new(chunks).map(|chunk| chunk.map_err(status))))
+}
 
-    async fn range(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<RangeResponse>, Status> {
-        let engine = acting_for(&self.engine, &request).await;
-        let request = request.into_inner();
-        // `intercept` refuses all other calls that learners do not support.
-        if self.engine.is_learner() && !request.serializable {
-            return Err(status(Error::LearnerUnsupported));
+/// Runs long work in its own task, so that it does not delay the other calls of the connection. Dropping
+/// the future cancels it.
+async fn apart<T: Send + 'static>(
+    work: impl Future<Output = Result<T, Status>> + Send + 'static,
+) -> Result<T, Status> {
+    let mut task = JoinSet::new();
+    task.spawn(work);
+    match task.join_next().await {
+        Some(Ok(result)) => result,
+        Some(Err(error)) if error.is_panic() => {
+            Err(Status::internal(format!("{error}; please report this bug")))
         }
-        let is_one_key = request.range_end.is_empty();
-        let range = async move {
-            engine.list(request, true).await.map(pieces::respond_with_list).map_err(status)
-        };
-        if is_one_key { range.await } else { Box::pin(unary::apart(range)).await }
-    }
-
-    type RangeStreamStream = BoxStream<RangeStreamResponse>;
-
-    async fn range_stream(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        // The engine's queue is bounded, so a slow client slows the read. If the client
-        // disconnects, the read ends.
-        let engine = acting_for(&self.engine, &request).await;
-        let chunks = engine.list_stream(request.into_inner(), true, pieces::Chunk).await;
-        let chunks =
-            ReceiverStream::new(chunks.map_err(status)?).map(|chunk| chunk.map_err(status));
-        Ok(pieces::attach(Box::pin(tokio_stream::empty()), chunks))
+        _ => Err(status(Error::Stopped)),
     }
 }

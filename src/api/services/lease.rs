@@ -5,45 +5,34 @@
 //! TTL of 0 or -1 instead of an error.
 
 use tokio_stream::StreamExt as _;
-use tonic::codegen::BoxStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Status;
+use tonic::body::Body;
 
-use super::caller::acting_for;
-use super::forward::forward;
+use super::call::{Call, Method, answer, forward};
+use super::pieces::{self, InPieces};
 use super::until_stopped::UntilStopped;
 use crate::api::status::status;
-use crate::engine::Engine;
-use crate::pb::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, lease_server,
-};
+use crate::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 
-pub(super) struct Lease {
-    pub(super) engine: Engine,
+pub(super) fn method(name: &str) -> Option<Method> {
+    Some(match name {
+        "LeaseGrant" => forward!(lease_grant),
+        "LeaseRevoke" => forward!(lease_revoke),
+        "LeaseTimeToLive" => forward!(lease_time_to_live),
+        "LeaseLeases" => forward!(lease_leases),
+        "LeaseKeepAlive" => |call| answer(lease_keep_alive(call)),
+        _ => return None,
+    })
 }
 
-#[tonic::async_trait]
-impl lease_server::Lease for Lease {
-    forward! {
-        lease_grant(LeaseGrantRequest) -> LeaseGrantResponse;
-        lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse;
-        lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse;
-        lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse;
-    }
-
-    type LeaseKeepAliveStream = UntilStopped<BoxStream<LeaseKeepAliveResponse>>;
-
-    async fn lease_keep_alive(
-        &self,
-        request: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let engine = acting_for(&self.engine, &request).await;
-        let stopping = engine.stopping();
-        let answers = request.into_inner().then(move |request| {
-            let engine = engine.clone();
-            async move { engine.lease_keep_alive(request?.id).await.map_err(status) }
-        });
-        Ok(Response::new(UntilStopped::new(Box::pin(answers), stopping)))
-    }
+async fn lease_keep_alive(call: Call) -> Result<Body, Status> {
+    let (engine, requests) = call.requests::<LeaseKeepAliveRequest>().await?;
+    let stopping = engine.stopping();
+    let answers = requests.then(move |request| {
+        let engine = engine.clone();
+        async move { engine.lease_keep_alive(request?.id).await.map_err(status) }
+    });
+    Ok(pieces::stream(UntilStopped::new(Box::pin(answers), stopping)))
 }
+
+impl InPieces for LeaseKeepAliveResponse {}

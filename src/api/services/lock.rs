@@ -5,17 +5,40 @@
 //! seconds that is not renewed, so such a lock is for short work only. If a client disconnects
 //! while it waits, it leaves the queue.
 
-use tonic::{Request, Response, Status};
+use tonic::Status;
+use tonic::body::Body;
 
-use super::caller::acting_for;
+use super::call::{Call, Method, answer};
 use super::concurrency::{Failure, Queue, Session, enter, first_kv, get, read_kv};
+use super::pieces::encode;
 use crate::api::status::unknown;
 use crate::engine::Engine;
 use crate::pb::etcdserverpb::DeleteRangeRequest;
-use crate::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse, lock_server};
+use crate::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
-pub(super) struct Lock {
-    pub(super) engine: Engine,
+pub(super) fn method(name: &str) -> Option<Method> {
+    Some(match name {
+        "Lock" => |call| answer(lock(call)),
+        "Unlock" => |call| answer(unlock(call)),
+        _ => return None,
+    })
+}
+
+async fn lock(call: Call) -> Result<Body, Status> {
+    let (engine, request) = call.request().await?;
+    encode(&Lock { engine }.acquire(request).await.map_err(unknown)?)
+}
+
+async fn unlock(call: Call) -> Result<Body, Status> {
+    let (engine, UnlockRequest { key }) = call.request().await?;
+    let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+    let response = engine.delete_range(delete).await.map_err(unknown)?;
+    encode(&UnlockResponse { header: response.header })
+}
+
+/// The service for one client.
+struct Lock {
+    engine: Engine,
 }
 
 impl Lock {
@@ -54,24 +77,5 @@ impl Lock {
             Some(_) => Ok(LockResponse { header: own.header, key }),
             None => Err(Failure::SessionExpired),
         }
-    }
-}
-
-#[tonic::async_trait]
-impl lock_server::Lock for Lock {
-    async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        let client = Lock { engine: acting_for(&self.engine, &request).await };
-        client.acquire(request.into_inner()).await.map(Response::new).map_err(unknown)
-    }
-
-    async fn unlock(
-        &self,
-        request: Request<UnlockRequest>,
-    ) -> Result<Response<UnlockResponse>, Status> {
-        let engine = acting_for(&self.engine, &request).await;
-        let key = request.into_inner().key;
-        let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-        let response = engine.delete_range(delete).await.map_err(unknown)?;
-        Ok(Response::new(UnlockResponse { header: response.header }))
     }
 }

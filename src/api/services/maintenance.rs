@@ -1,81 +1,58 @@
 //! The Maintenance service.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use futures_util::stream::poll_fn;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::metadata::MetadataMap;
 
-use tokio_stream::Stream;
-use tonic::{Request, Response, Status};
-
-use super::caller::acting_for;
-use super::forward::forward;
+use super::call::{Call, Method, answer, forward};
+use super::pieces::{self, InPieces, encode};
 use crate::api::status::status;
-use crate::engine::{Engine, Snapshot};
 use crate::pb::etcdserverpb::{
-    AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeRequest,
-    DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
-    MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
-    maintenance_server,
+    DefragmentRequest, HashRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
 };
 
-pub(super) struct Maintenance {
-    pub(super) engine: Engine,
+pub(super) fn method(name: &str) -> Option<Method> {
+    Some(match name {
+        "Alarm" => forward!(alarm),
+        "Downgrade" => forward!(downgrade),
+        "HashKV" => forward!(hash_kv),
+        "MoveLeader" => forward!(move_leader),
+        "Status" => |call| answer(member_status(call)),
+        "Defragment" => |call| answer(defragment(call)),
+        "Hash" => |call| answer(hash(call)),
+        "Snapshot" => |call| answer(snapshot(call)),
+        _ => return None,
+    })
 }
 
-/// The parts of a snapshot file. A slow client slows the snapshot. If the client disconnects, the
-/// snapshot ends.
-pub(super) struct Blobs(Snapshot);
-
-impl Stream for Blobs {
-    type Item = Result<SnapshotResponse, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_response(cx).map(|response| response.map(|response| response.map_err(status)))
-    }
+async fn member_status(call: Call) -> Result<Body, Status> {
+    let (engine, StatusRequest {}) = call.request().await?;
+    encode(&engine.status().await.map_err(status)?)
 }
 
-#[tonic::async_trait]
-impl maintenance_server::Maintenance for Maintenance {
-    forward! {
-        alarm(AlarmRequest) -> AlarmResponse;
-        downgrade(DowngradeRequest) -> DowngradeResponse;
-        hash_kv(HashKvRequest) -> HashKvResponse;
-        move_leader(MoveLeaderRequest) -> MoveLeaderResponse;
-    }
-
-    async fn status(
-        &self,
-        request: Request<StatusRequest>,
-    ) -> Result<Response<StatusResponse>, Status> {
-        let engine = acting_for(&self.engine, &request).await;
-        engine.status().await.map(Response::new).map_err(status)
-    }
-
-    async fn defragment(
-        &self,
-        request: Request<DefragmentRequest>,
-    ) -> Result<Response<DefragmentResponse>, Status> {
-        let engine = acting_for(&self.engine, &request).await;
-        engine.defragment().await.map(Response::new).map_err(status)
-    }
-
-    async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
-        let engine = acting_for(&self.engine, &request).await;
-        engine.hash().await.map(Response::new).map_err(status)
-    }
-
-    type SnapshotStream = Blobs;
-
-    async fn snapshot(
-        &self,
-        request: Request<SnapshotRequest>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let engine = acting_for(&self.engine, &request).await;
-        let login = request.metadata().get_bin(crate::api::LOGIN_KEY);
-        let login = login.and_then(|login| prost::Message::decode(login.to_bytes().ok()?).ok());
-        let snapshot = match login {
-            Some(login) => engine.snapshot_with_password(login).await,
-            None => engine.snapshot(),
-        };
-        Ok(Response::new(Blobs(snapshot.map_err(status)?)))
-    }
+async fn defragment(call: Call) -> Result<Body, Status> {
+    let (engine, DefragmentRequest {}) = call.request().await?;
+    encode(&engine.defragment().await.map_err(status)?)
 }
+
+async fn hash(call: Call) -> Result<Body, Status> {
+    let (engine, HashRequest {}) = call.request().await?;
+    encode(&engine.hash().await.map_err(status)?)
+}
+
+/// A slow client slows the snapshot. If the client disconnects, the snapshot ends.
+async fn snapshot(call: Call) -> Result<Body, Status> {
+    let metadata = MetadataMap::from_headers(call.http.headers().clone());
+    let login = metadata.get_bin(crate::api::LOGIN_KEY);
+    let login = login.and_then(|login| prost::Message::decode(login.to_bytes().ok()?).ok());
+    let (engine, SnapshotRequest {}) = call.request().await?;
+    let snapshot = match login {
+        Some(login) => engine.snapshot_with_password(login).await,
+        None => engine.snapshot(),
+    };
+    let mut snapshot = snapshot.map_err(status)?;
+    Ok(pieces::stream(poll_fn(move |cx| snapshot.poll_response(cx).map_err(status))))
+}
+
+impl InPieces for SnapshotResponse {}

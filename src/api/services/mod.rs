@@ -2,6 +2,9 @@
 //!
 //! A service passes requests to the engine. Only Lock and Election contain algorithms, because etcd
 //! implements them on top of its client.
+//!
+//! Each service lists its methods. The generated servers of `pb` are not used: they have about 200 functions for
+//! each method, which every build checks and links.
 
 mod auth;
 mod cluster;
@@ -15,95 +18,82 @@ mod usage;
 mod watch;
 
 // What the services share.
-pub(super) mod caller;
+mod call;
 mod concurrency;
-mod forward;
 mod pieces;
-mod unary;
 pub(super) mod until_stopped;
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use tonic::codec::CompressionEncoding;
-use tonic::codegen::{BoxFuture, Service as _};
-use tonic::server::NamedService;
+use tonic::codegen::BoxFuture;
 
+use self::call::{Call, Method};
 use super::intercept::{Dispatch, RequestBody, Response};
 use crate::engine::Engine;
-use crate::pb::etcdserverpb::auth_server::AuthServer;
-use crate::pb::etcdserverpb::cluster_server::ClusterServer;
-use crate::pb::etcdserverpb::kv_server::KvServer;
-use crate::pb::etcdserverpb::lease_server::LeaseServer;
-use crate::pb::etcdserverpb::maintenance_server::MaintenanceServer;
-use crate::pb::etcdserverpb::watch_server::WatchServer;
-use crate::pb::health::health_server::HealthServer;
-use crate::pb::kvorumpb::usage_server::UsageServer;
-use crate::pb::v3electionpb::election_server::ElectionServer;
-use crate::pb::v3lockpb::lock_server::LockServer;
 
-/// Declares [`Services`] from a list, so that construction, names and dispatch always cover the
-/// same services.
-macro_rules! services {
-    ($($field:ident: $server:ident<$service:ty> = $make:expr;)+) => {
-        pub(super) struct Services {
-            $($field: $server<$service>,)+
-            direct_kv: Arc<kv::Kv>,
-        }
-
-        impl Services {
-            pub(super) fn new(engine: &Engine, max_message_bytes: usize) -> Services {
-                Services {
-                    $($field: {
-                        let make: fn(Engine) -> $service = $make;
-                        // Whoever forgets to act for the client can do nothing.
-                        $server::new(make(engine.for_anyone()))
-                            .max_decoding_message_size(max_message_bytes)
-                            // Compressed requests are accepted, as in etcd. Responses are not
-                            // compressed, which would cost more than it saves.
-                            .accept_compressed(CompressionEncoding::Gzip)
-                    },)+
-                    direct_kv: Arc::new(kv::Kv { engine: engine.for_anyone() }),
-                }
-            }
-        }
-
-        impl Dispatch for Services {
-            fn dispatch(
-                &self,
-                request: http::Request<RequestBody>,
-            ) -> Option<BoxFuture<Response, Infallible>> {
-                let (service, _method) = request.uri().path().strip_prefix('/')?.split_once('/')?;
-                if service == KvServer::<kv::Kv>::NAME {
-                    return Some(Arc::clone(&self.direct_kv).answer(request, self.kv.clone()));
-                }
-                if service == WatchServer::<watch::Watch>::NAME {
-                    return Some(pieces::call(self.watch.clone(), request));
-                }
-                match service {
-                    // Cloning a server only increments a reference count.
-                    $(<$server<$service>>::NAME => Some(self.$field.clone().call(request)),)+
-                    _ => None,
-                }
-            }
-
-            fn has_service(&self, name: &str) -> bool {
-                matches!(name, $(<$server<$service>>::NAME)|+)
-            }
-        }
-    };
+/// The methods of the service with this name.
+fn service(name: &str) -> Option<fn(&str) -> Option<Method>> {
+    Some(match name {
+        "etcdserverpb.KV" => kv::method,
+        "etcdserverpb.Watch" => watch::method,
+        "etcdserverpb.Lease" => lease::method,
+        "etcdserverpb.Cluster" => cluster::method,
+        "etcdserverpb.Maintenance" => maintenance::method,
+        "etcdserverpb.Auth" => auth::method,
+        "v3electionpb.Election" => election::method,
+        "v3lockpb.Lock" => lock::method,
+        "kvorumpb.Usage" => usage::method,
+        "grpc.health.v1.Health" => health::method,
+        _ => return None,
+    })
 }
 
-services! {
-    kv: KvServer<kv::Kv> = |engine| kv::Kv { engine };
-    watch: WatchServer<watch::Watch> = |engine| watch::Watch { engine };
-    lease: LeaseServer<lease::Lease> = |engine| lease::Lease { engine };
-    cluster: ClusterServer<cluster::Cluster> = |engine| cluster::Cluster { engine };
-    maintenance: MaintenanceServer<maintenance::Maintenance> =
-        |engine| maintenance::Maintenance { engine };
-    auth: AuthServer<auth::Auth> = |engine| auth::Auth { engine };
-    election: ElectionServer<election::Election> = |engine| election::Election { engine };
-    lock: LockServer<lock::Lock> = |engine| lock::Lock { engine };
-    usage: UsageServer<usage::Usage> = |engine| usage::Usage { engine };
-    health: HealthServer<health::Health> = |engine| health::Health { stopping: engine.stopping() };
+pub(super) struct Services {
+    engine: Arc<Engine>,
+}
+
+impl Services {
+    pub(super) fn new(engine: &Engine) -> Services {
+        Services { engine: Arc::new(engine.for_anyone()) }
+    }
+}
+
+impl Dispatch for Services {
+    fn dispatch(
+        &self,
+        http: http::Request<RequestBody>,
+    ) -> Option<BoxFuture<Response, Infallible>> {
+        let (service_name, method_name) = http.uri().path().strip_prefix('/')?.split_once('/')?;
+        let method = service(service_name)?(method_name)?;
+        Some(method(Call { http, engine: Arc::clone(&self.engine) }))
+    }
+
+    fn has_service(&self, name: &str) -> bool {
+        service(name).is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+    use prost_types::FileDescriptorSet;
+
+    #[test]
+    fn each_method_of_the_proto_files_is_served_except_those_of_the_peer_port() {
+        let mut unserved = Vec::new();
+        for file in FileDescriptorSet::decode(crate::pb::DESCRIPTORS).unwrap().file {
+            for service in &file.service {
+                let name = format!("{}.{}", file.package(), service.name());
+                let Some(find) = super::service(&name) else {
+                    unserved.push(name);
+                    continue;
+                };
+                for method in &service.method {
+                    assert!(find(method.name()).is_some(), "{name} lacks {}", method.name());
+                }
+            }
+        }
+        assert_eq!(unserved, ["kvorumpb.Peer"]);
+    }
 }

@@ -1,28 +1,22 @@
-//! Encodes large responses piece by piece, as the connection takes them.
+//! The bodies of responses. Large messages are encoded piece by piece, as the connection takes them.
 //!
-//! tonic encodes a whole message into one buffer, which doubles the memory of a response. A service
-//! avoids that by attaching a body to a placeholder response ([`attach`]). [`call`] sends this body
-//! instead of tonic's.
+//! tonic's codec is not used: it encodes a whole message into one buffer, which doubles the memory of a
+//! response, and it allocates 8 KiB for the smallest one.
 
-use std::convert::Infallible;
 use std::iter::once;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use futures_util::TryFutureExt as _;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
-use parking_lot::Mutex;
 use prost::Message;
 use prost::encoding::{self, WireType};
 use tokio_stream::Stream;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::{BoxFuture, Service};
 
-use crate::api::intercept::{PREFIX_BYTES, RequestBody, Response};
+use crate::api::intercept::PREFIX_BYTES;
 use crate::os::memory::{LARGE_BYTES, keep_buffers};
 use crate::pb::etcdserverpb::response_op::Response as Op;
 use crate::pb::etcdserverpb::{
@@ -47,9 +41,11 @@ pub(super) enum Piece {
 
 type Pieces = Box<dyn Iterator<Item = Piece> + Send>;
 
-/// A message that can be large. The numbers in the implementations are those of its fields.
-pub(super) trait InPieces: Message + 'static {
-    fn pieces(self) -> Pieces;
+/// A message of a stream, or one that can be large. The numbers in the implementations are those of its fields.
+pub(super) trait InPieces: Message + Sized + 'static {
+    fn pieces(self) -> Pieces {
+        Box::new(once(Piece::Shared(self.encode_to_vec().into())))
+    }
 }
 
 fn with_records(rest: &impl Message, field: u32, records: Vec<Bytes>) -> Pieces {
@@ -145,73 +141,47 @@ impl Sent for Chunk {
     }
 }
 
-/// A body in the extensions of a response, which must be clonable.
-#[derive(Clone)]
-struct Attached(Arc<Mutex<Body>>);
-
-/// The response of a unary call.
-pub(super) fn respond<M: InPieces + Default + Unpin>(message: M) -> tonic::Response<M> {
+/// The body of a unary call with one buffer of the message's size.
+pub(super) fn encode(message: &impl Message) -> Result<Body, Status> {
     let len = message.encoded_len();
-    if len < FRAME_BYTES {
-        return tonic::Response::new(message);
-    }
-    if len >= LARGE_BYTES {
-        return attach(M::default(), tokio_stream::once(Ok(message)));
-    }
-    keep_buffers();
-    // Encoded here, the message does not delay the task of the connection.
-    let mut frame = BytesMut::new();
-    let mut body = Messages::<tokio_stream::Empty<Result<M, Status>>>::new(None);
-    body.end = Some(message.begin(&mut frame).err().unwrap_or_else(|| Status::ok("")));
-    body.encoded = frame.freeze();
-    with_body(M::default(), Body::new(body))
+    let mut data = Vec::with_capacity(PREFIX_BYTES + len);
+    put_prefix(&mut data, len)?;
+    message.encode_raw(&mut data);
+    Ok(Body::new(OneMessage::Data(data.into())))
 }
 
-/// The response of a range.
-pub(super) fn respond_with_list(list: List) -> tonic::Response<RangeResponse> {
+/// The body of a unary call whose message can be large.
+pub(super) fn respond(message: impl InPieces + Unpin) -> Result<Body, Status> {
+    let len = message.encoded_len();
+    if len >= LARGE_BYTES {
+        return Ok(stream(tokio_stream::once(Ok(message))));
+    }
+    if len >= FRAME_BYTES {
+        keep_buffers();
+    }
+    encode(&message)
+}
+
+/// The body of a range.
+pub(super) fn respond_with_list(list: List) -> Result<Body, Status> {
     if list.encoded_kvs.is_empty() {
         return respond(list.response);
     }
     if list.encoded_kvs.len() >= FRAME_BYTES {
         keep_buffers();
     }
-    attach(RangeResponse::default(), tokio_stream::once(Ok(list)))
+    Ok(stream(tokio_stream::once(Ok(list))))
 }
 
-/// A response that has `messages` instead of `placeholder`.
-pub(super) fn attach<P, M: Sent>(
-    placeholder: P,
+/// A body with these messages.
+pub(super) fn stream<M: Sent>(
     messages: impl Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
-) -> tonic::Response<P> {
-    with_body(placeholder, Body::new(Messages::new(Some(messages))))
-}
-
-fn with_body<P>(placeholder: P, body: Body) -> tonic::Response<P> {
-    let mut response = tonic::Response::new(placeholder);
-    response.extensions_mut().insert(Attached(Arc::new(Mutex::new(body))));
-    response
-}
-
-/// Takes the body of [`attach`] from the extensions of a response.
-pub(super) fn detach(extensions: &mut http::Extensions) -> Option<Body> {
-    extensions.remove().map(|Attached(body)| std::mem::take(&mut *body.lock()))
-}
-
-/// Calls a generated service whose methods may use [`attach`].
-pub(super) fn call<S>(mut generated: S, request: http::Request<RequestBody>) -> S::Future
-where
-    S: Service<http::Request<RequestBody>, Future = BoxFuture<Response, Infallible>>,
-{
-    Box::pin(generated.call(request).map_ok(|mut response| {
-        if let Some(body) = detach(response.extensions_mut()) {
-            *response.body_mut() = body;
-        }
-        response
-    }))
+) -> Body {
+    Body::new(Messages { encoded: Bytes::new(), messages: Some(messages), pieces: None, end: None })
 }
 
 /// Writes gRPC's prefix for a message of this length.
-pub(super) fn put_prefix(data: &mut impl BufMut, len: usize) -> Result<(), Status> {
+fn put_prefix(data: &mut impl BufMut, len: usize) -> Result<(), Status> {
     let too_large =
         |_| Status::resource_exhausted(format!("grpc: message too large ({len} bytes)"));
     let len = u32::try_from(len).map_err(too_large)?;
@@ -225,6 +195,37 @@ fn put_field_header(frame: &mut BytesMut, field: u32, len: usize) {
     encoding::encode_varint(len as u64, frame);
 }
 
+/// What the body of a successful response sends next.
+enum OneMessage {
+    Data(Bytes),
+    Trailers,
+    Nothing,
+}
+
+impl http_body::Body for OneMessage {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = match std::mem::replace(&mut *self, OneMessage::Nothing) {
+            OneMessage::Data(data) => {
+                *self = OneMessage::Trailers;
+                Frame::data(data)
+            }
+            OneMessage::Trailers => {
+                let mut trailers = HeaderMap::with_capacity(1);
+                trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
+                Frame::trailers(trailers)
+            }
+            OneMessage::Nothing => return Poll::Ready(None),
+        };
+        Poll::Ready(Some(Ok(frame)))
+    }
+}
+
 /// The body of a response with these messages.
 struct Messages<S> {
     /// What is sent next, without a copy.
@@ -235,12 +236,6 @@ struct Messages<S> {
     pieces: Option<Pieces>,
     /// The status that follows the last message, until it is sent.
     end: Option<Status>,
-}
-
-impl<S> Messages<S> {
-    fn new(messages: Option<S>) -> Messages<S> {
-        Messages { encoded: Bytes::new(), messages, pieces: None, end: None }
-    }
 }
 
 impl<M: Sent, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for Messages<S> {
@@ -316,8 +311,7 @@ mod tests {
     /// Sends the messages and an error, and checks what arrives.
     async fn send<M: InPieces + Default + Clone + PartialEq + std::fmt::Debug + Unpin>(sent: &[M]) {
         let messages = sent.iter().cloned().map(Ok).chain([Err(Status::aborted("the end"))]);
-        let mut response = attach((), tokio_stream::iter(messages.collect::<Vec<_>>()));
-        let mut body = detach(response.extensions_mut()).unwrap();
+        let mut body = stream(tokio_stream::iter(messages.collect::<Vec<_>>()));
         let mut data = BytesMut::new();
         let trailers = loop {
             match body.frame().await.unwrap().unwrap().into_data() {
@@ -343,8 +337,7 @@ mod tests {
         let encoded = RangeResponse { kvs: records(), ..RangeResponse::default() }.encode_to_vec();
         let encoded = Bytes::from(encoded);
         let list = || List { response: response.clone(), encoded_kvs: encoded.clone() };
-        let receive = async |mut extensions| {
-            let mut body = detach(&mut extensions).unwrap();
+        let receive = async |mut body: Body| {
             let (mut data, mut shared_bytes) = (BytesMut::new(), 0);
             while let Ok(frame) = body.frame().await.unwrap().unwrap().into_data() {
                 assert!(frame.len() <= LARGE_BYTES);
@@ -357,9 +350,9 @@ mod tests {
             data
         };
         let expected = RangeResponse { kvs: records(), ..response.clone() };
-        let data = receive(respond_with_list(list()).into_parts().2).await;
+        let data = receive(respond_with_list(list()).unwrap()).await;
         assert!(data == expected.encode_to_vec());
-        let data = receive(attach((), tokio_stream::once(Ok(Chunk(list())))).into_parts().2).await;
+        let data = receive(stream(tokio_stream::once(Ok(Chunk(list()))))).await;
         assert!(RangeStreamResponse::decode(data).unwrap().range_response == Some(expected));
     }
 

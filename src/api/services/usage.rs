@@ -1,16 +1,10 @@
 //! kvorum's own service for `kvorum top`.
 
-use super::forward::forward;
-use crate::engine::Engine;
-use crate::pb::kvorumpb::{UsageRequest, UsageResponse, usage_server};
+use super::call::{Method, forward};
 
-pub(super) struct Usage {
-    pub(super) engine: Engine,
-}
-
-#[tonic::async_trait]
-impl usage_server::Usage for Usage {
-    forward! {
-        measure(UsageRequest) -> UsageResponse;
-    }
+pub(super) fn method(name: &str) -> Option<Method> {
+    Some(match name {
+        "Measure" => forward!(measure),
+        _ => return None,
+    })
 }

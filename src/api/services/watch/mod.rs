@@ -19,41 +19,34 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_stream::{Stream, StreamExt as _};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Status;
+use tonic::body::Body;
 
 use self::spans::Spans;
-use super::caller::acting_for;
+use super::call::{Call, Method, answer};
 use super::pieces;
 use crate::api::status::status;
-use crate::engine::{self, Engine, WatchStream};
+use crate::engine::{self, WatchStream};
 use crate::error::Error;
 use crate::os::task;
-use crate::pb::etcdserverpb::{WatchRequest, WatchResponse, watch_server};
+use crate::pb::etcdserverpb::{WatchRequest, WatchResponse};
 
-pub(super) struct Watch {
-    pub(super) engine: Engine,
+pub(super) fn method(name: &str) -> Option<Method> {
+    Some(match name {
+        "Watch" => |call| answer(watch(call)),
+        _ => return None,
+    })
 }
 
-#[tonic::async_trait]
-impl watch_server::Watch for Watch {
-    type WatchStream = tokio_stream::Empty<Result<WatchResponse, Status>>;
-
-    async fn watch(
-        &self,
-        request: Request<Streaming<WatchRequest>>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        let engine = acting_for(&self.engine, &request).await;
-        let stream = engine.watch().map_err(status)?;
-        let spans = engine.trace().cloned().map(Spans::new);
-        Ok(pieces::attach(
-            tokio_stream::empty(),
-            Responses::new(request.into_inner(), stream, spans),
-        ))
-    }
+async fn watch(call: Call) -> Result<Body, Status> {
+    let (engine, requests) = call.requests().await?;
+    let stream = engine.watch().map_err(status)?;
+    let spans = engine.trace().cloned().map(Spans::new);
+    Ok(pieces::stream(Responses::new(requests, stream, spans)))
 }
 
 /// The responses of one client's watch stream.
-pub(super) struct Responses {
+struct Responses {
     responses: engine::Responses,
     /// The error of a request that could not be read; `None` after the last request.
     failure: Option<oneshot::Receiver<Status>>,

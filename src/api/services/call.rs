@@ -1,0 +1,155 @@
+//! A gRPC call as a method sees it: its requests, and an engine that acts for its client.
+//!
+//! Most requests arrive as one uncompressed message in one frame, and are decoded in place. tonic reads the
+//! others.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use bytes::{Buf as _, Bytes};
+use futures_util::FutureExt as _;
+use http::header::CONTENT_TYPE;
+use http::uri::PathAndQuery;
+use http::{Extensions, HeaderMap, HeaderName};
+use prost::Message;
+use tonic::body::Body;
+use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, Decoder};
+use tonic::codegen::BoxFuture;
+use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataValue};
+use tonic::{Status, Streaming};
+use tonic_prost::ProstDecoder;
+
+use crate::api::intercept::{Proof, RequestBody, Response};
+use crate::api::max_message_bytes;
+use crate::engine::{Credentials, Engine};
+use crate::trace::Trace;
+use crate::transport::listener::Connection;
+
+static ENCODING_KEY: HeaderName = HeaderName::from_static("grpc-encoding");
+
+/// A method of a service.
+pub(super) type Method = fn(Call) -> BoxFuture<Response, Infallible>;
+
+/// A [`Method`] that passes its request to a method of the engine, and returns the response unchanged.
+macro_rules! forward {
+    ($method:ident) => {
+        |call| {
+            $crate::api::services::call::answer(async {
+                let (engine, request) = call.request().await?;
+                let response =
+                    engine.$method(request).await.map_err($crate::api::status::status)?;
+                $crate::api::services::pieces::encode(&response)
+            })
+        }
+    };
+}
+
+pub(super) use forward;
+
+/// The result of a [`Method`] that responds with this body.
+pub(super) fn answer(
+    body: impl Future<Output = Result<Body, Status>> + Send + 'static,
+) -> BoxFuture<Response, Infallible> {
+    // An async block would have space for the future twice.
+    Box::pin(body.map(|body| Ok(response(body))))
+}
+
+fn response(body: Result<Body, Status>) -> Response {
+    body.map_or_else(Status::into_http, |body| {
+        let mut response = Response::new(body);
+        response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+        response
+    })
+}
+
+pub(super) struct Call {
+    pub(super) http: http::Request<RequestBody>,
+    /// Acts for nobody, so it has no permissions.
+    pub(super) engine: Arc<Engine>,
+}
+
+impl Call {
+    /// Reads the only request of the call. The engine acts for the client.
+    pub(super) async fn request<Q: Message + Default>(self) -> Result<(Engine, Q), Status> {
+        let (engine, message) = self.only_message().await?;
+        let request = Q::decode(message).map_err(|error| Status::internal(error.to_string()))?;
+        Ok((engine, request))
+    }
+
+    /// Returns the requests of a call that has a stream of them. The engine acts for the client.
+    pub(super) async fn requests<Q: Message + Default + 'static>(
+        self,
+    ) -> Result<(Engine, Streaming<Q>), Status> {
+        let (parts, body) = self.http.into_parts();
+        let (encoding, limit) =
+            (encoding(&parts.headers)?, max_message_bytes(self.engine.limits()));
+        let decoder = ProstDecoder::new(BufferSettings::default());
+        let requests = Streaming::new_request(decoder, body, encoding, Some(limit));
+        Ok((acting_for(&self.engine, &parts.headers, &parts.extensions).await, requests))
+    }
+
+    async fn only_message(self) -> Result<(Engine, Bytes), Status> {
+        let (parts, mut body) = self.http.into_parts();
+        let encoding = encoding(&parts.headers)?;
+        let message = match body.peek_only_message().await {
+            Some(message) => message,
+            None => {
+                let limit = max_message_bytes(self.engine.limits());
+                // Boxed, so that the usual call stays small.
+                Box::pin(first(Streaming::new_request(Undecoded, body, encoding, Some(limit))))
+                    .await?
+            }
+        };
+        Ok((acting_for(&self.engine, &parts.headers, &parts.extensions).await, message))
+    }
+}
+
+/// Compressed requests are accepted, as in etcd. Responses are not compressed, which would cost more than
+/// it saves.
+fn encoding(headers: &HeaderMap) -> Result<Option<CompressionEncoding>, Status> {
+    match headers.get(&ENCODING_KEY).map(|name| name.as_bytes()) {
+        None | Some(b"identity") => Ok(None),
+        Some(b"gzip") => Ok(Some(CompressionEncoding::Gzip)),
+        Some(name) => {
+            let mut status = Status::unimplemented(format!(
+                "grpc: Decompressor is not installed for grpc-encoding \"{}\"",
+                name.escape_ascii()
+            ));
+            let accepted = MetadataValue::from_static("gzip,identity");
+            status.metadata_mut().insert("grpc-accept-encoding", accepted);
+            Err(status)
+        }
+    }
+}
+
+/// Reads the stream to its end, and returns its first message.
+async fn first(mut messages: Streaming<Bytes>) -> Result<Bytes, Status> {
+    let message = messages.message().await?;
+    let message = message.ok_or_else(|| Status::internal("Missing request message."))?;
+    messages.trailers().await?;
+    Ok(message)
+}
+
+/// Returns the bytes of each message.
+struct Undecoded;
+
+impl Decoder for Undecoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(message.copy_to_bytes(message.remaining())))
+    }
+}
+
+/// Finds out who calls, from the token in the headers and the client's certificate.
+async fn acting_for(engine: &Engine, headers: &HeaderMap, extensions: &Extensions) -> Engine {
+    let connection = extensions.get::<Arc<Connection>>().map(Arc::as_ref);
+    let credentials = Credentials {
+        method: extensions.get::<PathAndQuery>().cloned(),
+        ..Proof::of(headers).credentials(connection)
+    };
+    // `intercept` adds the call's span. Looking for it takes time on every call.
+    let trace = engine.tracer().and_then(|_| extensions.get::<Trace>().cloned());
+    engine.for_client(credentials, trace).await
+}
