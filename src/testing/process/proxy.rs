@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::io::Interest;
@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::sender;
+use super::sender::{self, Connection, Sockets};
 use crate::os::task;
 use crate::testing::network::Network;
 use crate::testing::wait::PAUSE;
@@ -33,11 +33,12 @@ pub(super) struct Proxies {
     network: Network,
     /// The process ID of each member.
     members: Arc<Mutex<BTreeMap<usize, u32>>>,
+    sockets: Arc<tokio::sync::Mutex<Sockets>>,
 }
 
 impl Proxies {
     pub(super) fn new(network: Network) -> Proxies {
-        Proxies { network, members: Arc::default() }
+        Proxies { network, members: Arc::default(), sockets: Arc::default() }
     }
 
     /// Whether this system tells who has opened a connection. The error says what is missing.
@@ -87,13 +88,20 @@ impl Proxies {
         })
     }
 
+    /// The member that has opened a connection. The search has its own thread: if it delayed the other
+    /// connections, the members would time out and open more of them.
+    async fn sender(&self, from: SocketAddr, caller: &TcpStream) -> Option<usize> {
+        let connection =
+            Connection { from, to: caller.local_addr().ok()?, accepted_at: Instant::now() };
+        let mut sockets = Arc::clone(&self.sockets).lock_owned().await;
+        let (members, processes): (Vec<usize>, Vec<u32>) = self.members.lock().iter().unzip();
+        let found = task::spawn_blocking(move || sockets.sender(connection, &processes));
+        members.get(found.await.ok()??).copied()
+    }
+
     /// Carries a connection to `member`, until it ends.
     async fn join(self, caller: TcpStream, from: SocketAddr, member: usize, behind: SocketAddr) {
-        let members: Vec<(usize, u32)> =
-            self.members.lock().iter().map(|(member, process)| (*member, *process)).collect();
-        let processes: Vec<u32> = members.iter().map(|(_, process)| *process).collect();
-        let sender = sender::find(from, &processes).and_then(|found| members.get(found));
-        let Some((sender, _)) = sender else {
+        let Some(sender) = self.sender(from, &caller).await else {
             // A caller that has hung up cannot be found.
             tracing::debug!(%from, "refused a connection to a member from an unknown process");
             return;
@@ -101,13 +109,13 @@ impl Proxies {
         // All delays are caused by `network`.
         let _ = caller.set_nodelay(true);
         tokio::select! {
-            () = self.network.reach(*sender, member) => {}
+            () = self.network.reach(sender, member) => {}
             // Otherwise its old requests would arrive when a cut ends.
             () = hung_up(&caller) => return,
         }
         if let Ok(callee) = TcpStream::connect(behind).await {
             let _ = callee.set_nodelay(true);
-            self.network.join(*sender, member, caller, callee).await;
+            self.network.join(sender, member, caller, callee).await;
         }
     }
 }

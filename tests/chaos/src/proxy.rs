@@ -88,9 +88,10 @@ impl Links {
     }
 
     /// The member whose socket this is.
-    fn owner(&self, address: SocketAddr) -> Option<usize> {
+    fn owner(&self, from: SocketAddr, to: SocketAddr) -> Option<usize> {
         let pids: Vec<u32> = self.pids.iter().map(|pid| pid.load(Ordering::Relaxed)).collect();
-        sender::find(address, &pids)
+        let connection = sender::Connection { from, to, accepted_at: std::time::Instant::now() };
+        sender::Sockets::default().sender(connection, &pids)
     }
 
     /// Passes connections on to `member`, until the task is dropped.
@@ -99,7 +100,8 @@ impl Links {
             let links = self.clone();
             tokio::spawn(async move {
                 // Who calls and hangs up at once has nothing to say.
-                let Some(from) = links.owner(address) else { return };
+                let Ok(proxy) = caller.local_addr() else { return };
+                let Some(from) = links.owner(address, proxy) else { return };
                 let Ok(callee) = TcpStream::connect(target).await else { return };
                 links.join(caller, callee, from, member).await;
             });
