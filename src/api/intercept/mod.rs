@@ -169,12 +169,8 @@ impl<D: Dispatch> Intercept<D> {
         };
         let shared = self.shared.clone();
         let (messages, peeked) = (Messages::default(), VecDeque::new());
-        let mut request =
+        let request =
             request.map(|body| RequestBody { body, messages, shared, method, peeked, received });
-        if let Some(path) = request.uri().path_and_query().cloned() {
-            // For the audit log. The services do not see the path.
-            request.extensions_mut().insert(path);
-        }
         match self.services.dispatch(request) {
             Some(answer) => Call { answer, stops, accounting: Some(accounting) },
             None => Call::refused(&Status::unimplemented("unknown service"), Some(accounting)),

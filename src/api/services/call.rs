@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::{Buf as _, Bytes};
 use futures_util::FutureExt as _;
 use http::header::CONTENT_TYPE;
-use http::uri::PathAndQuery;
-use http::{Extensions, HeaderMap, HeaderName};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName};
 use prost::Message;
 use tonic::body::Body;
 use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, Decoder};
@@ -64,16 +64,22 @@ fn response(body: Result<Body, Status>) -> Response {
 
 pub(super) struct Call {
     pub(super) http: http::Request<RequestBody>,
-    /// Acts for nobody, so it has no permissions.
+    /// Acts for a client that has proved nothing.
     pub(super) engine: Arc<Engine>,
 }
 
 impl Call {
     /// Reads the only request of the call. The engine acts for the client.
     pub(super) async fn request<Q: Message + Default>(self) -> Result<(Engine, Q), Status> {
-        let (engine, message) = self.only_message().await?;
-        let request = Q::decode(message).map_err(|error| Status::internal(error.to_string()))?;
-        Ok((engine, request))
+        let (parts, body) = self.http.into_parts();
+        let request = decode(only_message(&self.engine, &parts, body).await?)?;
+        Ok((acting_for(&self.engine, &parts).await, request))
+    }
+
+    /// Like [`Call::request`], but does not find out who calls, which can wait for raft.
+    pub(super) async fn anonymous_request<Q: Message + Default>(self) -> Result<Q, Status> {
+        let (parts, body) = self.http.into_parts();
+        decode(only_message(&self.engine, &parts, body).await?)
     }
 
     /// Returns the requests of a call that has a stream of them. The engine acts for the client.
@@ -85,23 +91,26 @@ impl Call {
             (encoding(&parts.headers)?, max_message_bytes(self.engine.limits()));
         let decoder = ProstDecoder::new(BufferSettings::default());
         let requests = Streaming::new_request(decoder, body, encoding, Some(limit));
-        Ok((acting_for(&self.engine, &parts.headers, &parts.extensions).await, requests))
+        Ok((acting_for(&self.engine, &parts).await, requests))
     }
+}
 
-    async fn only_message(self) -> Result<(Engine, Bytes), Status> {
-        let (parts, mut body) = self.http.into_parts();
-        let encoding = encoding(&parts.headers)?;
-        let message = match body.peek_only_message().await {
-            Some(message) => message,
-            None => {
-                let limit = max_message_bytes(self.engine.limits());
-                // Boxed, so that the usual call stays small.
-                Box::pin(first(Streaming::new_request(Undecoded, body, encoding, Some(limit))))
-                    .await?
-            }
-        };
-        Ok((acting_for(&self.engine, &parts.headers, &parts.extensions).await, message))
+fn decode<Q: Message + Default>(message: Bytes) -> Result<Q, Status> {
+    Q::decode(message).map_err(|error| Status::internal(error.to_string()))
+}
+
+async fn only_message(
+    engine: &Engine,
+    parts: &Parts,
+    mut body: RequestBody,
+) -> Result<Bytes, Status> {
+    let encoding = encoding(&parts.headers)?;
+    if let Some(message) = body.peek_only_message().await {
+        return Ok(message);
     }
+    let limit = max_message_bytes(engine.limits());
+    // Boxed, so that the usual call stays small.
+    Box::pin(first(Streaming::new_request(Undecoded, body, encoding, Some(limit)))).await
 }
 
 /// Compressed requests are accepted, as in etcd. Responses are not compressed, which would cost more than
@@ -143,10 +152,11 @@ impl Decoder for Undecoded {
 }
 
 /// Finds out who calls, from the token in the headers and the client's certificate.
-async fn acting_for(engine: &Engine, headers: &HeaderMap, extensions: &Extensions) -> Engine {
+async fn acting_for(engine: &Engine, parts: &Parts) -> Engine {
+    let Parts { uri, headers, extensions, .. } = parts;
     let connection = extensions.get::<Arc<Connection>>().map(Arc::as_ref);
     let credentials = Credentials {
-        method: extensions.get::<PathAndQuery>().cloned(),
+        method: uri.path_and_query().cloned(),
         ..Proof::of(headers).credentials(connection)
     };
     // `intercept` adds the call's span. Looking for it takes time on every call.

@@ -15,11 +15,11 @@ use crate::pb::health::{HealthCheckRequest, HealthCheckResponse};
 
 pub(super) fn method(name: &str) -> Option<Method> {
     Some(match name {
-        "Check" => |call| answer(async { encode(&check(&call.request().await?.1)?) }),
+        "Check" => |call| answer(async { encode(&check(&call.anonymous_request().await?)?) }),
         "Watch" => |call| {
+            let stopping = call.engine.stopping();
             answer(async {
-                let (engine, request) = call.request().await?;
-                Ok(pieces::stream(statuses(&request, engine.stopping())))
+                Ok(pieces::stream(statuses(&call.anonymous_request().await?, stopping)))
             })
         },
         _ => return None,

@@ -43,6 +43,7 @@ type Pieces = Box<dyn Iterator<Item = Piece> + Send>;
 
 /// A message of a stream, or one that can be large. The numbers in the implementations are those of its fields.
 pub(super) trait InPieces: Message + Sized + 'static {
+    /// The default is one piece with a copy of the whole message. A message with many records needs its own.
     fn pieces(self) -> Pieces {
         Box::new(once(Piece::Shared(self.encode_to_vec().into())))
     }
