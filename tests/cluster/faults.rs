@@ -6,12 +6,16 @@ use std::time::{Duration, Instant};
 
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::pb::etcdserverpb::watch_client::WatchClient;
-use rustix::process::Signal;
+use kvorum::pb::health::HealthCheckRequest;
+use kvorum::pb::health::health_check_response::ServingStatus;
+use kvorum::pb::health::health_client::HealthClient;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status};
 
-use crate::common::cluster::{Ask as _, Cluster, equal, get, put, three};
+use crate::common::cluster::{
+    Ask as _, Cluster, address, equal, get, get_page, put, three, three_of,
+};
 use crate::common::wait::{soon, until};
 use crate::common::{judge, server};
 use crate::every_member::Watch;
@@ -110,14 +114,25 @@ async fn a_lease_outlives_the_leader_and_ends_in_time() {
 
 /// What a member answers that sees no majority.
 async fn alone(program: &std::path::Path) -> Vec<String> {
-    let mut cluster = Cluster::of(program, &[]).await;
-    cluster[0].put("k", "v").await.unwrap();
-    cluster.equal().await;
-    let leader = cluster.leader().await;
+    let (cluster, channels) = three_of(program, |_| {}).await;
+    // etcd decides its versions some time after its first election.
+    for member in 0..3 {
+        until("the version of the cluster", || async {
+            let (_, versions) = get_page(address(&cluster, member), "/version").await?;
+            let versions: serde_json::Value = serde_json::from_str(&versions).unwrap();
+            let minor = |name: &str| versions[name].as_str()?.split('.').nth(1);
+            let own = minor("etcdserver");
+            (minor("etcdcluster") == own && minor("storage") == own).then_some(())
+        })
+        .await;
+    }
+    channels[0].put("k", "v").await.unwrap();
+    equal(&channels).await;
+    let leader = cluster.leader().await.unwrap();
     let [one, two] = others(leader);
-    let survivor = one;
+    let survivor = &channels[one];
     let lease = pb::LeaseGrantRequest { ttl: 600, id: 7 };
-    cluster[survivor].leases().lease_grant(lease).await.unwrap();
+    survivor.leases().lease_grant(lease).await.unwrap();
     let mut lines = Vec::new();
     let say = |lines: &mut Vec<String>, what: &str, result: Result<String, Status>| {
         lines.push(match result {
@@ -127,7 +142,7 @@ async fn alone(program: &std::path::Path) -> Vec<String> {
     };
     // Two streams: one needs a leader, the other does not.
     let open = |needs_leader: bool| {
-        let channel = cluster[survivor].channel();
+        let channel = survivor.clone();
         async move {
             let union = pb::watch_request::RequestUnion::CreateRequest(pb::WatchCreateRequest {
                 key: "k".into(),
@@ -149,11 +164,11 @@ async fn alone(program: &std::path::Path) -> Vec<String> {
     let (_first, mut needs) = open(true).await.unwrap();
     let (_second, mut stays) = open(false).await.unwrap();
 
-    cluster[leader].kill();
-    cluster[two].kill();
+    cluster.kill(leader).await.unwrap();
+    cluster.kill(two).await.unwrap();
     let began = Instant::now();
     until("the survivor to have no leader", || async {
-        cluster[survivor].status().await.filter(|status| status.leader == 0)
+        survivor.status().await.filter(|status| status.leader == 0)
     })
     .await;
     let lost = Instant::now();
@@ -164,7 +179,6 @@ async fn alone(program: &std::path::Path) -> Vec<String> {
     assert!(lost.elapsed() > Duration::from_millis(1500), "{:?}", lost.elapsed());
     assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
 
-    let survivor = &cluster[survivor];
     let mut kv = survivor.kv();
     let serializable = pb::RangeRequest { serializable: true, ..get("k") };
     let read = kv.range(serializable).await.map(|answer| answer.into_inner().count.to_string());
@@ -190,7 +204,7 @@ async fn alone(program: &std::path::Path) -> Vec<String> {
     let probes = async {
         let mut answers = Vec::new();
         for path in ["/health", "/health?serializable=true", "/livez", "/readyz", "/version"] {
-            let (status, body) = survivor.get(path).await.unwrap_or_default();
+            let (status, body) = get_page(address(&cluster, one), path).await.unwrap_or_default();
             // Etcd lists its checks in no order.
             let mut lines: Vec<&str> = body.lines().collect();
             lines.sort_unstable();
@@ -230,8 +244,8 @@ async fn alone(program: &std::path::Path) -> Vec<String> {
     // The stream that does not need a leader is still there, and goes on when there is one.
     let quiet = tokio::time::timeout(Duration::from_millis(100), stays.next()).await;
     assert!(quiet.is_err(), "{quiet:?}");
-    cluster[two].serve();
-    cluster[two].put("k", "again").await.unwrap();
+    cluster.restart(two).await.unwrap();
+    channels[two].put("k", "again").await.unwrap();
     loop {
         let answer = soon("the event", stays.next()).await.unwrap().unwrap();
         if !answer.events.is_empty() {
@@ -256,16 +270,37 @@ async fn a_member_without_a_majority_answers_as_etcd() {
     assert_eq!(usual(etcd), kvorum);
 }
 
+/// Other calls with a token of a later entry wait for a leader, for seven seconds.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_health_check_with_a_token_does_not_wait_for_a_leader() {
+    let (cluster, members) = three().await;
+    for other in others(0) {
+        cluster.kill(other).await.unwrap();
+    }
+    let request = || {
+        let mut request = Request::new(HealthCheckRequest::default());
+        request.metadata_mut().insert("token", "abcdefghijklmnop.1000000".parse().unwrap());
+        request
+    };
+    let mut health = HealthClient::new(members[0].clone());
+    let began = Instant::now();
+    let checked = health.check(request()).await.unwrap().into_inner();
+    let watched = health.watch(request()).await.unwrap().into_inner().next().await.unwrap();
+    assert_eq!([checked.status(), watched.unwrap().status()], [ServingStatus::Serving; 2]);
+    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+}
+
 /// What a follower says of a write that was on its way when all others stood still.
 async fn in_flight(program: &std::path::Path) -> String {
-    let mut cluster = Cluster::of(program, &[]).await;
-    cluster[0].put("k", "v").await.unwrap();
-    let follower = cluster.follower().await;
+    let (cluster, members) = three_of(program, |_| {}).await;
+    // etcd loses a write that it forwards before its streams are connected.
+    until("a first write", || async { members[0].put("k", "v").await.ok() }).await;
+    let [follower, _] = others(cluster.leader().await.unwrap());
     // Its connection is there before.
-    let mut client = cluster[follower].kv();
+    let mut client = members[follower].kv();
     client.put(put("k", "v")).await.unwrap();
     for other in others(follower) {
-        cluster[other].signal(Signal::STOP);
+        cluster.pause(other).await.unwrap();
     }
     let refused = soon("an answer", client.put(put("k", "w"))).await.unwrap_err();
     format!("{:?} {}", refused.code(), refused.message())

@@ -1,18 +1,21 @@
 //! All that a follower asks of the leader follows a change of leader.
 
+use std::time::Duration;
+
 use kvorum::pb::etcdserverpb as pb;
 
-use crate::common::cluster::{Ask as _, Cluster};
+use crate::common::cluster::{Ask as _, three_with};
 
 /// The connection to the old leader lasts longer than a request may take, so a request that waits for it
 /// fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_waits_for_a_leader_that_hangs() {
-    let mut cluster = Cluster::start(&["--raft-read-timeout=60s"]).await;
-    let leader = cluster.leader().await;
-    let follower = &cluster[(leader + 1) % 3];
+    let (cluster, channels) =
+        three_with(|config| config.raft_read_timeout = Duration::from_secs(60)).await;
+    let leader = cluster.leader().await.unwrap();
+    let follower = &channels[(leader + 1) % 3];
     follower.leases().lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
-    cluster[leader].freeze();
+    cluster.pause(leader).await.unwrap();
     let (mut renewing, mut asking, mut members) =
         (follower.leases(), follower.leases(), follower.members());
     let renewal = async {

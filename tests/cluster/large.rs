@@ -2,8 +2,9 @@
 
 use kvorum::pb::etcdserverpb as pb;
 use tonic::Status;
+use tonic::transport::Channel;
 
-use crate::common::cluster::{Ask as _, Cluster, get, put};
+use crate::common::cluster::{Ask as _, Cluster, get, put, three};
 use crate::common::wait::soon;
 
 const MIB: usize = 1 << 20;
@@ -34,8 +35,8 @@ async fn a_large_put_reaches_members_with_a_smaller_limit() {
 }
 
 /// The keys of a lease are as large as requests may be, and there are many.
-async fn keys_of_a_lease(cluster: &Cluster, at: usize) -> Result<usize, Status> {
-    let mut leases = cluster[at].leases().max_decoding_message_size(usize::MAX);
+async fn keys_of_a_lease(member: &Channel) -> Result<usize, Status> {
+    let mut leases = member.leases().max_decoding_message_size(usize::MAX);
     let answer =
         leases.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 7, keys: true }).await?;
     Ok(answer.into_inner().keys.iter().map(|key| key.len()).sum())
@@ -43,14 +44,14 @@ async fn keys_of_a_lease(cluster: &Cluster, at: usize) -> Result<usize, Status> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_tells_the_keys_of_a_lease_however_many_there_are() {
-    let cluster = Cluster::start(&[]).await;
-    cluster[0].leases().lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.unwrap();
+    let (_cluster, members) = three().await;
+    members[0].leases().lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.unwrap();
     for number in 0..6 {
         let key = format!("{number}{}", "k".repeat(MIB));
         let request = pb::PutRequest { lease: 7, ..put(&key, "value") };
-        cluster[0].kv().put(request).await.unwrap();
+        members[0].kv().put(request).await.unwrap();
     }
-    for at in 0..3 {
-        assert_eq!(keys_of_a_lease(&cluster, at).await.unwrap(), 6 * (MIB + 1), "member {at}");
+    for (at, member) in members.iter().enumerate() {
+        assert_eq!(keys_of_a_lease(member).await.unwrap(), 6 * (MIB + 1), "member {at}");
     }
 }

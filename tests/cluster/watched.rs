@@ -7,7 +7,7 @@ use std::process::Command;
 
 use kvorum::pb::etcdserverpb as pb;
 
-use crate::common::cluster::{Ask as _, Cluster};
+use crate::common::cluster::{Ask as _, Cluster, address, three};
 use crate::common::process::{Process, strings};
 use crate::common::scrape::Scrape;
 use crate::common::wait::until;
@@ -90,9 +90,9 @@ async fn metrics_tell_who_leads_and_who_is_connected_as_on_etcd() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_gateway_of_every_member_speaks_for_the_cluster() {
-    let cluster = Cluster::start(&[]).await;
+    let (cluster, members) = three().await;
     let post = async |at: usize, path: &str, body: &str| {
-        let address = cluster[at].client_address();
+        let address = address(&cluster, at);
         let (path, body) = (path.to_owned(), body.to_owned());
         let answer = tokio::task::spawn_blocking(move || {
             http::request(&address, "POST", &path, &[], body.as_bytes()).unwrap()
@@ -107,16 +107,16 @@ async fn the_gateway_of_every_member_speaks_for_the_cluster() {
         let (status, put) =
             post(at, "/v3/kv/put", &format!(r#"{{"key":"aw==","value":"{value}"}}"#)).await;
         assert_eq!(status, 200, "{put}");
-        for other in 0..3 {
+        for (other, member) in members.iter().enumerate() {
             let (status, range) = post(other, "/v3/kv/range", r#"{"key":"aw=="}"#).await;
             assert_eq!((status, range["kvs"][0]["value"].as_str()), (200, Some(value)));
-            let id = cluster[other].id().await.to_string();
+            let id = member.id().await.to_string();
             assert_eq!(range["header"]["member_id"].as_str(), Some(id.as_str()));
         }
         let (status, listed) = post(at, "/v3/cluster/member/list", "{}").await;
         assert_eq!((status, listed["members"].as_array().map(Vec::len)), (200, Some(3)));
     }
-    let id = cluster[0].id().await;
+    let id = members[0].id().await;
     let (status, refused) =
         post(1, "/v3/cluster/member/promote", &format!(r#"{{"ID":"{id}"}}"#)).await;
     assert_eq!(status, 400, "{refused}");

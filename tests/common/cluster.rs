@@ -1,8 +1,9 @@
 //! Members of a cluster as processes, and the operations that tests need.
 //!
-//! [`three`] starts them with `kvorum::testing`. A test uses [`Cluster`] if it needs what that lacks:
-//! TLS, etcdctl, the files, log or exit status of a member, or a start with other flags or by another
-//! program. It starts kvorum and etcd with the same flags, so that their answers can be compared.
+//! [`three`] starts them with `kvorum::testing`. A test uses [`Cluster`] if it needs what that lacks: TLS
+//! between members, connections between members without a proxy, the files, log or exit status of a member,
+//! members with different flags or programs, or requests to a member that is still starting. It starts kvorum
+//! and etcd with the same flags, so that their answers can be compared.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -42,12 +43,21 @@ impl Said {
 }
 
 impl TestServer {
-    /// `GET path`: status and body; `None` when nobody answers.
     pub(crate) async fn get(&self, path: &str) -> Option<(u16, String)> {
-        let (address, path) = (self.client_address(), path.to_owned());
-        let answer = tokio::task::spawn_blocking(move || http::get(&address, &path)).await.unwrap();
-        answer.ok().map(|answer| (answer.status, answer.text()))
+        get_page(self.client_address(), path).await
     }
+}
+
+/// `GET path`: status and body; `None` when nobody answers.
+pub(crate) async fn get_page(address: String, path: &str) -> Option<(u16, String)> {
+    let path = path.to_owned();
+    let answer = tokio::task::spawn_blocking(move || http::get(&address, &path)).await.unwrap();
+    answer.ok().map(|answer| (answer.status, answer.text()))
+}
+
+/// The host and port at which a member serves clients.
+pub(crate) fn address(cluster: &testing::Cluster, member: usize) -> String {
+    cluster.endpoints()[member].trim_start_matches("http://").trim_end_matches('/').to_owned()
 }
 
 impl Ask for TestServer {
@@ -151,7 +161,15 @@ pub(crate) async fn three() -> (testing::Cluster, Vec<Channel>) {
 
 /// As [`three`], with a changed configuration.
 pub(crate) async fn three_with(change: fn(&mut Config)) -> (testing::Cluster, Vec<Channel>) {
-    let builder = testing::Cluster::builder().program(server::kvorum()).config(move |config| {
+    three_of(&server::kvorum(), change).await
+}
+
+/// As [`three_with`], with processes of `program`.
+pub(crate) async fn three_of(
+    program: &Path,
+    change: fn(&mut Config),
+) -> (testing::Cluster, Vec<Channel>) {
+    let builder = testing::Cluster::builder().program(program).config(move |config| {
         let usual = Config::default();
         config.heartbeat_interval = usual.heartbeat_interval;
         config.election_timeout = usual.election_timeout;

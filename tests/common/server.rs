@@ -1,5 +1,5 @@
 //! A server under test: a [`Process`] with ports and a data directory, which it keeps when it is
-//! started again.
+//! started again. Unlike a member of `kvorum::testing`, it can have any flags, and its start may fail.
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
