@@ -95,7 +95,11 @@ impl Proxies {
             Connection { from, to: caller.local_addr().ok()?, accepted_at: Instant::now() };
         let mut sockets = Arc::clone(&self.sockets).lock_owned().await;
         let (members, processes): (Vec<usize>, Vec<u32>) = self.members.lock().iter().unzip();
-        let found = task::spawn_blocking(move || sockets.sender(connection, &processes));
+        let found = task::spawn_blocking(move || {
+            let inode = sockets.inode(connection)?;
+            drop(sockets);
+            sender::holder(inode, &processes)
+        });
         members.get(found.await.ok()??).copied()
     }
 

@@ -27,14 +27,13 @@ pub(super) struct Sockets {
 }
 
 impl Sockets {
-    /// The index of the process that has opened an IPv4 connection. It may also be a process of the process
-    /// group that one of them leads.
-    pub(super) fn sender(&mut self, connection: Connection, processes: &[u32]) -> Option<usize> {
+    /// The inode of the socket that has opened an IPv4 connection.
+    pub(super) fn inode(&mut self, connection: Connection) -> Option<u64> {
         if self.read_at.is_none_or(|read_at| read_at <= connection.accepted_at) {
             let now = Instant::now();
             *self = Sockets { table: fs::read_to_string(SOCKETS).ok()?, read_at: Some(now) };
         }
-        holder(inode(&self.table, connection.from, connection.to)?, processes)
+        inode(&self.table, connection.from, connection.to)
     }
 }
 
@@ -46,7 +45,9 @@ pub(super) struct Connection {
     pub(super) accepted_at: Instant,
 }
 
-fn holder(inode: u64, processes: &[u32]) -> Option<usize> {
+/// The index of the process that has a socket. It may also be a process of the process group that one of
+/// them leads.
+pub(super) fn holder(inode: u64, processes: &[u32]) -> Option<usize> {
     let socket = format!("socket:[{inode}]");
     let found = processes.iter().position(|process| holds(*process, &socket));
     found.or_else(|| {
@@ -102,7 +103,10 @@ mod tests {
         };
         let mut sockets = Sockets::default();
         let mut read_at = |(_, connection): &(TcpStream, Connection)| {
-            assert_eq!(sockets.sender(*connection, &[0, std::process::id()]), Some(1));
+            assert_eq!(
+                holder(sockets.inode(*connection).unwrap(), &[0, std::process::id()]),
+                Some(1)
+            );
             sockets.read_at
         };
         let (first, second) = (connect(), connect());

@@ -91,7 +91,7 @@ impl Links {
     fn owner(&self, from: SocketAddr, to: SocketAddr) -> Option<usize> {
         let pids: Vec<u32> = self.pids.iter().map(|pid| pid.load(Ordering::Relaxed)).collect();
         let connection = sender::Connection { from, to, accepted_at: std::time::Instant::now() };
-        sender::Sockets::default().sender(connection, &pids)
+        sender::holder(sender::Sockets::default().inode(connection)?, &pids)
     }
 
     /// Passes connections on to `member`, until the task is dropped.
