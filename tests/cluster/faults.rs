@@ -11,6 +11,7 @@ use kvorum::pb::health::health_check_response::ServingStatus;
 use kvorum::pb::health::health_client::HealthClient;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use crate::common::cluster::{
@@ -23,6 +24,13 @@ use crate::every_member::Watch;
 /// The members other than `at`.
 fn others(at: usize) -> [usize; 2] {
     [(at + 1) % 3, (at + 2) % 3]
+}
+
+/// etcd loses a write that it forwards before its streams are connected, which can be after it knows the leader.
+async fn until_connected(members: &[Channel]) {
+    for member in members {
+        until("a linearizable read", || async { member.read("k").await.ok() }).await;
+    }
 }
 
 // etcd #12680: a new leader drops the question and the read hangs.
@@ -115,6 +123,7 @@ async fn a_lease_outlives_the_leader_and_ends_in_time() {
 /// What a member answers that sees no majority.
 async fn alone(program: &std::path::Path) -> Vec<String> {
     let (cluster, channels) = three_of(program, |_| {}).await;
+    until_connected(&channels).await;
     // etcd decides its versions some time after its first election.
     for member in 0..3 {
         until("the version of the cluster", || async {
@@ -245,6 +254,7 @@ async fn alone(program: &std::path::Path) -> Vec<String> {
     let quiet = tokio::time::timeout(Duration::from_millis(100), stays.next()).await;
     assert!(quiet.is_err(), "{quiet:?}");
     cluster.restart(two).await.unwrap();
+    until_connected(&channels[two..=two]).await;
     channels[two].put("k", "again").await.unwrap();
     loop {
         let answer = soon("the event", stays.next()).await.unwrap().unwrap();
@@ -293,8 +303,8 @@ async fn a_health_check_with_a_token_does_not_wait_for_a_leader() {
 /// What a follower says of a write that was on its way when all others stood still.
 async fn in_flight(program: &std::path::Path) -> String {
     let (cluster, members) = three_of(program, |_| {}).await;
-    // etcd loses a write that it forwards before its streams are connected.
-    until("a first write", || async { members[0].put("k", "v").await.ok() }).await;
+    until_connected(&members).await;
+    members[0].put("k", "v").await.unwrap();
     let [follower, _] = others(cluster.leader().await.unwrap());
     // Its connection is there before.
     let mut client = members[follower].kv();

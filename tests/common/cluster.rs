@@ -1,9 +1,9 @@
 //! Members of a cluster as processes, and the operations that tests need.
 //!
-//! [`three`] starts them with `kvorum::testing`. A test uses [`Cluster`] if it needs what that lacks: TLS
-//! between members, connections between members without a proxy, the files, log or exit status of a member,
-//! members with different flags or programs, or requests to a member that is still starting. It starts kvorum
-//! and etcd with the same flags, so that their answers can be compared.
+//! [`three`] starts them with `kvorum::testing`. A test uses [`Cluster`] if it needs what that lacks:
+//! generated peer certificates, connections between members without a proxy, the files, log or exit status
+//! of a member, members with different flags or programs, or requests to a member that is still starting.
+//! It starts kvorum and etcd with the same flags, so that their answers can be compared.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
