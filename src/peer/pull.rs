@@ -132,19 +132,24 @@ where
     let call = timeout(STALL_MAX, client.pull_image(PullImageRequest { at_least })).await;
     let mut chunks = call.map_err(|_| PullError::Stalled)??.into_inner();
     let mut begin: Option<SnapshotBegin> = None;
-    let mut received_snapshot = received_snapshots.begin()?.ok_or(PullError::TooMany)?;
+    let received_snapshots = received_snapshots.clone();
+    let begun = blocking(move || received_snapshots.begin()).await??;
+    let mut received_snapshot = begun.ok_or(PullError::TooMany)?;
     loop {
         let chunk =
             timeout(STALL_MAX, chunks.message()).await.map_err(|_| PullError::Stalled)??;
         match chunk.and_then(|chunk| chunk.part) {
             Some(Part::Begin(first)) if begin.is_none() => begin = Some(first),
             Some(Part::Data(data)) => {
-                if !has_room(received_snapshot.stored_bytes() + data.len() as u64) {
-                    return Err(PullError::NoRoom);
-                }
-                received_snapshot =
-                    blocking(move || received_snapshot.append(data).map(|()| received_snapshot))
-                        .await??;
+                let has_room = HasRoom::clone(has_room);
+                let append = move || {
+                    if !has_room(received_snapshot.stored_bytes() + data.len() as u64) {
+                        return Err(PullError::NoRoom);
+                    }
+                    received_snapshot.append(data)?;
+                    Ok(received_snapshot)
+                };
+                received_snapshot = blocking(append).await??;
             }
             Some(Part::End(len)) => {
                 let begin = begin.ok_or_else(|| malformed("the begin message is missing"))?;

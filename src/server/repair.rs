@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep};
 use super::blocking::blocking;
 use super::first_start::PeerListeners;
 use super::{StartError, discovery};
+use crate::os::task;
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::peer::directories::{Age, Directories};
 use crate::peer::identity::{Caller, Secret};
@@ -218,8 +219,7 @@ async fn pull_from(
     tracing::info!(url, at_least = damage.at_least(), "requesting a snapshot from a peer");
     match pull(client, damage.at_least(), received_snapshots, &damage.has_room()).await {
         Err(PullError::Refused(why)) if refusal::is_removed(&why) => {
-            // Blocks on the disk, but only briefly, and the member stops after it.
-            damage.note_removal();
+            let _ = task::spawn_blocking(damage.note_removal()).await;
             let fatal = FatalCell::default();
             fatal.raise_removal();
             Err(fatal.wait().await)

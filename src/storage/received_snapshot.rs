@@ -32,12 +32,11 @@ pub const RECEIVED_SNAPSHOTS_MAX: usize = 2;
 const PREFIX: &str = "incoming-";
 const SUFFIX: &str = ".image";
 
-/// Creates received snapshots.
-#[derive(Debug)]
+/// Creates received snapshots. Clones share their limit.
+#[derive(Debug, Clone)]
 pub struct ReceivedSnapshots {
     /// `None`: received snapshots are kept in memory.
     dir: Option<PathBuf>,
-    next: AtomicU64,
     live: Arc<Live>,
 }
 
@@ -45,6 +44,8 @@ pub struct ReceivedSnapshots {
 #[derive(Debug, Default)]
 struct Live {
     count: AtomicUsize,
+    /// The number in the name of the newest file.
+    newest: AtomicU64,
     /// The threads that free the space of deleted files.
     freeing: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -93,11 +94,7 @@ impl ReceivedSnapshots {
                 }
             }
         }
-        Ok(ReceivedSnapshots {
-            dir: dir.map(Path::to_owned),
-            next: AtomicU64::new(1),
-            live: Arc::default(),
-        })
+        Ok(ReceivedSnapshots { dir: dir.map(Path::to_owned), live: Arc::default() })
     }
 
     /// Creates an empty received snapshot; `None` if there are already [`RECEIVED_SNAPSHOTS_MAX`].
@@ -117,7 +114,7 @@ impl ReceivedSnapshots {
             live: Arc::clone(&self.live),
         };
         if let Some(dir) = &self.dir {
-            let number = self.next.fetch_add(1, Ordering::Relaxed);
+            let number = self.live.newest.fetch_add(1, Ordering::Relaxed) + 1;
             let path = dir.join(format!("{PREFIX}{number}{SUFFIX}"));
             received_snapshot.content = Content::File { file: files::create(&path)?, path };
         }

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot, watch};
 use tokio::time::{Instant, interval, sleep, timeout};
@@ -46,7 +47,7 @@ pub struct Arrived {
 pub type Deliver = Arc<dyn Fn(Arrived) + Send + Sync>;
 
 /// Whether the disk has enough space for the checkpoint that is created from a snapshot that takes this
-/// number of bytes on it. Called for every chunk.
+/// number of bytes on it. Called for every chunk, on a thread that may block.
 pub type HasRoom = Arc<dyn Fn(u64) -> bool + Send + Sync>;
 
 type Chunks = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
@@ -115,7 +116,7 @@ impl Incoming {
                 drop(incoming);
                 sleep(INTERRUPTED_SNAPSHOT_KEPT_MAX).await;
                 if let Some(inner) = inner.upgrade() {
-                    Incoming { inner }.remove_old();
+                    let _ = blocking(move || Incoming { inner }.remove_old()).await;
                 }
             }
         });
@@ -130,7 +131,8 @@ impl Incoming {
         let Some(Part::Begin(begin)) = next_part(&mut chunks).await? else {
             return Err(invalid_message());
         };
-        let slot = self.slot(begin.id)?;
+        let (incoming, id) = (self.clone(), begin.id);
+        let slot = blocking(move || incoming.slot(id)).await??;
         let received_snapshot = self.take_into(&slot, &mut chunks, progress).await?;
         // From here on, another transfer of the same snapshot starts from the beginning.
         self.remove(&slot);
@@ -165,7 +167,9 @@ impl Incoming {
             _ = attempts.wait_for(|attempts| *attempts != attempt) => return Err(overtaken()),
         };
         if held.is_none() {
-            *held = self.inner.received_snapshots.begin().map_err(|error| disk(&error))?;
+            let inner = Arc::clone(&self.inner);
+            let begun = blocking(move || inner.received_snapshots.begin()).await?;
+            *held = begun.map_err(|error| disk(&error))?;
         }
         let received = held.as_ref().ok_or_else(too_many)?.len();
         tracing::info!(received, "receiving a snapshot");
@@ -178,44 +182,25 @@ impl Incoming {
             *slot.touched.lock() = Instant::now();
             match part {
                 Some(Part::Data(data)) => {
-                    let expected =
-                        held.as_ref().map_or(0, ReceivedSnapshot::stored_bytes) + data.len() as u64;
-                    if !(self.inner.has_room)(expected) {
-                        // The partial data uses disk space, and would otherwise be kept for a
-                        // while.
-                        *held = None;
-                        self.remove(slot);
-                        return Err(no_room());
-                    }
+                    let (incoming, slot) = (self.clone(), Arc::clone(slot));
                     // If this future is dropped meanwhile, the received snapshot stays in the slot.
-                    let appending = task::spawn_blocking(move || {
-                        let appended =
-                            held.as_mut().map(|received_snapshot| received_snapshot.append(data));
-                        (held, appended)
-                    });
-                    let (back, appended) =
-                        appending.await.map_err(|error| Status::internal(error.to_string()))?;
-                    held = back;
-                    appended.ok_or_else(too_many)?.map_err(|error| disk(&error))?;
+                    let append = move || incoming.append(&slot, &mut held, data).map(|()| held);
+                    held = blocking(append).await??;
                 }
                 Some(Part::End(len)) => {
-                    let received_snapshot = held.take().ok_or_else(too_many)?;
+                    let mut received_snapshot = held.take().ok_or_else(too_many)?;
                     let received = received_snapshot.len();
-                    if received != len {
-                        return Err(Status::data_loss(format!(
-                            "{received} bytes of a snapshot of {len} have arrived"
-                        )));
-                    }
-                    let checked = task::spawn_blocking(move || {
-                        let mut received_snapshot = received_snapshot;
-                        received_snapshot.verify().map(|()| received_snapshot)
+                    let checked = blocking(move || {
+                        if received != len {
+                            return Err(format!(
+                                "{received} bytes of a snapshot of {len} have arrived"
+                            ));
+                        }
+                        received_snapshot.verify().map_err(|error| error.to_string())?;
+                        Ok(received_snapshot)
                     });
-                    let checked = with_signs_of_life(progress, received, checked).await?;
-                    return match checked {
-                        Ok(Ok(received_snapshot)) => Ok(received_snapshot),
-                        Ok(Err(error)) => Err(Status::data_loss(error.to_string())),
-                        Err(error) => Err(Status::internal(error.to_string())),
-                    };
+                    let checked = with_signs_of_life(progress, received, checked).await??;
+                    return checked.map_err(Status::data_loss);
                 }
                 Some(Part::Begin(_)) => {
                     return Err(invalid_message());
@@ -229,8 +214,26 @@ impl Incoming {
         }
     }
 
-    /// Returns the slot of a snapshot, or creates one.
+    /// Blocks on disk I/O.
+    fn append(
+        &self,
+        slot: &Arc<Slot>,
+        held: &mut Option<ReceivedSnapshot>,
+        data: Bytes,
+    ) -> Result<(), Status> {
+        let received_snapshot = held.as_mut().ok_or_else(too_many)?;
+        if !(self.inner.has_room)(received_snapshot.stored_bytes() + data.len() as u64) {
+            // The partial data uses disk space, and would otherwise be kept for a while.
+            *held = None;
+            self.remove(slot);
+            return Err(no_room());
+        }
+        received_snapshot.append(data).map_err(|error| disk(&error))
+    }
+
+    /// Returns the slot of a snapshot, or creates one. Blocks on disk I/O.
     fn slot(&self, id: u64) -> Result<Arc<Slot>, Status> {
+        let mut removed = None;
         let mut slots = self.inner.slots.lock();
         if let Some(slot) = slots.iter().find(|slot| slot.id == id) {
             return Ok(Arc::clone(slot));
@@ -239,7 +242,7 @@ impl Incoming {
             // Replace a slot without an active sender. This also removes its received snapshot.
             let idle = slots.iter().position(|slot| slot.received_snapshot.try_lock().is_ok());
             let idle = idle.ok_or_else(too_many)?;
-            slots.remove(idle);
+            removed = Some(slots.remove(idle));
         }
         let slot = Arc::new(Slot {
             id,
@@ -248,6 +251,9 @@ impl Incoming {
             touched: Mutex::new(Instant::now()),
         });
         slots.push(Arc::clone(&slot));
+        // Tasks wait for the lock, so the file is removed without it.
+        drop(slots);
+        drop(removed);
         Ok(slot)
     }
 
@@ -255,13 +261,22 @@ impl Incoming {
         self.inner.slots.lock().retain(|other| !Arc::ptr_eq(other, slot));
     }
 
-    /// Removes partial snapshots whose transfer was not resumed in time.
+    /// Removes partial snapshots whose transfer was not resumed in time. Blocks on disk I/O.
     fn remove_old(&self) {
-        self.inner.slots.lock().retain(|slot| {
-            let is_busy = slot.received_snapshot.try_lock().is_err();
-            is_busy || slot.touched.lock().elapsed() < INTERRUPTED_SNAPSHOT_KEPT_MAX
-        });
+        let is_old = |slot: &mut Arc<Slot>| {
+            slot.received_snapshot.try_lock().is_ok()
+                && slot.touched.lock().elapsed() >= INTERRUPTED_SNAPSHOT_KEPT_MAX
+        };
+        // Their files are removed after the lock is released.
+        let _old: Vec<_> = self.inner.slots.lock().extract_if(.., is_old).collect();
     }
+}
+
+/// Runs disk I/O on a thread that may block.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    task::spawn_blocking(work).await.map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Returns the next part of a snapshot, or `None` if the sender has ended the call.

@@ -182,7 +182,11 @@ async fn a_snapshot_arrives_and_is_done_when_it_is_in_force() {
 #[tokio::test]
 async fn a_snapshot_is_refused_and_given_up_when_the_disk_has_no_room_for_it() {
     let dir = tempfile::tempdir().expect("a directory");
-    let has_room = |bytes| bytes <= 1000;
+    let runtime = std::thread::current().id();
+    let has_room = move |bytes| {
+        assert_ne!(std::thread::current().id(), runtime, "the disk is asked on another thread");
+        bytes <= 1000
+    };
     let deliver = |_| panic!("it is not whole");
     let incoming = Incoming::open(Some(dir.path()), Arc::new(has_room), Arc::new(deliver));
     let mut sender = ByHand::begin(&incoming.expect("opened"), 1);

@@ -329,9 +329,12 @@ fn peer_events(
             }
             PeerEvent::Replaced => return fatal.raise("start", Refused::Replaced(own)),
             PeerEvent::Removed => {
-                // Blocks on the disk, but only briefly, and the member stops after it.
-                member_dir.iter().for_each(|dir| force::note_removal(dir));
-                return fatal.raise_removal();
+                let (member_dir, fatal) = (member_dir.clone(), fatal.clone());
+                let _detached = task::spawn_blocking(move || {
+                    member_dir.iter().for_each(|dir| force::note_removal(dir));
+                    fatal.raise_removal();
+                });
+                return;
             }
         };
         // An error means that the raft thread has stopped.

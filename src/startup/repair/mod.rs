@@ -266,9 +266,11 @@ impl Damage {
         Arc::new(move |bytes| space::has_room_for_snapshot(&at, bytes))
     }
 
-    /// Records that this member was removed, so that it cannot continue with `--force-new-cluster`.
-    pub(crate) fn note_removal(&self) {
-        force::note_removal(&self.member_dir);
+    /// The disk I/O that records that this member was removed, so that it cannot continue with
+    /// `--force-new-cluster`.
+    pub(crate) fn note_removal(&self) -> impl FnOnce() + use<> {
+        let member_dir = self.member_dir.clone();
+        move || force::note_removal(&member_dir)
     }
 
     /// Replaces the damaged checkpoint with a received snapshot. Blocks on disk operations; a large
