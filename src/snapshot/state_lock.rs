@@ -95,9 +95,6 @@ impl StateLock {
     pub(crate) async fn read<T>(&self, read: impl FnOnce(&StateMachine) -> T) -> T {
         let mut released = None;
         loop {
-            if let Some(state) = self.state.try_read() {
-                return read(&state);
-            }
             if !self.is_long.load(Ordering::Relaxed)
                 && let Some(state) = self.state.try_read_for(THREAD_WAIT_MAX)
             {
