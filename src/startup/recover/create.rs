@@ -221,6 +221,12 @@ pub(crate) fn first_state(
     if let Some(cluster) = &bootstrap.running {
         if let Some(this) = cluster.members.iter().find(|member| member.id == id) {
             refuse_started(this, data_dir)?;
+        } else if cluster.cluster_id == members.cluster_id() {
+            return Err(OpenError::CorrectFlags(format!(
+                "the member has been permanently removed from the cluster, and \
+                 --initial-cluster-state=new would give it its old ID {id:x}: run `etcdctl member add` \
+                 unless you have, and start with --initial-cluster-state=existing"
+            )));
         }
         if cluster.cluster_id != members.cluster_id() {
             tracing::warn!(

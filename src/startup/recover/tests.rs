@@ -296,6 +296,16 @@ fn a_member_that_the_others_saw_running_does_not_begin_anew() {
 }
 
 #[test]
+fn a_removed_member_gets_no_directory_with_its_old_id() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut cluster = running();
+    cluster.members.retain(|member| member.id != IDS[0]);
+    let error = refusal(dir.path(), &Bootstrap { running: Some(cluster), ..founder() }).to_string();
+    assert!(error.contains("start with --initial-cluster-state=existing"), "{error}");
+    assert!(!dir.path().join("member").exists(), "nothing was made");
+}
+
+#[test]
 fn a_new_member_that_is_asked_for_nothing_known_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     let nameless = Bootstrap { name: "x".to_owned(), ..founder() };
