@@ -284,7 +284,7 @@ impl Log {
         Ok(SyncStats { bytes, write_duration, fsync_duration })
     }
 
-    /// Starts a new segment. The current one must be synced to its end.
+    /// Starts a new segment. The current one must be synced, except for the record of `attest`.
     fn roll(&mut self) -> Result<(), LogError> {
         let spare = self.spares.take();
         if spare.is_none() {

@@ -19,7 +19,7 @@
 //!
 //! In all other segments, the header of the next segment contains the offset at which the records
 //! end. It was written after they were synced, so an invalid record before that offset is always
-//! damage.
+//! damage. The exception is an empty last record, which is not synced and has no data (see below).
 //!
 //! The caller may know from a checkpoint how far the log once reached
 //! ([`Options::reaches`](super::Options::reaches)). If the log ends before that, it is damaged,
@@ -149,7 +149,7 @@ pub(super) fn read(
             offset += RECORD_HEADER_BYTES + u64::from(header.payload_bytes);
         }
         match sealed_end {
-            Some(end) if offset == end => {}
+            Some(end) if offset == end || offset + RECORD_HEADER_BYTES == end => {}
             Some(_) => return Err(reader.damaged(offset, "invalid record")),
             // The end of a sealed segment is known from the next one, so its file size does not
             // matter.

@@ -686,6 +686,26 @@ fn with_proof_any_flipped_byte_of_the_last_batch_is_refused() {
     assert_eq!(look(dir.path()).unwrap().entries.len(), 8);
 }
 
+/// The power fails when the next segment has its name, and before the previous one is synced again.
+#[test]
+fn a_segment_may_lose_the_proof_at_its_end() {
+    let dir = scratch();
+    let (offsets, file) = three_batches(dir.path());
+    let [.., begin, end] = offsets[..] else { panic!() };
+    let (mut log, _) = open(dir.path());
+    let synced = fs::read(&file).unwrap();
+    log.attest().unwrap();
+    assert_eq!(log.current.end, end + RECORD_HEADER_BYTES);
+    log.append(&entries(8, 1, 1, log.current.capacity as usize), None).unwrap();
+    log.sync().unwrap();
+    assert_ne!(log.current.path, file);
+    drop(log);
+    fs::write(&file, synced).unwrap();
+    assert_eq!(look(dir.path()).unwrap().entries.len(), 8);
+    flip(&file, end - 1, 0x10);
+    assert_damaged(look(dir.path()), &file, begin);
+}
+
 #[test]
 fn a_log_that_ends_before_the_checkpoint_is_damaged_and_left_alone() {
     let dir = scratch();
@@ -781,7 +801,9 @@ fn any_flipped_byte_of_an_older_segment_is_refused() {
     let (mut log, _) = open(dir.path());
     log.append(&entries(1, 1, 1, 300), None).unwrap();
     log.sync().unwrap();
-    log.close().unwrap(); // An empty record. Only the next header shows if it is lost.
+    // The smallest record with data. It changes nothing, so only `previous_end` shows if it is lost.
+    log.append(&[], Some(HardState::default())).unwrap();
+    log.sync().unwrap();
     let end = log.current.end;
     log.append(&entries(2, 1, 1, 7900), None).unwrap();
     log.sync().unwrap();
