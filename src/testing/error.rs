@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::admin::needs_user;
 use crate::server::{Fatal, StartError};
+use crate::testing::members::admin::needs_user;
 
-/// Why an operation on a [`Cluster`](super::Cluster) fails. Each text names the member and the next
+/// Why an operation on a [`Cluster`](crate::testing::Cluster) fails. Each text names the member and the next
 /// step.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -100,7 +100,7 @@ pub enum Error {
         #[source]
         error: crate::Error,
     },
-    /// The program of [`Builder::program`](super::Builder::program) cannot be used.
+    /// The program of [`Builder::program`](crate::testing::Builder::program) cannot be used.
     #[error("cannot start members with the program {program}: {reason}")]
     Program {
         /// The program.

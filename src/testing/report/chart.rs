@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use super::clients::HELD;
+use super::sessions::HELD;
 use super::{action_text, clock, escaped, length, seconds};
-use crate::testing::State;
+use crate::testing::state::State;
 use crate::testing::timeline::clients::Client;
 use crate::testing::timeline::{Disturbance, Lane, Member, MemberState, SLOW, Series, Timeline};
 

@@ -4,15 +4,15 @@
 //! `jq -e '.longest_unavailable_ms.writes < 1000' report.json`.
 
 mod chart;
-mod clients;
 mod page;
+mod sessions;
 
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Map, Value, json};
 
-use super::timeline::{ActionRecord, Disturbance, Lane, SLOW, Timeline};
+use crate::testing::timeline::{ActionRecord, Disturbance, Lane, SLOW, Timeline};
 
 /// The version of the JSON. It changes when a program that reads it must change.
 const JSON_VERSION: u32 = 1;
@@ -26,7 +26,7 @@ const MAX_ROWS: usize = 500;
 impl Timeline {
     /// A line for each client, and the mistakes that it may have made.
     pub fn summary(&self) -> String {
-        clients::text(self)
+        sessions::text(self)
     }
 
     /// The report as JSON, for CI and other programs.
@@ -43,7 +43,7 @@ impl Timeline {
             "has_passed": verdict.has_passed,
             "verdict": verdict.reason,
             "began_unix_ms": began.map(ms),
-            "clients": self.clients().iter().map(clients::json).collect::<Value>(),
+            "clients": self.clients().iter().map(sessions::json).collect::<Value>(),
             "faults": self.faults().iter().map(|fault| {
                 let (kind, name) = match &fault.lane {
                     Lane::Member(name) => ("member", name),
@@ -59,7 +59,7 @@ impl Timeline {
             "longest_unavailable_ms": per_kind(&|kind| ms(self.longest_outage(kind))),
             "unavailable": per_kind(&|kind| {
                 let outages = self.outages(kind).iter();
-                let outage = |outage: &super::timeline::Outage| json!({
+                let outage = |outage: &crate::testing::timeline::Outage| json!({
                     "from_ms": ms(outage.from), "to_ms": ms(outage.to), "action": outage.action,
                 });
                 outages.map(outage).collect()

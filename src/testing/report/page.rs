@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{
-    action_text, chart, clients, clock, escaped, length, new_leader, seconds, table, unavailable,
+    action_text, chart, clock, escaped, length, new_leader, seconds, sessions, table, unavailable,
 };
 use crate::testing::timeline::{SLOW, Timeline, Unavailable};
 
@@ -32,10 +32,10 @@ pub(super) fn html(timeline: &Timeline) -> String {
          </head>\n<body>\n<h1>Test cluster: report</h1>\n{}{}<div class=\"wide\">{}</div>\n{}{}{}{}{}\
          </body>\n</html>\n",
         summary(timeline),
-        clients::hints(timeline),
+        sessions::hints(timeline),
         chart::svg(timeline),
         actions(timeline),
-        clients::html(timeline),
+        sessions::html(timeline),
         probes(timeline),
         leaders(timeline),
         method(timeline),

@@ -2,9 +2,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::super::timeline::Timeline;
-use super::super::timeline::tests::leader_is_killed;
 use super::escaped;
+use crate::testing::timeline::Timeline;
+use crate::testing::timeline::tests::leader_is_killed;
 
 #[test]
 fn json_has_the_unavailable_times_of_each_action() {

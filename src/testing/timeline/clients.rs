@@ -18,19 +18,19 @@ const KEY_CHARS_MAX: usize = 80;
 
 /// A request of a client.
 #[derive(Debug, Default)]
-pub(in crate::testing) struct Request {
-    pub(in crate::testing) method: &'static str,
-    pub(in crate::testing) is_write: bool,
-    pub(in crate::testing) has_comparison: bool,
+pub(crate) struct Request {
+    pub(crate) method: &'static str,
+    pub(crate) is_write: bool,
+    pub(crate) has_comparison: bool,
     /// The keys that it reads, and the ends of their ranges.
-    pub(in crate::testing) read: Vec<(Bytes, Bytes)>,
+    pub(crate) read: Vec<(Bytes, Bytes)>,
     /// The keys that it writes, or the first keys of their ranges.
-    pub(in crate::testing) put: Vec<Bytes>,
-    pub(in crate::testing) deleted: Vec<Bytes>,
+    pub(crate) put: Vec<Bytes>,
+    pub(crate) deleted: Vec<Bytes>,
 }
 
 /// What a client has done.
-pub(in crate::testing) enum Seen<'a> {
+pub(crate) enum Seen<'a> {
     /// A call has ended. An error has a text, and says whether a write may have happened.
     Call {
         request: &'a Request,
@@ -151,10 +151,10 @@ pub struct Hint {
 
 /// All clients.
 #[derive(Debug, Clone, Default)]
-pub(in crate::testing) struct Clients(pub(super) Vec<Client>);
+pub(crate) struct Clients(pub(super) Vec<Client>);
 
 impl Clients {
-    pub(in crate::testing) fn record(&mut self, name: &str, now: Duration, seen: &Seen<'_>) {
+    pub(crate) fn record(&mut self, name: &str, now: Duration, seen: &Seen<'_>) {
         if !self.0.iter().any(|client| client.name == name) {
             self.0.push(Client { name: name.to_owned(), ..Client::default() });
         }
@@ -188,12 +188,12 @@ impl Clients {
     }
 
     /// Whether a client has a session or a lock.
-    pub(in crate::testing) fn have_sessions(&self) -> bool {
+    pub(crate) fn have_sessions(&self) -> bool {
         self.0.iter().flat_map(Client::open).any(|span| span.kind != Held::Watch)
     }
 
     /// Ends the sessions and locks that began before `began_before`, and whose leases no longer exist.
-    pub(in crate::testing) fn record_leases(
+    pub(crate) fn record_leases(
         &mut self,
         began_before: Duration,
         now: Duration,

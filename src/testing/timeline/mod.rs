@@ -12,14 +12,14 @@
 //! This module has no clock: all times are durations since the start of the run.
 
 pub mod clients;
+pub(super) mod journal;
 
 use std::collections::BTreeMap;
 use std::iter::once;
 use std::time::{Duration, SystemTime};
 
 use self::clients::{Client, Clients};
-use super::State;
-use super::schedule::Schedule;
+use crate::testing::state::State;
 
 /// The kind of requests that write a key.
 pub const WRITES: &str = "writes";
@@ -45,16 +45,16 @@ const MERGE_WITHIN: Duration = Duration::from_millis(250);
 #[derive(Debug, Clone, Default)]
 pub struct Timeline {
     program: String,
-    schedule: String,
-    seed: u64,
+    pub(super) schedule: String,
+    pub(super) seed: u64,
     length: Duration,
     members: Vec<Member>,
     actions: Vec<ActionRecord>,
     series: Vec<Series>,
     recorded: usize,
     not_recorded: u64,
-    pub(super) began: Option<SystemTime>,
-    pub(super) clients: Clients,
+    pub(crate) began: Option<SystemTime>,
+    pub(crate) clients: Clients,
     faults: Vec<Fault>,
     /// The indexes of the faults that have not ended.
     open_faults: Vec<usize>,
@@ -159,9 +159,9 @@ pub struct Leader {
 
 /// The requests of one kind to one member, or of a kind that chooses its members itself.
 #[derive(Debug, Clone)]
-pub(super) struct Series {
-    pub(super) kind: String,
-    pub(super) member: Option<String>,
+pub(crate) struct Series {
+    pub(crate) kind: String,
+    pub(crate) member: Option<String>,
     /// In the order in which they were sent, after the end of the run.
     requests: Vec<Request>,
     /// Computed when the run has ended.
@@ -222,21 +222,21 @@ pub struct Disturbance {
 
 /// The numbers of requests of one kind to one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Counts {
-    pub(super) all: usize,
-    pub(super) failed: usize,
-    pub(super) slow: usize,
-    pub(super) slowest: Duration,
+pub(crate) struct Counts {
+    pub(crate) all: usize,
+    pub(crate) failed: usize,
+    pub(crate) slow: usize,
+    pub(crate) slowest: Duration,
 }
 
 /// Recording.
 impl Timeline {
-    pub(super) fn new(program: &str, schedule: String, seed: u64) -> Timeline {
+    pub(crate) fn new(program: &str, schedule: String, seed: u64) -> Timeline {
         Timeline { program: program.to_owned(), schedule, seed, ..Timeline::default() }
     }
 
     /// Records what a member does now. States that did not change take no memory.
-    pub(super) fn record_member(&mut self, name: &str, now: MemberState) {
+    pub(crate) fn record_member(&mut self, name: &str, now: MemberState) {
         let index = self.members.iter().position(|member| member.name == name);
         let index = index.unwrap_or_else(|| {
             self.members.push(Member { name: name.to_owned(), states: Vec::new() });
@@ -250,7 +250,7 @@ impl Timeline {
     }
 
     /// Records the faults that there are now. The others have ended.
-    pub(super) fn record_faults(&mut self, now: Duration, present: &[(Lane, String)]) {
+    pub(crate) fn record_faults(&mut self, now: Duration, present: &[(Lane, String)]) {
         let mut new: Vec<_> = present.iter().collect();
         self.open_faults.retain(|index| {
             let Some(fault) = self.faults.get_mut(*index) else { return false };
@@ -266,7 +266,7 @@ impl Timeline {
     }
 
     /// Records that an action begins. Returns its index, for [`Timeline::record_effect`].
-    pub(super) fn record_action(
+    pub(crate) fn record_action(
         &mut self,
         at: Duration,
         action: String,
@@ -281,7 +281,7 @@ impl Timeline {
     }
 
     /// Records that an action had its effect, or failed.
-    pub(super) fn record_effect(
+    pub(crate) fn record_effect(
         &mut self,
         action: usize,
         now: Duration,
@@ -294,7 +294,7 @@ impl Timeline {
     }
 
     /// Records a request that ended. `member` is `None` if the request chooses its members itself.
-    pub(super) fn record_request(
+    pub(crate) fn record_request(
         &mut self,
         kind: &str,
         member: Option<&str>,
@@ -321,7 +321,7 @@ impl Timeline {
     }
 
     /// Ends the recording.
-    pub(super) fn finish(&mut self, length: Duration) {
+    pub(crate) fn finish(&mut self, length: Duration) {
         self.length = length;
         // Writes and reads come first, then the program's own requests.
         let rank =
@@ -398,7 +398,7 @@ impl Timeline {
         &self.faults
     }
 
-    /// The verdict at the top of the report. A [run](super::Cluster::run) has passed if no action of its
+    /// The verdict at the top of the report. A [run](crate::testing::Cluster::run) has passed if no action of its
     /// schedule failed.
     pub fn verdict(&self) -> Verdict {
         let none = || Verdict { has_passed: true, reason: "nothing was checked".to_owned() };
@@ -408,11 +408,6 @@ impl Timeline {
     /// Sets the verdict, for example from the result of the program under test.
     pub fn set_verdict(&mut self, has_passed: bool, reason: impl Into<String>) {
         self.verdict = Some(Verdict { has_passed, reason: reason.into() });
-    }
-
-    /// Sets the schedule that the report shows as the way to repeat the run.
-    pub fn set_schedule(&mut self, schedule: &Schedule) {
-        (self.schedule, self.seed) = (schedule.to_string(), schedule.seed());
     }
 
     /// The members and their states.
@@ -430,7 +425,7 @@ impl Timeline {
         self.not_recorded
     }
 
-    pub(super) fn series(&self) -> &[Series] {
+    pub(crate) fn series(&self) -> &[Series] {
         &self.series
     }
 
@@ -500,7 +495,7 @@ impl Outage {
 }
 
 impl Series {
-    pub(super) fn disturbances(&self) -> Vec<Disturbance> {
+    pub(crate) fn disturbances(&self) -> Vec<Disturbance> {
         let mut found: Vec<Disturbance> = Vec::new();
         for request in self.requests.iter().filter(|request| request.is_disturbed()) {
             let end = request.sent + request.took;
@@ -529,7 +524,7 @@ impl Series {
         found
     }
 
-    pub(super) fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         let mut counts = Counts { all: self.requests.len(), ..Counts::default() };
         for request in &self.requests {
             counts.failed += usize::from(request.error.is_some());
@@ -632,7 +627,7 @@ fn leaders(members: &[Member]) -> Vec<Leader> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
     fn ms(ms: u64) -> Duration {
@@ -650,7 +645,7 @@ pub(super) mod tests {
 
     /// Three members for five seconds. The leader m1 is killed after one second and restarted after
     /// three. The others have a leader after 300 ms.
-    pub(in super::super) fn leader_is_killed() -> Timeline {
+    pub(crate) fn leader_is_killed() -> Timeline {
         let mut timeline =
             Timeline::new("etcd 3.7.4", "at 1s: kill leader, after 2s restart all".to_owned(), 1);
         act(&mut timeline, 1000, "kill leader", Some("m1"));

@@ -1,0 +1,218 @@
+//! Named clients of a test cluster, and the faults between them and the members.
+//!
+//! ```text
+//! client ──▶ its endpoint for m1 ── `network` ──▶ m1
+//! ```
+//!
+//! An endpoint passes bytes on, so TLS reaches the member unchanged.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::time::{sleep, timeout};
+
+use super::Cluster;
+use crate::os::task;
+use crate::testing::error::Error;
+use crate::testing::faults::named_clients::{Names, UNNAMED};
+use crate::testing::faults::network::{ClientRules, Network};
+use crate::testing::members::Member;
+use crate::testing::members::directory::Port;
+use crate::testing::state::State;
+use crate::testing::wait::PAUSE;
+
+/// The most named clients of a cluster. Each one has a port for each member.
+const CLIENTS_MAX: usize = 100;
+const NAME_BYTES_MAX: usize = 40;
+
+/// The connections that wait until an endpoint accepts them.
+const BACKLOG: u32 = 1024;
+/// The time between two looks of an endpoint at the state of its member.
+const STATE_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A member can read the last requests of a connection after its end. They are still the client's.
+const CLAIM_AFTER_END: Duration = Duration::from_secs(2);
+
+/// Means every named client.
+const ALL: &str = "all";
+
+impl Cluster {
+    /// Returns endpoints for one client, so that faults can be for this client only. The member lists
+    /// that it reads have these endpoints. A second call with the name returns the same ones.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] unless the name has letters, digits, `-`, `_` and `.`; [`Error::Io`].
+    pub async fn add_client(&self, name: &str) -> Result<Vec<String>, Error> {
+        let name = name.to_lowercase();
+        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        if !(1..=NAME_BYTES_MAX).contains(&name.len())
+            || !name.bytes().all(is_valid)
+            || [ALL, UNNAMED].contains(&&*name)
+        {
+            return Err(Error::Invalid(format!(
+                "{name:?} cannot be the name of a client; use up to {NAME_BYTES_MAX} letters, digits, \
+                 -, _ and ., but not {ALL} or {UNNAMED}"
+            )));
+        }
+        let _change = self.changes.lock().await;
+        let (name, known) = (Arc::from(name), self.names.all());
+        if !known.contains(&name) {
+            if known.len() >= CLIENTS_MAX {
+                let text =
+                    format!("a cluster has at most {CLIENTS_MAX} named clients; use one again");
+                return Err(Error::Invalid(text));
+            }
+            self.all().iter().try_for_each(|member| self.open_endpoint(&name, member))?;
+        }
+        let members = self.all();
+        let present = members.iter().filter(|member| member.state() != State::Removed);
+        Ok(present.filter_map(|member| self.names.endpoint(&name, member.name())).collect())
+    }
+
+    /// Lets nothing pass between a named client, or `all` of them, and the members, until
+    /// [`Cluster::heal`]. Its connections stay open.
+    ///
+    /// # Errors
+    /// [`Error::NoClient`].
+    pub async fn isolate_client(&self, name: &str) -> Result<(), Error> {
+        self.change_clients(name, |rules| rules.is_isolated = true)
+    }
+
+    /// Delays what a named client, or `all` of them, sends and gets. Zero ends the delay.
+    ///
+    /// # Errors
+    /// [`Error::NoClient`].
+    pub async fn delay_client(&self, name: &str, delay: Duration) -> Result<(), Error> {
+        self.change_clients(name, |rules| rules.delay = delay)
+    }
+
+    /// Breaks the connections of a named client, or of `all` of them. It can connect again.
+    ///
+    /// # Errors
+    /// [`Error::NoClient`].
+    pub async fn drop_connections(&self, name: &str) -> Result<(), Error> {
+        self.change_clients(name, |rules| rules.drops += 1)
+    }
+
+    fn change_clients(&self, name: &str, change: impl Fn(&mut ClientRules)) -> Result<(), Error> {
+        let names =
+            self.clients_named(Some(name).filter(|name| !name.eq_ignore_ascii_case(ALL)))?;
+        self.network.change(|rules| {
+            names.into_iter().for_each(|name| change(rules.clients.entry(name).or_default()));
+        });
+        Ok(())
+    }
+
+    /// The client with this name, or all named ones. There is at least one.
+    pub(crate) fn clients_named(&self, name: Option<&str>) -> Result<Vec<Arc<str>>, Error> {
+        let mut names = self.names.all();
+        let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        names.retain(|known| name.is_none_or(|name| name.eq_ignore_ascii_case(known)));
+        if names.is_empty() {
+            return Err(Error::NoClient { name: name.unwrap_or(ALL).to_owned(), known });
+        }
+        Ok(names)
+    }
+
+    /// Opens the endpoint of a client for a member. It ends with the cluster's runtime.
+    pub(crate) fn open_endpoint(
+        &self,
+        client: &Arc<str>,
+        member: &Arc<dyn Member>,
+    ) -> Result<(), Error> {
+        let _runtime = self.runtime.handle().enter();
+        let open = || {
+            let url = member.layer_url();
+            let target = url.host().zip(url.port()).filter(|_| !url.scheme().is_unix());
+            let (host, port) =
+                target.ok_or_else(|| io::Error::other("the member has no TCP port"))?;
+            let endpoint = Arc::new(Endpoint {
+                client: Arc::clone(client),
+                member: Arc::clone(member),
+                target: (host.to_owned(), port),
+                port: Port::reserve(0)?,
+                is_closed: AtomicBool::new(false),
+                names: self.names.clone(),
+                network: self.network.clone(),
+            });
+            let scheme = if url.scheme().is_tls() { "https" } else { "http" };
+            let listener = endpoint.listen()?;
+            self.names.add(client, member.name(), format!("{scheme}://{}", listener.local_addr()?));
+            self.endpoints.lock().push(Arc::downgrade(&endpoint));
+            task::spawn(endpoint.serve(listener));
+            Ok(())
+        };
+        let next = "check the limit of open files, and that the first client URL has a port";
+        open().map_err(|error| Error::Io { what: "open an endpoint for the client", error, next })
+    }
+
+    /// Whether all endpoints for a member listen.
+    pub(crate) fn has_open_endpoints(&self, member: usize) -> bool {
+        let endpoints = self.endpoints.lock();
+        let mut closed =
+            endpoints.iter().filter_map(Weak::upgrade).filter(|one| one.is_closed.load(SeqCst));
+        closed.all(|one| one.member.index() != member)
+    }
+}
+
+/// Where one client reaches one member. It refuses connections while the member is down.
+pub(crate) struct Endpoint {
+    client: Arc<str>,
+    member: Arc<dyn Member>,
+    /// The member's host and port.
+    target: (String, u16),
+    port: Port,
+    is_closed: AtomicBool,
+    names: Names,
+    network: Network,
+}
+
+impl Endpoint {
+    fn listen(&self) -> io::Result<TcpListener> {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseport(true)?;
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, self.port.number).into())?;
+        socket.listen(BACKLOG)
+    }
+
+    async fn serve(self: Arc<Self>, listener: TcpListener) {
+        let mut listener = Some(listener);
+        let is_up = || matches!(self.member.state(), State::Running | State::Paused);
+        loop {
+            if let Some(open) = &listener
+                && let Ok(accepted) = timeout(STATE_INTERVAL, open.accept()).await
+            {
+                match accepted {
+                    Ok((caller, _)) => drop(task::spawn(Arc::clone(&self).carry(caller))),
+                    // There are too many open files, or the caller has hung up.
+                    Err(_) => sleep(PAUSE).await,
+                }
+            }
+            // Before the look at the member, so that a restart that ends meanwhile waits for the listener.
+            self.is_closed.store(true, SeqCst);
+            listener = if is_up() { listener.or_else(|| self.listen().ok()) } else { None };
+            self.is_closed.store(listener.is_none(), SeqCst);
+            if listener.is_none() {
+                sleep(STATE_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Carries a connection until it ends.
+    async fn carry(self: Arc<Self>, caller: TcpStream) -> io::Result<()> {
+        let callee = TcpStream::connect(self.target.clone()).await?;
+        // All delays are caused by `network`.
+        caller.set_nodelay(true)?;
+        callee.set_nodelay(true)?;
+        let addresses = (callee.local_addr()?, callee.peer_addr()?);
+        let _claim = self.names.claim(addresses, Arc::clone(&self.client));
+        self.network.join_client(Arc::clone(&self.client), caller, callee).await;
+        sleep(CLAIM_AFTER_END).await;
+        Ok(())
+    }
+}

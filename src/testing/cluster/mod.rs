@@ -1,0 +1,199 @@
+//! A running test cluster: its members and named clients, its leader, and the operations on them.
+
+pub(super) mod builder;
+mod endpoints;
+mod leader;
+mod member_faults;
+mod membership;
+mod observer;
+pub(super) mod settings;
+pub(super) mod status;
+
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Mutex as AsyncMutex;
+use tonic::transport::Channel;
+
+use self::builder::Builder;
+use self::observer::Observer;
+use self::settings::{Certificates, Settings};
+use self::status::Disks;
+use crate::client::Client;
+use crate::testing::error::Error;
+use crate::testing::faults::layer::Layer;
+use crate::testing::faults::named_clients::Names;
+use crate::testing::faults::network::Network;
+use crate::testing::members::Member;
+use crate::testing::members::directory::Directory;
+use crate::testing::members::own_runtime::OwnRuntime;
+use crate::testing::state::State;
+use crate::testing::timeline::Timeline;
+use crate::testing::timeline::journal::{Journal, Recording};
+
+/// Members with faults on demand, in this process or in processes of their own. See the
+/// [module](super).
+///
+/// Dropping it ends all members, and waits for their threads and processes.
+pub struct Cluster {
+    /// By index. Removed members stay, so that the other indexes do not change.
+    members: Arc<RwLock<Vec<Arc<dyn Member>>>>,
+    network: Network,
+    /// A member whose messages take so long to arrive cannot lead.
+    leader_delay_max: Duration,
+    /// See [`Builder::fail_without_majority`].
+    fails_without_majority: bool,
+    disks: Arc<Disks>,
+    pub(super) settings: Settings,
+    /// Held while a member is added or removed.
+    changes: Arc<AsyncMutex<()>>,
+    names: Names,
+    endpoints: Mutex<Vec<Weak<endpoints::Endpoint>>>,
+    pub(super) layer: Layer,
+    pub(super) journal: Journal,
+    /// What has happened since the start.
+    history: Arc<Recording>,
+    runtime: OwnRuntime,
+    directory: Arc<Directory>,
+}
+
+impl Cluster {
+    /// Starts so many members, and waits until they have a leader.
+    ///
+    /// # Errors
+    /// [`Error::Members`], [`Error::Io`], [`Error::Start`], [`Error::NoLeader`].
+    pub async fn start(members: usize) -> Result<Cluster, Error> {
+        Cluster::builder().members(members).start().await
+    }
+
+    /// Starts a cluster with other settings.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// use kvorum::testing::Cluster;
+    ///
+    /// let cluster = Cluster::builder()
+    ///     .members(1)
+    ///     .config(|config| config.max_request_bytes = 1024)
+    ///     .start()
+    ///     .await?;
+    /// assert!(cluster.client(0).put("key", vec![0; 2048]).await.is_err());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+
+    /// The client URLs, also of members that are down. They do not change when a member restarts.
+    pub fn endpoints(&self) -> Vec<String> {
+        let members = self.all();
+        let members = members.iter().filter(|member| member.state() != State::Removed);
+        members.map(|member| member.identity().client_url.as_str().to_owned()).collect()
+    }
+
+    /// A gRPC channel to a member, without a socket if the member is in this process. It survives
+    /// restarts of the member: calls fail while it is down, and reach it again afterwards.
+    ///
+    /// # Panics
+    /// If there is no member with this index.
+    pub fn channel(&self, member: usize) -> Channel {
+        self.expect(member).channel()
+    }
+
+    /// A client of a member, without a socket if the member is in this process. After the member has
+    /// ended, its calls fail with [`Error::Stopped`](crate::Error::Stopped), so get a new client after a
+    /// restart.
+    ///
+    /// While a member is paused, calls fail with a timeout, but serializable reads of a member in this
+    /// process are answered. Clients of [`Cluster::channel`] and [`Cluster::endpoints`] get no answer at
+    /// all.
+    ///
+    /// # Panics
+    /// If there is no member with this index.
+    pub fn client(&self, member: usize) -> Client {
+        self.expect(member).client()
+    }
+
+    /// The program that the members run, with its version: `etcd 3.7.4`.
+    pub fn program(&self) -> &str {
+        self.settings.program()
+    }
+
+    /// The files that clients need after [`Builder::tls`].
+    pub fn certificates(&self) -> Option<&Certificates> {
+        self.settings.certificates.as_ref()
+    }
+
+    /// What has happened since the start: the actions of [`Cluster::apply`], all faults, and what clients
+    /// did. Unavailable times are measured only during a [`Cluster::run`].
+    pub fn report(&self) -> Timeline {
+        self.observer().look();
+        self.history.timeline()
+    }
+
+    pub(super) fn observer(&self) -> Observer {
+        Observer {
+            members: Arc::clone(&self.members),
+            network: self.network.clone(),
+            disks: Arc::clone(&self.disks),
+            names: self.names.clone(),
+            layer: self.layer.clone(),
+            journal: self.journal.clone(),
+        }
+    }
+
+    /// For `kvorum test-cluster`. When the process gets a SIGKILL, also removes the file with this
+    /// absolute path, if it begins with this line then.
+    #[doc(hidden)]
+    pub fn remove_after_sigkill(&self, file: &Path, line: &str) {
+        self.directory.add_file(file, line);
+    }
+
+    /// Ends all members at once, and removes their data, unless the directory was given. All
+    /// acknowledged writes are in the data.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the data cannot be removed.
+    pub async fn shutdown(self) -> Result<(), Error> {
+        let members = self.all();
+        // A member that is down needs no end.
+        let ends = members.iter().map(|member| member.kill());
+        futures_util::future::join_all(ends).await;
+        let removed = self.directory.remove();
+        removed.map_err(|error| Error::Io {
+            what: "remove the data of the cluster",
+            error,
+            next: "remove it manually",
+        })
+    }
+
+    /// The members by index, also those that were removed.
+    pub(super) fn all(&self) -> Vec<Arc<dyn Member>> {
+        self.members.read().clone()
+    }
+
+    pub(super) fn member(&self, index: usize) -> Result<Arc<dyn Member>, Error> {
+        let members = self.members.read();
+        let count = members.len();
+        members.get(index).cloned().ok_or(Error::NoMember { index, count })
+    }
+
+    #[expect(clippy::panic, reason = "like a slice, and documented")]
+    fn expect(&self, index: usize) -> Arc<dyn Member> {
+        self.member(index).unwrap_or_else(|error| panic!("{error}"))
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.members.read().iter().for_each(|member| member.kill_blocking());
+        // A member that is stopping or starting would notice the loss of its files, and save them elsewhere.
+        self.runtime.end();
+        // An error is reported when the last member is gone, and with it the directory.
+        let _ = self.directory.remove();
+    }
+}

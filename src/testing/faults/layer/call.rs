@@ -1,0 +1,137 @@
+//! What a unary call asks for: its keys, and whether it writes.
+
+use bytes::Bytes;
+
+use super::wire::decode;
+use crate::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
+use crate::pb::etcdserverpb::request_op::Request;
+use crate::pb::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RangeRequest, TxnRequest,
+};
+use crate::pb::v3electionpb::{CampaignRequest, ProclaimRequest, ResignRequest};
+use crate::pb::v3lockpb::{LockRequest, UnlockRequest};
+use crate::testing::faults::selector::READ_METHODS;
+use crate::testing::timeline::clients::Request as Described;
+
+/// A request.
+#[derive(Default)]
+pub(super) struct Call {
+    /// What the report needs.
+    pub(super) described: Described,
+    /// All keys and ends of ranges in it.
+    pub(super) ranges: Vec<(Bytes, Bytes)>,
+    /// Whether it reads without asking the leader.
+    pub(super) is_serializable: bool,
+    /// Whether it reads or compacts at a revision that it names.
+    pub(super) has_revision: bool,
+    /// Whether it names a lease.
+    pub(super) has_lease: bool,
+    /// The lease of the lock that it asks for.
+    pub(super) lock_lease: Option<i64>,
+    /// The lease that it revokes, or the revision that it compacts.
+    pub(super) number: i64,
+}
+
+impl Call {
+    /// `None` if the frame has no request of this method. The server refuses that.
+    pub(super) fn read(method: &'static str, frame: &Bytes) -> Option<Call> {
+        let mut call = Call::default();
+        (call.described.method, call.described.is_write) =
+            (method, !READ_METHODS.contains(&method));
+        match method {
+            "range" => {
+                let range: RangeRequest = decode(frame)?;
+                call.is_serializable = range.serializable;
+                call.add(Request::RequestRange(range));
+            }
+            "put" => call.add(Request::RequestPut(decode::<PutRequest>(frame)?)),
+            "delete-range" => {
+                call.add(Request::RequestDeleteRange(decode::<DeleteRangeRequest>(frame)?));
+            }
+            "txn" => {
+                let txn: TxnRequest = decode(frame)?;
+                call.described.is_write = false;
+                call.is_serializable = true;
+                call.described.has_comparison = !txn.compare.is_empty();
+                call.lock_lease = lock_lease(&txn);
+                call.add(Request::RequestTxn(txn));
+            }
+            "compact" => call.number = decode::<CompactionRequest>(frame)?.revision,
+            "lease-revoke" => call.number = decode::<LeaseRevokeRequest>(frame)?.id,
+            "lock" => {
+                let LockRequest { name, lease } = decode(frame)?;
+                call.ask_for_lock(&name, lease);
+            }
+            "campaign" => {
+                let CampaignRequest { name, lease, .. } = decode(frame)?;
+                call.ask_for_lock(&name, lease);
+            }
+            "unlock" => call.release(decode::<UnlockRequest>(frame)?.key),
+            "resign" => call.release(decode::<ResignRequest>(frame)?.leader?.key),
+            "proclaim" => {
+                call.ranges.push((decode::<ProclaimRequest>(frame)?.leader?.key, Bytes::new()));
+            }
+            _ => {}
+        }
+        call.has_revision |= method == "compact";
+        call.has_lease |= method == "lease-revoke" || call.lock_lease.is_some();
+        Some(call)
+    }
+
+    fn add(&mut self, request: Request) {
+        let range = match request {
+            Request::RequestRange(range) => {
+                self.is_serializable &= range.serializable;
+                self.has_revision |= range.revision > 0;
+                self.described.read.push((range.key.clone(), range.range_end.clone()));
+                (range.key, range.range_end)
+            }
+            Request::RequestPut(put) => {
+                self.described.is_write = true;
+                self.has_lease |= put.lease != 0;
+                self.described.put.push(put.key.clone());
+                (put.key, Bytes::new())
+            }
+            Request::RequestDeleteRange(delete) => {
+                self.described.is_write = true;
+                self.described.deleted.push(delete.key.clone());
+                (delete.key, delete.range_end)
+            }
+            Request::RequestTxn(TxnRequest { compare, success, failure }) => {
+                self.ranges.extend(compare.into_iter().map(|one| (one.key, one.range_end)));
+                // The decoder limits the depth.
+                let operations = success.into_iter().chain(failure).filter_map(|one| one.request);
+                return operations.for_each(|request| self.add(request));
+            }
+        };
+        self.ranges.push(range);
+    }
+
+    fn ask_for_lock(&mut self, name: &[u8], lease: i64) {
+        let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
+        self.described.has_comparison = true;
+        self.described.put.push(key.clone());
+        self.ranges.push((key, Bytes::new()));
+        self.lock_lease = Some(lease);
+    }
+
+    fn release(&mut self, key: Bytes) {
+        self.described.deleted.push(key.clone());
+        self.ranges.push((key, Bytes::new()));
+    }
+}
+
+/// The lease of a transaction that creates a key with a lease if it is missing. Clients take locks so.
+fn lock_lease(txn: &TxnRequest) -> Option<i64> {
+    let Some(Request::RequestPut(put)) = &txn.success.first()?.request else { return None };
+    let is_missing = txn.compare.iter().any(|compare| {
+        use TargetUnion::{CreateRevision, ModRevision, Version};
+        compare.key == put.key
+            && compare.result == CompareResult::Equal as i32
+            && matches!(
+                compare.target_union,
+                None | Some(CreateRevision(0) | ModRevision(0) | Version(0))
+            )
+    });
+    (is_missing && put.lease != 0).then_some(put.lease)
+}

@@ -1,0 +1,207 @@
+//! Which requests or watchers a fault is for, and how that is written: `prefix=/jobs/ count=3`.
+
+use std::fmt;
+
+use bytes::Bytes;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+
+use crate::config::closest;
+
+/// The bytes of a key that are written as `%20`, because they separate parts of a schedule or a URL.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
+
+/// A probability is a number of this many parts.
+pub(crate) const PARTS: u32 = 1_000_000;
+
+/// The calls that faults of requests can select, and what the cluster calls them.
+pub(crate) const METHODS: &[(&str, &str)] = &[
+    ("/etcdserverpb.KV/Range", "range"),
+    ("/etcdserverpb.KV/Put", "put"),
+    ("/etcdserverpb.KV/DeleteRange", "delete-range"),
+    ("/etcdserverpb.KV/Txn", "txn"),
+    ("/etcdserverpb.KV/Compact", "compact"),
+    ("/etcdserverpb.Lease/LeaseGrant", "lease-grant"),
+    ("/etcdserverpb.Lease/LeaseRevoke", "lease-revoke"),
+    ("/etcdserverpb.Lease/LeaseTimeToLive", "lease-time-to-live"),
+    ("/etcdserverpb.Cluster/MemberList", "member-list"),
+    ("/etcdserverpb.Auth/Authenticate", "authenticate"),
+    ("/v3lockpb.Lock/Lock", "lock"),
+    ("/v3lockpb.Lock/Unlock", "unlock"),
+    ("/v3electionpb.Election/Campaign", "campaign"),
+    ("/v3electionpb.Election/Proclaim", "proclaim"),
+    ("/v3electionpb.Election/Resign", "resign"),
+];
+
+/// The methods that change nothing. A transaction may change nothing too.
+pub(crate) const READ_METHODS: [&str; 4] =
+    ["range", "lease-time-to-live", "member-list", "authenticate"];
+
+/// Which requests or watchers a fault is for. The default is the next write of any client, or all watchers.
+///
+/// ```
+/// use kvorum::testing::Selector;
+///
+/// let some = Selector::default().prefix("/jobs/").client("worker").probability(0.1);
+/// assert_eq!(some.to_string(), " prefix=/jobs/ client=worker probability=0.1");
+/// ```
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[must_use]
+pub struct Selector {
+    pub(crate) prefix: Bytes,
+    pub(crate) client: Option<String>,
+    pub(crate) method: Option<String>,
+    pub(crate) count: Option<u32>,
+    /// Of [`PARTS`].
+    pub(crate) parts: Option<u32>,
+}
+
+impl Selector {
+    /// The names of the options in an action, with an explanation of each.
+    pub const OPTIONS: [(&str, &str); 5] = [
+        ("prefix", "only requests and watchers for keys with this prefix"),
+        ("client", "only those of this named client"),
+        (
+            "method",
+            "only this kind of request: write (default), read, any, put, txn, lease-grant, …",
+        ),
+        ("count", "so many requests; the default is 1, or all until heal with a probability"),
+        ("probability", "each request with this probability, such as 0.1 or 10%"),
+    ];
+
+    /// Only those that concern a key with this prefix.
+    pub fn prefix(self, prefix: impl Into<Bytes>) -> Selector {
+        Selector { prefix: prefix.into(), ..self }
+    }
+
+    /// Only those of a client of [`Cluster::add_client`](crate::testing::Cluster::add_client).
+    pub fn client(self, name: &str) -> Selector {
+        Selector { client: Some(name.to_lowercase()), ..self }
+    }
+
+    /// Only `write`, `read` or `any` requests, or one method: `range`, `put`, `txn`, `lease-grant`, …
+    pub fn method(self, method: &str) -> Selector {
+        let written = letters(method);
+        let known = METHODS.iter().map(|(_, name)| *name).find(|name| letters(name) == written);
+        let method = known.unwrap_or(match written.as_str() {
+            "get" => "range",
+            "del" | "delete" => "delete-range",
+            other => other,
+        });
+        Selector { method: Some(method.to_owned()), ..self }
+    }
+
+    /// So many requests. The default is one, or with a probability all until
+    /// [`Cluster::heal`](crate::testing::Cluster::heal).
+    pub fn count(self, count: u32) -> Selector {
+        Selector { count: Some(count), ..self }
+    }
+
+    /// Each request with this probability, from 0 to 1.
+    pub fn probability(self, probability: f64) -> Selector {
+        let parts = (probability.clamp(0.0, 1.0) * f64::from(PARTS)).round() as u32;
+        Selector { parts: Some(parts), ..self }
+    }
+
+    /// Sets an option from its text.
+    pub(crate) fn with(self, name: &str, value: &str) -> Result<Selector, String> {
+        let bytes = unescaped(value);
+        let text = String::from_utf8_lossy(&bytes).trim().to_owned();
+        match name {
+            "prefix" => Ok(self.prefix(bytes)),
+            "client" => Ok(self.client(&text)),
+            "method" => Ok(self.method(&text)),
+            "count" => match text.parse() {
+                Ok(count @ 1..) => Ok(self.count(count)),
+                _ => Err(format!("count={text}: give a whole number from 1")),
+            },
+            "probability" => {
+                let (number, whole) = text.strip_suffix('%').map_or((&*text, 1.0), |n| (n, 100.0));
+                match number.trim().replace(',', ".").parse().map(|number: f64| number / whole) {
+                    Ok(share) if share > 0.0 && share <= 1.0 => Ok(self.probability(share)),
+                    _ => Err(format!("probability={text}: give one up to 1, such as 0.1 or 10%")),
+                }
+            }
+            _ => Err(unknown("option", name, &Selector::OPTIONS.map(|(name, _)| name))),
+        }
+    }
+
+    /// Checks that the method exists.
+    pub(crate) fn check_method(&self) -> Result<(), String> {
+        let methods = METHODS.iter().map(|(_, name)| *name);
+        let known: Vec<&str> = ["write", "read", "any"].into_iter().chain(methods).collect();
+        match self.method.as_deref() {
+            Some(method) if !known.contains(&method) => Err(unknown("method", method, &known)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether it is for this client, and for a key or one of the keys of a range.
+    pub(crate) fn concerns(&self, client: &str, ranges: &[(Bytes, Bytes)]) -> bool {
+        let has_key = |(key, end): &(Bytes, Bytes)| {
+            key.starts_with(&self.prefix)
+                || *key < self.prefix && (end[..] == [0] || self.prefix < *end)
+        };
+        self.client.as_deref().is_none_or(|name| name == client)
+            && (self.prefix.is_empty() || ranges.iter().any(has_key))
+    }
+}
+
+/// The options, each after a space.
+impl fmt::Display for Selector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let values = [
+            (!self.prefix.is_empty()).then(|| escaped(&self.prefix)),
+            self.client.clone(),
+            self.method.clone(),
+            self.count.map(|count| count.to_string()),
+            self.parts.map(|parts| (f64::from(parts) / f64::from(PARTS)).to_string()),
+        ];
+        for ((name, _), value) in Selector::OPTIONS.into_iter().zip(values) {
+            value.map_or(Ok(()), |value| write!(f, " {name}={value}"))?;
+        }
+        Ok(())
+    }
+}
+
+/// A key as it is written in an action.
+pub(crate) fn escaped(key: &[u8]) -> String {
+    percent_encode(key, ESCAPED).to_string()
+}
+
+/// The key that is written in an action.
+pub(crate) fn unescaped(text: &str) -> Bytes {
+    percent_decode_str(text.trim_matches(['"', '\''])).collect()
+}
+
+/// The letters of a name in lower case: `LeaseGrant` and `lease-grant` are the same.
+pub(crate) fn letters(name: &str) -> String {
+    name.to_lowercase().chars().filter(char::is_ascii_alphanumeric).collect()
+}
+
+/// Says that there is no such name, and which ones there are.
+pub(crate) fn unknown(what: &str, written: &str, known: &[&str]) -> String {
+    match closest(written, known.iter().copied()) {
+        Some(meant) => format!("there is no {what} {written:?}; did you mean {meant}?"),
+        None => format!("there is no {what} {written:?}; use one of {}", known.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_selects_the_ranges_that_contain_one_of_its_keys() {
+        let selector = Selector::default().prefix("b/").client("Worker");
+        let concerns = |client, key: &'static str, end: &'static str| {
+            selector.concerns(client, &[(key.into(), end.into())])
+        };
+        for (key, end) in [("b/1", ""), ("b/", "b0"), ("a", "c"), ("a", "\0")] {
+            assert!(concerns("worker", key, end) && !concerns("other", key, end), "{key}");
+        }
+        for (key, end) in [("b", ""), ("a", "b/"), ("b0", "\0")] {
+            assert!(!concerns("worker", key, end), "{key}");
+        }
+        assert!(!selector.concerns("worker", &[]) && Selector::default().concerns("any", &[]));
+    }
+}

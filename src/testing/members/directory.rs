@@ -1,0 +1,207 @@
+//! The directory of a test cluster, and the ports of its members.
+//!
+//! The ports are reserved as long as the cluster exists, so that no other program takes the port of
+//! a member that is down. A reserved port refuses connections until the member listens on it.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use socket2::{Domain, Protocol, Socket, Type};
+
+use super::cleaner::{Cleaner, PREFIX, remove_abandoned};
+use crate::os::disk_space::DiskSpace;
+
+/// The memory of the machine as a file system.
+const MEMORY: &str = "/dev/shm";
+/// Free space that [`MEMORY`] must have. Containers often have 64 MiB there, which is not enough for
+/// the logs of some members.
+const MEMORY_BYTES_MIN: u64 = 512 << 20;
+/// The file with the ports of a cluster whose directory is kept.
+const PORTS_FILE: &str = "ports";
+
+/// The directory of a cluster.
+pub(crate) struct Directory {
+    path: PathBuf,
+    /// Only for a directory that is removed with the cluster.
+    cleaner: Option<Cleaner>,
+}
+
+impl Directory {
+    /// A new directory that is removed when this value is dropped, or when the process ends.
+    pub(crate) fn temporary() -> io::Result<Directory> {
+        let name = format!("{PREFIX}{}-{:x}", std::process::id(), getrandom::u64()?);
+        let in_memory = Path::new(MEMORY);
+        let is_large = |space: DiskSpace| space.free_bytes >= MEMORY_BYTES_MIN;
+        remove_abandoned(in_memory);
+        if DiskSpace::of(in_memory).is_some_and(is_large)
+            && let Ok(directory) = Directory::create(in_memory.join(&name))
+        {
+            return Ok(directory);
+        }
+        // The program may change its working directory.
+        let path = std::path::absolute(std::env::temp_dir().join(name))?;
+        path.parent().into_iter().for_each(remove_abandoned);
+        Directory::create(path)
+    }
+
+    fn create(path: PathBuf) -> io::Result<Directory> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+        match Cleaner::start(&path) {
+            Ok(cleaner) => Ok(Directory { path, cleaner: Some(cleaner) }),
+            Err(error) => {
+                // For example because the file system is full.
+                let _ = fs::remove_dir_all(&path);
+                Err(error)
+            }
+        }
+    }
+
+    /// This directory, which is kept.
+    pub(crate) fn kept(path: PathBuf) -> io::Result<Directory> {
+        fs::create_dir_all(&path)?;
+        Ok(Directory { path, cleaner: None })
+    }
+
+    /// The directory of a member.
+    pub(crate) fn member(&self, name: &str) -> PathBuf {
+        self.path.join(name)
+    }
+
+    /// When the process ends without dropping this value, also removes this file, if it begins with this
+    /// line then.
+    pub(crate) fn add_file(&self, file: &Path, line: &str) {
+        if let Some(cleaner) = &self.cleaner {
+            cleaner.add_file(file, line);
+        }
+    }
+
+    /// Reserves the ports of a member: those that it had before, or free ones.
+    pub(crate) fn ports(self: &Arc<Self>, name: &str) -> io::Result<Ports> {
+        let file = self.path.join(format!("{name}.{PORTS_FILE}"));
+        let mut before = [0, 0];
+        if self.is_kept()
+            && let Ok(text) = fs::read_to_string(&file)
+        {
+            for (port, text) in before.iter_mut().zip(text.split_whitespace()) {
+                *port = text.parse().map_err(|_| {
+                    let reason = format!("{} does not contain two port numbers", file.display());
+                    io::Error::new(io::ErrorKind::InvalidData, reason)
+                })?;
+            }
+        }
+        let [client, peer] = before;
+        let (client, peer) = (Port::reserve(client)?, Port::reserve(peer)?);
+        let ports = Ports { client, peer, _directory: Arc::clone(self) };
+        if self.is_kept() {
+            fs::write(&file, format!("{} {}\n", ports.client.number, ports.peer.number))?;
+        }
+        Ok(ports)
+    }
+}
+
+impl Directory {
+    /// Removes the directory, unless it is kept or was removed before.
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        if self.is_kept() {
+            return Ok(());
+        }
+        match fs::remove_dir_all(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
+    fn is_kept(&self) -> bool {
+        self.cleaner.is_none()
+    }
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        let removed = self.remove();
+        let Some(cleaner) = self.cleaner.take() else { return };
+        match removed {
+            Ok(()) => cleaner.dismiss(),
+            Err(error) => tracing::warn!(
+                path = %self.path.display(),
+                %error,
+                "cannot remove the directory of a test cluster; remove it manually"
+            ),
+        }
+    }
+}
+
+/// The ports of one member.
+pub(crate) struct Ports {
+    pub(crate) client: Port,
+    pub(crate) peer: Port,
+    /// A member that is starting when the cluster ends still creates files. They are removed after it.
+    _directory: Arc<Directory>,
+}
+
+/// A port of 127.0.0.1 that no other program can take. Members listen with `--socket-reuse-port`.
+pub(crate) struct Port {
+    pub(crate) number: u16,
+    _socket: Socket,
+}
+
+impl Port {
+    /// Reserves a port; 0 for any free one.
+    pub(crate) fn reserve(number: u16) -> io::Result<Port> {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?;
+        socket.set_reuse_port(true)?;
+        // Connections of an earlier run may still occupy a port that is not new.
+        socket.set_reuse_address(number != 0)?;
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, number));
+        socket.bind(&address.into()).map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot use port {number}: {error}"))
+        })?;
+        socket.set_reuse_address(true)?;
+        let bound = socket.local_addr()?.as_socket().map_or(0, |address| address.port());
+        Ok(Port { number: bound, _socket: socket })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_differ_and_are_kept_with_the_directory() {
+        let kept = tempfile::tempdir().unwrap();
+        let numbers = || {
+            let directory = Arc::new(Directory::kept(kept.path().join("cluster")).unwrap());
+            let (one, two) = (directory.ports("m1").unwrap(), directory.ports("m2").unwrap());
+            [one.client.number, one.peer.number, two.client.number, two.peer.number]
+        };
+        let first = numbers();
+        let unique: std::collections::BTreeSet<u16> = first.into_iter().collect();
+        assert_eq!(unique.len(), 4);
+        assert_eq!(numbers(), first);
+    }
+
+    #[test]
+    fn a_temporary_directory_is_removed() {
+        let directory = Directory::temporary().unwrap();
+        let path = directory.path.clone();
+        fs::create_dir(directory.member("m1")).unwrap();
+        assert!(path.exists());
+        drop(directory);
+        assert!(!path.exists());
+    }
+
+    #[test]
+    fn what_a_member_creates_after_the_end_of_the_cluster_is_removed() {
+        let directory = Arc::new(Directory::temporary().unwrap());
+        let (path, ports) = (directory.path.clone(), directory.ports("m1").unwrap());
+        directory.remove().unwrap();
+        drop(directory);
+        fs::create_dir_all(path.join("m1")).unwrap();
+        drop(ports);
+        assert!(!path.exists());
+    }
+}

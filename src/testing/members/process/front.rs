@@ -1,0 +1,119 @@
+//! Serves the named clients of a member that is a process. The process has no
+//! [layer](crate::testing::faults::layer), so a listener in this process stands in front of it.
+//!
+//! ```text
+//! gRPC ─────────────┬─▶ layer ─▶ channel ─┬─▶ process
+//! JSON ─▶ gateway ──┘                     │
+//! other HTTP ─────────────────────────────┘
+//! ```
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::{IntoResponse as _, Response};
+use http::StatusCode;
+use http_body_util::BodyExt as _;
+use tonic::Status;
+use tonic::transport::Channel;
+use tower::ServiceExt as _;
+
+use crate::config::{Config, Url};
+use crate::faults::Gate;
+use crate::server::client_tls_settings;
+use crate::testing::faults::layer::{Layer, failure};
+use crate::tls::client::ClientTls;
+use crate::tls::{Tls, TlsError, TlsSettings};
+use crate::transport::connector::{Dial, connector_with, send_http1};
+use crate::transport::listener::{self, Grpc, Listener, Routes, ServeOptions, SocketOptions};
+
+/// etcd closes connections that ping without a call, and a pause must not break them.
+const PING_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// How this process reaches the client port of a member.
+#[derive(Clone)]
+pub(super) struct Remote {
+    url: String,
+    tls: Option<ClientTls>,
+}
+
+impl Remote {
+    /// The member's own certificate identifies this process, as it does etcd's gateway.
+    pub(super) fn new(url: &Url, config: &Config) -> Result<Remote, TlsError> {
+        let (cert_file, key_file) = (config.cert_file.clone(), config.key_file.clone());
+        let settings = TlsSettings { cert_file, key_file, skip_verify: true, ..Default::default() };
+        let tls = url.scheme().is_tls().then(|| ClientTls::load(settings)).transpose()?;
+        Ok(Remote { url: url.as_str().to_owned(), tls })
+    }
+
+    /// A channel with a connection of its own.
+    pub(super) fn channel(&self) -> io::Result<Channel> {
+        let dial = Dial { ping_interval: PING_INTERVAL, ..Dial::default() };
+        connector_with(dial, self.tls.clone())(&self.url).map_err(io::Error::other)
+    }
+
+    /// The JSON that the member answers at this path.
+    pub(super) async fn get(&self, path: &str) -> Option<serde_json::Value> {
+        let request = Request::get(path).body(Body::empty()).ok()?;
+        let body = self.forward(request).await.into_body().collect().await.ok()?;
+        serde_json::from_slice(&body.to_bytes()).ok()
+    }
+
+    async fn forward(&self, request: Request) -> Response {
+        let answer = send_http1(&self.url, self.tls.clone(), request).await;
+        answer.unwrap_or_else(|error| (StatusCode::BAD_GATEWAY, error.to_string()).into_response())
+    }
+}
+
+/// See the module documentation.
+pub(super) struct Front {
+    pub(super) url: Url,
+    tls: Option<Tls>,
+    routes: Routes,
+}
+
+impl Front {
+    pub(super) fn new(
+        url: Url,
+        config: &Config,
+        remote: Remote,
+        layer: &Layer,
+    ) -> io::Result<Front> {
+        let tls = url.scheme().is_tls().then(|| Tls::load(client_tls_settings(config)));
+        let tls = tls.transpose().map_err(io::Error::other)?;
+        let channel = remote.channel()?;
+        let grpc: Grpc = Arc::new(move |request| {
+            let sent = channel.clone().oneshot(request.map(tonic::body::Body::new));
+            Box::pin(async move {
+                let broken = |error| match Status::from_error(Box::new(error)) {
+                    // The channel ends a call at its deadline.
+                    status if status.code() == tonic::Code::Cancelled => {
+                        crate::Error::DeadlineExceeded
+                    }
+                    _ => crate::Error::Stopped,
+                };
+                let broken = |error| failure(crate::api::status::status(broken(error)));
+                Ok(sent.await.map_or_else(broken, |response| response.map(Body::new)))
+            })
+        });
+        let Routes { router, grpc } = Routes::of_grpc(layer.wrap(grpc));
+        // The process refuses what is too large.
+        #[cfg(feature = "gateway")]
+        let router =
+            crate::api::gateway::router(router, config.max_request_bytes as usize + (1 << 20))
+                .map_err(io::Error::other)?;
+        let router = router.fallback(move |request| async move { remote.forward(request).await });
+        Ok(Front { url, tls, routes: Routes { router, grpc } })
+    }
+
+    /// Listens until the returned future is dropped. Connections pass the gate.
+    pub(super) fn listen(&self, gate: Gate) -> io::Result<impl Future<Output = ()> + Send + use<>> {
+        let url = self.url.as_str().parse().map_err(io::Error::other)?;
+        let options = SocketOptions { reuse_port: true, ipv4_only: false };
+        let listener = Listener::bind(&url, self.tls.clone(), &options)?;
+        let options = ServeOptions { gate: Some(gate), ..ServeOptions::default() };
+        Ok(listener::run(listener, self.routes.clone(), options, std::future::pending()))
+    }
+}
