@@ -3,6 +3,21 @@
 //! etcd's clients match on the error texts, so each text is exactly etcd's. `api/status.rs` maps
 //! each error to its gRPC code.
 
+/// Defines the enum, and lists its variants without fields.
+macro_rules! errors {
+    ($(#[$outer:meta])* pub enum Error {
+        $($(#[$($attribute:tt)*])* $name:ident $(($($unnamed:tt)*))? $({$($named:tt)*})?,)+
+    }) => {
+        $(#[$outer])*
+        pub enum Error {$($(#[$($attribute)*])* $name $(($($unnamed)*))? $({$($named)*})?,)+}
+
+        const VARIANTS: &[Option<Error>] = &[$(errors!(@plain $name $($($unnamed)*)? $($($named)*)?)),+];
+    };
+    (@plain $name:ident) => { Some(Error::$name) };
+    (@plain $name:ident $($fields:tt)+) => { None };
+}
+
+errors! {
 /// Why a request failed.
 ///
 /// Unless the variant says otherwise, nothing was changed. After an error for which
@@ -268,8 +283,19 @@ pub enum Error {
     #[error("{0}")]
     Other(String),
 }
+}
 
 impl Error {
+    /// The errors whose text is always the same.
+    pub(crate) fn all() -> impl Iterator<Item = &'static Error> {
+        VARIANTS.iter().flatten()
+    }
+
+    /// The error that has this text. Several errors have the same gRPC code, so only the text identifies one.
+    pub(crate) fn from_text(text: &str) -> Option<Error> {
+        Error::all().find(|error| error.to_string() == text).cloned()
+    }
+
     /// Whether a write that failed with this error may have happened or may still happen.
     pub fn is_ambiguous(&self) -> bool {
         matches!(

@@ -15,47 +15,12 @@ use crate::error::Error;
 /// Metadata key of the response to a member that was removed from the cluster.
 const REMOVED: &str = "kvorum-removed";
 
-/// The text of that response. Same as in etcd.
-const REMOVED_TEXT: &str = "the member has been permanently removed from the cluster";
-
-/// The errors that members return to each other.
-const TOLD: [Error; 29] = [
-    Error::KeyNotFound,
-    Error::RequestTooLarge,
-    Error::Compacted,
-    Error::FutureRevision,
-    Error::LeaseNotFound,
-    Error::LeaseExists,
-    Error::LeaseTtlTooLarge,
-    Error::NoSpace,
-    Error::Corrupt,
-    Error::TooManyRequests,
-    Error::MemberNotFound,
-    Error::MemberBadUrls,
-    Error::PeerUrlExists,
-    Error::MemberNotLearner,
-    Error::LearnerNotReady,
-    Error::NotEnoughStartedMembers,
-    Error::BadLeaderTransferee,
-    Error::NotLeader,
-    Error::AuthNotEnabled,
-    Error::UserEmpty,
-    Error::UserNotFound,
-    Error::PermissionDenied,
-    Error::NoLeader,
-    Error::LeaderChanged,
-    Error::Timeout,
-    Error::TimeoutLeaderFail,
-    Error::TimeoutConnectionLost,
-    Error::TimeoutWaitAppliedIndex,
-    Error::Stopped,
-];
-
 /// The error that a member returned. `None` if it did not respond, or with an unknown error: then
 /// it is unknown whether it processed the request.
 pub(crate) fn error(status: &Status) -> Option<Error> {
-    // Several errors have the same code, so the text identifies them.
-    TOLD.iter().find(|error| error.to_string() == status.message()).cloned()
+    // These two are about the call, and not about the request in it.
+    Error::from_text(status.message())
+        .filter(|error| !matches!(error, Error::MemberRemoved | Error::DeadlineExceeded))
 }
 
 /// The result of a call: the response, the returned error, or `None` if there was no response.
@@ -91,7 +56,7 @@ pub(crate) fn reason(status: &Status) -> String {
 pub(crate) fn removed() -> Status {
     let mut metadata = MetadataMap::new();
     metadata.insert(REMOVED, 1_u64.into());
-    Status::with_metadata(Code::FailedPrecondition, REMOVED_TEXT, metadata)
+    Status::with_metadata(Code::FailedPrecondition, Error::MemberRemoved.to_string(), metadata)
 }
 
 /// Why a member of a lower level than the one in use cannot take part.
@@ -113,9 +78,10 @@ mod tests {
 
     #[test]
     fn an_answer_is_told_from_silence() {
-        for told in TOLD {
+        for told in Error::all() {
+            let is_of_call = [Error::MemberRemoved, Error::DeadlineExceeded].contains(told);
             let status = Status::unavailable(told.to_string());
-            assert_eq!(error(&status), Some(told));
+            assert_eq!(error(&status), (!is_of_call).then(|| told.clone()));
         }
         assert_eq!(error(&Status::unavailable("connection reset")), None);
     }
@@ -123,6 +89,6 @@ mod tests {
     #[test]
     fn a_removed_member_is_known_by_more_than_the_text() {
         assert!(is_removed(&removed()));
-        assert!(!is_removed(&Status::failed_precondition(REMOVED_TEXT)));
+        assert!(!is_removed(&Status::failed_precondition(removed().message())));
     }
 }
