@@ -26,7 +26,7 @@ use http::header::{CONTENT_TYPE, HOST, ORIGIN};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use kvorum::config::{decode_text, parse_duration};
-use kvorum::testing::{Action, Cluster, Error, InvalidAction, Schedule, Target};
+use kvorum::testing::{Action, Cluster, Error, Schedule, Target};
 use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -114,25 +114,26 @@ async fn answer(
         let cluster = context.cluster.upgrade();
         let cluster =
             cluster.ok_or_else(|| failure(StatusCode::CONFLICT, &"the cluster has ended"))?;
-        let query = uri.query().unwrap_or_default();
+        let (query, form) = (uri.query().unwrap_or_default(), String::from_utf8_lossy(&body));
         match (&method, uri.path().trim_matches('/')) {
             (&Method::GET, "report") => report(&cluster, &context, query, None).await,
             (&Method::POST, "schedule") => report(&cluster, &context, query, Some(&body)).await,
-            _ if body.contains(&b'=') && query.is_empty() => {
-                // Options as `curl -d` sends them.
-                let form = String::from_utf8_lossy(&body);
-                Err(respond(&cluster, &context, &method, uri.path(), &form).await)
+            _ => {
+                // `curl -d` sends options in the body.
+                let query = if query.is_empty() && form.contains('=') { &form } else { query };
+                Ok(in_json(respond(&cluster, &context, &method, uri.path(), query).await))
             }
-            _ => Err(respond(&cluster, &context, &method, uri.path(), query).await),
         }
     });
     let done = done.await.unwrap_or_else(|panic| {
         let text = format!("the action failed: {panic}; please report this bug");
         Err(failure(StatusCode::INTERNAL_SERVER_ERROR, &text))
     });
-    done.unwrap_or_else(|(status, body)| {
-        (status, [(CONTENT_TYPE, "application/json")], format!("{body}\n")).into_response()
-    })
+    done.unwrap_or_else(in_json)
+}
+
+fn in_json((status, body): (StatusCode, Value)) -> Response {
+    (status, [(CONTENT_TYPE, "application/json")], format!("{body}\n")).into_response()
 }
 
 /// The report of a schedule, which is run first, or that of the cluster.
@@ -218,7 +219,7 @@ async fn respond(
     query: &str,
 ) -> (StatusCode, Value) {
     let path = percent_decode_str(written).decode_utf8_lossy();
-    let mut is_for_one = false;
+    let mut names_all = false;
     let done = match (method, path.trim_matches('/')) {
         (&Method::GET, "") => return (StatusCode::OK, overview(cluster, &context.control)),
         (&Method::GET, "members") => Ok(()),
@@ -237,9 +238,9 @@ async fn respond(
             let text = format!("there is no {method} /{path}; use GET /{path}");
             return failure(StatusCode::METHOD_NOT_ALLOWED, &text);
         }
-        (&Method::POST, path) => match action_of(path, written, query) {
+        (&Method::POST, _) => match Action::from_url(written, query) {
             Ok(action) => {
-                is_for_one = has_all_for_one(&action);
+                names_all = action.targets().contains(&Target::All);
                 let done = cluster.apply(&action).await;
                 if let (Action::AddClient(name), Ok(())) = (&action, &done)
                     && let Ok(endpoints) = cluster.add_client(name).await
@@ -250,7 +251,9 @@ async fn respond(
             }
             Err(error) => return failure(StatusCode::BAD_REQUEST, &error),
         },
-        (_, path) if is_action(path) || ["schedule", "start"].contains(&path) => {
+        (_, path)
+            if Action::check_name(path, &[]).is_ok() || ["schedule", "start"].contains(&path) =>
+        {
             let text = format!("there is no {method} /{path}; use POST /{path}");
             return failure(StatusCode::METHOD_NOT_ALLOWED, &text);
         }
@@ -268,46 +271,9 @@ async fn respond(
             failure(StatusCode::NOT_FOUND, &error)
         }
         Err(error @ Error::Invalid(_)) => failure(StatusCode::BAD_REQUEST, &error),
-        Err(error @ Error::Nobody(_)) if is_for_one => failure(StatusCode::BAD_REQUEST, &error),
+        // The action is for one member.
+        Err(error @ Error::Nobody(_)) if names_all => failure(StatusCode::BAD_REQUEST, &error),
         Err(error) => failure(StatusCode::CONFLICT, &error),
-    }
-}
-
-/// The action in a decoded path, with the options in the query.
-fn action_of(path: &str, written: &str, query: &str) -> Result<Action, InvalidAction> {
-    let options = query.replace('+', "%20").replace('&', " ");
-    match path.parse() {
-        // An action decodes keys itself.
-        Ok(Action::ExpireLease(_)) => written.parse(),
-        // Actions without options ignore the query.
-        Ok(action) if query.is_empty() || !takes_options(&action) => Ok(action),
-        _ => format!("{path} {options}").trim_end().parse(),
-    }
-}
-
-fn takes_options(action: &Action) -> bool {
-    let text = action.to_string();
-    let name = text.split(' ').next().unwrap_or_default();
-    Action::syntax().any(|syntax| syntax.starts_with(name) && syntax.ends_with("[OPTIONS]"))
-}
-
-/// Whether a path begins with the name of an action.
-fn is_action(path: &str) -> bool {
-    let written = path.to_lowercase().replace(['/', ' '], "-");
-    Action::syntax().any(|syntax| {
-        let name = syntax.split(' ').next().unwrap_or_default();
-        written.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
-    })
-}
-
-/// Whether the words of an action are wrong, because it is for one member and not for all.
-fn has_all_for_one(action: &Action) -> bool {
-    let is_all = |target: &Target| *target == Target::All;
-    match action {
-        Action::Cut { from, to } => is_all(from) || is_all(to),
-        Action::MoveLeader(member) | Action::RemoveMember(member) => is_all(member),
-        Action::Partition(groups) => groups.iter().flatten().any(is_all),
-        _ => false,
     }
 }
 

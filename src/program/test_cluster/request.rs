@@ -5,8 +5,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
-use kvorum::config::closest;
-use kvorum::testing::{Action, InvalidAction};
+use kvorum::testing::Action;
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
@@ -36,7 +35,9 @@ pub(crate) fn send(control: &str, text: &str) -> Result<String, String> {
         Some(("start", _)) => "POST /start".to_owned(),
         Some((name, _)) => format!("GET /{name}"),
         None => {
-            let action = text.parse::<Action>().map_err(|error| explain(text, &error))?.to_string();
+            let named = Action::check_name(text, &QUESTIONS.map(|(name, _)| name));
+            let action = named.and_then(|()| text.parse::<Action>());
+            let action = action.map_err(|error| error.to_string())?.to_string();
             let (options, words): (Vec<&str>, _) =
                 action.split(' ').partition(|word| word.contains('='));
             format!("POST /{}?{}", words.join("/"), options.join("&"))
@@ -92,19 +93,6 @@ fn ask(
     }
     let answer: Value = serde_json::from_str(&body).unwrap_or_default();
     Err(answer.get("error").and_then(Value::as_str).unwrap_or(&body).to_owned())
-}
-
-/// Why words are not an action, with the questions among what is possible.
-fn explain(text: &str, error: &InvalidAction) -> String {
-    let error = error.to_string();
-    if !error.contains("use one of: ") {
-        return error;
-    }
-    let names = QUESTIONS.map(|(name, _)| name);
-    match closest(text, names) {
-        Some(name) => format!("there is no action {text:?}; did you mean {name}?"),
-        None => format!("{error}, {}", names.join(", ")),
-    }
 }
 
 /// The host and port in a URL, or in a file that `--output` wrote.

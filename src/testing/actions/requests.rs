@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tonic::{Code, Status};
 
-use super::Action;
+use super::table::Action;
 use crate::pb::etcdserverpb::{CompactionRequest, CompactionResponse, RangeRequest};
 use crate::pb::mvccpb::KeyValue;
 use crate::testing::cluster::Cluster;

@@ -199,7 +199,7 @@ impl Schedule {
         for (Planned { event, .. }, step) in &plan {
             let missing =
                 |target: &&Target| matches!(target, Target::Member(index) if *index >= members);
-            if let Some(target) = targets(&event.action).iter().find(missing) {
+            if let Some(target) = event.action.targets().iter().find(missing) {
                 let reason = format!("there is no {target}; the cluster has m1 to m{members}");
                 return Err(step.invalid(reason));
             }
@@ -376,7 +376,7 @@ impl Step {
                         Choice::Listed(action) => action.clone(),
                         Choice::Drawn(fault) => fault(random),
                     };
-                    let repair = repair(&action);
+                    let repair = action.repair();
                     events.push((Event { at: start, action }, false));
                     let at = start.saturating_add(self.lasts());
                     events.extend(repair.map(|action| (Event { at, action }, true)));
@@ -488,54 +488,6 @@ fn choices(text: &str) -> Result<Vec<Choice>, String> {
         })
     };
     pieces(text)?.into_iter().map(choice).collect()
-}
-
-/// What ends a fault, if something does.
-fn repair(action: &Action) -> Option<Action> {
-    match action {
-        Action::Kill(member) | Action::Stop(member) | Action::FailDisk(member) => {
-            // Later another member is the leader.
-            let named = matches!(member, Target::Member(_));
-            Some(Action::Restart(if named { *member } else { Target::All }))
-        }
-        Action::Pause(_)
-        | Action::Cut { .. }
-        | Action::Isolate(_)
-        | Action::Partition(_)
-        | Action::DelayNetwork(..)
-        | Action::DelayDisk(..)
-        | Action::FillDisk(_)
-        | Action::IsolateClient(_)
-        | Action::DelayClient(..)
-        | Action::LoseResponse(_)
-        | Action::FailRequest(..)
-        | Action::DelayRequest(..)
-        | Action::HoldWatch(_)
-        | Action::DelayWatch(..) => Some(Action::Heal),
-        _ => None,
-    }
-}
-
-/// The members that an action names.
-pub(crate) fn targets(action: &Action) -> Vec<Target> {
-    match action {
-        Action::Kill(member)
-        | Action::Stop(member)
-        | Action::Restart(member)
-        | Action::Pause(member)
-        | Action::Resume(member)
-        | Action::Isolate(member)
-        | Action::DelayNetwork(member, _)
-        | Action::DelayDisk(member, _)
-        | Action::FailDisk(member)
-        | Action::FillDisk(member)
-        | Action::FreeDisk(member)
-        | Action::MoveLeader(member)
-        | Action::RemoveMember(member) => vec![*member],
-        Action::Cut { from, to } => vec![*from, *to],
-        Action::Partition(groups) => groups.concat(),
-        _ => Vec::new(),
-    }
 }
 
 /// A step without the spaces and quotes around it.
@@ -696,7 +648,7 @@ mod tests {
         }
         let mut broken = 0;
         for event in &events {
-            broken = if repair(&event.action).is_some() { broken + 1 } else { 0 };
+            broken = if event.action.repair().is_some() { broken + 1 } else { 0 };
             assert!(broken <= 1, "{events:?}");
         }
         // The text of each event is an action, and works for clusters of any size.

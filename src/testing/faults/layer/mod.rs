@@ -27,8 +27,8 @@ use axum::extract::Request;
 use axum::response::Response;
 use tokio::sync::{broadcast, watch::Sender};
 
-pub(crate) use self::rules::Fault;
 use self::rules::Rules;
+pub(crate) use self::rules::{Fault, needs_method};
 pub(crate) use self::wire::failure;
 use super::named_clients::Names;
 use super::selector::{METHODS, Selector};

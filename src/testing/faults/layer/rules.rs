@@ -74,6 +74,11 @@ fn occasion(error: &Error) -> Occasion {
     }
 }
 
+/// Whether etcd returns this error only to certain methods.
+pub(crate) fn needs_method(error: &Error) -> bool {
+    occasion(error) == Occasion::Special
+}
+
 /// Whether etcd can return this error to this request.
 fn is_possible(error: &Error, call: &Call) -> bool {
     let request = &call.described;

@@ -1,0 +1,166 @@
+//! The table of actions. An entry is all that commands, schedules, the HTTP API and help texts know of one:
+//!
+//! ```text
+//! Variant(argument: Type, …) = syntax, help, what ends its fault => effect;
+//! ```
+//!
+//! The first word of the syntax is the name. The arguments are read and written in their order, each by its
+//! [`Argument`] type.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::arguments::{Argument, InvalidAction, Target, Words};
+use crate::testing::cluster::Cluster;
+use crate::testing::error::Error;
+use crate::testing::faults::selector::Selector;
+use crate::testing::state::State::{self, Down, Paused, Running};
+
+/// The members that `all` means.
+const UP: &[State] = &[Running, Paused];
+const PRESENT: &[State] = &[Running, Paused, Down];
+
+/// What ends the fault of an action, if a schedule has chosen it at random.
+#[derive(Clone, Copy)]
+pub(crate) enum Until {
+    /// It has no lasting fault.
+    Done,
+    Heal,
+    Restart,
+}
+
+/// An action as text.
+pub(super) struct Entry {
+    pub(super) syntax: &'static str,
+    pub(super) help: &'static str,
+    pub(super) read: fn(&mut Words<'_>) -> Result<Action, InvalidAction>,
+}
+
+macro_rules! actions {
+    (|$cluster:ident| $(
+        $variant:ident
+        $(($($unnamed:ident: $unnamed_type:ty),+))?
+        $({$($(#[$doc:meta])* $named:ident: $named_type:ty,)+})?
+        = $syntax:literal, $help:literal, $until:ident => $effect:expr;
+    )+) => {
+        /// An operation of a [`Cluster`], see [`Cluster::apply`]. The method with the same name has the details.
+        ///
+        /// ```
+        /// use kvorum::testing::{Action, Target};
+        ///
+        /// assert_eq!("Kill  leader".parse(), Ok(Action::Kill(Target::Leader)));
+        /// assert_eq!("cut m1 m2".parse::<Action>()?.to_string(), "cut m1 m2");
+        /// # Ok::<(), kvorum::testing::InvalidAction>(())
+        /// ```
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Action {$(
+            #[doc = concat!("`", $syntax, "`: ", $help, ".")]
+            $variant $(($($unnamed_type),+))? $({$($(#[$doc])* $named: $named_type),+})?,
+        )+}
+
+        pub(super) const ENTRIES: &[Entry] = &[$(Entry {
+            syntax: $syntax,
+            help: $help,
+            read: |_words| Ok(Action::$variant
+                $(($(<$unnamed_type>::read(_words)?),+))?
+                $({$($named: <$named_type>::read(_words)?),+})?),
+        }),+];
+
+        impl Action {
+            /// Its syntax, its arguments, and what ends its fault.
+            pub(super) fn parts(&self) -> (&'static str, Vec<&dyn Argument>, Until) {
+                match self {$(
+                    Action::$variant $(($($unnamed),+))? $({$($named),+})? => {
+                        ($syntax, vec![$($($unnamed),+)? $($($named),+)?], Until::$until)
+                    }
+                )+}
+            }
+
+            pub(super) async fn take_effect(self, $cluster: &Cluster) -> Result<(), Error> {
+                match self {$(Action::$variant $(($($unnamed),+))? $({$($named),+})? => $effect,)+}
+            }
+        }
+    };
+}
+
+actions! { |cluster|
+    Kill(who: Target) = "kill MEMBER", "ends it at once, as SIGKILL does", Restart
+        => cluster.each(who, UP, |member| cluster.kill(member)).await;
+    Stop(who: Target) = "stop MEMBER", "shuts it down gracefully", Restart
+        => cluster.each(who, &[Running], |member| cluster.stop(member)).await;
+    Restart(who: Target) = "restart MEMBER", "starts it again; all: those that are down", Done
+        => cluster.each(who, &[Down], |member| cluster.restart(member)).await;
+    Pause(who: Target) = "pause MEMBER", "lets it hang with open connections, as SIGSTOP does", Heal
+        => cluster.each(who, &[Running], |member| cluster.pause(member)).await;
+    Resume(who: Target) = "resume MEMBER", "ends a pause", Done
+        => cluster.each(who, &[Paused], |member| cluster.resume(member)).await;
+    Cut {
+        /// The sender.
+        from: Target,
+        /// The receiver, which no longer gets anything from the sender.
+        to: Target,
+    } = "cut FROM TO", "lets nothing pass from one member to another", Heal
+        => cluster.cut(cluster.one(from).await?, cluster.one(to).await?).await;
+    Isolate(who: Target) = "isolate MEMBER", "cuts it off from the other members", Heal
+        => cluster.each(who, PRESENT, |member| cluster.isolate(member)).await;
+    Partition(groups: Vec<Vec<Target>>) = "partition MEMBER,MEMBER MEMBER",
+        "cuts the network between groups of members; the others are one more group", Heal
+        => cluster.partition(&cluster.groups(groups).await?.iter().map(Vec::as_slice).collect::<Vec<_>>()).await;
+    DelayNetwork(who: Target, by: Duration) = "delay-network MEMBER DURATION",
+        "delays what it sends to members and gets from them", Heal
+        => cluster.each(who, PRESENT, |member| cluster.delay_network(member, by)).await;
+    NoLeader(length: Duration) = "no-leader DURATION", "keeps the cluster without a leader for so long", Done
+        => cluster.no_leader(length).await;
+    Heal = "heal", "ends all faults, but restarts no member", Done
+        => cluster.heal().await;
+    DelayDisk(who: Target, by: Duration) = "delay-disk MEMBER DURATION", "delays each sync of its log", Heal
+        => cluster.each(who, PRESENT, |member| cluster.delay_disk(member, by)).await;
+    FailDisk(who: Target) = "fail-disk MEMBER", "lets its next sync fail, so that it stops", Restart
+        => cluster.each(who, UP, |member| cluster.fail_disk(member)).await;
+    FillDisk(who: Target) = "fill-disk MEMBER", "lets it refuse writes, as with a full disk", Heal
+        => cluster.each(who, PRESENT, |member| cluster.fill_disk(member)).await;
+    FreeDisk(who: Target) = "free-disk MEMBER", "ends fill-disk", Done
+        => cluster.each(who, PRESENT, |member| cluster.free_disk(member)).await;
+    MoveLeader(to: Target) = "move-leader MEMBER", "transfers leadership to it", Done
+        => cluster.move_leader(cluster.one(to).await?).await;
+    AddMember = "add-member", "adds a member and starts it", Done
+        => cluster.add_member().await.map(drop);
+    RemoveMember(who: Target) = "remove-member MEMBER", "removes it from the cluster", Done
+        => cluster.remove_member(cluster.one(who).await?).await;
+    AdvanceClock(by: Duration) = "advance-clock DURATION", "lets leases expire as if so much time had passed", Done
+        => cluster.advance_clock(by).await;
+
+    AddClient(name: String) = "add-client NAME", "answers with endpoints for this client only", Done
+        => cluster.add_client(&name).await.map(drop);
+    IsolateClient(name: String) = "isolate-client NAME|all",
+        "lets nothing pass between the client and the members", Heal
+        => cluster.isolate_client(&name).await;
+    DelayClient(name: String, by: Duration) = "delay-client NAME|all DURATION",
+        "delays what the client sends and gets", Heal
+        => cluster.delay_client(&name, by).await;
+    DropConnections(name: String) = "drop-connections NAME|all", "breaks the client's connections", Done
+        => cluster.drop_connections(&name).await;
+
+    LoseResponse(requests: Selector) = "lose-response [OPTIONS]",
+        "applies a write, and answers that it timed out", Heal
+        => cluster.lose_response(requests).await;
+    FailRequest(error: crate::Error, requests: Selector) = "fail-request ERROR [OPTIONS]",
+        "refuses a request with words of an error of etcd, such as leader-changed", Heal
+        => cluster.fail_request(error, requests).await;
+    DelayRequest(by: Duration, requests: Selector) = "delay-request DURATION [OPTIONS]",
+        "applies a write late, even if its client has given up", Heal
+        => cluster.delay_request(by, requests).await;
+    HoldWatch(watchers: Selector) = "hold-watch [OPTIONS]", "lets watchers get no events until heal", Heal
+        => cluster.hold_watch(watchers).await;
+    DelayWatch(by: Duration, watchers: Selector) = "delay-watch DURATION [OPTIONS]",
+        "delays the events of watchers", Heal
+        => cluster.delay_watch(by, watchers).await;
+    CancelWatch(watchers: Selector) = "cancel-watch [OPTIONS]", "ends the streams of watchers with an error", Done
+        => cluster.cancel_watch(watchers).await;
+    Compact = "compact", "compacts up to now; held watchers lose their place", Done
+        => cluster.compact().await;
+    ExpireLease(lease: Bytes) = "expire-lease ID|KEY|all", "ends a lease, and deletes its keys", Done
+        => cluster.expire_lease(lease).await;
+}
