@@ -9,18 +9,13 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tokio_stream::wrappers::ReceiverStream;
-use tokio_stream::{Stream as _, once};
-use tonic::metadata::MetadataValue;
-use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tokio_stream::Stream as _;
+use tonic::{Status, Streaming};
 
+use super::remote::{RANGE, Remote, WATCH, error_of};
 use crate::engine::{Engine, Snapshot, WatchStream};
 use crate::error::Error;
 use crate::os::task;
-use crate::pb::etcdserverpb::kv_client::KvClient;
-use crate::pb::etcdserverpb::lease_client::LeaseClient;
-use crate::pb::etcdserverpb::watch_client::WatchClient;
 use crate::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -36,21 +31,17 @@ const CALL_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone)]
 pub(crate) enum Connection {
     Engine(Engine),
-    Channel(Channel),
+    Remote(Remote),
 }
 
 /// Defines calls that both have.
 macro_rules! calls {
-    ($($name:ident($request:ty) -> $response:ty, $client:ident;)+) => {
+    ($($name:ident($request:ty) -> $response:ty, $method:expr;)+) => {
         impl Connection {$(
             pub(crate) async fn $name(&self, request: $request) -> Result<$response, Error> {
                 match self {
                     Connection::Engine(engine) => engine.$name(request).await,
-                    Connection::Channel(channel) => {
-                        let client = $client::new(channel.clone());
-                        let mut client = client.max_decoding_message_size(usize::MAX);
-                        answer(client.$name(request)).await
-                    }
+                    Connection::Remote(remote) => answer(remote.call($method, request)).await,
                 }
             }
         )+}
@@ -58,27 +49,25 @@ macro_rules! calls {
 }
 
 calls! {
-    range(RangeRequest) -> RangeResponse, KvClient;
-    put(PutRequest) -> PutResponse, KvClient;
-    delete_range(DeleteRangeRequest) -> DeleteRangeResponse, KvClient;
-    txn(TxnRequest) -> TxnResponse, KvClient;
-    compact(CompactionRequest) -> CompactionResponse, KvClient;
-    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse, LeaseClient;
-    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse, LeaseClient;
-    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse, LeaseClient;
+    range(RangeRequest) -> RangeResponse, RANGE;
+    put(PutRequest) -> PutResponse, "/etcdserverpb.KV/Put";
+    delete_range(DeleteRangeRequest) -> DeleteRangeResponse, "/etcdserverpb.KV/DeleteRange";
+    txn(TxnRequest) -> TxnResponse, "/etcdserverpb.KV/Txn";
+    compact(CompactionRequest) -> CompactionResponse, "/etcdserverpb.KV/Compact";
+    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse, "/etcdserverpb.Lease/LeaseGrant";
+    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse, "/etcdserverpb.Lease/LeaseRevoke";
+    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse, "/etcdserverpb.Lease/LeaseTimeToLive";
 }
 
 impl Connection {
     pub(super) async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         match self {
             Connection::Engine(engine) => engine.lease_keep_alive(id).await,
-            Connection::Channel(channel) => {
-                let mut client = LeaseClient::new(channel.clone());
-                let request = once(LeaseKeepAliveRequest { id });
-                let mut answers = answer(client.lease_keep_alive(request)).await?;
-                let next =
-                    timeout(CALL_MAX, answers.message()).await.map_err(|_| Error::Timeout)?;
-                next.map_err(|status| error_of(&status))?.ok_or(Error::Stopped)
+            Connection::Remote(remote) => {
+                let (session, first) = (remote.anonymous(), vec![LeaseKeepAliveRequest { id }]);
+                let mut answers =
+                    answer(session.open("/etcdserverpb.Lease/LeaseKeepAlive", first)).await?.1;
+                answer(answers.message()).await?.ok_or(Error::Stopped)
             }
         }
     }
@@ -88,7 +77,7 @@ impl Connection {
         match self {
             // An error means that the sender was dropped, which also means stop.
             Connection::Engine(engine) => drop(engine.stopping().wait_for(|stops| *stops).await),
-            Connection::Channel(_) => std::future::pending().await,
+            Connection::Remote(_) => std::future::pending().await,
         }
     }
 
@@ -110,17 +99,10 @@ impl Connection {
                 stream.requests.send(create).await.map_err(|_| Error::Stopped)?;
                 Ok(Responses::Engine { stream, leader_lost })
             }
-            Connection::Channel(channel) => {
-                let client = WatchClient::new(channel.clone());
-                let mut client = client.max_decoding_message_size(usize::MAX);
-                let (requests, queue) = mpsc::channel(1);
-                requests.send(create).await.map_err(|_| Error::Stopped)?;
-                let mut request = Request::new(ReceiverStream::new(queue));
-                if requires_leader {
-                    request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-                }
-                let responses = answer(client.watch(request)).await?;
-                Ok(Responses::Channel { responses: Box::new(responses), _requests: requests })
+            Connection::Remote(remote) => {
+                let session = remote.anonymous().needing_leader(requires_leader);
+                let (requests, responses) = answer(session.open(WATCH, vec![create])).await?;
+                Ok(Responses::Remote { responses: Box::new(responses), _requests: requests })
             }
         }
     }
@@ -128,7 +110,7 @@ impl Connection {
     pub(super) fn snapshot(&self) -> Result<Snapshot, Error> {
         match self {
             Connection::Engine(engine) => engine.snapshot(),
-            Connection::Channel(_) => Err(Error::Unimplemented(
+            Connection::Remote(_) => Err(Error::Unimplemented(
                 "this client saves snapshots only of a server in this process; use \
                  `etcdctl snapshot save`",
             )),
@@ -144,7 +126,7 @@ pub(super) enum Responses {
         /// Has a task if the watch requires a leader.
         leader_lost: JoinSet<()>,
     },
-    Channel {
+    Remote {
         responses: Box<Streaming<WatchResponse>>,
         /// The stream ends when this is dropped.
         _requests: mpsc::Sender<WatchRequest>,
@@ -167,7 +149,7 @@ impl Responses {
                     Poll::Ready(None) | Poll::Pending => Poll::Pending,
                 }
             }
-            Responses::Channel { responses, .. } => {
+            Responses::Remote { responses, .. } => {
                 Poll::Ready(match ready!(Pin::new(&mut **responses).poll_next(context)) {
                     Some(Ok(response)) => Ok(response),
                     Some(Err(status)) if error_of(&status) == Error::NoLeader => {
@@ -181,81 +163,7 @@ impl Responses {
 }
 
 /// Waits for the answer to a call over a channel.
-async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Error> {
+async fn answer<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Error> {
     let answer = timeout(CALL_MAX, call).await.map_err(|_| Error::Timeout)?;
-    answer.map(Response::into_inner).map_err(|status| error_of(&status))
-}
-
-/// The errors that a server returns to these calls, except for those with a text of their own.
-pub(crate) const ERRORS: &[Error] = &[
-    Error::EmptyKey,
-    Error::KeyNotFound,
-    Error::ValueProvided,
-    Error::LeaseProvided,
-    Error::TooManyOps,
-    Error::DuplicateKey,
-    Error::InvalidSortOption,
-    Error::RequestTooLarge,
-    Error::Compacted,
-    Error::FutureRevision,
-    Error::LeaseNotFound,
-    Error::LeaseExists,
-    Error::LeaseTtlTooLarge,
-    Error::NoSpace,
-    Error::Corrupt,
-    Error::TooManyRequests,
-    Error::MemberNotFound,
-    Error::MemberExists,
-    Error::MemberBadUrls,
-    Error::PeerUrlExists,
-    Error::TooManyLearners,
-    Error::LearnerUnsupported,
-    Error::NotEnoughStartedMembers,
-    Error::UnhealthyCluster,
-    Error::MemberRemoved,
-    Error::BadLeaderTransferee,
-    Error::NotLeader,
-    Error::UserEmpty,
-    Error::PermissionDenied,
-    Error::InvalidAuthToken,
-    Error::AuthOldRevision,
-    Error::NoLeader,
-    Error::LeaderChanged,
-    Error::DeadlineExceeded,
-    Error::Timeout,
-    Error::TimeoutLeaderFail,
-    Error::TimeoutConnectionLost,
-    Error::LeaderTransferTimeout,
-    Error::TimeoutWaitAppliedIndex,
-    Error::Stopped,
-];
-
-/// The error that a server in another process has returned.
-pub(crate) fn error_of(status: &Status) -> Error {
-    let text = status.message();
-    if let Some(error) = ERRORS.iter().find(|error| error.to_string() == text) {
-        return error.clone();
-    }
-    // A broken connection has a cause in this process. A server only sends a text.
-    let is_broken = std::error::Error::source(status).is_some();
-    if is_broken || status.code() == Code::Unavailable {
-        Error::Stopped
-    } else {
-        Error::Other(text.to_owned())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn errors_are_recognized_by_their_texts() {
-        for error in ERRORS {
-            assert_eq!(error_of(&Status::unknown(error.to_string())), *error);
-        }
-        let other = error_of(&Status::invalid_argument("etcdserver: new in 3.8"));
-        assert_eq!(other, Error::Other("etcdserver: new in 3.8".to_owned()));
-        assert_eq!(error_of(&Status::unavailable("")), Error::Stopped);
-    }
+    answer.map_err(|status| error_of(&status))
 }

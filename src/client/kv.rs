@@ -4,6 +4,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::connection::Connection;
+use super::remote::{Page, Paging};
 use super::revision;
 use crate::error::Error;
 pub use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -127,7 +128,8 @@ impl GetPrefix {
 
     /// Reads the keys in pages of this many, all at the revision of the first page. It replaces the limit.
     pub fn pages(self, keys: u32) -> Pages {
-        Pages { next: Some(self.limit(keys)) }
+        let GetPrefix { connection, request } = self.limit(keys);
+        Pages { connection, paging: Paging { next: Some(request) } }
     }
 
     async fn run(self) -> Result<GetResponse, Error> {
@@ -139,7 +141,8 @@ impl GetPrefix {
 #[derive(Debug, Clone)]
 #[must_use = "pages are read by `next`"]
 pub struct Pages {
-    next: Option<GetPrefix>,
+    connection: Connection,
+    paging: Paging,
 }
 
 impl Pages {
@@ -151,24 +154,16 @@ impl Pages {
     /// other errors, the next call reads the same page.
     pub async fn next(&mut self) -> Result<Option<GetResponse>, Error> {
         tokio::task::coop::consume_budget().await;
-        let Some(mut get) = self.next.clone() else { return Ok(None) };
-        if get.request.sort_target() != SortTarget::Key {
+        let Some(request) = self.paging.next.clone() else { return Ok(None) };
+        if request.sort_target() != SortTarget::Key {
             return Err(Error::Unimplemented(
                 "pages can be sorted only by key; use limit, or sort the keys after reading them",
             ));
         }
-        let mut page = get.clone().await?;
-        if get.request.revision > 0 {
-            page.revision = get.request.revision;
-        }
-        self.next = page.kvs.last().filter(|_| page.more).map(|last| {
-            if get.request.sort_order() != SortOrder::Descend {
-                return get.after(&last.key).revision(page.revision);
-            }
-            get.request.range_end = last.key.clone();
-            get.revision(page.revision)
-        });
-        Ok(Some(page))
+        let response = self.connection.range(request).await?;
+        let (more, Page { header, kvs, count, .. }) =
+            (response.more, self.paging.advance(response)?);
+        Ok(Some(GetResponse { revision: header.revision, kvs, count, more }))
     }
 }
 

@@ -97,6 +97,8 @@ mod data;
 mod kv;
 mod lease;
 mod queue;
+#[doc(hidden)]
+pub mod remote;
 mod session;
 #[cfg(test)]
 mod tests;
@@ -111,7 +113,6 @@ use tonic::transport::Channel;
 
 pub use self::concurrency::{Election, Mutex, Observer};
 use self::connection::Connection;
-pub(crate) use self::connection::{ERRORS, error_of};
 use self::data::copy;
 pub use self::data::{Copied, Data, Moved};
 pub use self::kv::{
@@ -121,6 +122,7 @@ pub use self::kv::{
 pub use self::lease::{Lease, LeaseTimeToLive};
 pub use self::queue::Guard;
 use self::queue::Queue;
+use self::remote::{Credentials, Remote};
 pub use self::session::Session;
 pub use self::txn::{Compare, Comparison, Op, OpResponse, Txn, TxnResponse};
 pub use self::view::View;
@@ -153,7 +155,7 @@ impl Client {
 
     /// Creates a client of a server in another process.
     pub(crate) fn remote(channel: Channel) -> Client {
-        Client { connection: Connection::Channel(channel) }
+        Client { connection: Connection::Remote(Remote::new(channel, Credentials::None)) }
     }
 
     /// The engine, which takes and returns etcd's messages.
@@ -166,7 +168,7 @@ impl Client {
     pub fn engine(&self) -> &Engine {
         match &self.connection {
             Connection::Engine(engine) => engine,
-            Connection::Channel(_) => {
+            Connection::Remote(_) => {
                 panic!(
                     "the server is not in this process, so it has no engine here; use Cluster::channel"
                 )

@@ -14,7 +14,7 @@ pub(crate) fn write(bytes: impl AsRef<[u8]>) -> Result<(), Failure> {
 pub(crate) fn write_next(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| match error.kind() {
-        io::ErrorKind::BrokenPipe => Failure { message: String::new(), exit_code: 0 },
+        io::ErrorKind::BrokenPipe => Failure::with_code("", 0),
         _ => Failure::new(format!(
             "cannot write to standard output: {error}. The output is incomplete, and changes that the \
              command has made remain; check the file and its disk"

@@ -8,6 +8,7 @@ use tonic::transport::Channel;
 use super::selection::{Selection, ranges};
 use super::{BYTES_MAX, StateError, kubernetes};
 use crate::client::Client;
+use crate::client::remote::Paging;
 use crate::error::Error;
 use crate::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -96,23 +97,18 @@ pub(super) async fn list(
     let limit = if keys_only { PAGE_KEYS_MAX } else { PAGE_VALUES_MAX };
     let (mut header, mut kvs, mut size_bytes) = (None::<ResponseHeader>, Vec::new(), 0);
     for (key, range_end) in ranges(selections) {
-        let mut request = RangeRequest { key, range_end, limit, keys_only, ..Default::default() };
-        loop {
-            request.revision = header.as_ref().map_or(0, |header| header.revision);
-            let page = store.range(request.clone()).await?;
-            size_bytes += page.encoded_len();
+        let revision = header.as_ref().map_or(0, |header| header.revision);
+        let first =
+            RangeRequest { key, range_end, limit, keys_only, revision, ..Default::default() };
+        let mut paging = Paging { next: Some(first) };
+        while let Some(request) = paging.next.clone() {
+            let page = paging.advance(store.range(request).await?)?;
+            size_bytes += page.size_bytes;
             if size_bytes > BYTES_MAX {
                 return Err(StateError::TooLarge);
             }
-            header = header.or(page.header);
-            let last = page.kvs.last().filter(|_| page.more).cloned().map(decode).transpose()?;
-            let next = last.map(|kv| [&kv.key, &b"\0"[..]].concat());
-            kvs.reserve(page.kvs.len());
-            for kv in page.kvs {
-                kvs.extend(Some(decode(kv)?).filter(|kv| !kubernetes::is_left_alone(&kv.key)));
-            }
-            let Some(next) = next else { break };
-            request.key = next.into();
+            header = Some(page.header);
+            kvs.extend(page.kvs.into_iter().filter(|kv| !kubernetes::is_left_alone(&kv.key)));
         }
     }
     Ok((header.ok_or(StateError::NothingSelected)?, kvs))

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::client::remote::error_of;
 use crate::server::{Fatal, StartError};
-use crate::testing::members::admin::needs_user;
 
 /// Why an operation on a [`Cluster`](crate::testing::Cluster) fails. Each text names the member and the next
 /// step.
@@ -180,4 +180,10 @@ impl Error {
         };
         Error::Request { what, error: status.message().to_owned(), next }
     }
+}
+
+/// Whether a call was refused because it has no valid token.
+pub(super) fn needs_user(status: &tonic::Status) -> bool {
+    use crate::Error::{AuthOldRevision, InvalidAuthToken, PermissionDenied, UserEmpty};
+    matches!(error_of(status), UserEmpty | PermissionDenied | InvalidAuthToken | AuthOldRevision)
 }

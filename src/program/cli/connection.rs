@@ -4,19 +4,16 @@
 //! `--cacert`, the CAs that the system trusts verify the server's certificate.
 
 use std::error::Error as _;
+use std::fmt;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kvorum::api::LOGIN_KEY;
+use kvorum::client::remote::Credentials;
 use kvorum::config::closest;
-use kvorum::pb::etcdserverpb::AuthenticateRequest;
-use kvorum::pb::etcdserverpb::auth_client::AuthClient;
 use kvorum::tls::client::ClientTls;
 use kvorum::tls::{Side, TlsSettings};
 use kvorum::transport::connector::{CLIENT_PING_INTERVAL, Dial, connector_with};
-use prost::Message as _;
-use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{ConnectError, Status};
 
@@ -86,23 +83,12 @@ pub(crate) const FLAGS: &[Flag] = &[
 /// [`FLAGS`] without the last three, which are about the output.
 pub(crate) const WITHOUT_OUTPUT: &[Flag] = FLAGS.split_at(FLAGS.len() - 3).0;
 
-/// Who a command is for the server.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Credentials {
-    /// `--user` and `--password`.
-    Password { name: String, password: String },
-    /// `--auth-jwt-token`.
-    Token(String),
-    /// A password that is sent with the request instead of a login. Only `Snapshot` accepts it.
-    InRequest { name: String, password: String },
-}
-
 /// The values of [`FLAGS`].
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     /// As they were written, without spaces and quotes.
     pub(crate) endpoints: Vec<String>,
-    pub(crate) credentials: Option<Credentials>,
+    pub(crate) credentials: Credentials,
     pub(crate) dial: Dial,
     pub(crate) command_timeout: Duration,
     /// How long the first request waits for a server, before its own timeout begins.
@@ -125,15 +111,15 @@ impl Settings {
             }
         }
         let credentials = match (text("auth-jwt-token"), text("user"), text("password")) {
-            (Some(token), ..) => Some(Credentials::Token(token.to_owned())),
-            (None, None, _) => None,
+            (Some(token), ..) => Credentials::Token(token.to_owned()),
+            (None, None, _) => Credentials::None,
             (None, Some(user), password) => {
                 let (name, password) = match (password, user.split_once(':')) {
                     (Some(password), _) => (user, password.to_owned()),
                     (None, Some((name, password))) => (name, password.to_owned()),
                     (None, None) => (user, password::ask()?),
                 };
-                Some(Credentials::Password { name: name.to_owned(), password })
+                Credentials::Password(name.to_owned(), password)
             }
         };
         let discovered = domain(given).filter(|_| !given.is_set("insecure-discovery"));
@@ -182,6 +168,10 @@ impl Settings {
         }
         let default = (if is_secure { "https" } else { "http" }, endpoint);
         let (scheme, address) = endpoint.split_once("://").unwrap_or(default);
+        // Go accepts brackets around any host, and templates for IPv6 write them.
+        let bracketed = address.strip_prefix('[').and_then(|rest| rest.split_once(']'));
+        let bracketed = bracketed.filter(|(host, _)| !host.contains(':'));
+        let address = bracketed.map_or(address.to_owned(), |(host, port)| format!("{host}{port}"));
         // For Go, `:2379` is on this machine.
         let host = if address.starts_with(':') { "127.0.0.1" } else { "" };
         format!("{}://{host}{address}", scheme.to_lowercase())
@@ -195,37 +185,6 @@ impl Settings {
     pub(crate) fn tls_for(&self, url: &str) -> Result<Option<ClientTls>, String> {
         let tls = has_tls(url).then(|| ClientTls::load(self.tls.clone()));
         tls.transpose().map_err(|error| error.to_string())
-    }
-
-    /// Returns the metadata for requests. It is empty without credentials, and if the server has
-    /// authentication disabled, as in etcdctl.
-    pub(crate) async fn login(&self, channel: Channel) -> Result<MetadataMap, Status> {
-        let mut metadata = MetadataMap::new();
-        let token = match self.credentials.clone() {
-            None => return Ok(metadata),
-            Some(Credentials::InRequest { name, password }) => {
-                let login = AuthenticateRequest { name, password }.encode_to_vec();
-                metadata.insert_bin(LOGIN_KEY, MetadataValue::from_bytes(&login));
-                return Ok(metadata);
-            }
-            Some(Credentials::Token(token)) => token,
-            Some(Credentials::Password { name, password }) => {
-                let login = AuthenticateRequest { name, password };
-                match AuthClient::new(channel).authenticate(login).await {
-                    Ok(answer) => answer.into_inner().token,
-                    Err(status) if status.message().ends_with("authentication is not enabled") => {
-                        return Ok(metadata);
-                    }
-                    Err(status) => return Err(status),
-                }
-            }
-        };
-        let token = token.parse();
-        metadata.insert(
-            "token",
-            token.map_err(|_| Status::internal("the authentication token is invalid"))?,
-        );
-        Ok(metadata)
     }
 }
 
@@ -275,33 +234,34 @@ pub(super) fn check_variables(given: &Arguments) {
 
 /// Returns whether a request was not sent, because there was no connection.
 pub(crate) fn is_unsent(status: &Status) -> bool {
-    let mut cause = status.source();
-    while let Some(error) = cause {
-        if error.is::<ConnectError>() {
-            return true;
-        }
-        cause = error.source();
+    std::iter::successors(status.source(), |cause| (*cause).source())
+        .any(|cause| cause.is::<ConnectError>())
+}
+
+/// The flags of the client's certificate.
+pub(super) const CERTIFICATE: &str = "--cert and --key";
+
+/// Why a server cannot be used.
+pub(super) struct Unusable {
+    pub(super) cause: String,
+    /// What the user should check.
+    pub(super) check: Option<&'static str>,
+}
+
+impl fmt::Display for Unusable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.cause)?;
+        self.check.map_or(Ok(()), |check| write!(f, "; check {check}"))
     }
-    false
 }
 
 /// Explains a failed connection. Returns `None` if the server itself returned the error.
-pub(crate) fn transport_error(url: &str, status: &Status) -> Option<String> {
-    let mut cause = status.source()?;
-    while let Some(below) = cause.source() {
-        cause = below;
-    }
-    Some(format!("cannot reach {url}: {cause}; check {}", flags_to_check(&cause.to_string())))
-}
-
-/// The flags that may be wrong if a connection fails for this reason.
-fn flags_to_check(cause: &str) -> &'static str {
-    if cause.contains("alert") {
-        // The server refused the client.
-        "--cert and --key"
-    } else if cause.contains("certificate") {
-        "--cacert"
-    } else {
-        "--endpoints"
-    }
+pub(super) fn transport_error(url: &str, status: &Status) -> Option<Unusable> {
+    let cause =
+        std::iter::successors(status.source(), |cause| (*cause).source()).last()?.to_string();
+    // The words are those of the TLS library. An alert means that the server refused the client.
+    let checks = [("alert", CERTIFICATE), ("certificate", "--cacert")];
+    let check = checks.into_iter().find(|(word, _)| cause.contains(word));
+    let check = Some(check.map_or("--endpoints", |(_, flags)| flags));
+    Some(Unusable { cause: format!("cannot reach {url}: {cause}"), check })
 }

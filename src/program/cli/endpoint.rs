@@ -6,15 +6,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::uri::PathAndQuery;
 use kvorum::Error;
-use tonic::client::Grpc;
-use tonic::metadata::MetadataValue;
-use tonic::transport::Channel;
-use tonic::{Request, Status};
+use kvorum::client::remote::{Remote, error_of};
+use tonic::Status;
 
-use super::connection::transport_error;
-use super::encoded::Encoded;
+use super::connection::{Unusable, transport_error};
 
 /// Time for the answer to a health check, at first.
 pub(super) const PATIENCE: Duration = Duration::from_millis(500);
@@ -22,23 +18,20 @@ pub(super) const PATIENCE: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub(super) struct Endpoint {
     pub(super) url: String,
-    pub(super) channel: Channel,
+    pub(super) remote: Remote,
 }
 
 impl Endpoint {
     /// Returns why the server cannot be used. Other errors are left to the request.
-    pub(super) async fn problem(&self, needs_leader: bool, patience: Duration) -> Option<String> {
-        let Endpoint { url, channel } = self;
-        let check = async {
-            let mut sender = Grpc::new(channel.clone());
-            sender.ready().await.map_err(|error| Status::from_error(error.into()))?;
-            let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
-            sender.unary(request(Bytes::new(), needs_leader), path, Encoded).await
-        };
+    pub(super) async fn problem(&self, needs_leader: bool, patience: Duration) -> Option<Unusable> {
+        let (url, session) = (&self.url, self.remote.anonymous().needing_leader(needs_leader));
+        let check = session.call("/grpc.health.v1.Health/Check", Bytes::new());
+        let unusable =
+            |is, check| Some(Unusable { cause: format!("{url} {is}"), check: Some(check) });
         match tokio::time::timeout(patience, check).await {
-            Err(_) => Some(format!("{url} does not answer; check that it runs")),
-            Ok(Err(status)) if status.message() == Error::NoLeader.to_string() => {
-                Some(format!("{url} has no leader; check that a majority of the members runs"))
+            Err(_) => unusable("does not answer", "that it runs"),
+            Ok(Err(status)) if error_of(&status) == Error::NoLeader => {
+                unusable("has no leader", "that a majority of the members runs")
             }
             Ok(checked) => transport_error(url, &checked.err()?),
         }
@@ -49,17 +42,8 @@ impl Endpoint {
         loop {
             tokio::time::sleep(PATIENCE).await;
             if let Some(problem) = self.problem(needs_leader, patience).await {
-                return Status::unavailable(problem);
+                return Status::unavailable(problem.to_string());
             }
         }
     }
-}
-
-/// With `needs_leader`, a server without a leader refuses the request.
-pub(super) fn request<T>(message: T, needs_leader: bool) -> Request<T> {
-    let mut request = Request::new(message);
-    if needs_leader {
-        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-    }
-    request
 }

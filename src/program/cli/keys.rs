@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum::Error;
+use kvorum::client::remote::{Paging, RANGE, WATCH, is_lost, resume};
 use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
 use kvorum::pb::etcdserverpb::{
-    RangeRequest, RangeResponse, WatchCreateRequest, WatchProgressRequest, WatchRequest,
-    WatchResponse,
+    RangeRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use kvorum::pb::mvccpb::{Event, KeyValue};
+use prost::Message as _;
 
 use super::Failure;
-use super::client::{Client, RETRY_PAUSE, Stream, decode, is_lost, message};
+use super::client::{Client, RETRY_PAUSE, Stream, decode, failure};
 
 /// A page has about this size, if its keys are like those of the page before.
 const PAGE_BYTES: usize = 16 << 20;
@@ -23,9 +25,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The keys of a range at one revision.
 pub(crate) struct Pages {
-    /// The next request; `None` after the last page.
-    request: Option<RangeRequest>,
-    /// The revision of the store at the first page.
+    paging: Paging,
+    /// The revision at which the keys are read.
     pub(crate) revision: i64,
     /// The keys that were read, and all keys of the range.
     pub(crate) read: u64,
@@ -37,36 +38,31 @@ impl Pages {
     pub(crate) fn new((key, range_end): (Bytes, Bytes), revision: i64) -> Pages {
         let limit = PAGE_KEYS_MIN as i64;
         let request = RangeRequest { key, range_end, revision, limit, ..RangeRequest::default() };
-        Pages { request: Some(request), revision: 0, read: 0, count: 0 }
+        Pages { paging: Paging { next: Some(request) }, revision: 0, read: 0, count: 0 }
     }
 
     pub(crate) async fn next(&mut self, client: &Client) -> Result<Option<Vec<KeyValue>>, Failure> {
-        let Some(mut request) = self.request.take() else { return Ok(None) };
+        let Some(mut request) = self.paging.next.clone() else { return Ok(None) };
         request.serializable = !client.settings.needs_leader;
-        let read = |request| client.send::<_, RangeResponse>("/etcdserverpb.KV/Range", request);
-        let page = match client.within(4 * PAGE_BYTES, read(request.clone())).await {
-            // These keys are much larger than those before.
-            Err(failure) if failure.message.contains("message length too large") => {
-                read(RangeRequest { limit: PAGE_KEYS_MIN as i64, ..request.clone() }).await?
-            }
-            page => page?,
+        let read = |request: &RangeRequest, bytes_max| {
+            client.send_encoded(RANGE, true, request.encode_to_vec().into(), bytes_max)
         };
-        if self.revision == 0 {
-            (self.revision, self.count) =
-                (page.header.unwrap_or_default().revision, page.count.unsigned_abs());
+        let response = match read(&request, 4 * PAGE_BYTES).await {
+            // These keys are much larger than those before.
+            Err(Failure { error: Some(Error::ResponseTooLarge { .. }), .. }) => {
+                read(&RangeRequest { limit: PAGE_KEYS_MIN as i64, ..request }, usize::MAX).await
+            }
+            response => response,
+        };
+        let page = self.paging.advance(decode(response?)?).map_err(Failure::new)?;
+        let keys = page.kvs.len();
+        (self.revision, self.count) = (page.header.revision, self.read + page.count.unsigned_abs());
+        self.read += keys as u64;
+        if let Some(next) = &mut self.paging.next {
+            let fitting = PAGE_BYTES * keys / page.size_bytes.max(1);
+            next.limit = (4 * keys).min(fitting).clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX) as i64;
         }
-        let bytes: usize = page.kvs.iter().map(Bytes::len).sum();
-        let kvs: Vec<KeyValue> = page.kvs.into_iter().map(decode).collect::<Result<_, _>>()?;
-        self.read += kvs.len() as u64;
-        self.request = kvs.last().filter(|_| page.more).map(|last| RangeRequest {
-            key: [&last.key[..], b"\0"].concat().into(),
-            revision: if request.revision == 0 { self.revision } else { request.revision },
-            limit: (4 * kvs.len())
-                .min(PAGE_BYTES * kvs.len() / bytes.max(1))
-                .clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX) as i64,
-            ..request
-        });
-        Ok(Some(kvs))
+        Ok(Some(page.kvs))
     }
 }
 
@@ -103,7 +99,7 @@ impl Changes<'_> {
         while self.end.is_none_or(|end| self.request.start_revision <= end) {
             let Some((requests, responses)) = &mut self.stream else {
                 let create = send(RequestUnion::CreateRequest(self.request.clone()));
-                self.stream = Some(self.client.open("/etcdserverpb.Watch/Watch", &[create]).await?);
+                self.stream = Some(self.client.open(WATCH, &[create]).await?);
                 continue;
             };
             let response = tokio::select! {
@@ -119,7 +115,7 @@ impl Changes<'_> {
                     response
                 }
                 Err(status) if !is_lost(&status) => {
-                    return Err(Failure::new(message("the server", &status)));
+                    return Err(failure("the server", &status));
                 }
                 Ok(_) | Err(_) => {
                     self.stream = None;
@@ -134,14 +130,8 @@ impl Changes<'_> {
                     "watch was canceled ({}); remove the cause, and run the command again",
                     response.cancel_reason
                 )));
-            } else if response.created {
-                continue;
             }
-            let mut events: Vec<Event> =
-                response.events.into_iter().map(decode).collect::<Result<_, _>>()?;
-            let reached =
-                events.last().map_or(response.header.unwrap_or_default().revision, revision_of);
-            self.request.start_revision = self.request.start_revision.max(reached + 1);
+            let mut events = resume(&mut self.request, &response).map_err(Failure::new)?;
             events.retain(|event| self.end.is_none_or(|end| revision_of(event) <= end));
             if !events.is_empty() {
                 return Ok(Found::Events(events));

@@ -24,7 +24,6 @@ pub(crate) mod arguments;
 pub(crate) mod client;
 pub(crate) mod completion;
 pub(crate) mod connection;
-mod encoded;
 mod endpoint;
 mod history;
 pub(crate) mod keys;
@@ -263,7 +262,7 @@ pub(crate) fn etcdutl(arguments: impl Iterator<Item = OsString>, etcdctl: Etcdct
 
 /// Prints the result of a command.
 pub(crate) fn print(result: Result<String, Failure>) -> ExitCode {
-    let Err(Failure { message, exit_code }) = result.and_then(super::stdout::write) else {
+    let Err(Failure { message, exit_code, .. }) = result.and_then(super::stdout::write) else {
         return ExitCode::SUCCESS;
     };
     // A command that reported the reason itself has no message.
@@ -309,7 +308,7 @@ fn server(arguments: &[&str]) -> Result<String, Failure> {
     match config::parse(arguments.iter().map(OsString::from), []) {
         Outcome::Print(text) => Ok(text),
         Outcome::Fail { message, exit_code } => {
-            Err(Failure { message: message.trim_end().to_owned(), exit_code })
+            Err(Failure::with_code(message.trim_end(), exit_code))
         }
         Outcome::Run { .. } => Err(Failure::new("there is nothing to print")),
     }

@@ -41,7 +41,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
     stdout::write(format!("{text}Missing:{}\n", list(&missing)))?;
     let message = "the snapshot lacks the data listed above. If you have a backup or another member, \
                    compare it before you restore this file";
-    Err(Failure { message: message.to_owned(), exit_code: EXIT_INCOMPLETE })
+    Err(Failure::with_code(message, EXIT_INCOMPLETE))
 }
 
 fn list(missing: &[Missing]) -> String {

@@ -15,15 +15,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvorum::Error;
+use kvorum::client::remote::Credentials;
 use kvorum::etcd_files::Digest;
-use kvorum::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use kvorum::pb::etcdserverpb::{AuthenticateRequest, SnapshotRequest, SnapshotResponse};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use tonic::Streaming;
 
 use super::arguments::Arguments;
-use super::client::{Client, message};
-use super::connection::Credentials;
+use super::client::{Client, failure};
 use super::progress::Progress;
 use super::{EXIT_ERROR, EXIT_SERVER, EXIT_USAGE, Failure};
 
@@ -73,7 +73,7 @@ async fn save(client: &Client, file: &Path) -> Result<String, Failure> {
     }
     let mut part = Part::create(file).map_err(Failure::new)?;
     let (progress, mut version) = (Progress::begin("saving"), String::new());
-    let failed = |status| Failure::new(message(client.url(), &status));
+    let failed = |status| failure(client.url(), &status);
     while let Some(response) = stream.message().await.map_err(failed)? {
         part.add(&response.blob).map_err(Failure::new)?;
         progress
@@ -87,14 +87,13 @@ async fn save(client: &Client, file: &Path) -> Result<String, Failure> {
 /// A login needs a majority. Without a leader, kvorum accepts the password in the request.
 async fn begin(client: &Client) -> Result<Streaming<SnapshotResponse>, Failure> {
     const METHOD: &str = "/etcdserverpb.Maintenance/Snapshot";
-    if let Some(Credentials::Password { name, password }) = client.settings.credentials.clone()
+    if let Credentials::Password(name, password) = client.settings.credentials.clone()
         && !client.has_leader().await
     {
-        let mut direct = client.only(client.url())?;
-        direct.settings.credentials = Some(Credentials::InRequest { name, password });
+        let direct = client.with_login_in_request(&AuthenticateRequest { name, password })?;
         match direct.download(METHOD, SnapshotRequest {}).await {
             // etcd ignores that password.
-            Err(failure) if failure.message.ends_with(&Error::UserEmpty.to_string()) => {}
+            Err(failure) if failure.is(&Error::UserEmpty) => {}
             begun => return begun,
         }
     }
@@ -217,8 +216,8 @@ mod tests {
         let url = |line: &str| settings(line).url(&settings(line).endpoints[0]);
         let line = "db --endpoints=https://a:1 --cacert ca --cert c --key k --user=u:p:w --command-timeout 1m";
         assert_eq!(url(line), "https://a:1");
-        let login = Credentials::Password { name: "u".to_owned(), password: "p:w".to_owned() };
-        assert_eq!(settings(line).credentials, Some(login));
+        let login = Credentials::Password("u".to_owned(), "p:w".to_owned());
+        assert_eq!(settings(line).credentials, login);
         assert_eq!(settings(line).dial.timeout, Duration::from_secs(7));
         assert_eq!(settings(line).command_timeout, Duration::from_secs(60));
         let pings = |line: &str| {
@@ -229,6 +228,9 @@ mod tests {
         assert_eq!(pings("db --keepalive-time=30s --keepalive-timeout=20s"), (30, 20));
         assert_eq!(pings("db --keepalive-timeout=0s"), (10, 20));
         assert_eq!(settings("--dial-timeout=1s db").dial.timeout, Duration::from_secs(1));
+        assert_eq!(url("db --endpoints [127.0.0.1]:1"), "http://127.0.0.1:1");
+        assert_eq!(url("db --endpoints https://[localhost]:1"), "https://localhost:1");
+        assert_eq!(url("db --endpoints [::1]:1"), "http://[::1]:1");
         assert_eq!(url("db"), "http://127.0.0.1:2379");
         assert_eq!(url("db --endpoints h:1 --insecure-skip-tls-verify"), "https://h:1");
     }
@@ -236,7 +238,7 @@ mod tests {
     #[test]
     fn mistakes_are_named() {
         let refused = |line: &str| {
-            let Failure { message, exit_code } =
+            let Failure { message, exit_code, .. } =
                 parse(line).and_then(|line| run(&line)).unwrap_err();
             (message.lines().next().unwrap_or_default().to_owned(), exit_code)
         };

@@ -112,7 +112,7 @@ pub(super) fn diff(arguments: &Arguments) -> Result<String, Failure> {
     if diff.changes.is_empty() {
         return Ok(String::new());
     }
-    Err(Failure { message: String::new(), exit_code: EXIT_DIFFERS })
+    Err(Failure::with_code("", EXIT_DIFFERS))
 }
 
 /// Gives each failure with a message the same exit code.
@@ -145,7 +145,8 @@ impl Store for Client {
     }
 }
 
-fn error_of(Failure { message, .. }: Failure) -> Error {
-    let mut known = [Error::Compacted, Error::LeaseExists, Error::LeaseNotFound].into_iter();
-    known.find(|error| error.to_string() == message).unwrap_or(Error::Other(message))
+fn error_of(Failure { message, error, .. }: Failure) -> Error {
+    error
+        .filter(|error| !matches!(error, Error::ResponseTooLarge { .. }))
+        .unwrap_or(Error::Other(message))
 }

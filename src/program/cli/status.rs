@@ -45,7 +45,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
 
 pub(super) fn unsupported_format() -> Failure {
     let message = "unsupported output format: set -w to fields, json, simple or table";
-    Failure { message: message.to_owned(), exit_code: EXIT_BAD_FEATURE }
+    Failure::with_code(message, EXIT_BAD_FEATURE)
 }
 
 fn simple(status: &Status) -> String {

@@ -42,7 +42,9 @@ pub(super) async fn acquire(
         success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
         failure: Vec::new(),
     };
-    client.send_encoded("/etcdserverpb.KV/Txn", true, create.encode_to_vec().into()).await?;
+    client
+        .send_encoded("/etcdserverpb.KV/Txn", true, create.encode_to_vec().into(), usize::MAX)
+        .await?;
     let own = read(client, &key).await?;
     let Some(created) = own.kvs.first().cloned().map(decode::<KeyValue>).transpose()? else {
         return Ok(own);

@@ -151,7 +151,7 @@ fn run<T>(
     if client.call::<_, RangeResponse>("/etcdserverpb.KV/Range", count)?.count > 0 {
         let message =
             format!("prefix {prefix:?} has keys. Delete them first, or set another --prefix");
-        return Err(Failure { message, exit_code: EXIT_INVALID_INPUT });
+        return Err(Failure::with_code(message, EXIT_INVALID_INPUT));
     }
     let (outcome, is_complete) = client.block_on(async {
         let (mut signals, is_stopped) = (signals()?, Cell::new(false));

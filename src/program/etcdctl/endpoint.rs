@@ -100,7 +100,7 @@ where
     for ((endpoint, _), answer) in clients.iter().zip(answers) {
         match answer {
             Ok(answer) => found.push((endpoint.clone(), answer)),
-            Err(Failure { message, exit_code: EXIT_ERROR }) => {
+            Err(Failure { message, exit_code: EXIT_ERROR, .. }) => {
                 let _ = writeln!(
                     io::stderr(),
                     "Failed to get the {what} of endpoint {endpoint} ({message})"
@@ -191,7 +191,7 @@ async fn check(endpoint: &str, client: &Client, has_certificate: bool) -> Health
     let mut took = took(start);
     let error = match read {
         // A certificate without a common name is no user, and only users get the alarms through gRPC.
-        Err(failure) if has_certificate && failure.message == "etcdserver: user name is empty" => {
+        Err(failure) if has_certificate && failure.is(&kvorum::Error::UserEmpty) => {
             match client.get("/health").await {
                 Ok((200, _)) => None,
                 Ok((503, text)) => Some(text.trim().replace(char::is_control, " ")),
@@ -205,7 +205,7 @@ async fn check(endpoint: &str, client: &Client, has_certificate: bool) -> Health
             }
         }
         // The cluster had to answer to refuse it.
-        Err(failure) if failure.message != "etcdserver: permission denied" => {
+        Err(failure) if !failure.is(&kvorum::Error::PermissionDenied) => {
             if failure.exit_code == EXIT_BAD_CONNECTION {
                 took.clear();
             }

@@ -118,7 +118,7 @@ async fn get_stream(client: &Client, request: RangeRequest) -> Result<RangeRespo
     let method = "/etcdserverpb.KV/RangeStream";
     let mut parts = client.download::<_, RangeStreamResponse>(method, request).await?;
     let mut whole = RangeResponse::default();
-    let failed = |status| Failure::new(super::client::message("the server", &status));
+    let failed = |status| super::client::failure("the server", &status);
     while let Some(part) = parts.message().await.map_err(failed)? {
         if let Some(part) = part.range_response {
             whole.merge(part.encode_to_vec().as_slice()).map_err(Failure::new)?;

@@ -14,7 +14,7 @@ use kvorum::pb::etcdserverpb::{
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
 
-use super::client::{RETRY_PAUSE, Stream, message};
+use super::client::{RETRY_PAUSE, Stream, failure};
 use super::json::{self, Json};
 use super::notation::{int, quote};
 use super::output::{Done, Format, Reply, write};
@@ -154,7 +154,7 @@ fn keep_alive(call: &Call) -> Result<(), Failure> {
 async fn renew_once(client: &Client, id: i64) -> Result<LeaseKeepAliveResponse, Failure> {
     let (_requests, mut answers) = client.open(KEEP_ALIVE, &[LeaseKeepAliveRequest { id }]).await?;
     let answer: Option<LeaseKeepAliveResponse> =
-        answers.message().await.map_err(|status| Failure::new(message("the server", &status)))?;
+        answers.message().await.map_err(|status| failure("the server", &status))?;
     match answer {
         Some(answer) if answer.ttl > 0 => Ok(answer),
         _ => Err(Failure::new("etcdserver: requested lease not found")),

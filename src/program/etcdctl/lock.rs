@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::select;
 use kvorum::Error;
+use kvorum::client::remote::{error_of, is_lost};
 use kvorum::pb::etcdserverpb::RangeResponse;
 use kvorum::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 use prost::Message as _;
@@ -22,7 +23,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::acquire::{acquire, deleted, first_key, read};
-use super::client::{RETRY_PAUSE, is_lost, message};
+use super::client::{RETRY_PAUSE, failure};
 use super::kv::bytes;
 use super::lease::{grant_lease, renew, revoke_lease};
 use super::{Call, Client, Command, Failure, bad_arguments};
@@ -174,7 +175,7 @@ fn outcome(status: ExitStatus) -> Result<(), Failure> {
         (Some(code), _) => (format!("exit status {code}"), u8::try_from(code).unwrap_or(u8::MAX)),
         (None, signal) => (format!("signal: {}", signal.unwrap_or_default()), u8::MAX),
     };
-    Err(Failure { message, exit_code })
+    Err(Failure::with_code(message, exit_code))
 }
 
 fn elect(call: &Call) -> Result<(), Failure> {
@@ -217,7 +218,7 @@ fn campaign(call: &Call, name: Bytes, value: Bytes) -> Result<(), Failure> {
 /// Whether a new stream may work. The Election service reports all errors with the code `Unknown`.
 fn is_temporary(status: &Status) -> bool {
     let temporary = [Error::NoLeader, Error::LeaderChanged, Error::Timeout, Error::Stopped];
-    is_lost(status) || temporary.iter().any(|error| status.message() == error.to_string())
+    is_lost(status) || temporary.contains(&error_of(status))
 }
 
 /// Prints each leader until a signal.
@@ -251,7 +252,7 @@ fn observe(call: &Call, name: Bytes) -> Result<(), Failure> {
                     }
                 };
                 if let Some(status) = status.filter(|status| !is_temporary(status)) {
-                    return Err(Failure::new(message("the server", &status)));
+                    return Err(failure("the server", &status));
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
             }

@@ -162,7 +162,7 @@ pub(super) fn defragment_each(call: &Call, client: &Client) -> Result<(), Failur
                 let line = format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n");
                 write(line)?;
             }
-            Err(Failure { message, exit_code: EXIT_ERROR }) => {
+            Err(Failure { message, exit_code: EXIT_ERROR, .. }) => {
                 has_failed = true;
                 let took = took(start);
                 let _ = writeln!(

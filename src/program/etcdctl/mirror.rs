@@ -128,12 +128,12 @@ impl Mirror<'_> {
             for together in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
                 let writes =
                     together.iter().filter_map(|event| Some((event.r#type(), event.kv.clone()?)));
-                self.copy(writes).await.map_err(|Failure { message, exit_code }| {
+                self.copy(writes).await.map_err(|Failure { message, exit_code, .. }| {
                     let revision = together.first().map_or(0, revision_of);
-                    Failure {
-                        message: format!("{message}; to continue, add --rev={revision}"),
+                    Failure::with_code(
+                        format!("{message}; to continue, add --rev={revision}"),
                         exit_code,
-                    }
+                    )
                 })?;
             }
         }

@@ -119,5 +119,5 @@ impl Output {
 
 /// A flag has a value that is not supported.
 pub(super) fn unsupported(message: &str) -> Failure {
-    Failure { message: message.to_owned(), exit_code: EXIT_BAD_FEATURE }
+    Failure::with_code(message, EXIT_BAD_FEATURE)
 }

@@ -37,7 +37,7 @@ const END_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The input is invalid.
 fn invalid(message: impl ToString) -> Failure {
-    Failure { message: message.to_string(), exit_code: EXIT_INVALID_INPUT }
+    Failure::with_code(message, EXIT_INVALID_INPUT)
 }
 
 fn txn(call: &Call) -> Result<(), Failure> {

@@ -276,10 +276,10 @@ fn auth_enable(call: &Call) -> Result<(), Failure> {
         client.call("/etcdserverpb.Auth/AuthEnable", AuthEnableRequest {})
     };
     match enable() {
-        Err(failure) if failure.message == "etcdserver: root user does not have root role" => {
+        Err(failure) if failure.is(&kvorum::Error::RootRoleNotExist) => {
             let request = AuthRoleAddRequest { name: "root".to_owned() };
             match client.call::<_, AuthRoleAddResponse>("/etcdserverpb.Auth/RoleAdd", request) {
-                Err(failure) if failure.message != "etcdserver: role name already exists" => {
+                Err(failure) if !failure.is(&kvorum::Error::RoleAlreadyExists) => {
                     return Err(failure);
                 }
                 _ => {}

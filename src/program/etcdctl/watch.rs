@@ -7,10 +7,11 @@ use std::ffi::OsString;
 use std::io::{self, BufRead as _, Write as _};
 use std::os::unix::ffi::OsStringExt as _;
 use std::process::Command as Process;
-use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum::Error;
 use kvorum::client::prefix_range;
+use kvorum::client::remote::{WATCH, error_of, is_lost, resume};
 use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
 use kvorum::pb::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
@@ -20,7 +21,7 @@ use prost::Message as _;
 use tokio::sync::mpsc;
 use tonic::Code;
 
-use super::client::{Client, is_lost, message};
+use super::client::{Client, RETRY_PAUSE, failure};
 use super::json::{Json, array, object, string as json_string};
 use super::notation::{quote, split};
 use super::output::{Reply, write};
@@ -33,8 +34,6 @@ use crate::program::cli::arguments::{string, switch};
 
 /// Lines of standard input that wait to be read.
 const LINES_MAX: usize = 16;
-/// Pause before a broken stream is opened again.
-const REOPEN_PAUSE: Duration = Duration::from_millis(50);
 /// The ID of a response that is for all watches.
 const ALL_WATCHES: i64 = -1;
 
@@ -74,9 +73,14 @@ impl Watch {
     }
 }
 
-/// Reads the arguments of a watch. `variable` has the key and the range end if they are not among
-/// the arguments.
-fn parse(arguments: &Arguments, variables: &[OsString]) -> Result<Watch, Failure> {
+/// A key, its range end if it has one, and the command.
+type Split<'a> = (&'a OsString, Option<&'a OsString>, &'a [OsString]);
+
+/// Checks the number of arguments. `variables` has the key and the range end if they are not among them.
+fn split_arguments<'a>(
+    arguments: &'a Arguments,
+    variables: &'a [OsString],
+) -> Result<Split<'a>, Failure> {
     let before = arguments.before_dashes.unwrap_or(arguments.positional.len());
     let (range, command) = arguments.positional.split_at_checked(before).unwrap_or_default();
     if arguments.before_dashes.is_some() && command.is_empty() {
@@ -91,15 +95,21 @@ fn parse(arguments: &Arguments, variables: &[OsString]) -> Result<Watch, Failure
         ([], variables) => variables,
         (range, []) => range,
     };
-    let is_prefix = arguments.is_set("prefix");
-    let (key, range_end) = match range {
-        [key] if is_prefix => prefix_range(kv::bytes(key)),
-        [key] => (kv::bytes(key), Bytes::new()),
-        [_, _] if is_prefix => {
+    match range {
+        [key] | [key, _] => Ok((key, range.get(1), command)),
+        _ => Err(bad_arguments(BAD_NUMBER)),
+    }
+}
+
+fn parse(arguments: &Arguments, (key, range_end, command): Split<'_>) -> Result<Watch, Failure> {
+    let (key, range_end) = match (range_end, arguments.is_set("prefix")) {
+        (None, true) => prefix_range(kv::bytes(key)),
+        (Some(_), true) => {
             return Err(bad_arguments("`range_end` and `--prefix` are mutually exclusive"));
         }
-        [key, range_end] => (kv::bytes(key), kv::bytes(range_end)),
-        _ => return Err(bad_arguments(BAD_NUMBER)),
+        (range_end, false) => {
+            (kv::bytes(key), range_end.map_or_else(Bytes::new, |end| kv::bytes(end)))
+        }
     };
     let request = WatchCreateRequest {
         key,
@@ -128,7 +138,7 @@ fn watch(call: &Call) -> Result<(), Failure> {
     let is_interactive = call.arguments.is_set("interactive");
     let watches = match is_interactive {
         true => Vec::new(),
-        false => vec![parse(&call.arguments, &variables)?],
+        false => vec![parse(&call.arguments, split_arguments(&call.arguments, &variables)?)?],
     };
     let client = call.connect()?;
     let lines = is_interactive.then(read_lines);
@@ -175,14 +185,14 @@ impl Session<'_> {
                 .map(Watch::to_request)
                 .collect();
             let (requests, mut responses) =
-                self.client.open::<_, WatchResponse>("/etcdserverpb.Watch/Watch", &first).await?;
+                self.client.open::<_, WatchResponse>(WATCH, &first).await?;
             loop {
                 tokio::select! {
                     response = responses.message() => match response {
                         Ok(Some(response)) if self.client.is_revision_old(&response.cancel_reason) => break,
                         Ok(Some(response)) => self.receive(response).await?,
                         Err(status) if is_final(&status, self.client.settings.endpoints.len()) => {
-                            let reason = message("the server", &status);
+                            let reason = failure("the server", &status).message;
                             for at in 0..self.watches.len() {
                                 self.end(at, &reason)?;
                             }
@@ -196,7 +206,7 @@ impl Session<'_> {
                     }
                 }
             }
-            tokio::time::sleep(REOPEN_PAUSE).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -208,7 +218,7 @@ impl Session<'_> {
     ) -> Result<(), Failure> {
         let complain = |why: String| drop(writeln!(io::stderr(), "Invalid command{why}"));
         let line = line.trim_end_matches('\r');
-        let invalid = || Failure { message: line.to_owned(), exit_code: EXIT_INVALID_INPUT };
+        let invalid = || Failure::with_code(line, EXIT_INVALID_INPUT);
         let words = split(line).ok_or_else(invalid)?;
         let request = match words.split_first() {
             None => {
@@ -223,9 +233,9 @@ impl Session<'_> {
                 let words = words.iter().cloned().map(OsString::from_vec);
                 let parsed = arguments::parse(&[(FLAGS, "")], &String::new, words, &|_| None);
                 let parsed = parsed.map_err(|failure| bad_arguments(failure.message.trim_end()))?;
-                let mut watch = match parse(&parsed.unwrap_or_default(), &self.variables) {
+                let parsed = parsed.unwrap_or_default();
+                let mut watch = match parse(&parsed, split_arguments(&parsed, &self.variables)?) {
                     Ok(watch) => watch,
-                    Err(failure) if failure.message.starts_with(BAD_NUMBER) => return Err(failure),
                     Err(failure) => {
                         complain(format!(" {line} ({})", failure.message));
                         return Ok(());
@@ -279,25 +289,18 @@ impl Session<'_> {
         let revision = response.header.map_or(0, |header| header.revision);
         if response.canceled {
             if response.compact_revision != 0 {
-                let reason = "etcdserver: mvcc: required revision has been compacted";
-                let _ = writeln!(io::stderr(), "watch was canceled ({reason})");
+                let _ = writeln!(io::stderr(), "watch was canceled ({})", Error::Compacted);
                 self.call.print(response)?;
                 return self.end(at, "");
             }
             let reason = response.cancel_reason.clone();
             return self.end(at, &reason);
         }
+        let events = resume(&mut watch.request, response).map_err(Failure::new)?;
         if response.created {
             watch.is_created = true;
-            if watch.request.start_revision == 0 {
-                // A watch that starts now must not miss an event if the stream breaks.
-                watch.request.start_revision = revision + 1;
-            }
             return Ok(());
         }
-        let events: Vec<Event> = events(response).collect();
-        let last = events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
-        watch.request.start_revision = last.unwrap_or(revision) + 1;
         let command = watch.command.clone();
         if events.is_empty() {
             write(format!("progress notify: {revision}\n"))?;
@@ -322,10 +325,7 @@ impl Session<'_> {
         }
         match self.lines {
             Some(_) => Ok(()),
-            None => Err(Failure {
-                message: "watch is canceled by the server".to_owned(),
-                exit_code: EXIT_INTERRUPTED,
-            }),
+            None => Err(Failure::with_code("watch is canceled by the server", EXIT_INTERRUPTED)),
         }
     }
 }
@@ -333,15 +333,14 @@ impl Session<'_> {
 /// Returns whether a new stream would fail in the same way.
 fn is_final(status: &tonic::Status, endpoints: usize) -> bool {
     let is_broken = is_lost(status) || [Code::Internal, Code::Cancelled].contains(&status.code());
-    !is_broken || (endpoints == 1 && status.message() == "etcdserver: no leader")
+    !is_broken || (endpoints == 1 && error_of(status) == Error::NoLeader)
 }
 
 /// Waits for a line of standard input, or forever if the command is not interactive.
 async fn next_line(lines: &mut Option<mpsc::Receiver<String>>) -> Result<String, Failure> {
     let Some(lines) = lines else { return std::future::pending().await };
-    lines.recv().await.ok_or_else(|| Failure {
-        message: "error reading watch request line: EOF".to_owned(),
-        exit_code: EXIT_INVALID_INPUT,
+    lines.recv().await.ok_or_else(|| {
+        Failure::with_code("error reading watch request line: EOF", EXIT_INVALID_INPUT)
     })
 }
 

@@ -109,7 +109,7 @@ pub(super) async fn run(options: &Options, runs: &Runs) -> Result<(), Failure> {
                     steps.join("; ")
                 ),
             };
-            return Err(Failure { message: format!("{}{repeat}", verdict.reason), exit_code });
+            return Err(Failure::with_code(format!("{}{repeat}", verdict.reason), exit_code));
         }
         if let Some(signal) = signals.last.filter(|_| number < runs.count) {
             return Err(interrupted(signal));
@@ -208,12 +208,14 @@ async fn supervise(mut command: Command, signals: &mut Signals) -> Result<ExitSt
         // The terminal would stop a process of another group that reads.
         command.stdin(Stdio::null());
     }
-    let mut program = command.process_group(0).spawn().map_err(|error| Failure {
-        message: format!(
-            "cannot start {:?}: {error}; check the command after --",
-            command.get_program()
-        ),
-        exit_code: EXIT_NOT_FOUND,
+    let mut program = command.process_group(0).spawn().map_err(|error| {
+        Failure::with_code(
+            format!(
+                "cannot start {:?}: {error}; check the command after --",
+                command.get_program()
+            ),
+            EXIT_NOT_FOUND,
+        )
     })?;
     let group = Pid::from_child(&program);
     let mut watcher = Command::new("/bin/sh");
@@ -236,7 +238,7 @@ async fn supervise(mut command: Command, signals: &mut Signals) -> Result<ExitSt
 
 fn interrupted(signal: Signal) -> Failure {
     let exit_code = u8::try_from(EXIT_SIGNAL + signal.as_raw()).unwrap_or(1);
-    Failure { message: "a signal has ended the runs".to_owned(), exit_code }
+    Failure::with_code("a signal has ended the runs", exit_code)
 }
 
 fn say(text: &str) {

@@ -19,18 +19,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
-use tokio_stream::StreamExt as _;
-use tonic::metadata::AsciiMetadataValue;
-use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Status};
 
+use crate::client::remote::{Credentials, RANGE, Remote, WATCH, error_of};
 use crate::config::{Config, Url, without_users};
 use crate::error::Error;
-use crate::pb::etcdserverpb::auth_client::AuthClient;
-use crate::pb::etcdserverpb::kv_client::KvClient;
-use crate::pb::etcdserverpb::watch_client::WatchClient;
 use crate::pb::etcdserverpb::{
-    AuthenticateRequest, PutRequest, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest,
+    PutRequest, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
     watch_request::RequestUnion,
 };
 use crate::pb::mvccpb::KeyValue;
@@ -160,7 +155,7 @@ impl Registry {
 
     /// One attempt. `is_registered` tells whether this run has registered this member.
     async fn join_at(&self, url: &str, is_registered: &mut bool) -> Result<Cluster, Failure> {
-        let service = self.connect(url).await?;
+        let service = self.connect(url)?;
         let size = self.size(&service).await?;
         loop {
             let (members, revision) = self.members(&service).await?;
@@ -206,32 +201,19 @@ impl Registry {
         )
     }
 
-    async fn connect(&self, url: &str) -> Result<Service, Failure> {
+    fn connect(&self, url: &str) -> Result<Remote, Failure> {
         let channel = (self.connector)(url);
         let channel =
             channel.map_err(|error| give_up(error.to_string(), "correct --discovery-endpoints"))?;
-        let mut service = Service { channel, timeout: self.timeout, token: None };
-        let Some((name, password)) = self.login.clone() else { return Ok(service) };
-        let login = AuthenticateRequest { name, password };
-        let mut client = AuthClient::new(service.channel.clone());
-        match service.answer(client.authenticate(login)).await {
-            Ok(answer) => {
-                let token = answer.token.parse();
-                service.token = Some(token.map_err(|_| {
-                    Failure::Retry("the service returned an invalid token".to_owned())
-                })?);
-            }
-            // Then the service needs no token.
-            Err(status) if status.message().ends_with("authentication is not enabled") => {}
-            Err(status) => return Err(self.failure(&status)),
-        }
-        Ok(service)
+        let login =
+            self.login.clone().map(|(name, password)| Credentials::Password(name, password));
+        Ok(Remote::new(channel, login.unwrap_or_default()))
     }
 
-    async fn size(&self, service: &Service) -> Result<usize, Failure> {
+    async fn size(&self, service: &Remote) -> Result<usize, Failure> {
         let key = format!("{}/_config/size", self.prefix);
         let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
-        let found = service.range(request).await.map_err(|status| self.failure(&status))?;
+        let found = self.answer(service.call(RANGE, request)).await?;
         let fix =
             format!("write the number of members first: etcdctl put {SHOWN_PREFIX}/_config/size 3");
         let Some(size) = key_values(&found).next() else {
@@ -244,10 +226,10 @@ impl Registry {
     }
 
     /// The registered members, the earliest first, and the revision at which they were read.
-    async fn members(&self, service: &Service) -> Result<(Vec<Registered>, i64), Failure> {
+    async fn members(&self, service: &Remote) -> Result<(Vec<Registered>, i64), Failure> {
         let (key, range_end) = self.range();
         let request = RangeRequest { key, range_end, ..RangeRequest::default() };
-        let found = service.range(request).await.map_err(|status| self.failure(&status))?;
+        let found = self.answer(service.call(RANGE, request)).await?;
         let mut members: Vec<_> = key_values(&found).collect();
         members.sort_by_key(|kv| kv.create_revision);
         let members = members.into_iter().map(|kv| Registered {
@@ -259,18 +241,16 @@ impl Registry {
         Ok((members.filter(|member| member.value.contains('=')).collect(), revision))
     }
 
-    async fn register(&self, service: &Service) -> Result<(), Failure> {
+    async fn register(&self, service: &Remote) -> Result<(), Failure> {
         let (key, value) = (self.key.clone().into(), self.value.clone().into());
-        let request = service.request(PutRequest { key, value, ..PutRequest::default() });
-        let mut client = KvClient::new(service.channel.clone());
-        let put = service.answer(client.put(request)).await;
-        put.map_err(|status| self.failure(&status))?;
+        let request = PutRequest { key, value, ..PutRequest::default() };
+        self.answer(service.call::<()>("/etcdserverpb.KV/Put", request)).await?;
         tracing::info!(value = self.value, "registered at the discovery service");
         Ok(())
     }
 
     /// Waits for a change of the members since `revision`.
-    async fn wait(&self, service: &Service, revision: i64) -> Result<(), Failure> {
+    async fn wait(&self, service: &Remote, revision: i64) -> Result<(), Failure> {
         let (key, range_end) = self.range();
         let create = WatchCreateRequest {
             key,
@@ -279,14 +259,10 @@ impl Registry {
             ..WatchCreateRequest::default()
         };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // The service would end the watch together with the stream of requests.
-        let requests = tokio_stream::once(create).chain(tokio_stream::pending());
-        let mut request = service.request(requests);
-        // Without it, a member that is cut off from its cluster would keep the watch and see nothing.
-        request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
-        let mut client = WatchClient::new(service.channel.clone());
-        let watch = service.answer(client.watch(request)).await;
-        let mut watch = watch.map_err(|status| self.failure(&status))?;
+        // A member of the service that is cut off from its cluster would keep the watch and see nothing.
+        let session = self.answer(service.log_in()).await?.needing_leader(true);
+        let (_requests, mut watch) =
+            self.answer(session.open::<_, WatchResponse>(WATCH, vec![create])).await?;
         loop {
             match watch.message().await {
                 Ok(Some(news)) if !news.events.is_empty() || news.compact_revision != 0 => {
@@ -307,6 +283,11 @@ impl Registry {
         (first.into(), end.into())
     }
 
+    async fn answer<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Failure> {
+        let late = |_| Failure::Retry(format!("no answer within {:?}", self.timeout));
+        timeout(self.timeout, call).await.map_err(late)?.map_err(|status| self.failure(&status))
+    }
+
     fn failure(&self, status: &Status) -> Failure {
         let reason = refusal::reason(status);
         match status.code() {
@@ -318,7 +299,7 @@ impl Registry {
                 ),
             ),
             // Users or roles have changed since the login. The next attempt logs in again.
-            _ if status.message() == Error::AuthOldRevision.to_string() => Failure::Retry(reason),
+            _ if error_of(status) == Error::AuthOldRevision => Failure::Retry(reason),
             Code::InvalidArgument => {
                 give_up(reason, "check --discovery-user and --discovery-password")
             }
@@ -332,41 +313,6 @@ impl Registry {
 struct Registered {
     key: String,
     value: String,
-}
-
-/// A connection to the discovery service.
-struct Service {
-    channel: Channel,
-    timeout: Duration,
-    /// Of the user, if one logged in.
-    token: Option<AsciiMetadataValue>,
-}
-
-impl Service {
-    fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        if let Some(token) = &self.token {
-            request.metadata_mut().insert("token", token.clone());
-        }
-        request
-    }
-
-    async fn answer<T>(
-        &self,
-        call: impl Future<Output = Result<Response<T>, Status>>,
-    ) -> Result<T, Status> {
-        match timeout(self.timeout, call).await {
-            Ok(answer) => answer.map(Response::into_inner),
-            Err(_) => {
-                Err(Status::deadline_exceeded(format!("no answer within {:?}", self.timeout)))
-            }
-        }
-    }
-
-    async fn range(&self, range: RangeRequest) -> Result<RangeResponse, Status> {
-        let mut client = KvClient::new(self.channel.clone());
-        self.answer(client.range(self.request(range))).await
-    }
 }
 
 fn key_values(found: &RangeResponse) -> impl Iterator<Item = KeyValue> {

@@ -87,7 +87,7 @@ impl Cluster {
             let now = admin.range(RangeRequest { key: "\0".into(), ..Default::default() }).await?;
             let revision = now.header.map_or(0, |header| header.revision);
             let request = CompactionRequest { revision, physical: false };
-            match admin.call::<_, CompactionResponse>("/etcdserverpb.KV/Compact", request).await {
+            match admin.call::<CompactionResponse>("/etcdserverpb.KV/Compact", request).await {
                 // Otherwise it was compacted before.
                 Err(status) if status.code() != Code::OutOfRange => Err(status),
                 _ => Ok(revision),

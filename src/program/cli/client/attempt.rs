@@ -10,14 +10,12 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use kvorum::Error;
+use kvorum::client::remote::{Session, error_of, is_lost};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
-use tonic::client::Grpc;
-use tonic::service::interceptor::InterceptedService;
-use tonic::transport::Channel;
 
-use super::{Client, Login, RETRY_PAUSE, Sender, is_lost, message};
-use crate::program::cli::connection::{Credentials, has_tls, is_unsent, transport_error};
+use super::{Client, RETRY_PAUSE, failure, unusable};
+use crate::program::cli::connection::{CERTIFICATE, Unusable, has_tls, is_unsent, transport_error};
 use crate::program::cli::endpoint::{Endpoint, PATIENCE};
 use crate::program::failure::{EXIT_BAD_CONNECTION, Failure};
 
@@ -25,8 +23,6 @@ use crate::program::failure::{EXIT_BAD_CONNECTION, Failure};
 const TRUSTED_FOR: Duration = Duration::from_millis(100);
 /// The time for a health check grows for so many rounds.
 const ROUNDS_MAX: usize = 20;
-/// How often a request is sent again because users or roles have changed, as in Go's client.
-const OLD_REVISION_RETRIES_MAX: usize = 100;
 
 impl Client {
     /// Never returns if there is no other endpoint.
@@ -70,7 +66,7 @@ impl Client {
             let needs_leader = may_skip_check && count > 1 && self.settings.needs_leader;
             match endpoint.problem(needs_leader, self.patience(*tried)).await {
                 None => return at,
-                Some(text) => self.leave(at, text, problem),
+                Some(why) => self.leave(at, why, problem),
             }
         }
     }
@@ -81,32 +77,27 @@ impl Client {
     }
 
     /// Notes why an endpoint cannot be used. The next one comes first from now on.
-    fn leave(&self, at: usize, text: String, problem: &Problem) {
+    fn leave(&self, at: usize, why: Unusable, problem: &Problem) {
         self.at.set(((at + 1) % self.endpoints.len(), None));
         if problem.is_untold.take() {
-            let (cause, _advice) = text.rsplit_once("; check").unwrap_or((&text, ""));
-            let _ = writeln!(io::stderr(), "{cause}; waiting for a server");
+            let _ = writeln!(io::stderr(), "{}; waiting for a server", why.cause);
         }
         // A server that refuses a certificate can reset the connection before its reason is read.
-        let mut known = problem.text.borrow_mut();
-        if text.contains("--cert") || !known.as_ref().is_some_and(|known| known.contains("--cert"))
-        {
-            *known = Some(text);
+        let (mut known, is_refused) =
+            (problem.why.borrow_mut(), |why: &Unusable| why.check == Some(CERTIFICATE));
+        if is_refused(&why) || !known.as_ref().is_some_and(is_refused) {
+            *known = Some(why);
         }
     }
 
     fn timed_out(&self, problem: &Problem) -> Failure {
-        let problem = problem.text.take().map(|text| format!(": {text}"));
+        let problem = problem.why.take().map(|why| format!(": {why}"));
         let message = format!("context deadline exceeded{}", problem.unwrap_or_default());
         // The original logs in while it connects.
-        match self.has_password() && self.login.borrow().is_none() {
-            true => Failure { message, exit_code: EXIT_BAD_CONNECTION },
+        match self.remote.awaits_login() {
+            true => Failure::with_code(message, EXIT_BAD_CONNECTION),
             false => Failure::new(message),
         }
-    }
-
-    fn has_password(&self) -> bool {
-        matches!(self.settings.credentials, Some(Credentials::Password { .. }))
     }
 
     /// Sends a request to one endpoint after the other until one answers. `limit` is the timeout.
@@ -114,7 +105,7 @@ impl Client {
         &self,
         is_repeatable: bool,
         limit: Duration,
-        send: impl AsyncFn(&mut Sender) -> Result<A, Status>,
+        send: impl AsyncFn(Session<'_>) -> Result<A, Status>,
     ) -> Result<A, Failure> {
         if limit.is_zero() {
             return Err(Failure::new(
@@ -128,44 +119,45 @@ impl Client {
         let problem =
             Problem { is_untold: Cell::new(limit == Duration::MAX), ..Problem::default() };
         let attempts = async {
-            let (mut tried, mut is_login_renewed) = (0, false);
+            let (mut tried, mut repeats) = (0, 0);
             loop {
                 let at = self.choose(&mut tried, true, &problem).await;
-                let Some(Endpoint { url, channel }) = self.endpoints.get(at) else { continue };
-                let failure = || self.failure_of(at, self.patience(tried));
+                let Some(Endpoint { url, remote }) = self.endpoints.get(at) else { continue };
+                let is_down = || self.failure_of(at, self.patience(tried));
                 let is_elsewhere = |status: &Status| {
                     is_unsent(status)
                         || (self.endpoints.len() > 1
-                            && status.message() == Error::LearnerUnsupported.to_string())
+                            && error_of(status) == Error::LearnerUnsupported)
                 };
-                if self.has_password() && problem.text.borrow().is_none() {
-                    problem.text.replace(Some(format!(
-                        "{url} does not answer the login, which needs a leader; check that a majority of \
-                         the members runs"
-                    )));
+                if remote.awaits_login() && problem.why.borrow().is_none() {
+                    let cause = format!("{url} does not answer the login, which needs a leader");
+                    problem.why.replace(Some(Unusable {
+                        cause,
+                        check: Some("that a majority of the members runs"),
+                    }));
                 }
-                let login = tokio::select! {
-                    login = self.log_in(channel) => login,
-                    status = failure() => Err(status),
+                let session = tokio::select! {
+                    session = remote.log_in() => session,
+                    status = is_down() => Err(status),
                 };
-                let login = match login {
-                    Ok(login) => login,
+                let session = match session {
+                    Ok(session) => session.within(self.response_bytes_max),
                     Err(status) if is_elsewhere(&status) || is_lost(&status) => {
-                        self.leave(at, message(url, &status), &problem);
+                        self.leave(at, unusable(url, &status), &problem);
                         continue;
                     }
                     Err(status) => {
                         return Err(Failure {
-                            message: message(url, &status),
                             exit_code: EXIT_BAD_CONNECTION,
+                            ..failure(url, &status)
                         });
                     }
                 };
                 // The server may get the request, even if another one was not reached before.
-                problem.text.replace(None);
+                problem.why.replace(None);
                 let sent = tokio::select! {
-                    sent = self.send_once(channel, login, &send) => sent,
-                    status = failure(), if is_repeatable => Err(status),
+                    sent = send(session.clone()) => sent,
+                    status = is_down(), if is_repeatable => Err(status),
                 };
                 let status = match sent {
                     Ok(answer) => {
@@ -174,64 +166,27 @@ impl Client {
                     }
                     Err(status) => status,
                 };
-                // The server has refused the request with these, so it has had no effect.
-                let is_token_old = status.message() == Error::InvalidAuthToken.to_string()
-                    && self.has_password()
-                    && !std::mem::replace(&mut is_login_renewed, true);
-                if is_token_old
-                    || (self.is_revision_old(status.message()) && tried < OLD_REVISION_RETRIES_MAX)
-                {
-                    self.login.replace(None);
+                if session.may_repeat(&status, &mut repeats).await {
+                    continue;
                 } else if is_elsewhere(&status) || (is_repeatable && is_lost(&status)) {
-                    self.leave(at, message(url, &status), &problem);
+                    self.leave(at, unusable(url, &status), &problem);
                 } else if transport_error(url, &status).is_some() {
                     return Err(Failure::new(format!(
                         "lost the connection to {url} before the response: the request may have been executed"
                     )));
                 } else {
-                    return Err(Failure::new(message(url, &status)));
+                    return Err(failure(url, &status));
                 }
             }
         };
         timeout(limit, attempts).await.unwrap_or_else(|_| Err(self.timed_out(&problem)))
-    }
-
-    /// Whether this error means that users or roles have changed, and that another attempt can succeed.
-    pub(crate) fn is_revision_old(&self, error: &str) -> bool {
-        error.ends_with(&Error::AuthOldRevision.to_string())
-            && !matches!(self.settings.credentials, Some(Credentials::Token(_)))
-    }
-
-    async fn send_once<A>(
-        &self,
-        channel: &Channel,
-        login: Login,
-        send: &impl AsyncFn(&mut Sender) -> Result<A, Status>,
-    ) -> Result<A, Status> {
-        let service = InterceptedService::new(channel.clone(), login);
-        let mut sender = Grpc::new(service)
-            .max_encoding_message_size(self.request_bytes_max)
-            .max_decoding_message_size(self.response_bytes_max.get());
-        sender.ready().await.map_err(|error| Status::from_error(error.into()))?;
-        send(&mut sender).await
-    }
-
-    /// The first call gets a token from the server.
-    async fn log_in(&self, channel: &Channel) -> Result<Login, Status> {
-        let known = self.login.borrow().clone();
-        if let Some(login) = known {
-            return Ok(login);
-        }
-        let login = Login(self.settings.login(channel.clone()).await?);
-        self.login.replace(Some(login.clone()));
-        Ok(login)
     }
 }
 
 /// Why a request has not reached a server yet.
 #[derive(Default)]
 struct Problem {
-    text: RefCell<Option<String>>,
+    why: RefCell<Option<Unusable>>,
     /// A request without a timeout prints its first problem.
     is_untold: Cell<bool>,
 }

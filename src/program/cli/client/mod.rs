@@ -13,38 +13,32 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use http::uri::PathAndQuery;
+use kvorum::Error;
+use kvorum::api::LOGIN_KEY;
+use kvorum::client::remote::{Credentials, RANGE, Remote, Session, error_in};
+use kvorum::pb::etcdserverpb::AuthenticateRequest;
 use kvorum::server::client_urls;
 use kvorum::transport::connector;
 use prost::Message;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::client::Grpc;
-use tonic::metadata::MetadataMap;
-use tonic::service::Interceptor;
-use tonic::service::interceptor::InterceptedService;
-use tonic::transport::Channel;
-use tonic::{Code, Request, Status, Streaming};
-use tonic_prost::ProstCodec;
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Status, Streaming};
 
 use super::arguments::Arguments;
-use super::connection::{self, Settings, transport_error};
-use super::encoded::Encoded;
-use super::endpoint::{self, Endpoint, PATIENCE};
+use super::connection::{self, Settings, Unusable, transport_error};
+use super::endpoint::{Endpoint, PATIENCE};
 use crate::program::failure::{EXIT_BAD_CONNECTION, Failure, bad_arguments};
 
 /// Pause after no endpoint could be reached.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// Requests of a stream that wait for the connection.
-const STREAM_REQUESTS_MAX: usize = 16;
 /// The size limit for requests, as in etcdctl.
 const REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Unary methods that may be called twice. They are repeated if the connection breaks.
 const REPEATABLE: &[&str] = &[
-    "/etcdserverpb.KV/Range",
+    RANGE,
     "/etcdserverpb.Lease/LeaseGrant",
     "/etcdserverpb.Lease/LeaseRevoke",
     "/etcdserverpb.Lease/LeaseTimeToLive",
@@ -79,19 +73,6 @@ impl<A> Responses<A> {
     }
 }
 
-type Sender = Grpc<InterceptedService<Channel, Login>>;
-
-/// Adds the authentication token to requests.
-#[derive(Clone)]
-struct Login(MetadataMap);
-
-impl Interceptor for Login {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        request.metadata_mut().as_mut().extend(self.0.clone().into_headers());
-        Ok(request)
-    }
-}
-
 thread_local! {
     /// All clients share it, so that they can run in one [`Client::block_on`].
     static RUNTIME: RefCell<Weak<Runtime>> = const { RefCell::new(Weak::new()) };
@@ -102,18 +83,19 @@ pub(crate) struct Client {
     runtime: Rc<Runtime>,
     pub(crate) settings: Settings,
     endpoints: Vec<Endpoint>,
+    /// That of the first endpoint. All share its token.
+    remote: Remote,
     /// The endpoint to try first, and when it answered last.
     at: Rc<Cell<(usize, Option<Instant>)>>,
-    login: RefCell<Option<Login>>,
     /// Whether [`Settings::first_wait`] is over.
     has_waited: Cell<bool>,
     request_bytes_max: usize,
-    response_bytes_max: Cell<usize>,
+    response_bytes_max: usize,
 }
 
 impl Client {
     pub(crate) fn new(arguments: &Arguments) -> Result<Client, Failure> {
-        let no_connection = |message: String| Failure { message, exit_code: EXIT_BAD_CONNECTION };
+        let no_connection = |message: String| Failure::with_code(message, EXIT_BAD_CONNECTION);
         let runtime = match RUNTIME.with_borrow(Weak::upgrade) {
             Some(runtime) => runtime,
             None => {
@@ -132,9 +114,6 @@ impl Client {
             settings.endpoints =
                 runtime.block_on(discover(domain, arguments)).map_err(Failure::new)?;
         }
-        if settings.endpoints.is_empty() {
-            return Err(no_connection("at least one endpoint is required: set --endpoints".into()));
-        }
         let bytes = |name: &str, default: usize| -> Result<usize, Failure> {
             let bytes = usize::try_from(arguments.int(name)?).unwrap_or_default();
             Ok(if bytes == 0 { default } else { bytes })
@@ -151,33 +130,60 @@ impl Client {
         response_bytes_max: usize,
     ) -> Result<Client, Failure> {
         let within = runtime.enter();
-        let endpoints = settings.endpoints.iter().map(|endpoint| {
-            let url = settings.url(endpoint);
-            let channel = settings.channel(&url);
-            let channel = channel.map_err(bad_arguments)?;
-            Ok(Endpoint { url, channel })
-        });
-        let endpoints = endpoints.collect::<Result<Vec<_>, Failure>>()?;
+        let (mut endpoints, mut first) = (Vec::new(), None);
+        for url in settings.endpoints.iter().map(|endpoint| settings.url(endpoint)) {
+            let channel = settings.channel(&url).map_err(bad_arguments)?;
+            let mut remote = first
+                .get_or_insert_with(|| Remote::new(channel.clone(), settings.credentials.clone()))
+                .clone();
+            remote.channel = channel;
+            endpoints.push(Endpoint { url, remote });
+        }
         drop(within);
-        let (at, login) = (Rc::default(), RefCell::default());
+        let missing = "at least one endpoint is required: set --endpoints";
         Ok(Client {
             runtime,
             settings,
             endpoints,
-            at,
-            login,
+            remote: first.ok_or_else(|| Failure::with_code(missing, EXIT_BAD_CONNECTION))?,
+            at: Rc::default(),
             has_waited: Cell::new(false),
             request_bytes_max,
-            response_bytes_max: Cell::new(response_bytes_max),
+            response_bytes_max,
         })
     }
 
     /// Returns a client for one endpoint, with the same settings.
     pub(crate) fn only(&self, endpoint: &str) -> Result<Client, Failure> {
+        self.only_as(endpoint, self.settings.credentials.clone())
+    }
+
+    fn only_as(&self, endpoint: &str, credentials: Credentials) -> Result<Client, Failure> {
         let mut settings = self.settings.clone();
-        settings.endpoints = vec![endpoint.to_owned()];
-        let runtime = Rc::clone(&self.runtime);
-        Client::with(runtime, settings, self.request_bytes_max, self.response_bytes_max.get())
+        (settings.endpoints, settings.credentials) = (vec![endpoint.to_owned()], credentials);
+        Client::with(
+            Rc::clone(&self.runtime),
+            settings,
+            self.request_bytes_max,
+            self.response_bytes_max,
+        )
+    }
+
+    /// A client of the current endpoint that sends this login with its request. Only `Snapshot` accepts that.
+    pub(crate) fn with_login_in_request(
+        &self,
+        login: &AuthenticateRequest,
+    ) -> Result<Client, Failure> {
+        let mut client = self.only_as(self.url(), Credentials::None)?;
+        for Endpoint { remote, .. } in &mut client.endpoints {
+            remote.headers.insert_bin(LOGIN_KEY, MetadataValue::from_bytes(&login.encode_to_vec()));
+        }
+        Ok(client)
+    }
+
+    /// See [`Remote::is_revision_old`].
+    pub(crate) fn is_revision_old(&self, error: &str) -> bool {
+        self.remote.is_revision_old(error)
     }
 
     /// The URL of the endpoint that answered last.
@@ -187,14 +193,6 @@ impl Client {
 
     fn endpoint(&self) -> Option<&Endpoint> {
         self.endpoints.get(self.at.get().0)
-    }
-
-    /// Runs `requests`, and refuses their responses if they have more than `bytes_max`.
-    pub(crate) async fn within<T>(&self, bytes_max: usize, requests: impl Future<Output = T>) -> T {
-        let before = self.response_bytes_max.replace(bytes_max.min(self.response_bytes_max.get()));
-        let result = requests.await;
-        self.response_bytes_max.set(before);
-        result
     }
 
     /// Runs a future of a command.
@@ -218,18 +216,21 @@ impl Client {
         A: Message + Default + 'static,
     {
         let is_repeatable = REPEATABLE.contains(&method);
-        decode(self.send_encoded(method, is_repeatable, request.encode_to_vec().into()).await?)
+        decode(
+            self.send_encoded(method, is_repeatable, request.encode_to_vec().into(), usize::MAX)
+                .await?,
+        )
     }
 
-    /// Not generic, because each pair of message types would add its own copy of tonic's client to the
-    /// program.
+    /// Not generic, because each pair of message types would add its own copy of the attempts to the
+    /// program. A response with more than `bytes_max` is [`Error::ResponseTooLarge`].
     pub(crate) async fn send_encoded(
         &self,
         method: &'static str,
         is_repeatable: bool,
         request: Bytes,
+        bytes_max: usize,
     ) -> Result<Bytes, Failure> {
-        // tonic would only reset the stream, which looks like a lost connection.
         if request.len() > self.request_bytes_max {
             return Err(Failure::new(format!(
                 "rpc error: code = ResourceExhausted desc = trying to send message larger than max \
@@ -238,13 +239,11 @@ impl Client {
                 self.request_bytes_max
             )));
         }
-        self.attempt(is_repeatable, self.settings.command_timeout, async |sender: &mut Sender| {
-            let path = PathAndQuery::from_static(method);
-            let request = Request::new(request.clone());
-            let answer = sender.unary(request, path, Encoded).await?;
-            Ok(answer.into_inner())
-        })
-        .await
+        let bytes_max = bytes_max.min(self.response_bytes_max);
+        let call = async |session: Session<'_>| {
+            session.within(bytes_max).call(method, request.clone()).await
+        };
+        self.attempt(is_repeatable, self.settings.command_timeout, call).await
     }
 
     /// Sends a request and returns the stream of responses. Run it within [`Client::block_on`].
@@ -257,15 +256,9 @@ impl Client {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        // An expired token would end the stream, after the call has succeeded.
-        self.login.replace(None);
-        self.attempt(true, self.settings.command_timeout, async |sender: &mut Sender| {
-            let path = PathAndQuery::from_static(method);
-            let request = Request::new(request.clone());
-            let codec = ProstCodec::<Q, A>::default();
-            Ok(sender.server_streaming(request, path, codec).await?.into_inner())
-        })
-        .await
+        self.remote.log_out().await;
+        let download = async |session: Session<'_>| session.download(method, request.clone()).await;
+        self.attempt(true, self.settings.command_timeout, download).await
     }
 
     /// Opens a stream in both directions, which begins with the requests `first`. It ends if the
@@ -280,19 +273,9 @@ impl Client {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        // The server cancels a watch whose token has expired, and the call itself succeeds.
-        self.login.replace(None);
-        let opened = self.attempt(true, Duration::MAX, async |sender: &mut Sender| {
-            let (requests, waiting) = mpsc::channel(STREAM_REQUESTS_MAX.max(first.len()));
-            for request in first {
-                // The channel has room for them, and its other end is here.
-                let _ = requests.try_send(request.clone());
-            }
-            let request =
-                endpoint::request(ReceiverStream::new(waiting), self.settings.needs_leader);
-            let path = PathAndQuery::from_static(method);
-            let answer = sender.streaming(request, path, ProstCodec::<Q, A>::default()).await?;
-            Ok((requests, answer.into_inner()))
+        self.remote.log_out().await;
+        let opened = self.attempt(true, Duration::MAX, async |session: Session<'_>| {
+            session.needing_leader(self.settings.needs_leader).open(method, first.to_vec()).await
         });
         opened.await.map(|(requests, messages)| (requests, self.watched(messages)))
     }
@@ -325,11 +308,6 @@ impl Client {
     }
 }
 
-/// Whether the connection broke, or the server cannot answer now.
-pub(crate) fn is_lost(status: &Status) -> bool {
-    status.code() == Code::Unavailable || std::error::Error::source(status).is_some()
-}
-
 pub(crate) fn decode<A: Message + Default>(response: Bytes) -> Result<A, Failure> {
     A::decode(response).map_err(|error| {
         Failure::new(format!(
@@ -338,26 +316,29 @@ pub(crate) fn decode<A: Message + Default>(response: Bytes) -> Result<A, Failure
     })
 }
 
-/// Returns the text of an error, as Go's client shows it.
-pub(crate) fn message(url: &str, status: &Status) -> String {
-    let text = status.message();
-    match transport_error(url, status) {
-        Some(error) => error,
-        None if text.starts_with("etcdserver: ") => text.to_owned(),
-        None => {
-            let code = match status.code() {
-                Code::Cancelled => "Canceled".to_owned(),
-                code => format!("{code:?}"),
-            };
-            let is_http = text.contains("with status: ") || text.contains("from HTTP status");
-            let advice = if is_http {
-                "; check that the endpoint is a client port, not a peer port"
-            } else {
-                ""
-            };
-            format!("rpc error: code = {code} desc = {text}{advice}")
-        }
+/// Why a request to this server has failed.
+pub(crate) fn failure(url: &str, status: &Status) -> Failure {
+    // tonic refuses a response with this code. The server's errors that have it are known.
+    let too_large = (status.code() == Code::OutOfRange)
+        .then(|| Error::ResponseTooLarge { sizes: status.message().to_owned(), is_applied: false });
+    Failure {
+        error: error_in(status.message()).or(too_large),
+        ..Failure::new(unusable(url, status))
     }
+}
+
+/// The text of an error, as Go's client shows it.
+fn unusable(url: &str, status: &Status) -> Unusable {
+    let text = status.message();
+    let code = format!("{:?}", status.code()).replace("Cancelled", "Canceled");
+    let cause = match text.starts_with("etcdserver: ") {
+        true => text.to_owned(),
+        false => format!("rpc error: code = {code} desc = {text}"),
+    };
+    // The words are tonic's.
+    let is_http = text.contains("with status: ") || text.contains("from HTTP status");
+    let check = is_http.then_some("that the endpoint is a client port, not a peer port");
+    transport_error(url, status).unwrap_or(Unusable { cause, check })
 }
 
 /// Finds the endpoints of `--discovery-srv`. Without records, the original uses `--endpoints` or its default,

@@ -17,7 +17,7 @@ use super::call::Call;
 use super::rules::Fault;
 use super::wire::{MESSAGE_BYTES_MAX, decode, encode, error_in, failure, trailers};
 use crate::api::status::{lock_status, status};
-use crate::client::error_of;
+use crate::client::remote::error_of;
 use crate::error::Error;
 use crate::os::task;
 use crate::pb::etcdserverpb::{LeaseGrantResponse, MemberListResponse, TxnResponse};

@@ -41,17 +41,18 @@ use self::child::Child;
 use self::front::{Front, Remote};
 use self::program::Program;
 use self::proxy::Proxies;
-use super::admin::{Admin, needs_user};
+use super::admin::Admin;
 use super::directory::Ports;
 use super::{Change, Common, Identity, Member, Simulated, View, unfit};
-use crate::client::{Client, error_of};
+use crate::client::Client;
+use crate::client::remote::error_of;
 use crate::config::{Config, LogLevel, Url};
 use crate::faults::{Gate, Passage};
 use crate::os::task;
 use crate::pb::etcdserverpb::{
     MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest, StatusResponse,
 };
-use crate::testing::error::Error;
+use crate::testing::error::{Error, needs_user};
 use crate::testing::faults::network::Network;
 use crate::testing::state::State;
 use crate::testing::wait::until;

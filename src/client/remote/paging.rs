@@ -1,0 +1,77 @@
+//! Where a read in pages and an interrupted watch continue. The callers send the requests.
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::error::Error;
+use crate::pb::etcdserverpb::range_request::SortOrder;
+use crate::pb::etcdserverpb::{
+    RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest, WatchResponse,
+};
+use crate::pb::mvccpb::{Event, KeyValue};
+
+/// A read of a range in pages, all at the revision of the first one. The keys must be sorted by key.
+#[derive(Debug, Clone)]
+pub struct Paging {
+    /// The request for the next page; `None` after the last one.
+    pub next: Option<RangeRequest>,
+}
+
+/// A decoded response.
+pub struct Page {
+    /// Its revision is the one at which the keys were read.
+    pub header: ResponseHeader,
+    /// The keys.
+    pub kvs: Vec<KeyValue>,
+    /// The number of keys in this page and the later ones.
+    pub count: i64,
+    /// The size of the keys and values.
+    pub size_bytes: usize,
+}
+
+impl Paging {
+    /// Takes the response to [`Paging::next`].
+    ///
+    /// # Errors
+    /// A key cannot be decoded. The next request is then unchanged.
+    pub fn advance(&mut self, response: RangeResponse) -> Result<Page, Error> {
+        let size_bytes = response.kvs.iter().map(Bytes::len).sum();
+        let kvs: Result<Vec<_>, _> = response.kvs.into_iter().map(KeyValue::decode).collect();
+        let kvs =
+            kvs.map_err(|error| Error::Other(format!("invalid response of the server: {error}")))?;
+        let mut header = response.header.unwrap_or_default();
+        if let Some(request) = self.next.as_ref().filter(|request| request.revision > 0) {
+            header.revision = request.revision;
+        }
+        let last = kvs.last().filter(|_| response.more);
+        self.next = self.next.take().zip(last).map(|(mut request, last)| {
+            match request.sort_order() {
+                SortOrder::Descend => request.range_end = last.key.clone(),
+                SortOrder::Ascend | SortOrder::None => {
+                    request.key = [&last.key[..], b"\0"].concat().into()
+                }
+            }
+            RangeRequest { revision: header.revision, ..request }
+        });
+        Ok(Page { header, kvs, count: response.count, size_bytes })
+    }
+}
+
+/// Makes a watch begin after this response when it is created again, and returns the events.
+///
+/// # Errors
+/// An event cannot be decoded.
+pub fn resume(
+    watch: &mut WatchCreateRequest,
+    response: &WatchResponse,
+) -> Result<Vec<Event>, prost::DecodeError> {
+    let events: Vec<Event> =
+        response.events.iter().cloned().map(Event::decode).collect::<Result<_, _>>()?;
+    // The confirmation of a watch from the past comes before its events.
+    if !response.created || watch.start_revision == 0 {
+        let last = events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
+        let reached = last.unwrap_or(response.header.unwrap_or_default().revision);
+        watch.start_revision = watch.start_revision.max(reached + 1);
+    }
+    Ok(events)
+}
