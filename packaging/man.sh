@@ -1,5 +1,5 @@
 #!/bin/sh
-# Prints the man page, which contains the output of `kvorum help`.
+# Prints the man page, which contains the output of `kvorum help`, and the help of each command that it lists.
 #
 #     packaging/man.sh BINARY VERSION
 set -eu
@@ -16,5 +16,12 @@ The systemd unit kvorum.service reads its settings from /etc/default/kvorum and 
 .nf
 END
 # A period or an apostrophe at the beginning of a line would be a request.
-"$1" help | sed -e 's/\\/\\e/g' -e 's/-/\\-/g' -e "s/^[.']/\\\\\\&&/"
+{
+    "$1" help
+    "$1" help | sed -n '/^Commands:/,/^$/s/^  \([a-z-]*\( [a-z]*\)\{0,1\}\)  .*/\1/p' | while read -r command; do
+        printf '\nkvorum %s\n\n' "$command"
+        # shellcheck disable=SC2086 # A command can have two words.
+        "$1" help $command
+    done
+} | sed -e 's/\\/\\e/g' -e 's/-/\\-/g' -e "s/^[.']/\\\\\\&&/"
 echo .fi

@@ -1,6 +1,6 @@
 //! The kvorum binary: parses flags into a [`Config`], starts a [`Server`], waits for a signal and
 //! shuts the server down. Commands that do not start a server (`kvorum help`, `kvorum snapshot …`)
-//! are in `program::cli`. Called as `etcdctl` or `etcdutl`, the program is that tool.
+//! are in `program::commands`. Called as `etcdctl` or `etcdutl`, the program is that tool.
 //!
 //! Exit codes: 0 after a signal (see `program::signals`), or when the member was removed from its
 //! cluster; 1 if the configuration is invalid or the server failed; 2 if the command line cannot be
@@ -24,7 +24,7 @@ use crate::program::memory_lock;
 use crate::program::ready_file::ReadyFile;
 use crate::program::test_cluster::single;
 use crate::program::{
-    cli, etcdctl, logging, open_files, parent, signals, socket_activation, systemd,
+    commands, logging, open_files, parent, signals, socket_activation, stdout, systemd,
 };
 
 /// The static binary does not use musl's allocator, which has one lock for all threads.
@@ -38,15 +38,22 @@ const SNAPSHOT_LIMIT: &str = "KVORUM_SNAPSHOT_SEND_BYTES_PER_SEC";
 fn main() -> ExitCode {
     #[cfg(all(target_os = "linux", target_env = "gnu", target_feature = "crt-static"))]
     program::name_lookup::use_files_and_dns();
-    if let Some(exit_code) = other_program(std::env::args_os()) {
-        return exit_code;
+    let arguments = arguments();
+    if let Some(answer) = commands::answer(&arguments) {
+        return stdout::print(answer);
     }
-    if let Some(exit_code) = cli::run(std::env::args_os().skip(1), etcdctl::contexts) {
-        return exit_code;
-    }
-    match config::parse(std::env::args_os().skip(1), std::env::vars_os()) {
-        Outcome::Print(text) => return cli::print(Ok(text)),
-        Outcome::Fail { message, exit_code } => return fail(&message, exit_code),
+    match config::parse(arguments.clone(), std::env::vars_os()) {
+        // The library does not know the commands.
+        Outcome::Print(text) if text.ends_with(&config::flags_help()) => {
+            return stdout::print(Ok(commands::overview()));
+        }
+        Outcome::Print(text) => return stdout::print(Ok(text)),
+        Outcome::Fail { message, exit_code } => {
+            return fail(
+                &(message + &commands::suggestion(&arguments).unwrap_or_default()),
+                exit_code,
+            );
+        }
         Outcome::Run { mut config, notices } => {
             let limit = std::env::var_os(SNAPSHOT_LIMIT);
             match limit.as_deref().map_or(Ok(0), bytes_per_sec) {
@@ -70,19 +77,14 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Runs one of etcd's tools if the program is called by its name, as in `/usr/bin/etcdctl`, or with
-/// the name as the first argument. The name may have a suffix, as in `etcdctl-3.7`.
-fn other_program(mut arguments: impl Iterator<Item = OsString>) -> Option<ExitCode> {
-    let path = arguments.next()?;
-    let name = Path::new(&path).file_name()?.to_string_lossy().into_owned();
-    let mut arguments = arguments.peekable();
-    let called = ["etcdctl", "etcdutl"].into_iter().find(|tool| name.starts_with(tool));
-    let named = || arguments.next_if(|first| first == "etcdctl" || first == "etcdutl");
-    let tool = called.map(OsString::from).or_else(named)?;
-    Some(match tool == "etcdctl" {
-        true => etcdctl::run(arguments),
-        false => cli::etcdutl(arguments, etcdctl::contexts),
-    })
+/// The arguments. If the program is called by the name of one of etcd's tools, as in `/usr/bin/etcdctl`, that name
+/// is the first one. The name may have a suffix, as in `etcdctl-3.7`.
+fn arguments() -> Vec<OsString> {
+    let mut arguments = std::env::args_os();
+    let path = arguments.next().unwrap_or_default();
+    let name = Path::new(&path).file_name().unwrap_or_default().to_string_lossy();
+    let tool = ["etcdctl", "etcdutl"].into_iter().find(|tool| name.starts_with(tool));
+    tool.map(OsString::from).into_iter().chain(arguments).collect()
 }
 
 fn fail(message: &str, exit_code: u8) -> ExitCode {

@@ -14,9 +14,6 @@ use super::secrets::{HIDDEN, is_secret, shown};
 use super::tidy::{is_blank, is_typographic_dash, parse_bool, strip};
 use super::value::{Invalid, Kind};
 
-/// The commands that do not start a server.
-const COMMANDS: [&str; 5] = ["completion", "help", "snapshot", "test-cluster", "version"];
-
 /// A flag with its value.
 pub(super) struct Setting {
     pub(super) name: String,
@@ -195,8 +192,6 @@ pub(super) fn stray(arg: &str) -> String {
              write --{name}\n",
             u32::from(dash)
         ));
-    } else if let Some(command) = closest(arg, COMMANDS) {
-        text.push_str(&format!("Or did you mean the command {command}?\n"));
     }
     text
 }

@@ -39,74 +39,57 @@ pub fn flags() -> impl Iterator<Item = FlagHelp> {
 }
 
 /// The usage text, printed after an error in the command line.
-pub(super) const USAGE: &str = "Usage:
+pub(super) const USAGE: &str =
+    "Usage:\n  kvorum [flags]\n\n`kvorum --help` lists the commands and the flags.\n";
 
-  kvorum [flags]
-    Start a server.
+/// The columns of a usual terminal.
+const COLUMNS: usize = 80;
 
-  kvorum snapshot save|status|restore
-    Save, inspect or restore a snapshot, like etcdctl and etcdutl.
-
-  kvorum state save|diff|reset FILE
-    Save the keys of a running server, show what has changed since, or put them back.
-
-  kvorum top [flags]
-    Show the members of a running cluster, the keys that fill it, and its busiest clients.
-
-  kvorum history KEY [flags]
-    Show the earlier versions of a key, with their differences.
-
-  kvorum etcdctl|etcdutl COMMAND [flags]
-    Run a command of one of etcd's tools. `kvorum etcdctl help` lists those of etcdctl.
-
-  kvorum test-cluster [--members 3] | run -- COMMAND | ACTION
-    Start a cluster for tests, with faults on demand, run a command on it, or apply an action to it.
-
-  kvorum version | --version
-    Show the version of kvorum, and of etcd whose behaviour it implements.
-
-  kvorum help [command] | -h | --help
-    Show the help information about the flags, or about a command.
-
-  kvorum completion bash|fish|zsh
-    Print a script for shell completion of commands and flags.
-
-  kvorum --config-file
-    Path to the configuration file, in YAML. When it is given, every other flag and environment variable is ignored.
-    Durations are integer nanoseconds (600000000000 for 10m) or texts such as \"10m\".
-
-Every flag has an environment variable: ETCD_ and the flag in capitals, with _ for -.
-";
+/// Breaks a text into lines that fit a terminal. The first one follows `first`, and the others are indented.
+#[doc(hidden)]
+pub fn wrapped(first: &str, indent: usize, text: &str) -> String {
+    let (mut lines, mut line, mut is_empty) = (String::new(), first.to_owned(), true);
+    for word in text.split_whitespace() {
+        if !is_empty && line.chars().count() + 1 + word.chars().count() > COLUMNS {
+            lines.push_str(&format!("{line}\n"));
+            line = " ".repeat(indent);
+        } else if !is_empty {
+            line.push(' ');
+        }
+        line.push_str(word);
+        is_empty = false;
+    }
+    format!("{lines}{}\n", line.trim_end())
+}
 
 /// Returns the flags by group, each on its own line with its default.
-pub(super) fn flags_by_group() -> String {
+#[doc(hidden)]
+pub fn flags_help() -> String {
     let mut defaults = Config::default();
-    let mut text = String::new();
+    let indented = |text: &str| wrapped("    ", 4, text);
+    let mut text = String::from(
+        "Every flag has an environment variable: ETCD_ and the flag in capitals, with _\nfor -.\n\n  --config-file ''\n",
+    );
+    text.push_str(&indented(
+        "Path to the configuration file, in YAML. When it is given, every other flag and environment variable is \
+         ignored. Durations are integer nanoseconds (600000000000 for 10m) or texts such as \"10m\".",
+    ));
     let mut group = "";
     for flag in flag::all() {
         if flag.group != group {
-            let end_of_last = if group.is_empty() { "" } else { "\n" };
-            text.push_str(&format!("{end_of_last}{}:\n", flag.group));
+            text.push_str(&format!("\n{}:\n", flag.group));
             group = flag.group;
         }
         text.push_str(&format!("  --{} '{}'\n", flag.name, shown_default(flag, &mut defaults)));
-        for line in flag.help {
-            text.push_str(&format!("    {}\n", line.trim()));
-        }
+        text.push_str(&indented(&flag.help.join(" ")));
         if flag.name == "feature-gates" {
-            for line in flag::gate_lines() {
-                text.push_str(&format!("    {line}\n"));
-            }
+            text.extend(flag::gate_lines().into_iter().map(|line| indented(&line)));
         }
-        match flag.effect {
-            flag::Effect::Works => {}
-            flag::Effect::Nothing(why) => {
-                text.push_str(&format!("    Has no effect here: {why}.\n"))
-            }
+        if let flag::Effect::Nothing(why) = flag.effect {
+            text.push_str(&indented(&format!("Has no effect here: {why}.")));
         }
     }
-    text.push_str("\nCAUTIOUS with unsafe flags! They may break the guarantees given by the consensus protocol!\n");
-    text
+    text + "\nCAUTIOUS with unsafe flags! They may break the guarantees given by the consensus\nprotocol!\n"
 }
 
 /// Returns a flag's default as shown in the help text and the documentation.

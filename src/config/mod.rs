@@ -67,7 +67,7 @@ pub use features::{FeatureGates, Gate, Stage};
 pub use flag::Config;
 pub use go_number::parse_int;
 #[doc(hidden)]
-pub use help::{FlagHelp, Values, flags};
+pub use help::{FlagHelp, Values, flags, flags_help, wrapped};
 pub use log_rotation::LogRotation;
 pub use parse::{Outcome, parse};
 pub use report::{ConfigErrors, Notice, Origin, Problem, Warnings};

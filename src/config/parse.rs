@@ -89,7 +89,7 @@ pub(super) fn parse_with(
     let line = match scan(&texts) {
         Ok(line) => line,
         Err(ScanEnd::Help) => {
-            return Outcome::Print(format!("{}\n{}", help::USAGE, help::flags_by_group()));
+            return Outcome::Print(format!("Usage:\n  kvorum [flags]\n\n{}", help::flags_help()));
         }
         Err(ScanEnd::Errors(errors)) => return usage_error(&errors),
     };

@@ -1,8 +1,9 @@
 //! Code of the `kvorum` program that the library does not need: commands, log format and outputs,
 //! signals, and settings of the operating system.
 
-pub(crate) mod cli;
-pub(crate) mod etcdctl;
+mod cli;
+pub(crate) mod commands;
+mod etcdctl;
 mod failure;
 pub(crate) mod logging;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]

@@ -1,6 +1,7 @@
 //! Writes the results of commands. A result that is lost makes the command fail.
 
 use std::io::{self, Write as _};
+use std::process::ExitCode;
 
 use super::failure::Failure;
 
@@ -20,4 +21,16 @@ pub(crate) fn write_next(bytes: &[u8]) -> Result<(), Failure> {
              command has made remain; check the file and its disk"
         )),
     })
+}
+
+/// Prints the result of a command.
+pub(crate) fn print(result: Result<String, Failure>) -> ExitCode {
+    let Err(Failure { message, exit_code, .. }) = result.and_then(write) else {
+        return ExitCode::SUCCESS;
+    };
+    // A command that reported the reason itself has no message.
+    if !message.is_empty() {
+        let _ = writeln!(io::stderr(), "Error: {}", message.trim_end());
+    }
+    ExitCode::from(exit_code)
 }

@@ -54,7 +54,7 @@ pub enum ChangeKind {
 }
 
 /// A part of a key that differs. The values are the text `(hidden)` for a Kubernetes Secret, and for other
-/// data with `secret`, `password` or `token` in its key.
+/// data with `secret`, `password` or `token` in its key, unless you call [`SavedState::show_secrets`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Field {
@@ -74,7 +74,9 @@ impl SavedState {
     /// [`StateError::Store`].
     pub async fn diff(&self, store: &impl Store) -> Result<Diff, StateError> {
         let (_, pairs) = differences(self, store, Purpose::Diff).await?;
-        Ok(Diff { changes: pairs.iter().map(Change::of).collect() })
+        Ok(Diff {
+            changes: pairs.iter().map(|pair| Change::of(pair, self.shows_secrets)).collect(),
+        })
     }
 }
 
@@ -82,17 +84,25 @@ impl Change {
     /// The change from one version of a key to the next, for `kvorum history`. A new key has its value as a
     /// field, unless it is a Kubernetes object.
     #[doc(hidden)]
-    pub fn between(previous: Option<&KeyValue>, current: Option<KeyValue>) -> Change {
+    pub fn between(
+        previous: Option<&KeyValue>,
+        current: Option<KeyValue>,
+        shows_secrets: bool,
+    ) -> Change {
         let value = current.as_ref().map(plain);
-        let mut change = Change::of(&Pair { saved: previous, current });
+        let mut change = Change::of(&Pair { saved: previous, current }, shows_secrets);
         if change.kind == ChangeKind::Added && change.object.is_none() {
-            let value = if is_secret(&change.key, None) { Some(HIDDEN.into()) } else { value };
+            let value = if !shows_secrets && is_secret(&change.key, None) {
+                Some(HIDDEN.into())
+            } else {
+                value
+            };
             change.fields.push(field("value".to_owned(), None, value.as_ref()));
         }
         change
     }
 
-    fn of(pair: &Pair) -> Change {
+    fn of(pair: &Pair, shows_secrets: bool) -> Change {
         let key = pair.key();
         let [old, new] =
             [pair.saved, pair.current.as_ref()].map(|kv| kubernetes::decode(&kv?.value));
@@ -104,7 +114,7 @@ impl Change {
                 return Change { key, kind, object, fields: Vec::new() };
             }
         };
-        let is_secret = is_secret(&key, object.as_ref());
+        let is_secret = !shows_secrets && is_secret(&key, object.as_ref());
         let mut fields = Vec::new();
         // In a secret that is no Kubernetes object, the names of fields may be secret too.
         if let (Some(old @ Value::Object(_)), Some(new @ Value::Object(_)))

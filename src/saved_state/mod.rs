@@ -52,6 +52,7 @@ const BYTES_MAX: usize = 1 << 30;
 pub struct SavedState {
     contents: Contents,
     allows_other_cluster: bool,
+    shows_secrets: bool,
 }
 
 /// What a file contains.
@@ -157,7 +158,7 @@ impl SavedState {
         kvs.retain(|kv| kv.lease == 0 || has(kv.lease));
         let (cluster_id, revision) = (header.cluster_id, header.revision);
         let contents = Contents { cluster_id, revision, selections, kvs, leases };
-        Ok(SavedState { contents, allows_other_cluster: false })
+        Ok(SavedState { contents, allows_other_cluster: false, shows_secrets: false })
     }
 
     /// Limits [`diff`](SavedState::diff) and [`reset`](SavedState::reset) to a part of what was selected.
@@ -172,6 +173,12 @@ impl SavedState {
     #[must_use]
     pub fn allow_other_cluster(self) -> SavedState {
         SavedState { allows_other_cluster: true, ..self }
+    }
+
+    /// Lets [`diff`](SavedState::diff) show the values that it otherwise hides: see [`Field`].
+    #[must_use]
+    pub fn show_secrets(self) -> SavedState {
+        SavedState { shows_secrets: true, ..self }
     }
 
     /// The number of saved keys.

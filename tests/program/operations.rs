@@ -219,6 +219,7 @@ fn an_earlier_value_is_found_and_written_again() {
             all.contains("(hidden)") && !all.contains("hunter2") && !all.contains('\x1b'),
             "{all}"
         );
+        assert!(shell.ok("kvorum history --show-secrets /app/password").contains("hunter2"));
         shell.ok(put_back);
         assert_eq!(shell.ok("etcdctl get --print-value-only $KEY"), "{\"replicas\":1}\n");
         let lines =

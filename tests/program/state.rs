@@ -462,6 +462,8 @@ async fn a_diff_explains_each_change() {
         ]
     );
     assert_eq!(diff.to_json()["changes"][2]["fields"], json!([{"path": ".a", "saved": null}]));
+    let shown = saved.show_secrets().diff(&client).await.unwrap().to_string();
+    assert!(shown.contains(".aaa: 1 -> (none)") && !shown.contains("(hidden)"), "{shown}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -187,6 +187,33 @@ pub(crate) fn name_and_value(argument: &str) -> (&str, Option<&str>) {
     }
 }
 
+/// Returns how many arguments at the start are these flags or their values. The result exceeds the
+/// number of arguments if a value is missing.
+pub(crate) fn flags_len<F: Iterator<Item = &'static Flag>>(
+    arguments: &[OsString],
+    flags: &impl Fn() -> F,
+) -> usize {
+    let mut at = 0;
+    while let Some(argument) = arguments.get(at).and_then(|argument| argument.to_str())
+        && argument.starts_with('-')
+    {
+        let (name, value) = name_and_value(argument);
+        let Some(flag) = flags().find(|flag| flag.name == name) else { break };
+        at += if value.is_some() || flag.kind.is_empty() { 1 } else { 2 };
+    }
+    at
+}
+
+/// Reads an environment variable that sets a flag.
+pub(crate) fn variable(name: &str) -> Option<String> {
+    let value = std::env::var(name).ok()?;
+    let value = value.trim_end_matches(['\r', '\n']);
+    // `docker run --env-file` keeps quotes. Those of a password may belong to it.
+    let unquoted =
+        ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+    Some(unquoted.filter(|_| name != "ETCDCTL_PASSWORD").unwrap_or(value).to_owned())
+}
+
 /// The value of a boolean flag, as Go reads it.
 fn boolean(value: &str) -> Option<&'static str> {
     match value {
@@ -304,11 +331,11 @@ fn remove_users(parsed: &mut Arguments) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{COMMANDS, EXIT_ERROR};
+    use super::super::EXIT_ERROR;
     use super::*;
 
     fn parsed(arguments: &[&str]) -> Result<Option<Arguments>, Failure> {
-        let command = COMMANDS.iter().find(|command| command.name == "restore").unwrap();
+        let command = crate::program::commands::find("snapshot restore").unwrap();
         command.parse(arguments.iter().map(OsString::from), &|_| None)
     }
 

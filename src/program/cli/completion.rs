@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 
 use kvorum::config::{FlagHelp, Values, flags};
 
+use super::Failure;
 use super::arguments::{Flag, SHORT_NAMES};
-use super::{COMMANDS, Failure, GROUPS, TOPICS, commands_of, test_cluster};
+use super::help::Rows;
 
 /// Generates the script of one shell.
 type Writer = fn(&str, &[Context]) -> String;
@@ -23,7 +24,7 @@ pub(crate) struct Context {
     /// The words after the program's name, such as `snapshot save`. Empty for the server.
     words: String,
     /// Commands with their help texts.
-    commands: Vec<(&'static str, &'static str)>,
+    commands: Rows,
     flags: Vec<FlagHelp>,
     /// The server has `--discovery-srv` too, but no `-d`.
     has_short_flags: bool,
@@ -33,7 +34,7 @@ impl Context {
     /// What may follow these words.
     pub(crate) fn new(
         words: &str,
-        commands: Vec<(&'static str, &'static str)>,
+        commands: Rows,
         flags: impl Iterator<Item = &'static Flag>,
     ) -> Context {
         let flag = |flag: &Flag| FlagHelp {
@@ -59,13 +60,28 @@ impl Context {
         }
     }
 
+    /// What may follow `kvorum`.
+    pub(crate) fn of_server(commands: Rows) -> Context {
+        Context {
+            words: String::new(),
+            commands,
+            flags: flags().chain([help()]).collect(),
+            has_short_flags: false,
+        }
+    }
+
+    /// The same after this word.
+    pub(crate) fn below(self, word: &str) -> Context {
+        Context { words: format!("{word} {}", self.words).trim_end().to_owned(), ..self }
+    }
+
     fn short(&self, name: &str) -> Option<&'static str> {
         short(name).filter(|_| self.has_short_flags)
     }
 }
 
 /// The words that may follow `completion`.
-pub(crate) fn shells() -> Vec<(&'static str, &'static str)> {
+pub(crate) fn shells() -> Rows {
     SHELLS.map(|(name, _)| (name, "Print the completion script for this shell")).to_vec()
 }
 
@@ -73,22 +89,8 @@ fn help() -> FlagHelp {
     FlagHelp { name: "help", help: "Show the help.".to_owned(), values: Values::None }
 }
 
-/// Returns the completion script of the `kvorum` program for a shell. `etcdctl` are the contexts of
-/// that tool.
-pub(super) fn script(shell: &str, etcdctl: Vec<Context>) -> Result<String, Failure> {
-    let below = etcdctl.into_iter().map(|context| Context {
-        words: format!("etcdctl {}", context.words).trim_end().to_owned(),
-        ..context
-    });
-    script_of("kvorum", shell, &contexts().into_iter().chain(below).collect::<Vec<_>>())
-}
-
 /// Returns the completion script of a program for a shell.
-pub(crate) fn script_of(
-    program: &str,
-    shell: &str,
-    contexts: &[Context],
-) -> Result<String, Failure> {
+pub(crate) fn script(program: &str, shell: &str, contexts: &[Context]) -> Result<String, Failure> {
     let found = SHELLS.iter().find(|(name, _)| *name == shell);
     let names = SHELLS.map(|(name, _)| name).join(", ");
     let (_, write) = found.ok_or_else(|| {
@@ -97,43 +99,31 @@ pub(crate) fn script_of(
     Ok(write(program, contexts))
 }
 
-fn contexts() -> Vec<Context> {
-    let server = Context {
-        words: String::new(),
-        commands: TOPICS
-            .map(|(name, _, help)| (name, help))
-            .into_iter()
-            .chain([("etcdctl", "Runs a command of etcdctl")])
-            .collect(),
-        flags: flags().chain([help()]).collect(),
-        has_short_flags: false,
-    };
-    let [snapshot, state] = GROUPS.map(|group| Context {
-        words: group.to_owned(),
-        commands: commands_of(group).map(|command| (command.name, command.help)).collect(),
-        flags: vec![help()],
-        has_short_flags: true,
+/// The words that follow `above` in the paths of these commands, each once.
+pub(crate) fn next_words(
+    above: &str,
+    commands: impl Iterator<Item = (&'static str, &'static str)>,
+) -> Rows {
+    let next = commands.filter_map(|(path, help)| match path.split_once(' ') {
+        Some((first, _)) if above.is_empty() => Some((first, "Has several commands")),
+        Some((first, second)) => (first == above).then_some((second, help)),
+        None => above.is_empty().then_some((path, help)),
     });
-    let help_of = Context {
-        words: "help".to_owned(),
-        commands: TOPICS.map(|(name, _, help)| (name, help)).to_vec(),
-        flags: Vec::new(),
-        has_short_flags: false,
-    };
-    let completion = Context {
-        words: "completion".to_owned(),
-        commands: shells(),
-        flags: vec![help()],
-        has_short_flags: true,
-    };
-    let commands = COMMANDS.iter().chain([&test_cluster::COMMAND]).map(|command| {
-        let below = match command.name == test_cluster::COMMAND.name {
-            true => test_cluster::actions().collect(),
-            false => Vec::new(),
-        };
-        Context::new(command.path, below, command.flags())
-    });
-    [server, snapshot, state, help_of, completion].into_iter().chain(commands).collect()
+    let mut seen = BTreeSet::new();
+    next.filter(|(word, _)| seen.insert(*word)).collect()
+}
+
+/// The contexts of the words that have several commands, such as `member`.
+pub(crate) fn groups(
+    commands: impl Iterator<Item = (&'static str, &'static str)> + Clone,
+    flags: &'static [Flag],
+) -> Vec<Context> {
+    let groups: BTreeSet<&str> =
+        commands.clone().filter_map(|(path, _)| Some(path.split_once(' ')?.0)).collect();
+    groups
+        .into_iter()
+        .map(|group| Context::new(group, next_words(group, commands.clone()), flags.iter()))
+        .collect()
 }
 
 fn names(context: &Context) -> String {

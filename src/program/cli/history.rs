@@ -10,23 +10,26 @@ use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
 use kvorum::pb::mvccpb::KeyValue;
 use kvorum::pb::mvccpb::event::EventType;
 use kvorum::saved_state::Change;
+use serde_json::Value;
 
 use super::Failure;
 use super::arguments::{Arguments, Flag, TEXT_OR_JSON, string, switch};
 use super::client::Client;
 use super::keys::{Changes, Found, Pages, revision_of};
+use super::state::SHOW_SECRETS;
 use crate::program::stdout;
 
-pub(super) const FLAGS: &[Flag] = &[
+pub(crate) const FLAGS: &[Flag] = &[
     switch("prefix", "Show all keys that begin with <key>"),
     string("rev", "0", "Leave out the changes before this revision"),
+    SHOW_SECRETS,
     TEXT_OR_JSON,
 ];
 
 /// Limit of the time between two changes. The server may search all revisions meanwhile.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let key = Bytes::copy_from_slice(arguments.only("give one argument: the key")?.as_bytes());
     let range = if arguments.is_set("prefix") { prefix_range(key) } else { (key, Bytes::new()) };
     let is_json = arguments.wants_json()?;
@@ -34,14 +37,13 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let mut is_empty = true;
     let mut print = |revision: i64, previous: Option<&KeyValue>, current: Option<KeyValue>| {
         is_empty = false;
-        let change = Change::between(previous, current);
-        let mut json = change.to_json();
-        let text = match json.as_object_mut().filter(|_| is_json) {
-            Some(fields) => {
+        let change = Change::between(previous, current, arguments.is_set("show-secrets"));
+        let text = match is_json.then(|| change.to_json()) {
+            Some(Value::Object(mut fields)) => {
                 fields.insert("revision".to_owned(), revision.into());
-                format!("{json}\n")
+                format!("{}\n", Value::Object(fields))
             }
-            None => format!("revision {revision}: {change}"),
+            _ => format!("revision {revision}: {change}"),
         };
         stdout::write_next(text.as_bytes())
     };

@@ -22,16 +22,16 @@ use super::table::table;
 const TIMEOUT: Flag =
     duration("timeout", "10s", "Accepted for compatibility with etcdutl; has no effect");
 
-pub(super) const DEFRAG_FLAGS: &[Flag] =
+pub(crate) const DEFRAG_FLAGS: &[Flag] =
     &[string("data-dir", "", "The data directory; no server may use it"), TIMEOUT, WRITE_OUT];
 
-pub(super) const HASHKV_FLAGS: &[Flag] = &[
+pub(crate) const HASHKV_FLAGS: &[Flag] = &[
     string("rev", "0", "Leave out changes after this revision; 0 leaves out none"),
     TIMEOUT,
     WRITE_OUT,
 ];
 
-pub(super) fn defrag(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn defrag(arguments: &Arguments) -> Result<String, Failure> {
     let dir = arguments.get("data-dir");
     let usage = |cause| Failure::new(format!("{cause}: run `etcdutl defrag --data-dir DIR`"));
     if dir.is_empty() {
@@ -64,7 +64,7 @@ pub(super) fn defrag(arguments: &Arguments) -> Result<String, Failure> {
     Ok(String::new())
 }
 
-pub(super) fn hashkv(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn hashkv(arguments: &Arguments) -> Result<String, Failure> {
     let path = arguments.only("hashkv requires exactly one argument")?;
     let _progress = Progress::begin("hashing");
     let source = Source::of(Path::new(path), true)?;

@@ -9,7 +9,7 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 
 use super::Failure;
 
-const CTRL_C: u8 = 3;
+pub(super) const CTRL_C: u8 = 3;
 const CTRL_D: u8 = 4;
 const CTRL_U: u8 = 21;
 const BACKSPACE: [u8; 2] = [8, 127];
@@ -100,12 +100,13 @@ fn read_line(keys: impl BufRead) -> io::Result<String> {
 }
 
 /// While this exists, the terminal passes on each key and shows none.
-struct Raw {
+#[derive(Clone)]
+pub(super) struct Raw {
     before: Termios,
 }
 
 impl Raw {
-    fn begin() -> io::Result<Raw> {
+    pub(super) fn begin() -> io::Result<Raw> {
         let before = tcgetattr(io::stdin())?;
         let mut raw = before.clone();
         raw.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);

@@ -15,10 +15,10 @@ use crate::program::stdout;
 const EXIT_INCOMPLETE: u8 = 3;
 
 /// The flags.
-pub(super) const FLAGS: &[Flag] = &[string("wal-dir", "", "The member's --wal-dir, if it has one")];
+pub(crate) const FLAGS: &[Flag] = &[string("wal-dir", "", "The member's --wal-dir, if it has one")];
 
 /// Runs the command.
-pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let [data_dir, file] = arguments.positional.as_slice() else {
         return Err(Failure::usage(
             "snapshot rescue requires two arguments: <data-dir> <filename>",

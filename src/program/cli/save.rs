@@ -204,8 +204,7 @@ mod tests {
     use super::*;
 
     fn parse(arguments: &str) -> Result<Arguments, Failure> {
-        let command =
-            crate::program::cli::COMMANDS.iter().find(|command| command.name == "save").unwrap();
+        let command = crate::program::commands::find("snapshot save").unwrap();
         let variable = |name: &str| (name == "ETCDCTL_DIAL_TIMEOUT").then(|| "7s".to_owned());
         Ok(command.parse(arguments.split_whitespace().map(Into::into), &variable)?.unwrap())
     }

@@ -1,5 +1,6 @@
 //! `kvorum state save|diff|reset FILE`: the commands for [`kvorum::saved_state`].
 
+use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::path::Path;
 
@@ -16,17 +17,23 @@ use super::arguments::{Arguments, Flag, TEXT_OR_JSON, list, switch};
 use super::client::Client;
 
 /// The flags of all three commands. They have no variables.
-pub(super) const FLAGS: &[Flag] = &[
+pub(crate) const FLAGS: &[Flag] = &[
     list("prefix", "", "Select only keys with one of these prefixes, separated by commas"),
     list("exclude", "", "Leave out keys with one of these prefixes, separated by commas"),
     TEXT_OR_JSON,
 ];
 
 /// The further flags of `reset`.
-pub(super) const RESET_FLAGS: &[Flag] = &[switch(
+pub(crate) const RESET_FLAGS: &[Flag] = &[switch(
     "allow-other-cluster",
     "Replace the keys although the file was saved from another cluster",
 )];
+
+/// A flag of `diff` and of `kvorum history`.
+pub(crate) const SHOW_SECRETS: Flag = switch(
+    "show-secrets",
+    "Show the values of Kubernetes Secrets, and of keys whose names have secret, password or token",
+);
 
 /// The exit codes of `diff`, as in diff(1).
 const EXIT_DIFFERS: u8 = 1;
@@ -77,7 +84,7 @@ impl Call<'_> {
     }
 }
 
-pub(super) fn save(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn save(arguments: &Arguments) -> Result<String, Failure> {
     let call = Call::new(arguments)?;
     let saved = call.client.block_on(SavedState::save(&call.client, call.selection.clone()));
     let saved = saved.map_err(Failure::new)?;
@@ -90,7 +97,7 @@ pub(super) fn save(arguments: &Arguments) -> Result<String, Failure> {
     Ok(call.output(text, || json!({"keys": keys, "revision": revision})))
 }
 
-pub(super) fn reset(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn reset(arguments: &Arguments) -> Result<String, Failure> {
     let call = Call::new(arguments)?;
     let mut saved = call.read()?;
     if arguments.is_set("allow-other-cluster") {
@@ -102,9 +109,12 @@ pub(super) fn reset(arguments: &Arguments) -> Result<String, Failure> {
 }
 
 /// Prints the result itself. If keys differ, it fails without a message.
-pub(super) fn diff(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn diff(arguments: &Arguments) -> Result<String, Failure> {
     let call = Call::new(arguments)?;
-    let saved = call.read()?;
+    let mut saved = call.read()?;
+    if arguments.is_set("show-secrets") {
+        saved = saved.show_secrets();
+    }
     let diff = call.client.block_on(saved.diff(&call.client)).map_err(Failure::new)?;
     call.warn_if(saved.key_count() == 0 && diff.changes.is_empty());
     let output = call.output(&diff, || diff.to_json());
@@ -116,7 +126,7 @@ pub(super) fn diff(arguments: &Arguments) -> Result<String, Failure> {
 }
 
 /// Gives each failure with a message the same exit code.
-pub(super) fn with_code_of_diff(failure: Failure) -> Failure {
+pub(crate) fn with_code_of_diff(_: &[OsString], failure: Failure) -> Failure {
     if failure.message.is_empty() {
         failure
     } else {

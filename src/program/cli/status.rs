@@ -8,10 +8,11 @@ use kvorum::etcd_files::file::{LENGTH_UNIT_BYTES, SnapshotFile};
 use kvorum::etcd_files::status::{Status, status};
 use kvorum::startup::stage;
 
+use super::arguments::Arguments;
 use super::progress::Progress;
 use super::rescue::Source;
 use super::table::{self, human_bytes};
-use super::{Arguments, EXIT_BAD_FEATURE, Failure};
+use super::{EXIT_BAD_FEATURE, Failure};
 
 /// Runs the command.
 pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {

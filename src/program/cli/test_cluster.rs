@@ -8,24 +8,15 @@ use kvorum::config::{LogLevel, decode_text, parse_duration};
 use kvorum::testing::{Action, Builder, Cluster, Error, MEMBERS_MAX, Schedule, Selector};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::arguments::{Arguments, Flag, did_you_mean, duration, list, string, switch, uint};
-use super::{Command, Failure, help_of};
+use super::Failure;
+use super::arguments::{self, Arguments, Flag, did_you_mean, duration, list, string, switch, uint};
+use super::help::{Rows, columns};
 use crate::program::test_cluster::{self, Options, Report, Runs, request};
-
-/// The command.
-pub(super) const COMMAND: Command = Command {
-    name: "test-cluster",
-    path: "test-cluster",
-    arguments: "[--members 3] [--output FILE] [--schedule TEXT] | run [flags] -- COMMAND | ACTION",
-    help: "Starts a cluster for tests, with faults on demand, runs a command on it, or applies an action to it",
-    flags: &[(FLAGS, "")],
-    run,
-};
 
 const LOG_LEVELS: [LogLevel; 4] =
     [LogLevel::Debug, LogLevel::Info, LogLevel::Warn, LogLevel::Error];
 
-const FLAGS: &[Flag] = &[
+pub(crate) const FLAGS: &[Flag] = &[
     uint("members", "3", "number of members"),
     string(
         "program",
@@ -42,7 +33,10 @@ const FLAGS: &[Flag] = &[
         "",
         "flags for each member, such as \"--quota-backend-bytes=1000000 --max-txn-ops=10\"",
     ),
-    switch("tls", "serve clients with generated certificates; the addresses name their files"),
+    switch(
+        "tls",
+        "serve clients with generated certificates, and write their paths with the addresses",
+    ),
     string("root-password", "", "add the user root with this password, and enable authentication"),
     string(
         "output",
@@ -83,7 +77,7 @@ const FLAGS: &[Flag] = &[
     string(
         "start",
         "first-request",
-        "for run: when faults begin: first-request, or request for the action start",
+        "for run: when faults begin. first-request: with the command's first request; request: after `kvorum test-cluster start`",
     ),
     option(0),
     option(1),
@@ -107,45 +101,45 @@ const fn option(index: usize) -> Flag {
     string(Selector::OPTIONS[index].0, "", Selector::OPTIONS[index].1)
 }
 
-/// Runs the command with these arguments.
-pub(super) fn answer(arguments: Vec<OsString>) -> Result<String, Failure> {
-    let lacks_dashes =
-        arguments.first().is_some_and(|word| word == "run") && !arguments.contains(&"--".into());
-    let explain = |failure: Failure| match failure.message.lines().next() {
-        Some(first) if lacks_dashes => {
+/// The flags of the program to run look like unknown flags without `--`.
+pub(crate) fn explain(arguments: &[OsString], failure: Failure) -> Failure {
+    let is_run = arguments.first().is_some_and(|word| word == "run");
+    let parse =
+        || arguments::parse(&[(FLAGS, "")], &String::new, arguments.iter().cloned(), &|_| None);
+    match failure.message.lines().next() {
+        Some(first) if is_run && !arguments.contains(&"--".into()) && parse().is_err() => {
             Failure::usage(format!("{first}; write -- before the command"))
         }
         _ => failure,
-    };
-    match COMMAND.parse(arguments.into_iter(), &|_| None).map_err(explain)? {
-        Some(arguments) => run(&arguments),
-        None => Ok(help()),
     }
 }
 
-/// The help text, with all actions.
-pub(super) fn help() -> String {
-    let mut text = help_of(&COMMAND);
-    text.push_str(
-        "\nrun gives COMMAND the variables ETCDCTL_ENDPOINTS and KVORUM_TEST_CLUSTER, causes faults while it runs,\n\
-         and exits with its exit code.\n\
-         \nActions (MEMBER is leader, follower, m1, m2, … or all; OPTIONS are the flags from --prefix to --probability):\n",
-    );
-    for (syntax, what) in request::QUESTIONS.into_iter().chain(Action::explanations()) {
-        text.push_str(&format!("  {syntax:<34}{what}\n"));
-    }
-    text
+/// The end of the help text, with all actions.
+pub(crate) fn more_help() -> String {
+    format!(
+        "run gives COMMAND the variables ETCDCTL_ENDPOINTS and KVORUM_TEST_CLUSTER,\n\
+         causes faults while it runs, and exits with its exit code.\n\n\
+         Actions (MEMBER is leader, follower, m1, m2, … or all; OPTIONS are the flags\n\
+         from --prefix to --probability):\n{}",
+        columns(
+            request::QUESTIONS
+                .into_iter()
+                .chain(Action::explanations())
+                .collect::<Rows>()
+                .into_iter()
+        )
+    )
 }
 
 /// The names of actions and questions with their help texts, for shell completion.
-pub(super) fn actions() -> impl Iterator<Item = (&'static str, &'static str)> {
+pub(crate) fn words() -> Rows {
     let actions = Action::explanations()
         .map(|(syntax, what)| (syntax.split(' ').next().unwrap_or_default(), what));
     let run = ("run", "runs a command on a cluster with faults");
-    request::QUESTIONS.into_iter().chain([run]).chain(actions)
+    request::QUESTIONS.into_iter().chain([run]).chain(actions).collect()
 }
 
-fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let words = arguments.positional.iter().map(|word| word.to_string_lossy().trim().to_owned());
     let words: Vec<String> = words.collect();
     let variable = std::env::var(request::VARIABLE).unwrap_or_default();

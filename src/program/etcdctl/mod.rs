@@ -39,14 +39,14 @@ mod words;
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
-use std::process::ExitCode;
+
+use kvorum::config::wrapped;
 
 use self::output::{Output, Reply};
 pub(crate) use self::utility::contexts;
-use super::cli::arguments::{self, Arguments, Flag, did_you_mean};
+use super::cli::arguments::{self, Arguments, Flag, did_you_mean, flags_len, variable};
 use super::cli::client::{self, Client};
-use super::cli::{self, connection};
-use super::cli::{EXIT_USAGE, Failure, flags_len, help_of_flags, variable};
+use super::cli::{EXIT_USAGE, Failure, connection, help};
 use super::failure::{EXIT_BAD_CONNECTION, bad_arguments};
 
 /// The input of `txn` or `watch -i` is invalid.
@@ -116,11 +116,7 @@ fn with_etcdctls_code(failure: Failure) -> Failure {
 }
 
 /// Runs the command that the arguments name.
-pub(crate) fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
-    cli::print(answer(arguments.collect()).map(|()| String::new()))
-}
-
-fn answer(mut arguments: Vec<OsString>) -> Result<(), Failure> {
+pub(super) fn answer(mut arguments: Vec<OsString>) -> Result<(), Failure> {
     let words = take_words(&mut arguments);
     let is_help = words.first().is_some_and(|word| word == "help");
     let words = words.get(usize::from(is_help)..).unwrap_or_default().join(" ");
@@ -144,8 +140,18 @@ fn answer(mut arguments: Vec<OsString>) -> Result<(), Failure> {
     (command.run)(&Call { arguments, output })
 }
 
-fn commands() -> impl Iterator<Item = &'static Command> {
+fn commands() -> impl Iterator<Item = &'static Command> + Clone {
     GROUPS.iter().flat_map(|(_, commands)| *commands)
+}
+
+/// The words of all commands, and what they do.
+pub(super) fn rows() -> impl Iterator<Item = (&'static str, &'static str)> + Clone {
+    commands().map(|command| (command.words, command.help))
+}
+
+#[cfg(test)]
+pub(super) fn help_texts() -> Vec<String> {
+    commands().map(help_of).chain([overview("", "etcdctl")]).collect()
 }
 
 /// Removes the words of the command from the arguments and returns them in full. A word may be
@@ -197,6 +203,11 @@ fn help_of_group(words: &str, arguments: Vec<OsString>) -> Result<(), Failure> {
             usage()
         )));
     }
+    output::write(overview(words, path))
+}
+
+/// Lists the commands that begin with these words.
+fn overview(words: &str, path: &str) -> String {
     let mut text = format!("Usage:\n  {path} [command]\n");
     let mut last_title = "";
     for (title, commands) in GROUPS {
@@ -205,21 +216,15 @@ fn help_of_group(words: &str, arguments: Vec<OsString>) -> Result<(), Failure> {
                 text.push_str(&format!("\n{title}:\n"));
                 last_title = title;
             }
-            text.push_str(&format!("  {:<24}{}\n", command.words, command.help));
+            text.push_str(&wrapped(&format!("  {:<24}", command.words), 26, command.help));
         }
     }
     text.push_str("\nFlags of all commands:\n");
-    text.push_str(&help_of_flags(connection::FLAGS));
-    text.push_str(&format!("\nUse \"{path} [command] --help\" for the flags of a command.\n"));
-    output::write(text)
+    text.push_str(&help::of_flags(connection::FLAGS.iter()));
+    text + &format!("\nUse \"{path} [command] --help\" for the flags of a command.\n")
 }
 
-fn help_of(command: &Command) -> String {
-    let Command { words, arguments, help, flags, .. } = command;
-    let usage = format!("etcdctl {words} {arguments}");
-    let mut text = format!("{help}\n\nUsage:\n  {}\n", usage.trim_end());
-    if !flags.is_empty() {
-        text.push_str(&format!("\nFlags:\n{}", help_of_flags(*flags)));
-    }
-    text + "\nUse \"etcdctl --help\" for the flags of all commands. Write -- before arguments that begin with a dash.\n"
+fn help_of(Command { words, arguments, help, flags, .. }: &Command) -> String {
+    help::of_command(help, &format!("etcdctl {words} {arguments}"), flags.iter())
+        + "\nUse \"etcdctl --help\" for the flags of all commands.\nWrite -- before arguments that begin with a dash.\n"
 }

@@ -1,8 +1,8 @@
 //! `version`, `options` and `completion`.
 
-use super::{Call, Command, Failure, commands, output, with_etcdctls_code};
-use crate::program::cli::completion::{Context, script_of, shells};
-use crate::program::cli::{connection, help_of_flags, version_of};
+use super::{Call, Command, Failure, commands, output, rows, with_etcdctls_code};
+use crate::program::cli::completion::{Context, groups, next_words, script, shells};
+use crate::program::cli::{connection, help};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
@@ -10,14 +10,14 @@ pub(super) const COMMANDS: &[Command] = &[
         arguments: "",
         help: "Shows which etcd release this client is compatible with",
         flags: &[],
-        run: |_| output::write(version_of("etcdctl")),
+        run: |_| output::write(help::version_of("etcdctl")),
     },
     Command {
         words: "options",
         arguments: "",
         help: "Lists the flags that all commands have",
         flags: &[],
-        run: |_| output::write(help_of_flags(connection::FLAGS)),
+        run: |_| output::write(help::of_flags(connection::FLAGS.iter())),
     },
     Command {
         words: "completion",
@@ -31,33 +31,15 @@ pub(super) const COMMANDS: &[Command] = &[
 fn completion(call: &Call) -> Result<(), Failure> {
     let shell = call.arguments.only("completion command needs 1 argument: bash, fish or zsh");
     let shell = shell.map_err(with_etcdctls_code)?.to_string_lossy();
-    output::write(script_of("etcdctl", &shell, &contexts())?)
+    output::write(script("etcdctl", &shell, &contexts())?)
 }
 
 /// What may follow each command, for shell completion.
 pub(crate) fn contexts() -> Vec<Context> {
-    // Some first words, such as `member`, have several commands.
-    let mut first: Vec<(&str, &str)> = Vec::new();
-    let mut contexts = Vec::new();
-    for command in commands() {
-        let (word, second) = command.words.split_once(' ').unwrap_or((command.words, ""));
-        let flags = command.flags.iter().chain(connection::FLAGS);
+    let each = commands().map(|command| {
         let words = if command.words == "completion" { shells() } else { Vec::new() };
-        contexts.push(Context::new(command.words, words, flags));
-        if first.iter().any(|(known, _)| *known == word) {
-            continue;
-        }
-        if second.is_empty() {
-            first.push((word, command.help));
-            continue;
-        }
-        first.push((word, "Has several commands"));
-        let below = commands().filter_map(|command| {
-            let (above, below) = command.words.split_once(' ')?;
-            (above == word).then_some((below, command.help))
-        });
-        contexts.push(Context::new(word, below.collect(), connection::FLAGS.iter()));
-    }
-    contexts.push(Context::new("", first, connection::FLAGS.iter()));
-    contexts
+        Context::new(command.words, words, command.flags.iter().chain(connection::FLAGS))
+    });
+    let first = Context::new("", next_words("", rows()), connection::FLAGS.iter());
+    each.chain(groups(rows(), connection::FLAGS)).chain([first]).collect()
 }

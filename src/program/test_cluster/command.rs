@@ -238,7 +238,7 @@ async fn supervise(mut command: Command, signals: &mut Signals) -> Result<ExitSt
 
 fn interrupted(signal: Signal) -> Failure {
     let exit_code = u8::try_from(EXIT_SIGNAL + signal.as_raw()).unwrap_or(1);
-    Failure::with_code("a signal has ended the runs", exit_code)
+    Failure::with_code("received a signal; the remaining runs are skipped", exit_code)
 }
 
 fn say(text: &str) {

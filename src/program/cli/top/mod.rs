@@ -5,7 +5,7 @@
 mod report;
 mod scan;
 
-use std::io::{self, IsTerminal as _};
+use std::io::{self, IsTerminal as _, Read as _};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -22,9 +22,10 @@ use self::report::{Report, Seen};
 use super::Failure;
 use super::arguments::{Arguments, Flag, TEXT_OR_JSON, duration, string, switch, uint};
 use super::client::Client;
+use super::password::{CTRL_C, Raw};
 use crate::program::stdout;
 
-pub(super) const FLAGS: &[Flag] = &[
+pub(crate) const FLAGS: &[Flag] = &[
     string("prefix", "", "Count only the keys that begin with this"),
     uint("limit", "10", "Rows in each list; on a terminal, as many as fit"),
     duration("interval", "1s", "How long writes and clients are counted, up to 1m"),
@@ -37,8 +38,8 @@ const PATIENCE: Duration = Duration::from_millis(1500);
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// Moves the cursor to the top, and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
-/// The lines of a screen that are not rows of the four lists, with three members.
-const FIXED_LINES: usize = 18;
+/// The exit code after Ctrl-C, as after SIGINT.
+const EXIT_INTERRUPTED: i32 = 130;
 
 struct Top {
     client: Client,
@@ -49,7 +50,7 @@ struct Top {
     limit: usize,
 }
 
-pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let (limit, interval) = (arguments.int("limit")?, arguments.duration("interval")?);
     let limit = usize::try_from(limit).ok().filter(|limit| (1..=ROWS_MAX).contains(limit));
     let limit = limit.ok_or_else(|| Failure::usage(format!("--limit must be 1 to {ROWS_MAX}")))?;
@@ -65,18 +66,26 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let range = prefix_range(Bytes::from(arguments.get("prefix").to_owned()));
     let mut top = Top { client, members: Vec::new(), range, interval, limit };
     if is_json || arguments.is_set("once") || !io::stdout().is_terminal() {
-        return top
-            .measure()
-            .map(|report| if is_json { format!("{}\n", report.json()) } else { report.text() });
+        return top.measure().map(|report| {
+            if is_json {
+                format!("{}\n", report.json())
+            } else {
+                report.text(usize::MAX, usize::MAX)
+            }
+        });
     }
+    let _raw = end_at_q();
     let mut has_shown = false;
     loop {
-        let lines = rustix::termios::tcgetwinsize(io::stdout()).map_or(0, |size| size.ws_row);
-        if lines > 0 && arguments.given("limit").is_none() {
-            top.limit = (usize::from(lines).saturating_sub(FIXED_LINES) / 4).max(2);
+        let size = rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_row > 0);
+        let (columns, lines) =
+            size.map_or((usize::MAX, usize::MAX), |size| (size.ws_col.into(), size.ws_row.into()));
+        if size.is_some() && arguments.given("limit").is_none() {
+            top.limit = lines.min(ROWS_MAX);
         }
         let screen = match top.measure() {
-            Ok(report) => report.text(),
+            // The cursor needs the last line.
+            Ok(report) => report.text(columns, lines - 1),
             Err(failure) if !has_shown => return Err(failure),
             Err(failure) => {
                 std::thread::sleep(interval);
@@ -86,6 +95,22 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
         has_shown = true;
         stdout::write_next(format!("{CLEAR}{screen}").as_bytes())?;
     }
+}
+
+/// Ends the process when q or Ctrl-C is pressed. The terminal is restored then, or when the result is dropped.
+fn end_at_q() -> Option<Raw> {
+    let raw = Raw::begin().ok()?;
+    let restore = raw.clone();
+    std::thread::spawn(move || {
+        let key = io::stdin()
+            .lock()
+            .bytes()
+            .map_while(Result::ok)
+            .find(|key| [b'q', b'Q', CTRL_C].contains(key));
+        drop(restore);
+        std::process::exit(if key == Some(CTRL_C) { EXIT_INTERRUPTED } else { 0 })
+    });
+    Some(raw)
 }
 
 impl Top {

@@ -125,17 +125,28 @@ impl Report {
         tables.map(|(name, rows)| (name, rows.into_iter().map(object).collect::<Value>())).collect()
     }
 
-    pub(super) fn text(&self) -> String {
-        let mut parts: Vec<String> =
-            self.tables().iter().filter_map(|(_, rows)| table(rows)).collect();
-        if !self.is_measured {
-            parts.push(
-                "Only kvorum reports clients, disk space and history, to a user with the role root.\n\
-                 VERSIONS counts the puts since a key was created, also compacted ones.\n"
-                    .to_owned(),
-            );
+    /// The tables, within so many columns and lines. The members come first, and the lists share the rest.
+    pub(super) fn text(&self, columns: usize, lines: usize) -> String {
+        let mut parts: Vec<Vec<String>> =
+            self.tables().into_iter().filter_map(|(_, rows)| table(rows, columns)).collect();
+        let note = [
+            "Only kvorum reports clients, disk space and history, to users with the role root.",
+            "VERSIONS counts the puts since a key was created, also compacted ones.",
+        ];
+        // Removes a row of the longest list, while an empty line separates the parts.
+        let room = lines.saturating_sub(if self.is_measured { 0 } else { note.len() + 1 });
+        while parts.iter().map(|part| part.len() + 1).sum::<usize>() - 1 > room
+            && let Some(longest) =
+                parts.iter_mut().skip(1).filter(|part| part.len() > 2).max_by_key(|part| part.len())
+        {
+            longest.pop();
         }
-        parts.join("\n")
+        parts.extend((!self.is_measured).then(|| note.map(str::to_owned).to_vec()));
+        let all = parts.join(&String::new());
+        all.iter()
+            .take(lines)
+            .map(|line| line.chars().take(columns).chain(['\n']).collect::<String>())
+            .collect()
     }
 }
 
@@ -161,8 +172,50 @@ fn shown(bytes: &[u8]) -> String {
     }
 }
 
+/// The columns that a narrow terminal loses, in this order.
+const SPARE: [&str; 5] = ["QUOTA", "ID", "DB SIZE", "SENDS/S", "USER"];
+/// Keys and prefixes keep at least so many characters.
+const KEY_CHARS_MIN: usize = 20;
+
+/// The lines of a table that fits into so many columns, if that is possible. `None` without rows.
+fn table(mut rows: Vec<Row>, columns: usize) -> Option<Vec<String>> {
+    let excess = |rows: &[Row]| {
+        Some(lines(rows)?.iter().map(|line| line.chars().count()).max()?.saturating_sub(columns))
+    };
+    // The errors of members can be long, and get lines of their own.
+    let mut errors = Vec::new();
+    if excess(&rows)? > 0 {
+        for row in &mut rows {
+            if let Some((.., Value::String(text))) = row.pop_if(|(title, ..)| *title == "ERRORS")
+                && let Some((.., Value::String(name))) = row.first().filter(|_| !text.is_empty())
+            {
+                errors.push(format!("{name}: {text}"));
+            }
+        }
+    }
+    let too_many = excess(&rows)?;
+    let keys = rows.iter_mut().flatten().filter(|(_, name, _)| ["key", "prefix"].contains(name));
+    let keys: Vec<&mut String> = keys
+        .filter_map(|(.., value)| if let Value::String(key) = value { Some(key) } else { None })
+        .collect();
+    let longest = keys.iter().map(|key| key.chars().count()).max().unwrap_or(0);
+    let kept = longest.saturating_sub(too_many).max(KEY_CHARS_MIN);
+    for key in keys.into_iter().filter(|key| key.chars().count() > kept) {
+        // The beginning says what it is, and the end which one.
+        let (first, skipped) = (kept / 2, key.chars().count() - kept + 1);
+        *key =
+            key.chars().take(first).chain(['…']).chain(key.chars().skip(first + skipped)).collect();
+    }
+    for spare in SPARE {
+        if excess(&rows)? > 0 {
+            rows.iter_mut().for_each(|row| row.retain(|(title, ..)| *title != spare));
+        }
+    }
+    Some([lines(&rows)?, errors].concat())
+}
+
 /// Texts are at the left of their columns, and numbers at the right. `None` without rows.
-fn table(rows: &[Row]) -> Option<String> {
+fn lines(rows: &[Row]) -> Option<Vec<String>> {
     let cell = |(title, name, value): &(&str, &str, Value)| match value {
         Value::String(text) if text.is_empty() && *title == "PREFIX" => "(all)".to_owned(),
         Value::String(text) => text.clone(),
@@ -185,5 +238,69 @@ fn table(rows: &[Row]) -> Option<String> {
             });
         }
     }
-    Some(lines.iter().map(|line| format!("{}\n", line.trim_end())).collect())
+    Some(lines.iter().map(|line| line.trim_end().to_owned()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_terminal_shows_the_members_and_a_part_of_each_list() {
+        let seen = |id, status| Seen {
+            member: Member {
+                id,
+                name: format!("m{id:x}").chars().take(3).collect(),
+                ..Member::default()
+            },
+            status,
+            took: Duration::ZERO,
+            usage: None,
+        };
+        let leader = StatusResponse {
+            leader: u64::MAX,
+            db_size_quota: 2 << 30,
+            ..StatusResponse::default()
+        };
+        let key = |n| KeyUsage {
+            name: format!("/registry/pods/{}-x{n}", "long".repeat(20)).into(),
+            ..KeyUsage::default()
+        };
+        let keys: Vec<KeyUsage> = (0..20).map(key).collect();
+        let report = Report {
+            members: vec![
+                seen(u64::MAX, Ok(leader)),
+                seen(2, Err("http://127.0.0.1:2379 does not answer".into())),
+            ],
+            keys: KeysUsage {
+                total: None,
+                prefixes: keys.clone(),
+                largest: keys.clone(),
+                most_written: keys,
+            },
+            interval: Duration::from_secs(1),
+            is_measured: false,
+            limit: 20,
+        };
+        let screen = report.text(80, 23);
+        assert_eq!(screen.lines().count(), 23, "{screen}");
+        assert!(screen.lines().all(|line| line.chars().count() <= 80), "{screen}");
+        assert!(screen.starts_with("MEMBER"), "{screen}");
+        for part in [
+            "leader",
+            "DISK",
+            "m2: http://127.0.0.1:2379 does not answer",
+            "MOST WRITTEN KEYS",
+            "-x0 ",
+            "…",
+        ] {
+            assert!(screen.contains(part), "{part}\n{screen}");
+        }
+        assert_eq!(screen.matches("WRITES/S\n").count(), 3, "{screen}");
+        let all = report.text(usize::MAX, usize::MAX);
+        assert!(
+            all.contains("QUOTA") && !all.contains('…') && all.matches("-x19 ").count() == 3,
+            "{all}"
+        );
+    }
 }
