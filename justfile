@@ -101,14 +101,6 @@ snapshot-catchup *flags: contestants
 sliding-window *flags: contestants
     target/release/examples/kvorum-bench sliding-window {{flags}}
 
-# Measure the defragmentation of 1 GiB under load.
-defragment *flags: contestants
-    target/release/examples/kvorum-bench defragment {{flags}}
-
-# Measure saving and restoring snapshots of 1 GiB, alternating with etcd.
-snapshot *flags: contestants
-    target/release/examples/kvorum-bench snapshot {{flags}}
-
 # Let 1,000 clients authenticate at once, and measure what other clients notice.
 authenticate *flags: contestants
     target/release/examples/kvorum-bench authenticate {{flags}}

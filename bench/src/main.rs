@@ -26,8 +26,8 @@ use crate::args::Args;
 use crate::error::Failure;
 use crate::load::workload::Kind;
 use crate::scenarios::{
-    authenticate, catchup, compare, defragment, failover, idle, plots, rolling, running, snapshot,
-    test_clusters, throughput, window,
+    authenticate, catchup, compare, failover, idle, plots, rolling, running, test_clusters,
+    throughput, window,
 };
 use crate::servers::{empty, in_process};
 
@@ -51,13 +51,9 @@ commands that run etcd and kvorum in turns
   rolling            failed requests during a rolling restart; needs client beside etcd
       --rounds N (3)
   snapshot-catchup   time and memory for a member that is far behind
-      --size-mib MIB (1024)  --send-bytes-per-sec N (kvorum's leader; unlimited)
+      --size-mib MIB (1024)
   sliding-window     disk and memory while keys are put and deleted
       --writes N (10000000)  --only etcd|kvorum
-  defragment         time, memory and the latency of puts during a defragmentation
-      --size-mib MIB (1024)  --only etcd|kvorum
-  snapshot           time and memory to save and restore; needs etcdctl and etcdutl beside etcd
-      --size-mib MIB (1024)  --rounds N (3)  --only etcd|kvorum
   authenticate       the latency of puts while 1,000 clients authenticate
       --users N (10)  --seconds S (10; 0 for once)  --only etcd|kvorum
   idle               memory and the latency of puts with idle connections and unread watches
@@ -141,8 +137,6 @@ async fn run() -> Result<(), Failure> {
         "rolling" => rolling::run(args).await,
         "snapshot-catchup" => catchup::run(args).await,
         "sliding-window" => window::run(args).await,
-        "defragment" => defragment::run(args).await,
-        "snapshot" => snapshot::run(args).await,
         "authenticate" => authenticate::run(args).await,
         "idle" => idle::run(args).await,
         "put" => running::run(Kind::Put, args).await,

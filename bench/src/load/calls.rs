@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DefragmentRequest, DefragmentResponse, PutRequest,
-    RangeRequest, RangeResponse, StatusRequest, StatusResponse,
+    StatusRequest, StatusResponse,
 };
 use prost::Message;
 
@@ -58,24 +58,10 @@ pub async fn call<T: Message + Default>(
     Ok(T::decode(answer.map_err(|error| format!("{method} of {endpoint}: {error}"))?)?)
 }
 
-const FIRST_KEY: &[u8] = b"first";
-
 /// Puts the first key.
 pub async fn first_put(endpoint: &str) -> Result<(), Failure> {
     let mut connection = Connection::open(endpoint).await?;
     let path = connection.path("etcdserverpb.KV/Put")?;
-    let put = PutRequest { key: Bytes::from_static(FIRST_KEY), ..Default::default() };
+    let put = PutRequest { key: Bytes::from_static(b"first"), ..Default::default() };
     connection.unary(&path, frame(&put)).await.map(drop)
-}
-
-/// Gets the key that [`first_put`] has put, which must be there.
-pub async fn first_get(endpoint: &str) -> Result<(), Failure> {
-    let mut connection = Connection::open(endpoint).await?;
-    let path = connection.path("etcdserverpb.KV/Range")?;
-    let get = RangeRequest { key: Bytes::from_static(FIRST_KEY), ..Default::default() };
-    let answer = connection.unary(&path, frame(&get)).await?;
-    match RangeResponse::decode(answer)?.count {
-        1 => Ok(()),
-        count => Err(format!("the first key is there {count} times").into()),
-    }
 }

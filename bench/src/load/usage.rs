@@ -61,11 +61,6 @@ pub fn anonymous_bytes(pid: u32) -> Option<u64> {
     status_bytes(pid, "RssAnon:")
 }
 
-/// The most memory a process has ever held, in bytes.
-pub fn peak_resident_bytes(pid: u32) -> Option<u64> {
-    status_bytes(pid, "VmHWM:")
-}
-
 fn status_bytes(pid: u32, name: &str) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find(|line| line.starts_with(name))?;

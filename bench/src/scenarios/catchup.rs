@@ -7,8 +7,7 @@
 //!
 //! The log is so short (`--snapshot-count`, `--snapshot-catchup-entries`) that the member needs a
 //! snapshot. Meanwhile the leader gets [`WRITE_RATE`] writes per second, and a compaction every
-//! second. `--send-bytes-per-sec` limits the rate at which kvorum's leader sends; etcd has no such
-//! setting.
+//! second.
 //!
 //! The results are the time from the last start until the member has caught up, and the largest
 //! growth of the leader's memory since the first start, compared with the same load before. At the
@@ -61,8 +60,6 @@ const USUAL: u64 = 10;
 /// Time between two compactions, and revisions they keep.
 const COMPACTION: Duration = Duration::from_secs(1);
 const KEPT_REVISIONS: i64 = 1_000;
-/// The variable that limits the rate at which kvorum sends snapshots. etcd ignores it.
-const SEND_LIMIT: &str = "KVORUM_SNAPSHOT_SEND_BYTES_PER_SEC";
 /// Time limit for a status. A member that receives a snapshot may accept connections and not
 /// respond.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(50);
@@ -85,22 +82,14 @@ struct Measured {
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
     let size_mib = args.number("size-mib", 1_024)?.max(1);
-    let limit = args.optional("send-bytes-per-sec")?;
     args.finish()?;
-    let environment: Vec<_> =
-        limit.map(|bytes| (SEND_LIMIT, bytes.to_string())).into_iter().collect();
     let sides = options
-        .each("", async |program| {
-            measure(program, &environment, &options.directory, size_mib << 20).await
-        })
+        .each("", async |program| measure(program, &options.directory, size_mib << 20).await)
         .await?;
     println!(
         "A member that is {size_mib} MiB behind catches up: {}; {WRITE_RATE} writes per \
-         second meanwhile{}.\n",
+         second meanwhile.\n",
         report::programs_and_machine(&options.programs),
-        limit
-            .map(|bytes| format!("; kvorum sends at most {bytes} bytes per second"))
-            .unwrap_or_default(),
     );
     let table = Columns::head(&sides);
     table.row("killed while receiving, times", |side| side.kills.to_string());
@@ -129,18 +118,13 @@ fn missed(kvorum: &Measured) -> Vec<String> {
     missed
 }
 
-async fn measure(
-    program: &Path,
-    environment: &[(&'static str, String)],
-    parent: &Path,
-    size: usize,
-) -> Result<Measured, Failure> {
+async fn measure(program: &Path, parent: &Path, size: usize) -> Result<Measured, Failure> {
     let flags = [
         ["--snapshot-count", LOG_ENTRIES],
         ["--snapshot-catchup-entries", LOG_ENTRIES],
         ["--quota-backend-bytes", "8589934592"],
     ];
-    let mut cluster = Cluster::start_in(environment, program, parent, &flags.concat()).await?;
+    let mut cluster = Cluster::start(program, parent, &flags.concat()).await?;
     let leader = cluster.leader().await?;
     let receiver = (leader + 1) % MEMBERS;
     cluster.stop(receiver).await?;

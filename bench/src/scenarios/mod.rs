@@ -3,7 +3,6 @@
 pub mod authenticate;
 pub mod catchup;
 pub mod compare;
-pub mod defragment;
 pub mod failover;
 pub mod idle;
 mod options;
@@ -11,7 +10,6 @@ mod plan;
 pub mod plots;
 pub mod rolling;
 pub mod running;
-pub mod snapshot;
 pub mod test_clusters;
 pub mod throughput;
 pub mod window;

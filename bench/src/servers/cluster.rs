@@ -51,17 +51,7 @@ impl Cluster {
     /// Starts three members of `program` below `parent` with `flags` besides their
     /// addresses, and waits until they are [`settled`](Self::settled).
     pub async fn start(program: &Path, parent: &Path, flags: &[&str]) -> Result<Cluster, Failure> {
-        Cluster::start_in(&[], program, parent, flags).await
-    }
-
-    /// As [`Cluster::start`], with additional environment variables.
-    pub async fn start_in(
-        environment: &[(&'static str, String)],
-        program: &Path,
-        parent: &Path,
-        flags: &[&str],
-    ) -> Result<Cluster, Failure> {
-        let mut cluster = Cluster::launch(MEMBERS, environment, program, parent, flags)?;
+        let mut cluster = Cluster::launch(MEMBERS, program, parent, flags)?;
         cluster.settled().await?;
         Ok(cluster)
     }
@@ -69,7 +59,6 @@ impl Cluster {
     /// Starts `members` members, at most [`MEMBERS`], and does not wait.
     pub fn launch(
         members: usize,
-        environment: &[(&'static str, String)],
         program: &Path,
         parent: &Path,
         flags: &[&str],
@@ -83,7 +72,7 @@ impl Cluster {
         let all: Vec<String> = places.iter().map(Place::initial_cluster_entry).collect();
         let members = places.into_iter().map(|place| {
             let mut command = place.command(program, &all.join(","));
-            command.args(flags).envs(environment.iter().cloned());
+            command.args(flags);
             Member { process: None, killed: None, command, place }
         });
         let mut cluster = Cluster { members: members.collect() };

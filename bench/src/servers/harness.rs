@@ -64,7 +64,7 @@ impl Harness {
     pub async fn start(&mut self, members: usize) -> Result<Vec<String>, Failure> {
         match self {
             Harness::Script { program, directory, cluster } => {
-                let started = Cluster::launch(members, &[], program, directory, &[])?;
+                let started = Cluster::launch(members, program, directory, &[])?;
                 Ok(cluster.insert(started).endpoints())
             }
             Harness::Command { program, log, cluster } => {
