@@ -1,4 +1,4 @@
-//! Free ports for the servers of tests. The tests in `tests/` include this file too.
+//! Free ports for the servers of tests. The tests in `tests/` and the benchmarks include this file too.
 
 use std::collections::VecDeque;
 use std::net::{TcpListener, UdpSocket};
@@ -14,13 +14,14 @@ const RESERVED_BLOCKS_MAX: usize = 32;
 
 /// A process reserves a block of ports by binding its first port for UDP, which leaves it free for TCP.
 /// Otherwise, two test processes that reach the same port go on to try the same ones.
-struct Ports {
+#[derive(Default)]
+pub(crate) struct Ports {
     next: u16,
     reserved: VecDeque<UdpSocket>,
 }
 
 impl Ports {
-    fn take(&mut self) -> Option<u16> {
+    pub(crate) fn take(&mut self) -> Option<u16> {
         for _ in 0..BLOCKS * BLOCK_PORTS {
             let port = FIRST_PORT + self.next;
             let is_ours = !self.next.is_multiple_of(BLOCK_PORTS) || self.reserve(port);
@@ -49,13 +50,4 @@ pub(crate) fn free_port() -> u16 {
     });
     let port = PORTS.lock().unwrap_or_else(PoisonError::into_inner).take();
     port.expect("all ports for tests are taken: run fewer tests at once")
-}
-
-#[test]
-fn two_processes_that_begin_at_one_port_get_different_ports() {
-    let mut both = [0, 0].map(|next| Ports { next, reserved: VecDeque::new() });
-    let mut taken = std::collections::BTreeSet::new();
-    for _ in 0..2 * BLOCK_PORTS {
-        both.iter_mut().for_each(|ports| assert!(taken.insert(ports.take().unwrap())));
-    }
 }

@@ -23,6 +23,7 @@ mod library;
 mod lost_directory;
 mod membership;
 mod peer_log;
+mod ports;
 mod repair;
 mod restarts;
 mod restored;

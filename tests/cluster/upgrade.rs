@@ -113,7 +113,7 @@ async fn three_members_are_upgraded_under_load() {
     for at in 0..3 {
         assert!(cluster[at].terminate().success());
         serve(&cluster, &[(at + 1) % 3, (at + 2) % 3], &written, token.as_deref()).await;
-        cluster[at].replace_program(&server::kvorum());
+        cluster[at].program = server::kvorum();
         cluster[at].serve();
         serve(&cluster, &[0, 1, 2], &written, token.as_deref()).await;
         if token.is_none() && at < 2 {
@@ -137,7 +137,7 @@ async fn three_members_are_upgraded_under_load() {
     if !had_auth {
         cluster[late].wait_for_log("runs an earlier kvorum");
         cluster[late].kill();
-        cluster[late].replace_program(&server::kvorum());
+        cluster[late].program = server::kvorum();
         cluster[late].spawn();
     }
     cluster[late].wait_until_healthy();

@@ -21,6 +21,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::ca::Ca;
+use super::member::initial_cluster;
 use super::ports::free_port;
 use super::server::{self, TestServer};
 use super::wait::{PATIENCE, POLL, until};
@@ -261,9 +262,7 @@ impl Cluster {
 
     /// A member that does not belong to the cluster yet.
     fn member(&self, name: &str) -> TestServer {
-        let mut member = TestServer::new(&self.program, self.directory.path(), name, &[]);
-        member.name = name.to_owned();
-        member.peer_port = free_port();
+        let mut member = TestServer::named(&self.program, self.directory.path(), name, &[]);
         member.plain_port = self.is_encrypted.then(free_port);
         member.flags = self.flags.clone();
         member
@@ -271,9 +270,7 @@ impl Cluster {
 
     /// `--initial-cluster` of all members.
     pub(crate) fn initial(&self) -> String {
-        let members = self.members.iter();
-        let members = members.map(|member| format!("{}={}", member.name, member.peer_url()));
-        members.collect::<Vec<_>>().join(",")
+        initial_cluster(&self.members)
     }
 
     /// A member that joins when it is started; `member add` is the caller's. Its index.

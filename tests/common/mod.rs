@@ -2,7 +2,8 @@
 //!
 //! * [`process`]: any process, with exactly the given arguments. It can be stopped in every way, and
 //!   started again.
-//! * [`server::TestServer`]: such a process of kvorum or etcd, with free ports and a data directory.
+//! * [`member`]: such a process of kvorum or etcd, with free ports and a data directory.
+//! * [`server`]: starts it, waits until it is healthy, and connects to it.
 //! * [`cluster::Cluster`]: several of them.
 //! * [`judge`]: finds or builds the etcd that kvorum is compared with.
 //! * [`grpc`]: calls any method of `proto/` with encoded messages, and shows any message as JSON.
@@ -15,6 +16,8 @@
 //! * [`scrape`]: reads `/metrics`.
 //! * [`again`], [`namespaces`]: run a test in a process, or a network, of its own.
 //! * [`apart`]: builds the packages that are not in the workspace.
+//!
+//! The benchmarks include [`member`], [`ports`], [`process`] and [`wait`], so these use no other module.
 //!
 //! Nothing here sleeps for a fixed time. Everything polls a condition, and names the condition if
 //! it does not become true.
@@ -30,6 +33,7 @@ pub(crate) mod grpc;
 pub(crate) mod http;
 pub(crate) mod judge;
 pub(crate) mod mask;
+pub(crate) mod member;
 pub(crate) mod namespaces;
 #[path = "../../src/os/test_ports.rs"]
 pub(crate) mod ports;

@@ -1,14 +1,17 @@
-//! A process under test, with exactly the arguments that a test gives. It can be stopped in every
+//! A process of a test or a benchmark, with exactly the given arguments. It can be stopped in every
 //! way, and started again. All its runs share one log.
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
+use tempfile::TempDir;
 
-use super::wait::until_blocking;
+use super::wait::{POLL, until_blocking};
 
 /// How much of a failing process's log is printed, in lines.
 const LOG_SHOWN_LINES: usize = 25;
@@ -16,15 +19,28 @@ const LOG_SHOWN_LINES: usize = 25;
 /// A program and its log. Dropping it kills the process; if the test is failing, the end of the
 /// log is printed first.
 pub(crate) struct Process {
-    program: PathBuf,
+    /// A change counts from the next start on.
+    pub(crate) program: PathBuf,
     log: PathBuf,
     child: Option<Child>,
+    /// A directory that is removed after the process has ended.
+    pub(crate) owned: Option<TempDir>,
 }
 
 impl Process {
     /// A process that is not started yet. It runs in the directory of its log.
     pub(crate) fn new(program: &Path, log: PathBuf) -> Process {
-        Process { program: program.to_owned(), log, child: None }
+        Process { program: program.to_owned(), log, child: None, owned: None }
+    }
+
+    /// Starts `command` with the input and output that it has. Only standard error goes to the log.
+    pub(crate) fn of(command: &mut Command) -> io::Result<Process> {
+        let directory = tempfile::tempdir()?;
+        let log = directory.path().join("log");
+        let mut process = Process::new(command.get_program().as_ref(), log);
+        process.owned = Some(directory);
+        process.spawn_child(command)?;
+        Ok(process)
     }
 
     /// Starts `program` in `directory`, where its log goes, too.
@@ -47,25 +63,36 @@ impl Process {
 
     /// Starts the process and returns at once.
     pub(crate) fn run(&mut self, arguments: &[String], environment: &[(&str, &str)]) {
-        assert!(self.child.is_none(), "{} is running already", self.program.display());
-        let log = OpenOptions::new().create(true).append(true).open(&self.log).unwrap();
-        let child = Command::new(&self.program)
-            .args(arguments)
-            .envs(environment.iter().copied())
-            .current_dir(self.directory())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn();
-        match child {
-            Ok(child) => self.child = Some(child),
-            Err(error) => panic!("{} does not start: {error}", self.program.display()),
-        }
+        let mut command = Command::new(&self.program);
+        command.args(arguments).envs(environment.iter().copied()).current_dir(self.directory());
+        self.launch(&mut command).unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// Runs another program from the next start on.
-    pub(crate) fn replace_program(&mut self, program: &Path) {
-        self.program = program.to_owned();
+    /// Starts it with `command`, without input and with all output in the log.
+    pub(crate) fn launch(&mut self, command: &mut Command) -> io::Result<()> {
+        self.spawn_child(command.stdin(Stdio::null()).stdout(self.open_log()?))
+    }
+
+    fn spawn_child(&mut self, command: &mut Command) -> io::Result<()> {
+        let program = self.program.display();
+        assert!(self.child.is_none(), "{program} is running already");
+        let failed = |error| io::Error::other(format!("{program} does not start: {error}"));
+        self.child = Some(command.stderr(self.open_log()?).spawn().map_err(failed)?);
+        Ok(())
+    }
+
+    fn open_log(&self) -> io::Result<File> {
+        OpenOptions::new().create(true).append(true).open(&self.log)
+    }
+
+    /// Takes the pipe to its standard input.
+    pub(crate) fn take_input(&mut self) -> ChildStdin {
+        self.child.as_mut().and_then(|child| child.stdin.take()).expect("the input is a pipe")
+    }
+
+    /// Takes the pipe from its standard output.
+    pub(crate) fn take_output(&mut self) -> ChildStdout {
+        self.child.as_mut().and_then(|child| child.stdout.take()).expect("the output is a pipe")
     }
 
     /// Ends it as a crash would: SIGKILL. Nothing happens if it has ended.
@@ -79,6 +106,21 @@ impl Process {
     pub(crate) fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         self.ended()
+    }
+
+    /// Sends `signal`, and waits for the end. It does not block, because a server may wait for
+    /// clients that run on this thread.
+    pub(crate) async fn end(&mut self, signal: Signal, limit: Duration) -> Result<(), String> {
+        self.signal(signal);
+        let began = Instant::now();
+        while self.is_running() {
+            if began.elapsed() > limit {
+                return Err(format!("{} has not ended after {limit:?}", self.program.display()));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        self.child = None;
+        Ok(())
     }
 
     /// Waits for it to end by itself.
@@ -126,7 +168,7 @@ impl Process {
 
     /// Everything it wrote to standard output and standard error since it was first started.
     pub(crate) fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
+        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
     /// Waits until its log has these words.

@@ -150,7 +150,7 @@ async fn measure(program: &Path, parent: &Path, size: usize) -> Result<Measured,
         let caught_up = cluster
             .wait("the member catches up", async |cluster| {
                 // The member removes the files of an earlier attempt when it starts.
-                let bytes = cluster.place(receiver).file_bytes();
+                let bytes = cluster.members[receiver].file_bytes();
                 least = least.min(bytes);
                 if kill.is_some_and(|part| (bytes - least) as f64 >= part * size as f64) {
                     return Ok(false);
@@ -173,7 +173,7 @@ async fn measure(program: &Path, parent: &Path, size: usize) -> Result<Measured,
             break;
         }
         eprintln!("{}: killed while it receives", program.display());
-        cluster.kill(receiver)?;
+        cluster.kill(receiver);
         kills += 1;
     }
     let seconds = begun.elapsed().as_secs_f64();

@@ -124,7 +124,7 @@ async fn kill_leader(cluster: &mut Cluster, phase: Duration) -> Result<Duration,
     tokio::time::sleep(phase).await;
     let leader = cluster.wait("there is a leader", Cluster::leader).await?;
     writers.gap.set(Some(Gap::since(Instant::now())));
-    cluster.kill(leader)?;
+    cluster.kill(leader);
     cluster.wait("the others have a leader", Cluster::leader).await?;
     // Earlier writes may have been acknowledged by the old leader.
     writers.acknowledge_more(cluster, 1).await?;

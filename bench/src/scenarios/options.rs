@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use crate::args::Args;
 use crate::error::Failure;
 use crate::report::{ETCD, SIDES};
-use crate::servers::place::wait_for_idle_disk;
+use crate::servers::disk::wait_for_idle_disk;
 
 /// The programs, the directory for their data, and `--assert`.
 pub struct Options {

@@ -6,11 +6,9 @@ use std::time::Duration;
 
 use crate::args::Args;
 use crate::error::Failure;
-use crate::load::calls;
 use crate::load::workload::{self, Kind, Load};
 use crate::report::figures::Figures;
 use crate::scenarios::options::Options;
-use crate::servers::place::Place;
 use crate::servers::server::Server;
 
 /// Idle time before the memory of a server is measured.
@@ -59,13 +57,8 @@ impl Plan {
     }
 
     /// Starts an empty server with more flags.
-    pub async fn server_with(
-        &self,
-        side: usize,
-        flags: &'static [&'static str],
-    ) -> Result<Server, Failure> {
-        let place = Place::below(&self.options.directory)?.with_flags(flags);
-        Server::start_at(place, self.program(side), calls::first_put).await
+    pub async fn server_with(&self, side: usize, flags: &[&str]) -> Result<Server, Failure> {
+        Server::start_with(self.program(side), &self.options.directory, flags, None).await
     }
 
     /// The usual run, with ten clients on each connection.

@@ -10,11 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
-
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
-use tokio::process::{Child, ChildStdout, Command};
 
 use crate::args::Args;
 use crate::error::Failure;
@@ -22,7 +18,8 @@ use crate::report;
 use crate::report::numbers::number;
 use crate::report::tables::Columns;
 use crate::scenarios::options::Options;
-use crate::servers::cluster::{Cluster, MEMBERS, WAIT_TIMEOUT};
+use crate::servers::cluster::{Cluster, MEMBERS};
+use crate::servers::lines::Lines;
 
 /// Goroutines of the client that put and get.
 const GOROUTINES: usize = 20;
@@ -72,7 +69,10 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
 async fn measure(program: &Path, options: &Options, rounds: usize) -> Result<Tally, Failure> {
     eprintln!("{rounds} rounds of {}", program.display());
     let mut cluster = Cluster::start(program, &options.directory, &[]).await?;
-    let client = Client::start(&options.tool("client"), &cluster.endpoints()).await?;
+    let (endpoints, goroutines) = (cluster.endpoints().join(","), GOROUTINES.to_string());
+    let arguments = ["-endpoints", &endpoints, "-goroutines", &goroutines];
+    let mut client = Lines::start(&options.tool("client"), &arguments)?;
+    client.expect("ready").await?;
     for round in 0..rounds {
         for turn in 0..MEMBERS {
             let member = (round + turn) % MEMBERS;
@@ -82,50 +82,7 @@ async fn measure(program: &Path, options: &Options, rounds: usize) -> Result<Tal
             tokio::time::sleep(PAUSE).await;
         }
     }
-    client.finish().await
-}
-
-/// The Go program, which works until its standard input ends.
-struct Client {
-    child: Child,
-    output: BufReader<ChildStdout>,
-}
-
-impl Client {
-    /// Starts it and waits until its requests succeed.
-    async fn start(program: &Path, endpoints: &[String]) -> Result<Client, Failure> {
-        let mut child = Command::new(program)
-            .args(["-endpoints", &endpoints.join(","), "-goroutines", &GOROUTINES.to_string()])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            // The Go client logs every connection that it loses.
-            .stderr(Stdio::null())
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(|error| {
-                format!("{} (tests/judge/build.sh builds it): {error}", program.display())
-            })?;
-        let output = child.stdout.take().ok_or("the client has no output")?;
-        let mut client = Client { child, output: BufReader::new(output) };
-        let mut line = String::new();
-        tokio::time::timeout(WAIT_TIMEOUT, client.output.read_line(&mut line))
-            .await
-            .map_err(|_| "the Go client has no successful request")??;
-        if line != "ready\n" {
-            return Err(format!("the Go client printed {line:?}").into());
-        }
-        Ok(client)
-    }
-
-    /// Ends it, and reads its report.
-    async fn finish(mut self) -> Result<Tally, Failure> {
-        drop(self.child.stdin.take());
-        let mut text = String::new();
-        tokio::time::timeout(WAIT_TIMEOUT, self.output.read_to_string(&mut text))
-            .await
-            .map_err(|_| "the Go client does not end")??;
-        parse(&text)
-    }
+    parse(&client.finish().await?)
 }
 
 /// Parses the report that the Go client prints at its end.

@@ -110,15 +110,11 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
 fn candidates(options: &Options) -> Result<Vec<Candidate>, Failure> {
     let [etcd, kvorum] = &options.programs;
     let directory = &options.directory;
-    let log = |name: &str| directory.join(format!("{name}-{}.log", std::process::id()));
-    let go =
-        |name: &str| Harness::program(&options.tool("clusters"), &["-harness", name], log(name));
+    let go = |name: &str| Harness::program(&options.tool("clusters"), &["-harness", name]);
     let this = std::env::current_exe()?;
     let all = [
-        ("`kvorum::testing::Cluster`", Side::Kvorum, {
-            Harness::program(&this, &["in-process"], log("in-process"))?
-        }),
-        ("`kvorum test-cluster`", Side::Kvorum, Harness::command(kvorum, log("test-cluster"))),
+        ("`kvorum::testing::Cluster`", Side::Kvorum, Harness::program(&this, &["in-process"])?),
+        ("`kvorum test-cluster`", Side::Kvorum, Harness::command(kvorum)),
         ("a script with `kvorum`", Side::KvorumProgram, Harness::script(kvorum, directory)),
         ("a script with `etcd`", Side::EtcdProgram, Harness::script(etcd, directory)),
         ("Go: `embed.StartEtcd`", Side::Etcd, go("embed")?),

@@ -144,7 +144,7 @@ async fn measure(program: &Path, parent: &Path, writes: u64) -> Result<Measured,
     }
     tokio::time::sleep(SETTLING).await;
     drop(watching);
-    let disk_end = server.place().disk_bytes() as f64 / LIVE_BYTES;
+    let disk_end = server.disk_bytes() as f64 / LIVE_BYTES;
     let samples = samples.borrow();
     let disk_most = samples.iter().map(|sample: &Sample| sample.disk_bytes).max().unwrap_or(0);
     let took = ended - begun;
@@ -165,7 +165,7 @@ async fn measure(program: &Path, parent: &Path, writes: u64) -> Result<Measured,
 
 async fn watch(server: Rc<Server>, samples: Rc<RefCell<Vec<Sample>>>) {
     loop {
-        let disk_bytes = server.place().disk_bytes();
+        let disk_bytes = server.disk_bytes();
         let memory_bytes = usage::resident_bytes(server.pid()).unwrap_or(0);
         samples.borrow_mut().push(Sample { at: Instant::now(), disk_bytes, memory_bytes });
         tokio::time::sleep(SAMPLE).await;

@@ -9,7 +9,6 @@
 //! about a failed member includes the end of its log.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -20,8 +19,7 @@ use rustix::process::Signal;
 
 use crate::error::Failure;
 use crate::load::calls;
-use crate::servers::place::{self, Place};
-use crate::servers::process::{Process, log_tail};
+use crate::servers::server::Server;
 
 /// Members of a cluster.
 pub const MEMBERS: usize = 3;
@@ -34,17 +32,7 @@ const POLL: Duration = Duration::from_millis(20);
 
 /// Members that are killed when this is dropped.
 pub struct Cluster {
-    members: Vec<Member>,
-}
-
-struct Member {
-    /// The process, unless it was stopped or killed.
-    process: Option<Process>,
-    /// A process that was killed. It is waited for at the next start, so that a kill takes no time.
-    killed: Option<Process>,
-    command: Command,
-    // The processes must end before the directory is removed, so it is the last field.
-    place: Place,
+    pub members: Vec<Server>,
 }
 
 impl Cluster {
@@ -56,40 +44,21 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts `members` members, at most [`MEMBERS`], and does not wait.
+    /// Starts `members` members, and does not wait.
     pub fn launch(
         members: usize,
         program: &Path,
         parent: &Path,
         flags: &[&str],
     ) -> Result<Cluster, Failure> {
-        let ports: [u16; 2 * MEMBERS] = place::free_ports()?;
-        let places = ports
-            .chunks(2)
-            .take(members)
-            .map(|ports| Place::with_ports(parent, ports[0], ports[1]));
-        let places: Vec<Place> = places.collect::<Result<_, _>>()?;
-        let all: Vec<String> = places.iter().map(Place::initial_cluster_entry).collect();
-        let members = places.into_iter().map(|place| {
-            let mut command = place.command(program, &all.join(","));
-            command.args(flags);
-            Member { process: None, killed: None, command, place }
-        });
-        let mut cluster = Cluster { members: members.collect() };
-        for index in 0..cluster.members.len() {
-            cluster.restart(index)?;
-        }
-        Ok(cluster)
+        let mut members = Server::members(members, program, parent, flags)?;
+        members.iter_mut().try_for_each(Server::launch)?;
+        Ok(Cluster { members })
     }
 
     /// `host:port` of every member.
     pub fn endpoints(&self) -> Vec<String> {
-        self.members.iter().map(|member| member.place.endpoint().to_owned()).collect()
-    }
-
-    /// The directory and ports of member `index`.
-    pub fn place(&self, index: usize) -> &Place {
-        &self.members[index].place
+        self.members.iter().map(|member| member.endpoint().to_owned()).collect()
     }
 
     /// The processes that run.
@@ -99,27 +68,24 @@ impl Cluster {
 
     /// The process of member `index`, if it runs.
     pub fn pid(&self, index: usize) -> Option<u32> {
-        self.members[index].process.as_ref().map(Process::pid)
+        self.members[index].is_up.then(|| self.members[index].pid())
     }
 
-    /// Sends SIGKILL to member `index`, and does not wait for it.
-    pub fn kill(&mut self, index: usize) -> Result<(), Failure> {
-        let member = &mut self.members[index];
-        member.killed.insert(member.process.take().ok_or("the member does not run")?).kill()
+    /// Sends SIGKILL to member `index`. It is waited for at its next start, so that a kill takes no time.
+    pub fn kill(&mut self, index: usize) {
+        self.members[index].is_up = false;
+        self.members[index].member.signal(Signal::KILL);
     }
 
     /// Sends SIGTERM to member `index`, and waits until it has ended.
     pub async fn stop(&mut self, index: usize) -> Result<(), Failure> {
-        let mut process = self.members[index].process.take().ok_or("the member does not run")?;
-        process.end(Signal::TERM, POLL, STOP_TIMEOUT).await
+        self.members[index].is_up = false;
+        Ok(self.members[index].member.end(Signal::TERM, STOP_TIMEOUT).await?)
     }
 
-    /// Starts member `index`, which must not be running.
+    /// Starts member `index` again.
     pub fn restart(&mut self, index: usize) -> Result<(), Failure> {
-        let member = &mut self.members[index];
-        drop(member.killed.take());
-        member.process = Some(Process::spawn(&mut member.command, member.place.log())?);
-        Ok(())
+        self.members[index].launch()
     }
 
     /// Waits until all running members know the same leader, report no error, and answer a
@@ -127,12 +93,11 @@ impl Cluster {
     pub async fn settled(&mut self) -> Result<usize, Failure> {
         self.wait("all members serve", async |cluster| {
             let leader = cluster.leader().await?;
-            for member in cluster.members.iter().filter(|member| member.process.is_some()) {
+            for member in cluster.members.iter().filter(|member| member.is_up) {
                 let get = RangeRequest { key: Bytes::from_static(b"any"), ..Default::default() };
                 let method = "etcdserverpb.KV/Range";
                 let _: RangeResponse =
-                    calls::call(member.place.endpoint(), method, &get, calls::RESPONSE_TIMEOUT)
-                        .await?;
+                    calls::call(member.endpoint(), method, &get, calls::RESPONSE_TIMEOUT).await?;
             }
             Ok(leader)
         })
@@ -143,7 +108,7 @@ impl Cluster {
     pub async fn leader(&self) -> Result<usize, Failure> {
         let mut found = None;
         for (index, member) in self.members.iter().enumerate() {
-            if member.process.is_none() {
+            if !member.is_up {
                 continue;
             }
             let status = self.status(index).await?;
@@ -168,14 +133,14 @@ impl Cluster {
 
     /// The status of member `index`.
     pub async fn status(&self, index: usize) -> Result<StatusResponse, Failure> {
-        calls::status(self.place(index).endpoint()).await
+        calls::status(self.members[index].endpoint()).await
     }
 
     /// The hash of what member `index` holds as of `revision`.
     pub async fn hash(&self, index: usize, revision: i64) -> Result<HashKvResponse, Failure> {
         let method = "etcdserverpb.Maintenance/HashKV";
         let request = HashKvRequest { revision };
-        calls::call(self.place(index).endpoint(), method, &request, calls::WORK_TIMEOUT).await
+        calls::call(self.members[index].endpoint(), method, &request, calls::WORK_TIMEOUT).await
     }
 
     /// Repeats `condition` until it succeeds. Fails if a member ends by itself, or after
@@ -191,14 +156,14 @@ impl Cluster {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            for (index, member) in self.members.iter_mut().enumerate() {
-                if let Some(process) = &mut member.process {
-                    process.check().map_err(|error| format!("member {index}: {error}"))?;
+            for Server { member, .. } in self.members.iter_mut().filter(|server| server.is_up) {
+                if let Some(words) = member.last_words() {
+                    return Err(format!("member {} {words}", member.name).into());
                 }
             }
             if begun.elapsed() > WAIT_TIMEOUT {
                 let logs: Vec<String> =
-                    self.members.iter().map(|member| log_tail(&member.place.log())).collect();
+                    self.members.iter().map(|server| server.member.log_tail()).collect();
                 let (timeout, logs) = (WAIT_TIMEOUT.as_secs(), logs.join("\n"));
                 return Err(format!("not within {timeout} s: {what}: {error}\n{logs}").into());
             }

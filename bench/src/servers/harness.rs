@@ -12,12 +12,13 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::error::Failure;
 use crate::load::usage;
-use crate::servers::cluster::Cluster;
+use crate::servers::cluster::{Cluster, WAIT_TIMEOUT};
 use crate::servers::lines::Lines;
 
 /// Something that starts clusters, one after another.
@@ -25,14 +26,14 @@ pub enum Harness {
     /// The program of the server, with its default settings.
     Script { program: PathBuf, directory: PathBuf, cluster: Option<Cluster> },
     /// `kvorum test-cluster`.
-    Command { program: PathBuf, log: PathBuf, cluster: Option<CommandCluster> },
+    Command { program: PathBuf, cluster: Option<CommandCluster> },
     /// A program that starts clusters in its process.
     Program(Lines),
 }
 
 /// What `kvorum test-cluster` started.
 pub struct CommandCluster {
-    process: Lines,
+    lines: Lines,
     /// `host:port` of its HTTP API.
     control: String,
     /// The connection of a request whose response has not been read.
@@ -50,13 +51,13 @@ impl Harness {
     }
 
     /// Starts `program test-cluster`.
-    pub fn command(program: &Path, log: PathBuf) -> Harness {
-        Harness::Command { program: program.to_owned(), log, cluster: None }
+    pub fn command(program: &Path) -> Harness {
+        Harness::Command { program: program.to_owned(), cluster: None }
     }
 
     /// Starts clusters in a process of `program`, which starts now.
-    pub fn program(program: &Path, arguments: &[&str], log: PathBuf) -> Result<Harness, Failure> {
-        Ok(Harness::Program(Lines::start(program, arguments, log)?))
+    pub fn program(program: &Path, arguments: &[&str]) -> Result<Harness, Failure> {
+        Ok(Harness::Program(Lines::start(program, arguments)?))
     }
 
     /// Starts a cluster of `members`, and waits as long as the harness itself does. Returns the
@@ -67,13 +68,13 @@ impl Harness {
                 let started = Cluster::launch(members, program, directory, &[])?;
                 Ok(cluster.insert(started).endpoints())
             }
-            Harness::Command { program, log, cluster } => {
+            Harness::Command { program, cluster } => {
                 let members = members.to_string();
                 let arguments = ["test-cluster", "--members", &members];
-                let mut process = Lines::start(program, &arguments, log.clone())?;
-                let line = process.read().await?;
+                let mut lines = Lines::start(program, &arguments)?;
+                let line = lines.read().await?;
                 let (control, endpoints) = read_ready(&line)?;
-                *cluster = Some(CommandCluster { process, control, asked: None });
+                *cluster = Some(CommandCluster { lines, control, asked: None });
                 Ok(endpoints)
             }
             Harness::Program(program) => {
@@ -90,7 +91,7 @@ impl Harness {
                 let cluster = cluster.as_mut().ok_or("there is no cluster")?;
                 let leader = cluster.settled().await?;
                 let began = Instant::now();
-                cluster.kill(leader)?;
+                cluster.kill(leader);
                 Ok(began)
             }
             Harness::Command { cluster, .. } => {
@@ -137,7 +138,7 @@ impl Harness {
             Harness::Script { cluster, .. } => drop(cluster.take()),
             Harness::Command { cluster, .. } => {
                 let mut cluster = cluster.take().ok_or("there is no cluster")?;
-                cluster.process.stop().await?;
+                cluster.lines.process.end(Signal::TERM, WAIT_TIMEOUT).await?;
             }
             Harness::Program(program) => drop(program.ask("end", "ended").await?),
         }
@@ -149,9 +150,9 @@ impl Harness {
         match self {
             Harness::Script { cluster, .. } => cluster.iter().flat_map(Cluster::pids).collect(),
             Harness::Command { cluster, .. } => {
-                cluster.iter().filter_map(|cluster| cluster.process.pid()).collect()
+                cluster.iter().map(|cluster| cluster.lines.process.pid()).collect()
             }
-            Harness::Program(program) => program.pid().into_iter().collect(),
+            Harness::Program(program) => vec![program.process.pid()],
         }
     }
 
@@ -191,11 +192,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_program_that_fails_is_quoted() {
-        let directory = std::env::temp_dir();
-        let log = directory.join(format!("kvorum-bench-harness-{}", std::process::id()));
         let script = "read line; echo failed; echo reason >&2; read line";
-        let harness = Harness::program(Path::new("/bin/sh"), &["-c", script], log.clone());
-        let mut harness = harness.expect("a shell");
+        let shell = Lines::start(Path::new("/bin/sh"), &["-c", script]).expect("a shell");
+        let log = shell.process.directory().to_owned();
+        let mut harness = Harness::Program(shell);
         let error = harness.start(3).await.expect_err("it said so").to_string();
         assert!(error.contains("\"failed\" instead of \"ready\""), "{error}");
         drop(harness);

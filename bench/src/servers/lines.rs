@@ -1,44 +1,31 @@
 //! A child process that reads commands and prints responses, one per line.
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::path::Path;
+use std::process::{Command, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::process::{ChildStdin, ChildStdout};
 
 use crate::error::Failure;
 use crate::servers::cluster::WAIT_TIMEOUT;
-use crate::servers::process::log_tail;
+use crate::servers::launcher::process::Process;
 
 /// A process that is killed when it is dropped.
 pub struct Lines {
-    child: Child,
+    pub process: Process,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
-    log: PathBuf,
 }
 
 impl Lines {
-    /// Starts `program`, with its standard error in `log`.
-    pub fn start(program: &Path, arguments: &[&str], log: PathBuf) -> Result<Lines, Failure> {
-        let mut child = Command::new(program)
-            .args(arguments)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(File::create(&log)?)
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(|error| format!("{} does not start: {error}", program.display()))?;
-        let input = child.stdin.take().ok_or("the process has no input")?;
-        let output = child.stdout.take().ok_or("the process has no output")?;
-        Ok(Lines { child, input, output: BufReader::new(output), log })
-    }
-
-    /// The process, while it runs.
-    pub fn pid(&self) -> Option<u32> {
-        self.child.id()
+    /// Starts `program`. Errors quote its standard error.
+    pub fn start(program: &Path, arguments: &[&str]) -> Result<Lines, Failure> {
+        let mut command = Command::new(program);
+        let mut process =
+            Process::of(command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()))?;
+        let input = ChildStdin::from_std(process.take_input())?;
+        let output = BufReader::new(ChildStdout::from_std(process.take_output())?);
+        Ok(Lines { process, input, output })
     }
 
     /// Writes a line.
@@ -53,9 +40,9 @@ impl Lines {
         match read {
             Ok(Ok(1..)) => Ok(line),
             Ok(Err(error)) => Err(error.into()),
-            Ok(Ok(0)) => Err(format!("it has ended:\n{}", log_tail(&self.log)).into()),
+            Ok(Ok(0)) => Err(format!("it has ended:\n{}", self.process.log_tail()).into()),
             Err(_) => {
-                Err(format!("no answer in {WAIT_TIMEOUT:?}:\n{}", log_tail(&self.log)).into())
+                Err(format!("no answer in {WAIT_TIMEOUT:?}:\n{}", self.process.log_tail()).into())
             }
         }
     }
@@ -66,7 +53,7 @@ impl Lines {
         match line.split_whitespace().next() == Some(word) {
             true => Ok(line.trim_start_matches(word).trim().to_owned()),
             false => {
-                Err(format!("{:?} instead of {word:?}:\n{}", line.trim(), log_tail(&self.log))
+                Err(format!("{:?} instead of {word:?}:\n{}", line.trim(), self.process.log_tail())
                     .into())
             }
         }
@@ -78,17 +65,12 @@ impl Lines {
         self.expect(word).await
     }
 
-    /// Sends SIGTERM, and waits until the process has ended.
-    pub async fn stop(&mut self) -> Result<(), Failure> {
-        let pid = self.pid().and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
-        kill_process(pid.ok_or("it has ended")?, Signal::TERM)?;
-        tokio::time::timeout(WAIT_TIMEOUT, self.child.wait()).await??;
-        Ok(())
-    }
-}
-
-impl Drop for Lines {
-    fn drop(&mut self) {
-        let _removed = std::fs::remove_file(&self.log);
+    /// Closes its input, and returns all that it prints until its end.
+    pub async fn finish(mut self) -> Result<String, Failure> {
+        drop(self.input);
+        let mut text = String::new();
+        let read = tokio::time::timeout(WAIT_TIMEOUT, self.output.read_to_string(&mut text)).await;
+        read.map_err(|_| format!("it does not end:\n{}", self.process.log_tail()))??;
+        Ok(text)
     }
 }

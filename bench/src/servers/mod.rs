@@ -5,10 +5,10 @@
 
 pub mod cgroup;
 pub mod cluster;
+pub mod disk;
 pub mod empty;
 pub mod harness;
 pub mod in_process;
+mod launcher;
 pub mod lines;
-pub mod place;
-mod process;
 pub mod server;

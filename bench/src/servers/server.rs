@@ -1,68 +1,108 @@
-//! A cluster of one member, with its program's default flags except for the quota.
+//! A member with the defaults of its program, except for the log level and the given flags.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
 use crate::error::Failure;
 use crate::load::{calls, usage};
-use crate::servers::place::Place;
-use crate::servers::process::Process;
+use crate::servers::cgroup::Cgroup;
+use crate::servers::launcher::member::{TestServer, initial_cluster};
 
 /// How long a server may take to end, or to start with whatever it has to load.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// How often a starting server is tried.
 const START_POLL: Duration = Duration::from_millis(2);
 /// More than any scenario stores.
-const QUOTA_BYTES: &str = "68719476736";
+const QUOTA: &str = "--quota-backend-bytes=68719476736";
 
-/// A server that is killed when it is dropped.
+/// A server that is killed when it is dropped. Then its directory is removed.
 pub struct Server {
-    // The process must end before its directory is removed, so it is the first field.
-    process: Process,
-    place: Place,
-    program: PathBuf,
+    pub member: TestServer,
+    endpoint: String,
+    /// The file through which it joins its cgroup.
+    cgroup: Option<PathBuf>,
+    /// Whether it was launched, and not ended on purpose.
+    pub(super) is_up: bool,
     startup: Duration,
 }
 
 impl Server {
-    /// Starts `program` with a new directory below `parent`, and puts its first key.
-    pub async fn start(program: &Path, parent: &Path) -> Result<Server, Failure> {
-        Server::start_at(Place::below(parent)?, program, calls::first_put).await
+    /// The members of one cluster, each with a new directory below `parent`. They are not started yet.
+    pub(super) fn members(
+        count: usize,
+        program: &Path,
+        parent: &Path,
+        flags: &[&str],
+    ) -> Result<Vec<Server>, Failure> {
+        let mut members = Vec::new();
+        for index in 0..count {
+            let directory = tempfile::tempdir_in(parent)?;
+            let mut member =
+                TestServer::named(program, directory.path(), &format!("m{index}"), flags);
+            member.owned = Some(directory);
+            members.push(member);
+        }
+        let initial = format!("--initial-cluster={}", initial_cluster(&members));
+        let servers = members.into_iter().map(|mut member| {
+            member.flags.extend([initial.clone(), "--log-level=error".to_owned()]);
+            let endpoint = member.client_address();
+            Server { member, endpoint, cgroup: None, is_up: false, startup: Duration::ZERO }
+        });
+        Ok(servers.collect())
     }
 
-    /// Starts `program` at `place`, and waits until `first` succeeds with its endpoint.
-    pub async fn start_at(
-        place: Place,
+    /// Starts a cluster of one member below `parent`, and puts its first key.
+    pub async fn start(program: &Path, parent: &Path) -> Result<Server, Failure> {
+        Server::start_with(program, parent, &[], None).await
+    }
+
+    /// As [`Server::start`], with more flags or within a cgroup.
+    pub async fn start_with(
         program: &Path,
-        first: impl AsyncFn(&str) -> Result<(), Failure>,
+        parent: &Path,
+        flags: &[&str],
+        cgroup: Option<&Cgroup>,
     ) -> Result<Server, Failure> {
-        let begun = Instant::now();
-        let process = spawn(&place, program)?;
         let mut server =
-            Server { process, place, program: program.to_owned(), startup: Duration::ZERO };
-        server.wait(begun, first).await?;
+            Server::members(1, program, parent, &[flags, &[QUOTA]].concat())?.remove(0);
+        server.cgroup = cgroup.map(Cgroup::processes);
+        server.serve().await?;
         Ok(server)
     }
 
     /// Ends the process with this signal, starts it with the same data, and waits until its first put
     /// succeeds.
     pub async fn restart(&mut self, signal: Signal) -> Result<(), Failure> {
-        self.process.end(signal, START_POLL, START_TIMEOUT).await?;
-        let begun = Instant::now();
-        self.process = spawn(&self.place, &self.program)?;
-        self.wait(begun, calls::first_put).await
+        self.member.end(signal, START_TIMEOUT).await?;
+        self.serve().await
     }
 
-    /// Waits until `first` succeeds.
-    async fn wait(
-        &mut self,
-        begun: Instant,
-        first: impl AsyncFn(&str) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        while let Err(error) = first(self.place.endpoint()).await {
-            self.process.check()?;
+    /// Starts the process and returns at once. An earlier one is killed and waited for.
+    pub(super) fn launch(&mut self) -> Result<(), Failure> {
+        self.member.kill();
+        let mut command = Command::new(&self.member.program);
+        if let Some(processes) = &self.cgroup {
+            // It joins before the program starts, which may size its caches by the limit.
+            command = Command::new("sh");
+            command
+                .args(["-c", r#"echo $$ > "$0" && exec "$@""#])
+                .args([processes, &self.member.program]);
+        }
+        command.args(self.member.arguments());
+        self.is_up = true;
+        Ok(self.member.launch(&mut command)?)
+    }
+
+    async fn serve(&mut self) -> Result<(), Failure> {
+        let begun = Instant::now();
+        self.launch()?;
+        while let Err(error) = calls::first_put(&self.endpoint).await {
+            if let Some(words) = self.member.last_words() {
+                return Err(format!("the server {words}").into());
+            }
             if begun.elapsed() > START_TIMEOUT {
                 return Err(format!("the server does not answer: {error}").into());
             }
@@ -72,19 +112,14 @@ impl Server {
         Ok(())
     }
 
-    /// Its directory and ports.
-    pub fn place(&self) -> &Place {
-        &self.place
-    }
-
     /// `host:port` for clients.
     pub fn endpoint(&self) -> &str {
-        self.place.endpoint()
+        &self.endpoint
     }
 
     /// The ID of its process.
     pub fn pid(&self) -> u32 {
-        self.process.pid()
+        self.member.pid()
     }
 
     /// Its memory without the pages of files, in bytes.
@@ -96,9 +131,4 @@ impl Server {
     pub fn startup(&self) -> Duration {
         self.startup
     }
-}
-
-fn spawn(place: &Place, program: &Path) -> Result<Process, Failure> {
-    let mut command = place.command(program, &place.initial_cluster_entry());
-    Process::spawn(command.args(["--quota-backend-bytes", QUOTA_BYTES]), place.log())
 }

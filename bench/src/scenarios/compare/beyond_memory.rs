@@ -5,12 +5,11 @@
 //! ```
 
 use crate::error::Failure;
+use crate::load::fill;
 use crate::load::workload::{self, Kind, Load};
-use crate::load::{calls, fill};
 use crate::report::figures::Figures;
 use crate::scenarios::plan::{Plan, SETTLING, run_all};
 use crate::servers::cgroup::Cgroup;
-use crate::servers::place::Place;
 use crate::servers::server::Server;
 
 pub const HOT_BEFORE: &str = "get hot keys before loading, 10 clients";
@@ -71,9 +70,10 @@ pub async fn measure(
     figures: &mut Figures,
 ) -> Result<(), Failure> {
     let cgroup = sizes.cgroup()?;
-    let place = Place::below(&plan.options.directory)?.within(&cgroup);
     let result = async {
-        let server = Server::start_at(place, plan.program(side), calls::first_put).await?;
+        let server =
+            Server::start_with(plan.program(side), &plan.options.directory, &[], Some(&cgroup))
+                .await?;
         load_and_run(plan, sizes, &server, figures).await
     };
     result.await.map_err(|error| match cgroup.has_killed() {
@@ -100,7 +100,7 @@ async fn load_and_run(
     get_hot(HOT_BEFORE, figures).await?;
     figures.amount(LOADING, fill::keys(endpoint, HOT_KEYS..keys, val_size).await?, "/s");
     tokio::time::sleep(SETTLING).await;
-    figures.size("disk after loading, without the log", server.place().disk_bytes());
+    figures.size("disk after loading, without the log", server.disk_bytes());
     run_all(server, &[(GET, any(Kind::Range))], figures).await?;
     get_hot(HOT_AFTER, figures).await?;
     run_all(server, &[(PUT, any(Kind::Put))], figures).await?;

@@ -79,7 +79,7 @@ pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<
     drop(replay);
     // After an orderly end, nothing is only in the log.
     server.restart(Signal::TERM).await?;
-    let disk_bytes = server.place().disk_bytes();
+    let disk_bytes = server.disk_bytes();
     figures.size("logical size: keys and values of all versions", logical_bytes);
     figures.size("disk, without the log", disk_bytes);
     figures.amount("disk against logical size", disk_bytes as f64 / logical_bytes as f64, "");

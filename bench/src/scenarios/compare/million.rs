@@ -90,7 +90,7 @@ pub async fn measure(
     figures.paced(MEANWHILE, puts.done().await);
     let (puts, compacted) = (Puts::start(&endpoint, RATE, None).await?, Instant::now());
     tokio::time::sleep(plan.duration).await;
-    while is_replacing_files(&server.place().data(), server.pid())? {
+    while is_replacing_files(&server.member.data_dir(), server.pid())? {
         if compacted.elapsed() > REPLACING_MAX {
             return Err(format!("old files exist {REPLACING_MAX:?} after the compaction").into());
         }
@@ -121,9 +121,9 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn a_rewrite_lasts_until_the_old_checkpoint_is_closed() {
-        let place = crate::servers::place::Place::below(&std::env::temp_dir()).unwrap();
-        let checkpoint = |number: u32| place.data().join(format!("member/ckpt-{number}"));
-        let is_replacing = || is_replacing_files(&place.data(), std::process::id()).unwrap();
+        let data = tempfile::tempdir().unwrap();
+        let checkpoint = |number: u32| data.path().join(format!("member/ckpt-{number}"));
+        let is_replacing = || is_replacing_files(data.path(), std::process::id()).unwrap();
         fs::create_dir_all(checkpoint(1)).unwrap();
         let old = fs::File::create(checkpoint(1).join("frozen")).unwrap();
         assert!(!is_replacing());

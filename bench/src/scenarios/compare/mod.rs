@@ -29,7 +29,7 @@ use crate::scenarios::compare::targets::Group;
 use crate::scenarios::compare::verdicts::Measured;
 use crate::scenarios::plan::{self, Plan};
 use crate::scenarios::throughput;
-use crate::servers::place::wait_for_idle_disk;
+use crate::servers::disk::wait_for_idle_disk;
 
 /// How long a round of one server may take, besides the time of [`RUNS_MAX`] runs.
 const TIMEOUT: Duration = Duration::from_secs(600);

@@ -34,7 +34,7 @@ pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<
         let loads = [Kind::Range, Kind::Put, Kind::TxnUpdate].map(load);
         run_all(&server, &names.into_iter().zip(loads).collect::<Vec<_>>(), figures).await?;
         if names == DURABLE {
-            let syncs = physical::syncs(&server.place().path("zeros"), plan.duration)?;
+            let syncs = physical::syncs(&server.member.directory().join("zeros"), plan.duration)?;
             figures.run(physical::SYNC, syncs)?;
         }
     }

@@ -14,7 +14,6 @@ use crate::load::workload::{self, Kind, Load, VALUE_BYTES};
 use crate::report::figures::Figures;
 use crate::scenarios::plan::Plan;
 use crate::servers::lines::Lines;
-use crate::servers::place::Place;
 
 pub const SYNC: &str = "write and fdatasync into a zero-filled file";
 const EMPTY_1: &str = "empty tonic server, 1 client";
@@ -27,12 +26,11 @@ const RECORD_BYTES: usize = KEY_BYTES + VALUE_BYTES;
 
 /// Measures the [empty server](crate::servers::empty).
 pub async fn measure(plan: &Plan, figures: &mut Figures) -> Result<(), Failure> {
-    let place = Place::below(&plan.options.directory)?;
-    let mut server = Lines::start(&std::env::current_exe()?, &["empty-server"], place.log())?;
+    let mut server = Lines::start(&std::env::current_exe()?, &["empty-server"])?;
     let endpoint = server.expect("ready").await?;
     for (name, clients, conns) in [(EMPTY_1, 1, 1), (EMPTY_100, 100, 10), (EMPTY_APART, 100, 100)] {
         let load = Load { conns, ..plan.load(&endpoint, Kind::Empty, clients) };
-        figures.run(name, workload::run(&load, server.pid().as_slice()).await?)?;
+        figures.run(name, workload::run(&load, &[server.process.pid()]).await?)?;
     }
     Ok(())
 }

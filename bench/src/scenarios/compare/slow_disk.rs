@@ -10,7 +10,6 @@ use crate::load::puts::Puts;
 use crate::report::figures::Figures;
 use crate::scenarios::plan::Plan;
 use crate::servers::lines::Lines;
-use crate::servers::place::Place;
 
 /// Of a client of the first leader, and of a client of another member.
 pub const USUAL: [&str; 2] = ["puts to the leader normally", "puts to a follower normally"];
@@ -30,9 +29,10 @@ const POLL: Duration = Duration::from_millis(20);
 /// The delayed puts are measured from the start of the delay until one run's duration after
 /// leadership has moved.
 pub async fn measure(plan: &Plan, figures: &mut Figures) -> Result<(), Failure> {
-    let place = Place::below(&plan.options.directory)?;
-    let mut cluster = Lines::start(&std::env::current_exe()?, &["in-process"], place.log())?;
-    let ready = cluster.ask(&format!("start-in {}", place.data().display()), "ready").await?;
+    let data = tempfile::tempdir_in(&plan.options.directory)?;
+    let mut cluster = Lines::start(&std::env::current_exe()?, &["in-process"])?;
+    let ready =
+        cluster.ask(&format!("start-in {}", data.path().join("data").display()), "ready").await?;
     let endpoints: Vec<&str> =
         ready.split(' ').map(|url| url.trim_start_matches("http://")).collect();
     let first = leader(&mut cluster).await?;

@@ -11,7 +11,7 @@ use crate::report::svg::{self, Panel, Plot};
 use crate::report::{self, SIDES};
 use crate::scenarios::plan::{self, Plan};
 use crate::scenarios::plots::growth::Sweep;
-use crate::servers::place::wait_for_idle_disk;
+use crate::servers::disk::wait_for_idle_disk;
 
 /// `kvorum-bench plots`.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
