@@ -5,7 +5,7 @@
 
 use std::io::{BufRead as _, BufReader, Lines};
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -14,11 +14,12 @@ use kvorum::random::Rng;
 use kvorum::testing::Cluster;
 use kvorum::{Client, Config, Error, Server};
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::common::judge;
+use crate::common::process::Process;
 use crate::common::wait::{soon, until};
 
 const LOCK: &str = "jobs";
@@ -26,28 +27,13 @@ const LOCK: &str = "jobs";
 const GO: usize = 3;
 const HAND_OVERS_PER_FAULT: usize = 100;
 
-/// A process that ends with the test.
-struct Running(Child);
-
-impl Running {
-    fn start(program: &Path, arguments: &[&str]) -> (Running, Lines<BufReader<ChildStdout>>) {
-        let mut command = Command::new(program);
-        command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = command.spawn().unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        (Running(child), lines)
-    }
-
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.0), signal).unwrap();
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        self.0.wait().unwrap();
-    }
+/// A process whose input stays open, and the lines that it prints.
+fn start(program: &Path, arguments: &[&str]) -> (Process, Lines<BufReader<ChildStdout>>) {
+    let mut command = Command::new(program);
+    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut process = Process::of(&mut command).unwrap();
+    let lines = BufReader::new(process.take_output()).lines();
+    (process, lines)
 }
 
 /// A time in which a contender took itself for the holder, in microseconds.
@@ -138,7 +124,7 @@ async fn embedded_and_go_contenders_never_hold_one_lock_together() {
     let cluster = Arc::new(Cluster::start(3).await.unwrap());
     let record = Arc::new(Mutex::new(Record::default()));
     let arguments = ["-lock", LOCK, "-endpoints", &cluster.endpoints().join(",")];
-    let (go, lines) = Running::start(&judges.etcd.with_file_name("client"), &arguments);
+    let (go, lines) = start(&judges.etcd.with_file_name("client"), &arguments);
     let of_go = Arc::clone(&record);
     let reader = std::thread::spawn(move || {
         for line in lines.map(Result::unwrap) {
@@ -221,8 +207,7 @@ async fn etcdctl_shares_locks_and_elections_with_the_library() {
     let server = Server::start(Config::in_memory()).await.unwrap();
     let (client, url) = (server.client(), server.client_urls()[0].as_str());
     let endpoints = format!("--endpoints={}", url.trim_end_matches('/'));
-    let etcdctl =
-        |words: &[&str]| Running::start(&judges.etcdctl, &[&[&*endpoints], words].concat());
+    let etcdctl = |words: &[&str]| start(&judges.etcdctl, &[&[&*endpoints], words].concat());
     let session = client.session(60).await.unwrap();
 
     let (holder, mut lines) = etcdctl(&["lock", LOCK]);

@@ -13,6 +13,8 @@ use bytes::Bytes;
 use kvorum::log::{Entry, HardState, Identity, Log, LogError, LogStore, Mark, Options, Recovered};
 use kvorum::random::Rng;
 
+use crate::common::process::Process;
+
 const WRITER_DIR: &str = "KVORUM_TEST_LOG_CRASH_DIR";
 const ROUNDS: u64 = 25;
 
@@ -68,14 +70,12 @@ fn killed_at_any_moment() {
     let mut random = Rng::new(seed);
     let (mut last, mut start) = (0, 0);
     for round in 0..ROUNDS {
-        let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["log_crash::writer", "--exact", "--ignored", "--nocapture"])
-            .env(WRITER_DIR, dir.path())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut writer = Command::new(std::env::current_exe().unwrap());
+        writer.args(["log_crash::writer", "--exact", "--ignored", "--nocapture"]);
+        let mut child =
+            Process::of(writer.env(WRITER_DIR, dir.path()).stdout(Stdio::piped())).unwrap();
         let mut left = 1 + random.next() % 60;
-        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let mut lines = BufReader::new(child.take_output()).lines();
         let mut heed = |line: String| {
             // The test harness has lines of its own, and its first may share one of ours.
             let Some((_, numbers)) = line.split_once("synced ") else { return false };
@@ -88,8 +88,7 @@ fn killed_at_any_moment() {
             let line = lines.next().expect("the writer stopped by itself").unwrap();
             left -= u64::from(heed(line));
         }
-        child.kill().unwrap();
-        child.wait().unwrap();
+        child.kill();
         // What was said between the last line read and the kill counts as well, if the
         // line is whole.
         while let Some(Ok(line)) = lines.next() {

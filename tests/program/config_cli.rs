@@ -6,6 +6,8 @@ use std::process::{Command, Output};
 
 use kvorum::config::{self, Notice, Outcome};
 
+use crate::common::process::{Process, messages};
+
 fn command(program: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(args);
@@ -171,11 +173,8 @@ fn systemd_is_told_and_a_signal_ends_it_with_0() {
         (format!("--listen-client-urls={any}"), format!("--advertise-client-urls={any}"));
     let args =
         [&data, &listen, &advertise, "--listen-peer-urls=http://127.0.0.1:0", "--max-wals=7"];
-    let child = command(Path::new(env!("CARGO_BIN_EXE_kvorum")), &args)
-        .env("NOTIFY_SOCKET", &notify)
-        .stderr(std::process::Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut server = command(Path::new(env!("CARGO_BIN_EXE_kvorum")), &args);
+    let mut server = Process::of(server.env("NOTIFY_SOCKET", &notify)).unwrap();
     let mut buffer = [0; 64];
     let length = loop {
         // A child of another test that ends interrupts the call.
@@ -185,14 +184,10 @@ fn systemd_is_told_and_a_signal_ends_it_with_0() {
         }
     };
     assert_eq!(text(&buffer[..length]), "READY=1");
-    let pid = rustix::process::Pid::from_child(&child);
-    rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
-    let output = child.wait_with_output().unwrap();
-    assert_eq!(output.status.code(), Some(0));
+    assert_eq!(server.terminate().code(), Some(0));
     // Whatever reads etcd's log reads this one.
-    let stderr = text(&output.stderr);
-    let lines: Vec<serde_json::Value> =
-        stderr.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let stderr = server.log();
+    let lines = messages(&stderr);
     assert!(lines.iter().all(|line| line["level"].is_string()
         && line["ts"].is_string()
         && line["msg"].is_string()));

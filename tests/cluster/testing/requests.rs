@@ -19,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
+use crate::common::cluster::address;
 use crate::common::wait::soon;
 use crate::common::{http, judge};
 
@@ -262,7 +263,7 @@ async fn a_cluster_stays_without_a_leader_for_the_time() {
 #[tokio::test]
 async fn the_members_work_while_the_test_blocks_its_only_thread() {
     let cluster = Cluster::start(3).await.unwrap();
-    let address = cluster.endpoints()[0].replace("http://", "");
+    let address = address(&cluster, 0);
     let answer = http::request(&address, "POST", "/v3/kv/put", &[], br#"{"key":"YQ=="}"#).unwrap();
     assert_eq!(answer.status, 200);
 }

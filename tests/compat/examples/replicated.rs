@@ -2,24 +2,16 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use super::apart;
 use crate::common::ports::free_port;
+use crate::common::process::Process;
 use crate::common::wait::until_blocking;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
-
-struct Service(Child);
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        self.0.wait().unwrap();
-    }
-}
 
 #[test]
 fn the_replicated_service_counts_on_after_its_elected_process_is_killed() {
@@ -34,7 +26,7 @@ fn the_replicated_service_counts_on_after_its_elected_process_is_killed() {
     let start = |index: usize| {
         let mut command = Command::new(&program);
         command.args([NAMES[index], &members]).current_dir(&directory);
-        Service(command.stdout(File::create(log(index)).unwrap()).spawn().unwrap())
+        Process::of(command.stdout(File::create(log(index)).unwrap())).unwrap()
     };
     let printed = |index: usize| fs::read_to_string(log(index)).unwrap();
     let counts = |index: usize| -> Vec<u32> {
@@ -49,8 +41,7 @@ fn the_replicated_service_counts_on_after_its_elected_process_is_killed() {
     let elected = until_blocking("an election", || (0..3).find(is_elected));
     let other = (elected + 1) % 3;
     until_blocking("a count", || counts(other).pop());
-    services[elected].0.kill().unwrap();
-    services[elected].0.wait().unwrap();
+    services[elected].kill();
     until_blocking("the next election", || (0..3).filter(|one| *one != elected).find(is_elected));
     services[elected] = start(elected);
     let resumed = until_blocking("a count after the restart", || counts(elected).pop());
@@ -59,7 +50,7 @@ fn the_replicated_service_counts_on_after_its_elected_process_is_killed() {
     assert!(all.len() > 1 && all.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{all:?}");
 
     for service in &mut services {
-        kill_process(Pid::from_child(&service.0), Signal::INT).unwrap();
-        assert!(until_blocking("the exit", || service.0.try_wait().unwrap()).success());
+        service.signal(Signal::INT);
+        assert!(service.ended().success());
     }
 }

@@ -16,7 +16,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -34,8 +34,9 @@ use kvorum::random::Rng;
 use tonic::transport::Channel;
 
 use crate::common::judge::{self, Judges};
+use crate::common::process::Process;
 use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::{PATIENCE, POLL};
+use crate::common::wait::POLL;
 use crate::crash::{seeded, setting};
 
 /// Kills in an ordinary run: each of the four once.
@@ -276,11 +277,10 @@ impl Rig {
 
     /// Lets a program run for that long, and kills it.
     async fn kill(&mut self, mut program: Command, moment: Duration) {
-        let mut child = program.spawn().unwrap();
+        let mut child = Process::of(&mut program).unwrap();
         tokio::time::sleep(moment).await;
-        self.within += u64::from(child.try_wait().unwrap().is_none());
-        child.kill().unwrap();
-        child.wait().unwrap();
+        self.within += u64::from(child.is_running());
+        child.kill();
     }
 
     async fn kill_save(&mut self) -> &'static str {
@@ -308,11 +308,11 @@ impl Rig {
         let acknowledged = Arc::clone(&self.acknowledged);
         let writer = tokio::spawn(write(self.source.channel(), acknowledged));
         let moment = self.moment(self.took.save);
-        let mut client = self.saving("file").spawn().unwrap();
+        let mut client = Process::of(&mut self.saving("file")).unwrap();
         tokio::time::sleep(moment).await;
         self.within += u64::from(self.path(&part("file")).exists());
         self.source.kill();
-        let status = ended(&mut client).await;
+        let status = client.ended();
         writer.abort();
         let _ = writer.await;
         assert!(!self.path(&part("file")).exists(), "a part is left");
@@ -440,18 +440,6 @@ fn part(file: &str) -> String {
 
 fn wal_flag(wal: Option<&Path>) -> Vec<String> {
     wal.map(|wal| format!("--wal-dir={}", wal.display())).into_iter().collect()
-}
-
-/// Waits for a client that has lost its server.
-async fn ended(client: &mut std::process::Child) -> ExitStatus {
-    let began = Instant::now();
-    loop {
-        if let Some(status) = client.try_wait().unwrap() {
-            return status;
-        }
-        assert!(began.elapsed() < PATIENCE, "the client waits for a server that is gone");
-        tokio::time::sleep(POLL).await;
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

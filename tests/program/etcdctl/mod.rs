@@ -13,16 +13,18 @@ mod restarts;
 mod scripts;
 mod users;
 
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Instant;
 
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::common;
 use crate::common::mask::Identity;
+use crate::common::process::Process;
 use crate::common::server::{self, TestServer};
 use crate::common::wait::PATIENCE;
 use crate::common::{http, judge};
@@ -280,18 +282,11 @@ impl Side {
     /// Carries out `step`.
     fn execute(&mut self, step: &Step) -> Output {
         let line = step.line.replace("{lease}", &self.lease);
-        let mut child = Command::new(&self.etcdctl)
-            .env("ETCDCTL_API", "3")
-            .arg(format!("--endpoints={}", self.server.client_address()))
-            .args(line.split(' '))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("etcdctl starts");
-        let mut input = child.stdin.take();
-        let output = child.stdout.take().expect("standard output is piped");
-        let mut errors = child.stderr.take().expect("standard error is piped");
+        let mut command = Command::new(&self.etcdctl);
+        command.env("ETCDCTL_API", "3").stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.arg(format!("--endpoints={}", self.server.client_address())).args(line.split(' '));
+        let mut child = Process::of(&mut command).unwrap();
+        let (mut input, output) = (Some(child.take_input()), child.take_output());
         let (sender, printed) = mpsc::channel();
         std::thread::spawn(move || {
             for line in BufReader::new(output).split(b'\n') {
@@ -300,12 +295,6 @@ impl Side {
                     return;
                 }
             }
-        });
-        let errors = std::thread::spawn(move || {
-            let mut text = Vec::new();
-            // What was read before it failed is still worth comparing.
-            let _read = errors.read_to_end(&mut text);
-            String::from_utf8_lossy(&text).into_owned()
         });
         let deadline = Instant::now() + PATIENCE;
         let mut lines = Vec::new();
@@ -330,15 +319,15 @@ impl Side {
         }
         if stop {
             // It would run on: what it has printed is what is compared.
-            child.kill().expect("etcdctl can be stopped");
+            child.signal(Signal::KILL);
         } else {
             drop(input.take());
             collect(usize::MAX);
             if Instant::now() >= deadline {
-                child.kill().expect("etcdctl can be stopped");
+                child.signal(Signal::KILL);
             }
         }
-        let status = child.wait().expect("etcdctl can be waited for");
+        let status = child.ended();
         if let Some(granted) = lines.first().and_then(|line| line.strip_prefix("lease "))
             && let Some(id) = granted.strip_suffix(" granted with TTL(1000s)")
         {
@@ -349,7 +338,7 @@ impl Side {
         {
             lines.truncate(*enough);
         }
-        let mut errors = errors.join().expect("standard error was read");
+        let mut errors = child.log();
         if !self.has_usage && errors.contains("Usage:") {
             errors.truncate(errors.find('\n').unwrap_or(errors.len()));
         }

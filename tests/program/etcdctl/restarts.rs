@@ -113,11 +113,11 @@ fn a_watch_ends_when_nobody_reads_its_output() {
         let server = TestServer::start(&kvorum(), &[]);
         let mut watch = Command::new(&etcdctl);
         watch.args(["--endpoints", &server.client_url(), "watch", "--rev=1", "k"]);
-        let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
-        drop(watch.stdout.take());
+        let mut watch = Process::of(watch.stdout(Stdio::piped())).unwrap();
+        drop(watch.take_output());
         let ended = until_blocking("the end of the watch", || {
             output(&etcdctl, &server, "put k v");
-            watch.try_wait().unwrap()
+            watch.exit_status()
         });
         // SIGPIPE ends the original.
         assert_eq!(ended.success(), etcdctl == judge::own_etcdctl());

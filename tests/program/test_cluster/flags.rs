@@ -123,23 +123,17 @@ fn inherited_sockets_are_used_by_their_names() {
     let script = "exec 3<&0 4>&1 </dev/null >/dev/null
         export LISTEN_PID=$$ LISTEN_FDS=2 LISTEN_FDNAMES=client:peer
         exec \"$@\"";
-    let log = std::fs::File::create(directory.path().join("log")).unwrap();
-    let mut server = Command::new("/bin/sh")
-        .args(["-c", script, "sh"])
-        .arg(kvorum())
-        .args(["--in-memory", "--listen-urls-file=urls.json"])
-        .current_dir(directory.path())
-        .stdin(first)
-        .stdout(second)
-        .stderr(log)
-        .spawn()
-        .unwrap();
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", script, "sh"]).arg(kvorum());
+    shell.args(["--in-memory", "--listen-urls-file=urls.json"]).current_dir(directory.path());
+    let mut server = Process::of(shell.stdin(first).stdout(second)).unwrap();
+    // It has copies of the sockets.
+    drop(shell);
     let urls = json_file(&directory.path().join("urls.json"));
     let health = http::get(&client, "/health").unwrap();
     let members = http::get(&peer, "/members").unwrap();
     let [advertised, _] = advertised(&client);
-    server.kill().unwrap();
-    server.wait().unwrap();
+    server.kill();
     assert_eq!(
         (address(&urls["client_urls"]), address(&urls["peer_urls"])),
         (client.clone(), peer)
