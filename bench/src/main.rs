@@ -9,7 +9,11 @@
 //!
 //! A module uses only modules after it in this order:
 //!
-//! main → scenarios → report → servers → load → {args, error}
+//! main → scenarios → report → servers → load → {args, error, output}
+
+// First, because its macros apply only to the modules after it.
+#[macro_use]
+mod output;
 
 mod args;
 mod error;
@@ -101,6 +105,7 @@ fn main() -> ExitCode {
             tokio::select! {
                 result = run() => result,
                 signal = interrupted() => Err(signal),
+                () = output::CLOSED.notified() => Err("the output is closed".into()),
             }
         })
     });
