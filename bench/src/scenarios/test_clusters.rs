@@ -23,6 +23,7 @@ use crate::report;
 use crate::report::numbers::{MIB, median, number, percentile};
 use crate::scenarios::options::{self, Options};
 use crate::servers::cluster::WAIT_TIMEOUT;
+use crate::servers::disk::wait_for_idle_disk;
 use crate::servers::harness::Harness;
 
 /// The sizes of the clusters.
@@ -73,7 +74,11 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         for (size, members) in SIZES.into_iter().enumerate() {
             for turn in 0..candidates.len() {
                 let index = (round + turn) % candidates.len();
-                let Candidate { name, harness, rounds, .. } = &mut candidates[index];
+                let Candidate { name, side, harness, rounds } = &mut candidates[index];
+                // kvorum's test clusters do not sync.
+                if *side != Side::Kvorum {
+                    wait_for_idle_disk().await;
+                }
                 let phase = Duration::from_millis(random.next() % PHASE_MS);
                 let measured = measure(harness, members, phase).await;
                 let measured = measured.map_err(|error| format!("{name}: {error}"))?;

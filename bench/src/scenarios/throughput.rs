@@ -22,6 +22,7 @@ use crate::report::{self, ETCD, KVORUM, SIDES};
 use crate::scenarios::options::Options;
 use crate::scenarios::plan::Plan;
 use crate::servers::cluster::{Cluster, WAIT_TIMEOUT};
+use crate::servers::disk::wait_for_idle_disk;
 
 pub const PUT_1: &str = "put, 1 client, of a follower";
 pub const PUT_1_LEADER: &str = "put, 1 client, of the leader";
@@ -64,6 +65,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         for side in order {
             let program = &options.programs[side];
             eprintln!("round {} of {rounds}, {}", round + 1, SIDES[side]);
+            wait_for_idle_disk().await;
             let mut figures = Figures::default();
             let measured = measure(program, &options.directory, seconds, &mut figures).await;
             measured.map_err(|error| format!("{}: {error}", program.display()))?;
@@ -90,6 +92,7 @@ pub async fn with_fixed_puts(
 ) -> Result<(), Failure> {
     let (program, parent) = (plan.program(side), &plan.options.directory);
     measure(program, parent, plan.duration.as_secs_f64(), figures).await?;
+    wait_for_idle_disk().await;
     let cluster = Cluster::start(program, parent, &[]).await?;
     let total = Some(plan.scaled(FIXED_PUTS) as u64);
     let puts = Load { total, ..load(&cluster, Kind::Put, 100, To::All, 0, 0.0) };
