@@ -69,7 +69,10 @@ impl<'a> Words<'a> {
 
     /// The next word, up to a dash. The dash of a negative number stays, so that the number is refused.
     fn part(&mut self) -> Result<String, InvalidAction> {
-        let word = self.word()?;
+        let mut word = self.word()?;
+        if !word.trim_start_matches('-').starts_with(|char: char| char.is_ascii_digit()) {
+            word = word.trim_start_matches('-').to_owned();
+        }
         let Some((part, rest)) = word.split_once('-').filter(|(part, _)| !part.is_empty()) else {
             return Ok(word);
         };

@@ -46,17 +46,17 @@ impl Action {
         named(text, others).map(drop)
     }
 
-    /// The action in the path of a URL. An action without options ignores the query.
+    /// The action in the path of a URL. The query has its options, or the arguments that the path lacks.
     #[doc(hidden)]
     pub fn from_url(path: &str, query: &str) -> Result<Action, InvalidAction> {
         let decoded = percent_decode_str(path).decode_utf8_lossy();
         let decoded = decoded.trim_matches('/');
-        let syntax = named(decoded, &[])?.0.syntax;
-        if syntax.ends_with("[OPTIONS]") {
-            format!("{decoded} {}", query.replace('+', "%20").replace('&', " ")).trim_end().parse()
-        } else {
+        let options = query.replace('+', "%20").replace('&', " ");
+        match decoded.parse::<Action>() {
             // A key decodes itself.
-            if syntax.contains("KEY") { path } else { decoded }.parse()
+            Ok(Action::ExpireLease(_)) => path.parse(),
+            Ok(action) if !action.parts().0.ends_with("[OPTIONS]") => Ok(action),
+            _ => format!("{decoded} {options}").trim_end().parse(),
         }
     }
 

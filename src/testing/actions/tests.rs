@@ -79,6 +79,7 @@ fn spaces_case_dashes_and_quotes_do_not_matter() {
         ("\u{feff}\"restart 2\"", "restart m2"),
         ("partition M1, 2  m3", "partition m1,m2 m3"),
         ("add member", "add-member"),
+        ("resume--all", "resume all"),
         ("delay-disk-m1-200ms", "delay-disk m1 200ms"),
         ("partition-m1,m2-m3", "partition m1,m2 m3"),
         ("fail-request permission", "fail-request permission-denied"),
@@ -125,5 +126,19 @@ fn an_error_says_what_to_write() {
     ] {
         let error = written(text);
         assert!(error.starts_with("error: ") && error.contains(part), "{text}: {error}");
+    }
+}
+
+#[test]
+fn a_url_has_arguments_in_its_path_or_its_query() {
+    for (path, query, meant) in [
+        ("/kill-leader", "ignored=1", "kill leader"),
+        ("/delay-disk%20m1/200ms", "", "delay-disk m1 200ms"),
+        ("/advance-clock", "1s", "advance-clock 1s"),
+        ("/delay-watch/1s", "prefix=/A+b&client=db", "delay-watch 1s prefix=/A%20b client=db"),
+        ("/expire-lease", "key=%2FA%25", "expire-lease /A%25"),
+        ("/expire-lease//A%2520/", "", "expire-lease /A%2520/"),
+    ] {
+        assert_eq!(Action::from_url(path, query).unwrap().to_string(), meant);
     }
 }

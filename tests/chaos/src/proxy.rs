@@ -13,7 +13,7 @@
 //! stay open, and bytes that were already received are held. When the link is repaired, the caller
 //! chooses whether these bytes arrive late or the connections are reset.
 
-#[path = "../../../src/testing/process/sender.rs"]
+#[path = "../../../src/testing/members/process/sender.rs"]
 mod sender;
 
 use std::io;
