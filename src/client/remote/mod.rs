@@ -65,6 +65,13 @@ pub struct Session<'a> {
     response_bytes_max: usize,
 }
 
+/// Why one request was sent again so far.
+#[derive(Default)]
+pub struct Repeats {
+    for_token: bool,
+    for_revision: usize,
+}
+
 impl std::fmt::Debug for Remote {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Remote").field("channel", &self.channel).finish_non_exhaustive()
@@ -83,7 +90,8 @@ impl Remote {
         Remote { token: Arc::new(Mutex::new(Some("".into()))), ..self }
     }
 
-    /// Calls a method, such as [`RANGE`]. Use `()` for a response that is not needed.
+    /// Calls a method, such as [`RANGE`]. Use `()` for a response that is not needed. With a password, it
+    /// logs in again if the token is refused.
     ///
     /// # Errors
     /// Those of the login and of the call.
@@ -98,11 +106,12 @@ impl Remote {
 
     /// Not generic, because each pair of message types would add its own copy of tonic's client.
     async fn call_encoded(&self, method: &'static str, request: Bytes) -> Result<Bytes, Status> {
-        let mut repeats = 0;
+        let mut repeats = Repeats::default();
         loop {
             let session = self.log_in().await?;
             match session.call(method, request.clone()).await {
-                Err(status) if session.may_repeat(&status, &mut repeats).await => {}
+                Err(status)
+                    if self.has_password() && session.may_repeat(&status, &mut repeats).await => {}
                 answer => return answer,
             }
         }
@@ -234,18 +243,19 @@ impl Session<'_> {
     }
 
     /// Whether the server has refused a request only because of the token. The next login then gets a new one.
-    /// `repeats` counts this for one request.
-    pub async fn may_repeat(&self, status: &Status, repeats: &mut usize) -> bool {
-        let is_first = *repeats == 0 && self.remote.has_password();
+    pub async fn may_repeat(&self, status: &Status, repeats: &mut Repeats) -> bool {
+        let mut is_first =
+            || self.remote.has_password() && !std::mem::replace(&mut repeats.for_token, true);
         let may_repeat = match error_of(status) {
-            Error::InvalidAuthToken => is_first,
-            Error::UserEmpty | Error::PermissionDenied => is_first && self.token.is_empty(),
-            _ => {
-                self.remote.is_revision_old(status.message()) && *repeats < OLD_REVISION_RETRIES_MAX
+            Error::InvalidAuthToken => is_first(),
+            Error::UserEmpty | Error::PermissionDenied => self.token.is_empty() && is_first(),
+            _ if self.remote.is_revision_old(status.message()) => {
+                repeats.for_revision += 1;
+                repeats.for_revision <= OLD_REVISION_RETRIES_MAX
             }
+            _ => false,
         };
         if may_repeat {
-            *repeats += 1;
             // Another request may have got a new one already.
             self.remote.token.lock().await.take_if(|token| *token == self.token);
         }

@@ -10,7 +10,7 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use kvorum::Error;
-use kvorum::client::remote::{Session, error_of, is_lost};
+use kvorum::client::remote::{Repeats, Session, error_of, is_lost};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
@@ -119,7 +119,7 @@ impl Client {
         let problem =
             Problem { is_untold: Cell::new(limit == Duration::MAX), ..Problem::default() };
         let attempts = async {
-            let (mut tried, mut repeats) = (0, 0);
+            let (mut tried, mut repeats) = (0, Repeats::default());
             loop {
                 let at = self.choose(&mut tried, true, &problem).await;
                 let Some(Endpoint { url, remote }) = self.endpoints.get(at) else { continue };
