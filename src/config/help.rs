@@ -67,20 +67,23 @@ pub fn wrapped(first: &str, indent: usize, text: &str) -> String {
 pub fn flags_help() -> String {
     let mut defaults = Config::default();
     let indented = |text: &str| wrapped("    ", 4, text);
-    let mut text = String::from(
-        "Every flag has an environment variable: ETCD_ and the flag in capitals, with _\nfor -.\n\n  --config-file ''\n",
+    let mut text = wrapped(
+        "",
+        0,
+        "Every flag has an environment variable: ETCD_ and the flag in capitals, with _ for -. In the file of \
+         --config-file, durations are integer nanoseconds (600000000000 for 10m) or texts such as \"10m\".",
     );
-    text.push_str(&indented(
-        "Path to the configuration file, in YAML. When it is given, every other flag and environment variable is \
-         ignored. Durations are integer nanoseconds (600000000000 for 10m) or texts such as \"10m\".",
-    ));
     let mut group = "";
     for flag in flag::all() {
         if flag.group != group {
             text.push_str(&format!("\n{}:\n", flag.group));
             group = flag.group;
         }
-        text.push_str(&format!("  --{} '{}'\n", flag.name, shown_default(flag, &mut defaults)));
+        text.push_str(&wrapped(
+            "  ",
+            6,
+            &format!("--{} '{}'", flag.name, shown_default(flag, &mut defaults)),
+        ));
         text.push_str(&indented(&flag.help.join(" ")));
         if flag.name == "feature-gates" {
             text.extend(flag::gate_lines().into_iter().map(|line| indented(&line)));

@@ -301,13 +301,12 @@ fn answer_group(group: &str, rest: &[OsString]) -> Result<String, Failure> {
     if group == ETCDUTL {
         names.extend(below("snapshot").map(|(_, command)| (command.path, command.help)));
     }
-    let (program, names) =
-        (if group == ETCDUTL { group.to_owned() } else { format!("kvorum {group}") }, names);
+    let program = if group == ETCDUTL { group.to_owned() } else { format!("kvorum {group}") };
     let help = format!(
         "Usage:\n  {program} <command>\n\nCommands:\n{}\n`{program} <command> --help` shows a command's flags.\n",
         columns(names.iter().copied())
     );
-    let word = rest.get(flags_len(rest, &|| COMMANDS.iter().flat_map(Command::flags)));
+    let word = rest.get(flags_len(rest, &|| below(group).flat_map(|(_, command)| command.flags())));
     let word = word.map(|word| word.to_string_lossy()).unwrap_or_default();
     if ["", "-h", "--help", "help"].contains(&word.trim_end()) {
         return Ok(help);
@@ -347,7 +346,9 @@ fn first_words() -> impl Iterator<Item = &'static str> {
 
 /// What to write instead, if the server has refused these arguments because they were meant as a command.
 pub(crate) fn suggestion(arguments: &[OsString]) -> Option<String> {
-    let word = arguments.get(flags_len(arguments, &|| connection::FLAGS.iter()))?.to_str()?;
+    let word = arguments
+        .get(flags_len(arguments, &|| COMMANDS.iter().flat_map(Command::flags)))?
+        .to_str()?;
     let of_etcdctl = completion::next_words("", etcdctl::rows());
     let text = if of_etcdctl.iter().any(|(name, _)| *name == word) {
         format!("{word} is a command of etcdctl: run `kvorum etcdctl {word} …`")
@@ -503,6 +504,7 @@ mod tests {
         assert_eq!(wide, [""; 0]);
         for (written, expected) in [
             ("histroy", Some("the command history?")),
+            ("--name a snapshto", Some("the command snapshot?")),
             ("stat", Some("the command state?")),
             ("put a b", Some("`kvorum etcdctl put")),
             ("--endpoints h:1 member list", Some("`kvorum etcdctl member")),

@@ -20,6 +20,9 @@ use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+/// The name of SIGINT.
+pub(crate) const INTERRUPT: &str = "interrupt";
+
 /// Signals within this time after the first one count as the same request.
 const REPEATS: Duration = Duration::from_secs(1);
 
@@ -55,7 +58,7 @@ impl Signals {
         loop {
             let name = tokio::select! {
                 _ = self.terminate.recv() => "terminated",
-                _ = self.interrupt.recv() => "interrupt",
+                _ = self.interrupt.recv() => INTERRUPT,
                 () = received(self.hang_up.as_mut()) => "hangup",
             };
             if self.requests.is_another(Instant::now()) {

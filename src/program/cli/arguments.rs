@@ -277,7 +277,7 @@ pub(crate) fn parse(
         };
         let argument = text(argument)?;
         let (name, value) = name_and_value(&argument);
-        if name == "help" {
+        if name == "help" || name == "-help" {
             return Ok(None);
         }
         let flag = flags().find(|flag| flag.name == name).ok_or_else(|| {

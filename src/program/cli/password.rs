@@ -9,7 +9,7 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 
 use super::Failure;
 
-pub(super) const CTRL_C: u8 = 3;
+const CTRL_C: u8 = 3;
 const CTRL_D: u8 = 4;
 const CTRL_U: u8 = 21;
 const BACKSPACE: [u8; 2] = [8, 127];
@@ -50,7 +50,7 @@ pub(crate) fn ask_twice(user: &str) -> Result<String, Failure> {
 /// Asks on standard error, and reads a line from the terminal.
 fn answer_to(question: &str) -> Result<String, Failure> {
     let unreadable = |error| Failure::new(format!("cannot read the password: {error}"));
-    let raw = Raw::begin().map_err(unreadable)?;
+    let raw = Raw::begin(LocalModes::ISIG).map_err(unreadable)?;
     // Without the question, the terminal still waits for the password.
     let _ = write!(io::stderr(), "{question}");
     let read = read_line(io::stdin().lock());
@@ -106,10 +106,11 @@ pub(super) struct Raw {
 }
 
 impl Raw {
-    pub(super) fn begin() -> io::Result<Raw> {
+    /// Also switches off the modes `off`.
+    pub(super) fn begin(off: LocalModes) -> io::Result<Raw> {
         let before = tcgetattr(io::stdin())?;
         let mut raw = before.clone();
-        raw.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
+        raw.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | off);
         tcsetattr(io::stdin(), OptionalActions::Flush, &raw)?;
         Ok(Raw { before })
     }

@@ -16,13 +16,15 @@ use kvorum::pb::etcdserverpb::{
 };
 use kvorum::pb::kvorumpb::{UsageRequest, UsageResponse};
 use kvorum::usage::{INTERVAL_MAX, ROWS_MAX};
+use rustix::termios::{LocalModes, tcgetpgrp, tcgetwinsize};
 use tokio::time::timeout;
 
 use self::report::{Report, Seen};
 use super::Failure;
 use super::arguments::{Arguments, Flag, TEXT_OR_JSON, duration, string, switch, uint};
 use super::client::Client;
-use super::password::{CTRL_C, Raw};
+use super::password::Raw;
+use crate::program::signals::{INTERRUPT, Signals};
 use crate::program::stdout;
 
 pub(crate) const FLAGS: &[Flag] = &[
@@ -38,8 +40,9 @@ const PATIENCE: Duration = Duration::from_millis(1500);
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// Moves the cursor to the top, and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
-/// The exit code after Ctrl-C, as after SIGINT.
+/// The exit codes after SIGINT and after SIGTERM, as in a shell.
 const EXIT_INTERRUPTED: i32 = 130;
+const EXIT_TERMINATED: i32 = 143;
 
 struct Top {
     client: Client,
@@ -77,7 +80,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let _raw = end_at_q();
     let mut has_shown = false;
     loop {
-        let size = rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_row > 0);
+        let size =
+            tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_row > 0 && size.ws_col > 0);
         let (columns, lines) =
             size.map_or((usize::MAX, usize::MAX), |size| (size.ws_col.into(), size.ws_row.into()));
         if size.is_some() && arguments.given("limit").is_none() {
@@ -97,18 +101,25 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     }
 }
 
-/// Ends the process when q or Ctrl-C is pressed. The terminal is restored then, or when the result is dropped.
+/// Ends the process when q is pressed. The terminal is restored then, after a signal, or when the result is dropped.
 fn end_at_q() -> Option<Raw> {
-    let raw = Raw::begin().ok()?;
+    // The terminal would stop a process in the background that changes or reads it.
+    tcgetpgrp(io::stdin()).ok().filter(|group| *group == rustix::process::getpgrp())?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+    let mut signals = runtime.block_on(async { Signals::listen() }).ok()?;
+    let raw = Raw::begin(LocalModes::empty()).ok()?;
     let restore = raw.clone();
     std::thread::spawn(move || {
-        let key = io::stdin()
-            .lock()
-            .bytes()
-            .map_while(Result::ok)
-            .find(|key| [b'q', b'Q', CTRL_C].contains(key));
+        let is_q = |key: io::Result<u8>| key.ok().is_none_or(|key| key.eq_ignore_ascii_case(&b'q'));
+        let pressed = runtime.spawn_blocking(move || io::stdin().lock().bytes().any(is_q));
+        let exit_code = runtime.block_on(async {
+            tokio::select! {
+                _ = pressed => 0,
+                name = signals.next() => if name == INTERRUPT { EXIT_INTERRUPTED } else { EXIT_TERMINATED },
+            }
+        });
         drop(restore);
-        std::process::exit(if key == Some(CTRL_C) { EXIT_INTERRUPTED } else { 0 })
+        std::process::exit(exit_code)
     });
     Some(raw)
 }

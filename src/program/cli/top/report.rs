@@ -130,7 +130,7 @@ impl Report {
         let mut parts: Vec<Vec<String>> =
             self.tables().into_iter().filter_map(|(_, rows)| table(rows, columns)).collect();
         let note = [
-            "Only kvorum reports clients, disk space and history, to users with the role root.",
+            "Only kvorum reports clients, disk space and history, and only to the role root.",
             "VERSIONS counts the puts since a key was created, also compacted ones.",
         ];
         // Removes a row of the longest list, while an empty line separates the parts.
