@@ -253,3 +253,21 @@ impl Builder {
         Ok(cluster)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn flags_change_only_their_fields() {
+        let builder = Cluster::builder().members(1).config(|config| {
+            // The first has no flag.
+            (config.snapshot_send_bytes_per_sec, config.max_txn_ops) = (7, 8);
+        });
+        let cluster = builder.flags(["--max-request-bytes=9000"]).start().await.unwrap();
+        let config = cluster.settings.prepare(1, &cluster.directory).unwrap().config;
+        let fields =
+            (config.snapshot_send_bytes_per_sec, config.max_txn_ops, config.max_request_bytes);
+        assert_eq!(fields, (7, 8, 9000));
+    }
+}
