@@ -28,6 +28,12 @@ const LEVELS: &[&[&str]] = &[
     &["invariant"],
 ];
 
+/// The modules of `testing`, from the top down.
+const TESTING: &[&str] = &[
+    "schedule", "actions", "cluster", "members", "faults", "report", "timeline", "error", "state",
+    "wait",
+];
+
 /// A module, modules it never names though they lie below it, and why.
 const ABSENCES: &[(&str, &[&str], &str)] = &[
     ("api", &["raft", "log", "storage"], "the API knows an engine and what it says"),
@@ -152,6 +158,25 @@ fn strangers(source: &Source) -> Vec<String> {
 #[test]
 fn every_module_uses_only_what_is_below_it() {
     let found: Vec<String> = library().iter().flat_map(violations).collect();
+    assert!(found.is_empty(), "\n{}", found.join("\n"));
+}
+
+/// A name such as `testing::Cluster` would hide which module it is from.
+#[test]
+fn a_module_of_testing_uses_only_those_after_it() {
+    let rank = |path: &[String]| TESTING.iter().position(|module| *module == path[1]);
+    let is_within = |path: &[String]| path.len() > 1 && path[0] == "testing";
+    let mut found = Vec::new();
+    for source in library().iter().filter(|source| is_within(&source.module()) && !source.is_test())
+    {
+        let own = rank(&source.module())
+            .unwrap_or_else(|| panic!("{} is in none of {TESTING:?}", source.path));
+        for (word, path) in source.named_paths() {
+            if !word.in_test && is_within(&path) && rank(&path).is_none_or(|other| other < own) {
+                found.push(format!("{}:{}: {}", source.path, word.line, path.join("::")));
+            }
+        }
+    }
     assert!(found.is_empty(), "\n{}", found.join("\n"));
 }
 

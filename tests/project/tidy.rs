@@ -10,7 +10,9 @@ use crate::sources::{Source, below, library, root};
 /// Rooms that are functions of what they are handed, on every member alike.
 const PURE: &[&str] = &["mvcc", "lease", "state", "raft"];
 
-/// Names a pure module has no use for.
+const READS: &str = "it reads stored values from disk: return a `Kv`, and let the caller read it";
+
+/// Names a pure module has no use for. A dot means a method.
 const IMPURE: &[(&str, &str)] = &[
     ("Instant", "time is handed in"),
     ("SystemTime", "time is handed in"),
@@ -25,6 +27,12 @@ const IMPURE: &[(&str, &str)] = &[
     ("rand", "random numbers are made before a command is proposed"),
     ("fs", "files are of `log` and `storage`"),
     ("File", "files are of `log` and `storage`"),
+    ("read_all", READS),
+    ("read_all_with", READS),
+    ("read_into", READS),
+    ("into_bytes", READS),
+    (".read", READS),
+    ("Reservation", "the memory of the process is the engine's"),
     ("net", "sockets are the API's"),
     ("env", "the environment is read by `config`"),
     ("HashMap", "its order is random: take a BTreeMap"),
@@ -32,11 +40,29 @@ const IMPURE: &[(&str, &str)] = &[
 ];
 
 /// Where one of these names is harmless, and why.
-const HARMLESS: &[(&str, &str, &str)] = &[(
-    "src/mvcc/watch/index.rs",
-    "HashMap",
-    "looked up by key for every change, and never iterated",
-)];
+const HARMLESS: &[(&str, &[&str], &str)] = &[
+    (
+        "src/mvcc/watch/index.rs",
+        &["HashMap"],
+        "looked up by key for every change, and never iterated",
+    ),
+    (
+        "src/state/allowance.rs",
+        &["Reservation", "read_all_with", "read_into"],
+        "a response, after the lock",
+    ),
+    ("src/state/answer.rs", &[".read", "into_bytes"], "a response, after the lock"),
+    ("src/state/by_value.rs", &["read_all"], "a response that is sorted by value, after the lock"),
+    ("src/state/txn/store.rs", &[".read"], "a compared value; a failed read stops the member"),
+    ("src/state/auth/permissions.rs", &[".read"], "the field with the permissions to read"),
+    ("src/mvcc/watch/large.rs", &["read_into"], "the events of a large write, after the lock"),
+    ("src/mvcc/record.rs", &["read_all_with"], "hashes, snapshots and checkpoints, after the lock"),
+    (
+        "src/mvcc/watch/history.rs",
+        &["Reservation", "read_into"],
+        "events for watchers that are behind",
+    ),
+];
 
 /// Documents in which paths and commands are looked up.
 fn documents() -> Vec<String> {
@@ -51,13 +77,18 @@ fn impurities(source: &Source) -> Vec<String> {
     if !PURE.contains(&source.top_module()) {
         return Vec::new();
     }
-    let harmless = |name: &str| HARMLESS.iter().any(|(p, n, _)| (*p, *n) == (&source.path, name));
+    let harmless =
+        |name| HARMLESS.iter().any(|(path, names, _)| *path == source.path && names.contains(name));
     let words = source.words();
-    let words = words.iter().filter(|word| !word.in_test && !harmless(&word.text));
-    let found = words.filter_map(|word| {
-        let (name, why) = IMPURE.iter().find(|(name, _)| *name == word.text)?;
-        Some(format!("{}:{}: `{name}` in a pure module: {why}", source.path, word.line))
-    });
+    let found =
+        words.iter().enumerate().filter(|(_, word)| !word.in_test).filter_map(|(at, word)| {
+            let is_method = at > 0 && words[at - 1].text == ".";
+            let is_named = |name: &str| {
+                name == word.text || is_method && name.strip_prefix('.') == Some(&word.text)
+            };
+            let (name, why) = IMPURE.iter().find(|(name, _)| is_named(name) && !harmless(name))?;
+            Some(format!("{}:{}: `{name}` in a pure module: {why}", source.path, word.line))
+        });
     found.collect()
 }
 
@@ -255,10 +286,12 @@ fn pure_modules_have_no_clock_thread_randomness_file_or_socket() {
 
 #[test]
 fn exceptions_are_needed() {
-    for (path, name, _) in HARMLESS {
-        let source = Source::new(path, &document(path));
-        let used = source.words().iter().any(|word| word.text == *name);
-        assert!(used, "{path} needs no exception for {name} any more");
+    for (path, names, _) in HARMLESS {
+        let words = Source::new(path, &document(path)).words();
+        for name in *names {
+            let used = words.iter().any(|word| word.text == name.trim_start_matches('.'));
+            assert!(used, "{path} needs no exception for {name} any more");
+        }
     }
 }
 
@@ -325,6 +358,9 @@ fn impurities_are_found_outside_tests_and_comments() {
         "use std::{fs, io};",
         "fn f() { std::thread::sleep(D) }",
         "async fn f() {}",
+        "fn f(place: Place) { place.read() }",
+        "use crate::values::read_into;",
+        "use crate::os::memory::Reservation;",
         "struct S { map: std::collections::HashMap<u8, u8> }",
     ] {
         assert_eq!(count("src/mvcc/tree.rs", text), 1, "{text}");
