@@ -206,8 +206,17 @@ impl StateMachine {
     /// The lease that a client revokes with this command, if [`StateMachine::apply`] will accept it.
     pub(crate) fn will_revoke(&self, command: &Command) -> Option<i64> {
         let Some(request @ Request::LeaseRevoke(revoke)) = &command.request else { return None };
-        let is_allowed = self.authorize_command(command.identity.as_ref(), request).is_ok();
-        (is_allowed && !self.has_alarm(AlarmType::Corrupt)).then_some(revoke.id)
+        self.admit(command.identity.as_ref(), request).is_ok().then_some(revoke.id)
+    }
+
+    fn admit(&self, identity: Option<&Identity>, request: &Request) -> Result<(), Error> {
+        if self.has_alarm(AlarmType::Corrupt) && is_refused_when_corrupt(request) {
+            return Err(Error::Corrupt);
+        }
+        if self.has_alarm(AlarmType::Nospace) && takes_space(request) {
+            return Err(Error::NoSpace);
+        }
+        self.authorize_command(identity, request)
     }
 
     /// Active alarms of the given type, or all alarms for `NONE`, by member.
@@ -246,13 +255,7 @@ impl StateMachine {
 
     fn execute(&mut self, entry: Mark, command: Command, effects: &mut Effects) -> Outcome {
         let Some(request) = command.request else { return Ok(Response::Done) };
-        if self.has_alarm(AlarmType::Corrupt) && is_refused_when_corrupt(&request) {
-            return Err(Error::Corrupt);
-        }
-        if self.has_alarm(AlarmType::Nospace) && takes_space(&request) {
-            return Err(Error::NoSpace);
-        }
-        self.authorize_command(command.identity.as_ref(), &request)?;
+        self.admit(command.identity.as_ref(), &request)?;
         match request {
             Request::Put(request) => {
                 let mut write = self.store.write();
