@@ -20,6 +20,7 @@ use super::concurrency::{
     Failure, Queue, Session, Watcher, delete_if, enter, first_kv, put_if, read_kv, revision,
 };
 use super::pieces::{self, InPieces, encode};
+use crate::api::status::lock_status;
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::os::task;
@@ -46,105 +47,90 @@ pub(super) fn method(name: &str) -> Option<Method> {
 
 async fn campaign(call: Call) -> Result<Body, Status> {
     let (engine, request) = call.request().await?;
-    encode(&Election { engine }.stand(request).await?)
+    encode(&stand(&engine, request).await?)
 }
 
 async fn proclaim(call: Call) -> Result<Body, Status> {
     let (engine, request) = call.request().await?;
-    encode(&Election { engine }.say(request).await?)
+    encode(&say(&engine, request).await?)
 }
 
 async fn leader(call: Call) -> Result<Body, Status> {
-    let (engine, request) = call.request().await?;
-    encode(&Election { engine }.current(request).await?)
+    let (engine, LeaderRequest { name }) = call.request().await?;
+    let response = engine.range(Queue::new(&name).oldest()).await.map_err(lock_status)?;
+    let kv = first_kv(&response)?.ok_or(Failure::NoLeader)?;
+    encode(&LeaderResponse { header: response.header, kv: Some(kv) })
 }
 
 async fn resign(call: Call) -> Result<Body, Status> {
-    let (engine, request) = call.request().await?;
-    encode(&Election { engine }.step_down(request).await?)
+    let (engine, ResignRequest { leader }) = call.request().await?;
+    let leader = leader.ok_or(Failure::MissingLeaderKey)?;
+    let response = engine.txn(delete_if(leader.key, leader.rev)).await.map_err(lock_status)?;
+    encode(&ResignResponse { header: response.header })
 }
 
-/// The service for one client.
-struct Election {
-    engine: Engine,
-}
-
-impl Election {
-    async fn stand(&self, request: CampaignRequest) -> Result<CampaignResponse, Failure> {
-        let mut session = Session::open(&self.engine, request.lease).await?;
-        let queue = Queue::new(&request.name);
-        let lease = session.lease();
-        let key = queue.key(lease);
-        let txn = enter(&key, request.value.clone(), lease, None);
-        let entered = match self.engine.txn(txn).await {
-            Ok(entered) => entered,
-            Err(error) => {
-                session.leave().await;
-                return Err(error.into());
-            }
-        };
-        let own = read_kv(&entered, 0)?;
-        let rev = match &own {
-            Some(own) => own.create_revision,
-            None => entered.header.as_ref().map_or(0, |header| header.revision),
-        };
-        session.entered(key.clone(), rev);
-        let leader = LeaderKey { name: request.name, key, rev, lease };
-        // The session already campaigns. Change its value.
-        if own.is_some_and(|own| own.value != request.value)
-            && let Err(failure) = self.announce(&leader, lease, request.value).await
-        {
+async fn stand(engine: &Engine, request: CampaignRequest) -> Result<CampaignResponse, Failure> {
+    let mut session = Session::open(engine, request.lease).await?;
+    let queue = Queue::new(&request.name);
+    let lease = session.lease();
+    let key = queue.key(lease);
+    let txn = enter(&key, request.value.clone(), lease, None);
+    let entered = match engine.txn(txn).await {
+        Ok(entered) => entered,
+        Err(error) => {
             session.leave().await;
-            return Err(failure);
+            return Err(error.into());
         }
-        if let Err(failure) = queue.wait_for_deletes(&self.engine, rev - 1).await {
-            match failure {
-                // As in etcd. Otherwise a client that does not try again would be elected without knowing it.
-                Failure::Engine(Error::Stopped) => session.leave().await,
-                // With the client's own lease, the key keeps its place in the queue for the next attempt.
-                _ => session.leave_if_granted().await,
-            }
-            return Err(failure);
+    };
+    let own = read_kv(&entered, 0)?;
+    let rev = match &own {
+        Some(own) => own.create_revision,
+        None => entered.header.as_ref().map_or(0, |header| header.revision),
+    };
+    session.entered(key.clone(), rev);
+    let leader = LeaderKey { name: request.name, key, rev, lease };
+    // The session already campaigns. Change its value.
+    if own.is_some_and(|own| own.value != request.value)
+        && let Err(failure) = announce(engine, &leader, lease, request.value).await
+    {
+        session.leave().await;
+        return Err(failure);
+    }
+    if let Err(failure) = queue.wait_for_deletes(engine, rev - 1).await {
+        match failure {
+            // As in etcd. Otherwise a client that does not try again would be elected without knowing it.
+            Failure::Engine(Error::Stopped) => session.leave().await,
+            // With the client's own lease, the key keeps its place in the queue for the next attempt.
+            _ => session.leave_if_granted().await,
         }
-        session.keep();
-        Ok(CampaignResponse { header: entered.header, leader: Some(leader) })
+        return Err(failure);
     }
+    session.keep();
+    Ok(CampaignResponse { header: entered.header, leader: Some(leader) })
+}
 
-    async fn announce(
-        &self,
-        leader: &LeaderKey,
-        lease: i64,
-        value: Bytes,
-    ) -> Result<Option<ResponseHeader>, Failure> {
-        let response = self.engine.txn(put_if(&leader.key, leader.rev, value, lease)).await?;
-        if response.succeeded { Ok(response.header) } else { Err(Failure::NotLeader) }
-    }
+async fn announce(
+    engine: &Engine,
+    leader: &LeaderKey,
+    lease: i64,
+    value: Bytes,
+) -> Result<Option<ResponseHeader>, Failure> {
+    let response = engine.txn(put_if(&leader.key, leader.rev, value, lease)).await?;
+    if response.succeeded { Ok(response.header) } else { Err(Failure::NotLeader) }
+}
 
-    async fn say(&self, request: ProclaimRequest) -> Result<ProclaimResponse, Failure> {
-        let leader = request.leader.ok_or(Failure::MissingLeaderKey)?;
-        let session = Session::open(&self.engine, leader.lease).await?;
-        match self.announce(&leader, session.lease(), request.value).await {
-            Ok(header) => {
-                session.keep();
-                Ok(ProclaimResponse { header })
-            }
-            Err(failure) => {
-                session.leave().await;
-                Err(failure)
-            }
+async fn say(engine: &Engine, request: ProclaimRequest) -> Result<ProclaimResponse, Failure> {
+    let leader = request.leader.ok_or(Failure::MissingLeaderKey)?;
+    let session = Session::open(engine, leader.lease).await?;
+    match announce(engine, &leader, session.lease(), request.value).await {
+        Ok(header) => {
+            session.keep();
+            Ok(ProclaimResponse { header })
         }
-    }
-
-    async fn step_down(&self, request: ResignRequest) -> Result<ResignResponse, Failure> {
-        let leader = request.leader.ok_or(Failure::MissingLeaderKey)?;
-        let response = self.engine.txn(delete_if(leader.key, leader.rev)).await?;
-        Ok(ResignResponse { header: response.header })
-    }
-
-    async fn current(&self, request: LeaderRequest) -> Result<LeaderResponse, Failure> {
-        let response = self.engine.range(Queue::new(&request.name).oldest()).await?;
-        let kv = first_kv(&response)?.ok_or(Failure::NoLeader)?;
-        Ok(LeaderResponse { header: response.header, kv: Some(kv) })
+        Err(failure) => {
+            session.leave().await;
+            Err(failure)
+        }
     }
 }
 

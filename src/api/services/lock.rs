@@ -26,7 +26,7 @@ pub(super) fn method(name: &str) -> Option<Method> {
 
 async fn lock(call: Call) -> Result<Body, Status> {
     let (engine, request) = call.request().await?;
-    encode(&Lock { engine }.acquire(request).await?)
+    encode(&acquire(&engine, request).await?)
 }
 
 async fn unlock(call: Call) -> Result<Body, Status> {
@@ -36,46 +36,43 @@ async fn unlock(call: Call) -> Result<Body, Status> {
     encode(&UnlockResponse { header: response.header })
 }
 
-/// The service for one client.
-struct Lock {
-    engine: Engine,
-}
-
-impl Lock {
-    async fn acquire(&self, request: LockRequest) -> Result<LockResponse, Failure> {
-        let mut session = Session::open(&self.engine, request.lease).await?;
-        match self.wait(&Queue::new(&request.name), &mut session).await {
-            Ok(response) => {
-                session.keep();
-                Ok(response)
-            }
-            Err(failure) => {
-                session.leave().await;
-                Err(failure)
-            }
+async fn acquire(engine: &Engine, request: LockRequest) -> Result<LockResponse, Failure> {
+    let mut session = Session::open(engine, request.lease).await?;
+    match wait(engine, &Queue::new(&request.name), &mut session).await {
+        Ok(response) => {
+            session.keep();
+            Ok(response)
+        }
+        Err(failure) => {
+            session.leave().await;
+            Err(failure)
         }
     }
+}
 
-    async fn wait(&self, queue: &Queue, session: &mut Session) -> Result<LockResponse, Failure> {
-        let key = queue.key(session.lease());
-        let txn = enter(&key, Default::default(), session.lease(), Some(queue.oldest()));
-        let entered = self.engine.txn(txn).await?;
-        // The key was created by this transaction or by an earlier call.
-        let created = match read_kv(&entered, 0)? {
-            Some(own) => own.create_revision,
-            None => entered.header.as_ref().map_or(0, |header| header.revision),
-        };
-        session.entered(key.clone(), created);
-        let holder = read_kv(&entered, 1)?;
-        if holder.is_none_or(|holder| holder.create_revision == created) {
-            return Ok(LockResponse { header: entered.header, key });
-        }
-        queue.wait_for_deletes(&self.engine, created - 1).await?;
-        // The lease may have ended during the wait.
-        let own = self.engine.range(get(&key)).await?;
-        match first_kv(&own)? {
-            Some(_) => Ok(LockResponse { header: own.header, key }),
-            None => Err(Failure::SessionExpired),
-        }
+async fn wait(
+    engine: &Engine,
+    queue: &Queue,
+    session: &mut Session,
+) -> Result<LockResponse, Failure> {
+    let key = queue.key(session.lease());
+    let txn = enter(&key, Default::default(), session.lease(), Some(queue.oldest()));
+    let entered = engine.txn(txn).await?;
+    // The key was created by this transaction or by an earlier call.
+    let created = match read_kv(&entered, 0)? {
+        Some(own) => own.create_revision,
+        None => entered.header.as_ref().map_or(0, |header| header.revision),
+    };
+    session.entered(key.clone(), created);
+    let holder = read_kv(&entered, 1)?;
+    if holder.is_none_or(|holder| holder.create_revision == created) {
+        return Ok(LockResponse { header: entered.header, key });
+    }
+    queue.wait_for_deletes(engine, created - 1).await?;
+    // The lease may have ended during the wait.
+    let own = engine.range(get(&key)).await?;
+    match first_kv(&own)? {
+        Some(_) => Ok(LockResponse { header: own.header, key }),
+        None => Err(Failure::SessionExpired),
     }
 }
