@@ -11,14 +11,12 @@
 
 use super::convert::{Converter, IN_PARTS_BYTES};
 use super::*;
+use crate::api::intercept::PREFIX_BYTES;
 use http_body::Frame;
 
 /// Limit of bytes that are read and discarded after the first object of a body or after an error.
 /// After that, the response is sent. A client that continues to write may not receive it.
 const DISCARDED_BYTES: usize = 1 << 30;
-
-/// Size of gRPC's prefix: one byte for compression and four for the length.
-const PREFIX_BYTES: usize = 5;
 
 /// A frame of a reply is converted in steps of this many bytes, which limits the size of each part of the JSON.
 const STEP_BYTES: usize = 64 << 10;
@@ -124,7 +122,8 @@ impl JsonObjects {
         let length = end.unwrap_or(self.buffer.len());
         if length > self.max_object_bytes {
             return Err(Status::resource_exhausted(format!(
-                "grpc: received message larger than max ({length} vs. {})",
+                "grpc: received message larger than max ({length} vs. {}), in bytes of JSON read so \
+                 far; split the request, or raise --max-request-bytes",
                 self.max_object_bytes
             )));
         }
