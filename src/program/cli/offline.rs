@@ -19,7 +19,7 @@ use super::rescue::Source;
 use super::status::unsupported_format;
 use super::table::table;
 
-const TIMEOUT: Flag =
+pub(super) const TIMEOUT: Flag =
     duration("timeout", "10s", "Accepted for compatibility with etcdutl; has no effect");
 
 pub(crate) const DEFRAG_FLAGS: &[Flag] =

@@ -28,8 +28,7 @@ pub(super) fn ask() -> Result<String, Failure> {
 /// second answer.
 pub(crate) fn ask_twice(user: &str) -> Result<String, Failure> {
     if !io::stdin().is_terminal() {
-        let empty = || Failure::usage("empty password: write the password to standard input");
-        let password = piped()?.ok_or_else(empty)?;
+        let password = piped_new()?;
         return match piped()? {
             Some(again) if again != password => {
                 Err(Failure::usage("given passwords are different"))
@@ -59,8 +58,13 @@ fn answer_to(question: &str) -> Result<String, Failure> {
     read.map_err(unreadable)
 }
 
+/// Reads a new password from standard input. An empty one may come from a failed command before a pipe.
+pub(crate) fn piped_new() -> Result<String, Failure> {
+    piped()?.ok_or_else(|| Failure::usage("empty password: write the password to standard input"))
+}
+
 /// Reads a password from the first line of standard input. `None` if that line is empty.
-pub(crate) fn piped() -> Result<Option<String>, Failure> {
+fn piped() -> Result<Option<String>, Failure> {
     first_line(io::stdin().lock()).map_err(|error| {
         Failure::new(format!(
             "cannot read the password: {error}; write it to standard input as one line of UTF-8"

@@ -8,7 +8,8 @@ use kvorum::startup::join;
 use kvorum::startup::restore::{self, Restore, Restored};
 
 use super::Failure;
-use super::arguments::{Arguments, Flag, duration, items, string, switch, uint};
+use super::arguments::{Arguments, Flag, items, string, switch, uint};
+use super::offline::TIMEOUT;
 use super::progress::Progress;
 use super::rescue::Source;
 
@@ -44,7 +45,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     ),
     switch("disable-auth", "Disable authentication in the restored data; users and roles are kept"),
     uint("initial-memory-map-size", "0", "Accepted for compatibility with etcdutl; has no effect"),
-    duration("timeout", "10s", "Accepted for compatibility with etcdutl; has no effect"),
+    TIMEOUT,
 ];
 
 /// Runs the command.

@@ -135,12 +135,9 @@ fn add(call: &Call) -> Result<(), Failure> {
 
 /// Reads the new password of a user.
 fn new_password(call: &Call, user: &str) -> Result<String, Failure> {
-    if call.arguments.is_set("interactive") {
-        return password::ask_twice(user).map_err(with_etcdctls_code);
-    }
-    // Otherwise, a failed command before a pipe would set an empty password.
-    password::piped()?
-        .ok_or_else(|| bad_arguments("empty password: write the password to standard input"))
+    let asks = call.arguments.is_set("interactive");
+    let password = if asks { password::ask_twice(user) } else { password::piped_new() };
+    password.map_err(with_etcdctls_code)
 }
 
 fn delete(call: &Call) -> Result<(), Failure> {
