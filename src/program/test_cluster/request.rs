@@ -92,7 +92,13 @@ fn ask(
         return Ok((head, body));
     }
     let answer: Value = serde_json::from_str(&body).unwrap_or_default();
-    Err(answer.get("error").and_then(Value::as_str).unwrap_or(&body).to_owned())
+    Err(answer.get("error").and_then(Value::as_str).map(str::to_owned).unwrap_or_else(|| {
+        format!(
+            "{address} answers {:?}; check that it is the URL that \
+             `kvorum test-cluster` writes as \"control\", not one of its endpoints",
+            head.lines().next().unwrap_or_default()
+        )
+    }))
 }
 
 /// The host and port in a URL, or in a file that `--output` wrote.
@@ -144,6 +150,21 @@ fn exchange(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_error_for_another_server_names_the_right_url() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let server = std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            stream.write_all(b"HTTP/1.1 404 Not Found\r\n\r\n404 page not found\n").unwrap();
+            stream.shutdown(std::net::Shutdown::Write).unwrap();
+            io::copy(&mut stream, &mut io::sink()).unwrap();
+        });
+        let error = send(&url, "members").unwrap_err();
+        assert!(error.contains("404 Not Found") && error.contains("\"control\""), "{error}");
+        server.join().unwrap();
+    }
 
     #[test]
     fn the_address_is_a_url_or_in_a_file() {
