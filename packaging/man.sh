@@ -8,11 +8,18 @@ cat <<END
 .TH KVORUM 1 "" "kvorum $2"
 .SH NAME
 kvorum, etcd, etcdctl, etcdutl \\- an etcd\\-compatible key\\-value store
+.SH SYNOPSIS
+.B kvorum
+[flags]
+.br
+.B kvorum
+command [arguments]
 .SH DESCRIPTION
 kvorum serves the etcd v3 API, and accepts the flags, environment variables and configuration files of etcd.
 .PP
 The systemd unit kvorum.service reads its settings from /etc/default/kvorum and keeps its data in /var/lib/kvorum.
 .SH COMMANDS AND FLAGS
+.in 0
 .nf
 END
 # A period or an apostrophe at the beginning of a line would be a request.

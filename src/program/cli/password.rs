@@ -107,6 +107,7 @@ fn read_line(keys: impl BufRead) -> io::Result<String> {
 #[derive(Clone)]
 pub(super) struct Raw {
     before: Termios,
+    raw: Termios,
 }
 
 impl Raw {
@@ -116,7 +117,13 @@ impl Raw {
         let mut raw = before.clone();
         raw.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | off);
         tcsetattr(io::stdin(), OptionalActions::Flush, &raw)?;
-        Ok(Raw { before })
+        Ok(Raw { before, raw })
+    }
+
+    /// Sets the modes again.
+    pub(super) fn renew(&self) {
+        // Without them, keys arrive after Enter.
+        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.raw);
     }
 }
 

@@ -107,9 +107,7 @@ fn parse(arguments: &Arguments, (key, range_end, command): Split<'_>) -> Result<
         (Some(_), true) => {
             return Err(bad_arguments("`range_end` and `--prefix` are mutually exclusive"));
         }
-        (range_end, false) => {
-            (kv::bytes(key), range_end.map_or_else(Bytes::new, |end| kv::bytes(end)))
-        }
+        (range_end, false) => (kv::bytes(key), range_end.map_or_else(Bytes::new, kv::bytes)),
     };
     let request = WatchCreateRequest {
         key,

@@ -38,8 +38,10 @@ pub(crate) const FLAGS: &[Flag] = &[
 /// Time for a member's answer. A member that hangs must not delay the others for long.
 const PATIENCE: Duration = Duration::from_millis(1500);
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
-/// Moves the cursor to the top, and clears the screen.
-const CLEAR: &str = "\x1b[H\x1b[J";
+/// Moves the cursor to the top, and clears the screen. Until [`WRAP`], the terminal cuts lines that are too
+/// long, as those with wide characters can be.
+const CLEAR: &str = "\x1b[H\x1b[J\x1b[?7l";
+const WRAP: &str = "\x1b[?7h";
 /// The exit codes after SIGINT and after SIGTERM, as in a shell.
 const EXIT_INTERRUPTED: i32 = 130;
 const EXIT_TERMINATED: i32 = 143;
@@ -77,9 +79,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
             }
         });
     }
-    let _raw = end_at_q();
-    let mut has_shown = false;
+    let (mut has_shown, mut raw) = (false, None);
     loop {
+        // The terminal would stop a process in the background that changes or reads it.
+        if tcgetpgrp(io::stdin()) == Ok(rustix::process::getpgrp()) {
+            // After Ctrl-Z, the shell has set its own modes.
+            raw = raw.inspect(Raw::renew).or_else(end_at_q);
+        }
         let size =
             tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_row > 0 && size.ws_col > 0);
         let (columns, lines) =
@@ -97,14 +103,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
             }
         };
         has_shown = true;
-        stdout::write_next(format!("{CLEAR}{screen}").as_bytes())?;
+        stdout::write_next(format!("{CLEAR}{screen}{WRAP}").as_bytes())?;
     }
 }
 
 /// Ends the process when q is pressed. The terminal is restored then, after a signal, or when the result is dropped.
 fn end_at_q() -> Option<Raw> {
-    // The terminal would stop a process in the background that changes or reads it.
-    tcgetpgrp(io::stdin()).ok().filter(|group| *group == rustix::process::getpgrp())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let mut signals = runtime.block_on(async { Signals::listen() }).ok()?;
     let raw = Raw::begin(LocalModes::empty()).ok()?;

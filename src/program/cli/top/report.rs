@@ -172,7 +172,7 @@ fn shown(bytes: &[u8]) -> String {
     }
 }
 
-/// The columns that a narrow terminal loses, in this order.
+/// The columns that a narrow terminal loses, in this order. Then it loses those at the right.
 const SPARE: [&str; 5] = ["QUOTA", "ID", "DB SIZE", "SENDS/S", "USER"];
 /// Keys and prefixes keep at least so many characters.
 const KEY_CHARS_MIN: usize = 20;
@@ -210,6 +210,9 @@ fn table(mut rows: Vec<Row>, columns: usize) -> Option<Vec<String>> {
         if excess(&rows)? > 0 {
             rows.iter_mut().for_each(|row| row.retain(|(title, ..)| *title != spare));
         }
+    }
+    while excess(&rows)? > 0 && rows.first()?.len() > 2 {
+        rows.iter_mut().for_each(|row| row.truncate(row.len() - 1));
     }
     Some([lines(&rows)?, errors].concat())
 }
