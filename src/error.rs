@@ -11,7 +11,8 @@ macro_rules! errors {
         $(#[$outer])*
         pub enum Error {$($(#[$($attribute)*])* $name $(($($unnamed)*))? $({$($named)*})?,)+}
 
-        const VARIANTS: &[Option<Error>] = &[$(errors!(@plain $name $($($unnamed)*)? $($($named)*)?)),+];
+        /// `None` stands for a variant with fields.
+        pub(crate) const VARIANTS: &[Option<Error>] = &[$(errors!(@plain $name $($($unnamed)*)? $($($named)*)?)),+];
     };
     (@plain $name:ident) => { Some(Error::$name) };
     (@plain $name:ident $($fields:tt)+) => { None };

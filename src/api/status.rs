@@ -121,6 +121,7 @@ pub(crate) fn lock_status(error: Error) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::VARIANTS;
 
     /// The errors with the codes and texts that etcd's clients compare, copied by hand from etcd's
     /// error table.
@@ -322,100 +323,17 @@ mod tests {
         ]
     }
 
-    /// This match does not compile if a variant is missing. Add new variants to `table` too, and
-    /// increase `VARIANTS`.
-    fn known(error: &Error) {
-        match error {
-            Error::EmptyKey
-            | Error::KeyNotFound
-            | Error::ValueProvided
-            | Error::LeaseProvided
-            | Error::TooManyOps
-            | Error::DuplicateKey
-            | Error::InvalidSortOption
-            | Error::InvalidClientApiVersion
-            | Error::RequestTooLarge
-            | Error::Compacted
-            | Error::FutureRevision
-            | Error::StreamSortUnsupported
-            | Error::StreamFilterUnsupported
-            | Error::LeaseNotFound
-            | Error::LeaseExists
-            | Error::LeaseTtlTooLarge
-            | Error::NoSpace
-            | Error::DiskFull(_)
-            | Error::Unreadable(_)
-            | Error::Corrupt
-            | Error::TooManyRequests
-            | Error::MemberNotFound
-            | Error::MemberExists
-            | Error::MemberBadUrls
-            | Error::PeerUrlExists
-            | Error::MemberNotLearner
-            | Error::LearnerNotReady
-            | Error::TooManyLearners
-            | Error::LearnerUnsupported
-            | Error::NotEnoughStartedMembers
-            | Error::UnhealthyCluster
-            | Error::MemberRemoved
-            | Error::BadLeaderTransferee
-            | Error::NotLeader
-            | Error::WrongDowngradeVersionFormat
-            | Error::InvalidDowngradeTargetVersion
-            | Error::DowngradeInProcess
-            | Error::UnknownMethod
-            | Error::AuthNotEnabled
-            | Error::RootUserNotExist
-            | Error::RootRoleNotExist
-            | Error::UserAlreadyExists
-            | Error::UserEmpty
-            | Error::UserNotFound
-            | Error::RoleAlreadyExists
-            | Error::RoleNotFound
-            | Error::RoleEmpty
-            | Error::AuthFailed
-            | Error::NoPasswordUser
-            | Error::PasswordTooLong
-            | Error::PermissionNotGiven
-            | Error::PermissionDenied
-            | Error::RoleNotGranted
-            | Error::PermissionNotGranted
-            | Error::InvalidAuthToken
-            | Error::InvalidAuthManagement
-            | Error::AuthOldRevision
-            | Error::VerifyOnlyKey
-            | Error::NoLeader
-            | Error::LeaderChanged
-            | Error::DeadlineExceeded
-            | Error::Timeout
-            | Error::TimeoutLeaderFail
-            | Error::TimeoutConnectionLost
-            | Error::LeaderTransferTimeout
-            | Error::TimeoutWaitAppliedIndex
-            | Error::Stopped
-            | Error::SnapshotGivenUp(_)
-            | Error::Unimplemented(_)
-            | Error::MemberCannotDowngrade(_)
-            | Error::MemberTooOld(_)
-            | Error::ResponseTooLarge { .. }
-            | Error::SessionLost
-            | Error::Other(_) => (),
-        }
-    }
-    const VARIANTS: usize = 74;
-
     #[test]
     fn every_error_has_etcds_code_and_text() {
         let table = table();
         for (error, code, text) in &table {
-            known(error);
             let status = status(error.clone());
             assert_eq!((status.code(), status.message()), (*code, *text), "{error:?}");
         }
         let variants: std::collections::HashSet<_> =
             table.iter().map(|(error, ..)| std::mem::discriminant(error)).collect();
-        assert_eq!(variants.len(), VARIANTS, "every variant has exactly one row");
-        assert_eq!(table.len(), VARIANTS);
+        assert_eq!(variants.len(), VARIANTS.len(), "every variant has exactly one row");
+        assert_eq!(table.len(), VARIANTS.len());
     }
 
     #[test]
