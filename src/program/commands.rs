@@ -12,7 +12,7 @@
 //! | 2 | wrong number of arguments, flags that exclude each other, or a wrong value of a flag of `test-cluster` |
 //! | 3 | `snapshot rescue` wrote a file that lacks data |
 //! | 4 | unknown output format |
-//! | 5 | no server was reached, or it returned an error |
+//! | 5 | `snapshot save` reached no server, or it returned an error |
 //!
 //! These are etcd's codes, except for 2 and 3. etcd uses 128, which shells take for a signal. The commands
 //! below `state` have the codes of diff(1).

@@ -117,7 +117,8 @@ pub(crate) fn explain(arguments: &[OsString], failure: Failure) -> Failure {
 /// The end of the help text, with all actions.
 pub(crate) fn more_help() -> String {
     format!(
-        "run gives COMMAND the variables ETCDCTL_ENDPOINTS and KVORUM_TEST_CLUSTER,\n\
+        "A cluster ends with the process that started it.\n\n\
+         run gives COMMAND the variables ETCDCTL_ENDPOINTS and KVORUM_TEST_CLUSTER,\n\
          causes faults while it runs, and exits with its exit code.\n\n\
          Actions (MEMBER is leader, follower, m1, m2, … or all; OPTIONS are the flags\n\
          from --prefix to --probability):\n{}",

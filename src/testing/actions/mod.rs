@@ -136,12 +136,14 @@ fn named<'a>(
     let Some(&first) = words.first() else {
         return Err(InvalidAction(format!("the action is missing; use one of: {all}")));
     };
+    let mut written = text.split(|char| char != '-' && is_separator(char));
+    let written = written.find(|word| !word.is_empty()).unwrap_or(first);
     let both = words.join("-");
     // `kil leader` is closer to `no-leader` than to `kill`.
     let [one, other] =
         if words.get(1) == Some(&"leader") { [first, &both] } else { [&both, first] };
     Err(InvalidAction(match closest(one, names()).or_else(|| closest(other, names())) {
-        Some(meant) => format!("there is no action {first:?}; did you mean {meant}?"),
-        None => format!("there is no action {first:?}; use one of: {all}"),
+        Some(meant) => format!("there is no action {written:?}; did you mean {meant}?"),
+        None => format!("there is no action {written:?}; use one of: {all}"),
     }))
 }

@@ -105,7 +105,7 @@ fn an_error_says_what_to_write() {
     for (text, part) in [
         ("", "the action is missing; use one of: kill"),
         ("kil leader", "did you mean kill?"),
-        ("delay-dsk m1 5ms", "did you mean delay-disk?"),
+        ("delay-dsk m1 5ms", "\"delay-dsk\"; did you mean delay-disk?"),
         ("kill", "use: kill MEMBER"),
         ("kill m1 m2", "use: kill MEMBER"),
         ("heal m1", "use: heal"),
