@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
+use parking_lot::Mutex;
 use prost::Message;
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::client::Grpc;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -52,7 +53,8 @@ pub struct Remote {
     /// Sent with each call.
     pub headers: MetadataMap,
     credentials: Credentials,
-    /// `None` until the login. It is empty if the server needs none.
+    /// `None` until the login. It is empty if the server needs none. A login does not hold the lock, because its
+    /// caller may stop polling it.
     token: Arc<Mutex<Option<Arc<str>>>>,
 }
 
@@ -110,8 +112,8 @@ impl Remote {
         loop {
             let session = self.log_in().await?;
             match session.call(method, request.clone()).await {
-                Err(status)
-                    if self.has_password() && session.may_repeat(&status, &mut repeats).await => {}
+                Err(status) if self.has_password() && session.may_repeat(&status, &mut repeats) => {
+                }
                 answer => return answer,
             }
         }
@@ -122,9 +124,9 @@ impl Remote {
     /// # Errors
     /// Those of `Authenticate`. A server without authentication is no error, as in etcdctl.
     pub async fn log_in(&self) -> Result<Session<'_>, Status> {
-        let mut known = self.token.lock().await;
-        let token = match (&*known, self.credentials.clone()) {
-            (Some(token), _) => Arc::clone(token),
+        let known = self.token.lock().clone();
+        let token: Arc<str> = match (known, self.credentials.clone()) {
+            (Some(token), _) => return Ok(Session { token, ..self.anonymous() }),
             (None, Credentials::None) => "".into(),
             (None, Credentials::Token(token)) => token.into(),
             (None, Credentials::Password(name, password)) => {
@@ -139,7 +141,7 @@ impl Remote {
                 }
             }
         };
-        *known = Some(Arc::clone(&token));
+        *self.token.lock() = Some(Arc::clone(&token));
         Ok(Session { token, ..self.anonymous() })
     }
 
@@ -155,13 +157,13 @@ impl Remote {
 
     /// Whether it has a password, and no answer to its login.
     pub fn awaits_login(&self) -> bool {
-        self.has_password() && !self.token.try_lock().is_ok_and(|token| token.is_some())
+        self.has_password() && self.token.lock().is_none()
     }
 
     /// Makes the next call log in again. Do this before a stream: the server accepts it with an expired token,
     /// and fails later.
-    pub async fn log_out(&self) {
-        *self.token.lock().await = None;
+    pub fn log_out(&self) {
+        *self.token.lock() = None;
     }
 
     /// Whether this error means that users or roles have changed, and that another attempt can succeed. It can
@@ -243,7 +245,7 @@ impl Session<'_> {
     }
 
     /// Whether the server has refused a request only because of the token. The next login then gets a new one.
-    pub async fn may_repeat(&self, status: &Status, repeats: &mut Repeats) -> bool {
+    pub fn may_repeat(&self, status: &Status, repeats: &mut Repeats) -> bool {
         let mut is_first =
             || self.remote.has_password() && !std::mem::replace(&mut repeats.for_token, true);
         let may_repeat = match error_of(status) {
@@ -257,7 +259,7 @@ impl Session<'_> {
         };
         if may_repeat {
             // Another request may have got a new one already.
-            self.remote.token.lock().await.take_if(|token| *token == self.token);
+            self.remote.token.lock().take_if(|token| *token == self.token);
         }
         may_repeat
     }

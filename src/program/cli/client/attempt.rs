@@ -166,7 +166,7 @@ impl Client {
                     }
                     Err(status) => status,
                 };
-                if session.may_repeat(&status, &mut repeats).await {
+                if session.may_repeat(&status, &mut repeats) {
                     continue;
                 } else if is_elsewhere(&status) || (is_repeatable && is_lost(&status)) {
                     self.leave(at, unusable(url, &status), &problem);

@@ -256,7 +256,7 @@ impl Client {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        self.remote.log_out().await;
+        self.remote.log_out();
         let download = async |session: Session<'_>| session.download(method, request.clone()).await;
         self.attempt(true, self.settings.command_timeout, download).await
     }
@@ -273,7 +273,7 @@ impl Client {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        self.remote.log_out().await;
+        self.remote.log_out();
         let opened = self.attempt(true, Duration::MAX, async |session: Session<'_>| {
             session.needing_leader(self.settings.needs_leader).open(method, first.to_vec()).await
         });
