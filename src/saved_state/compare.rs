@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::store::{self, Store};
 use super::{SavedState, StateError};
+use crate::client::remote;
 use crate::error::Error;
 use crate::pb::etcdserverpb::RangeRequest;
 use crate::pb::mvccpb::KeyValue;
@@ -117,7 +118,7 @@ async fn history_agrees(state: &SavedState, store: &impl Store) -> Result<bool, 
     let (key, revision) = (saved.key.clone(), state.revision());
     match store.range(RangeRequest { key, revision, ..RangeRequest::default() }).await {
         Ok(mut response) => {
-            Ok(response.kvs.pop().map(store::decode).transpose()?.as_ref() == Some(saved))
+            Ok(response.kvs.pop().map(remote::decode).transpose()?.as_ref() == Some(saved))
         }
         Err(Error::Compacted) => Ok(true),
         Err(error) => Err(error),
@@ -149,7 +150,7 @@ async fn read_values(
         kvs.into_iter().zip(store::pipelined(keys.into_iter().map(get)).await?)
     {
         // The key was listed at this revision. A compaction that runs may have removed it.
-        *kv = store::decode(response.kvs.pop().ok_or(Error::Compacted)?)?;
+        *kv = remote::decode(response.kvs.pop().ok_or(Error::Compacted)?)?;
     }
     Ok(())
 }

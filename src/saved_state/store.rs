@@ -1,8 +1,6 @@
 //! The requests that go to a store.
 
-use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use prost::Message as _;
 use tonic::transport::Channel;
 
 use super::selection::{Selection, ranges};
@@ -83,11 +81,6 @@ pub(super) async fn despite_compaction<T, F: Future<Output = Result<T, StateErro
 }
 
 /// Decodes a key of a response.
-pub(super) fn decode(kv: Bytes) -> Result<KeyValue, Error> {
-    KeyValue::decode(kv)
-        .map_err(|error| Error::Other(format!("invalid response of the server: {error}")))
-}
-
 /// Reads the selected keys in order, at the revision of the returned header.
 pub(super) async fn list(
     store: &impl Store,

@@ -19,6 +19,7 @@ use tonic::{Code, Extensions, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use self::encoded::Encoded;
+pub(crate) use self::paging::decode;
 pub use self::paging::{Page, Paging, resume};
 use crate::error::Error;
 use crate::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};

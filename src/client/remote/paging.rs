@@ -36,9 +36,7 @@ impl Paging {
     /// A key cannot be decoded. The next request is then unchanged.
     pub fn advance(&mut self, response: RangeResponse) -> Result<Page, Error> {
         let size_bytes = response.kvs.iter().map(Bytes::len).sum();
-        let kvs: Result<Vec<_>, _> = response.kvs.into_iter().map(KeyValue::decode).collect();
-        let kvs =
-            kvs.map_err(|error| Error::Other(format!("invalid response of the server: {error}")))?;
+        let kvs = response.kvs.into_iter().map(decode).collect::<Result<Vec<_>, _>>()?;
         let mut header = response.header.unwrap_or_default();
         if let Some(request) = self.next.as_ref().filter(|request| request.revision > 0) {
             header.revision = request.revision;
@@ -55,6 +53,12 @@ impl Paging {
         });
         Ok(Page { header, kvs, count: response.count, size_bytes })
     }
+}
+
+/// A key of a response.
+pub(crate) fn decode(kv: Bytes) -> Result<KeyValue, Error> {
+    KeyValue::decode(kv)
+        .map_err(|error| Error::Other(format!("invalid response of the server: {error}")))
 }
 
 /// Makes a watch begin after this response when it is created again, and returns the events.

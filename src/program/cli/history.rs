@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum::client::prefix_range;
+use kvorum::client::remote::RANGE;
 use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
 use kvorum::pb::mvccpb::KeyValue;
 use kvorum::pb::mvccpb::event::EventType;
@@ -70,7 +71,7 @@ async fn list(
 ) -> Result<(), Failure> {
     let (key, range_end) = range.clone();
     let count = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-    let now: RangeResponse = client.send("/etcdserverpb.KV/Range", count).await?;
+    let now: RangeResponse = client.send(RANGE, count).await?;
     let from = |start_revision| {
         let (key, range_end) = range.clone();
         let request = WatchCreateRequest {

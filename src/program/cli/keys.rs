@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use kvorum::Error;
-use kvorum::client::remote::{Paging, RANGE, WATCH, is_lost, resume};
+use kvorum::client::remote::{Paging, RANGE, resume};
 use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
-use kvorum::pb::etcdserverpb::{
-    RangeRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
-};
+use kvorum::pb::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchProgressRequest};
 use kvorum::pb::mvccpb::{Event, KeyValue};
 use prost::Message as _;
 
 use super::Failure;
-use super::client::{Client, RETRY_PAUSE, Stream, decode, failure};
+use super::client::{Client, WatchStream, decode};
 
 /// A page has about this size, if its keys are like those of the page before.
 const PAGE_BYTES: usize = 16 << 20;
@@ -68,12 +67,11 @@ impl Pages {
 
 /// A watch that continues after a lost connection.
 pub(crate) struct Changes<'a> {
-    client: &'a Client,
     /// Its start revision is that of the next change.
     request: WatchCreateRequest,
     /// The last revision to report.
     end: Option<i64>,
-    stream: Option<Stream<WatchRequest, WatchResponse>>,
+    stream: WatchStream<'a>,
 }
 
 /// What [`Changes`] found.
@@ -91,38 +89,21 @@ impl Changes<'_> {
         request: WatchCreateRequest,
         end: Option<i64>,
     ) -> Changes<'_> {
-        Changes { client, request, end, stream: None }
+        Changes { request, end, stream: WatchStream::new(client, true) }
     }
 
     pub(crate) async fn next(&mut self) -> Result<Found, Failure> {
-        let send = |request| WatchRequest { request_union: Some(request) };
         while self.end.is_none_or(|end| self.request.start_revision <= end) {
-            let Some((requests, responses)) = &mut self.stream else {
-                let create = send(RequestUnion::CreateRequest(self.request.clone()));
-                self.stream = Some(self.client.open(WATCH, &[create]).await?);
-                continue;
-            };
+            self.stream.open([&self.request].into_iter()).await?;
             let response = tokio::select! {
-                response = responses.message() => response,
+                response = self.stream.receive() => response?,
                 () = tokio::time::sleep(PROGRESS_INTERVAL), if self.end.is_some() => {
-                    // The next question follows.
-                    let _ = requests.try_send(send(RequestUnion::ProgressRequest(WatchProgressRequest {})));
-                    continue;
+                    // If the server takes no requests, the next question follows.
+                    self.stream.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).now_or_never();
+                    None
                 }
             };
-            let response = match response {
-                Ok(Some(response)) if !self.client.is_revision_old(&response.cancel_reason) => {
-                    response
-                }
-                Err(status) if !is_lost(&status) => {
-                    return Err(failure("the server", &status));
-                }
-                Ok(_) | Err(_) => {
-                    self.stream = None;
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                    continue;
-                }
-            };
+            let Some(response) = response else { continue };
             if response.compact_revision > 0 {
                 return Ok(Found::Compacted(response.compact_revision));
             } else if response.canceled {

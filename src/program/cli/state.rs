@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use kvorum::Error;
+use kvorum::client::remote::RANGE;
 use kvorum::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     RangeRequest, RangeResponse, TxnRequest, TxnResponse,
@@ -136,7 +137,7 @@ pub(crate) fn with_code_of_diff(_: &[OsString], failure: Failure) -> Failure {
 
 impl Store for Client {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
-        self.send("/etcdserverpb.KV/Range", request).await.map_err(error_of)
+        self.send(RANGE, request).await.map_err(error_of)
     }
 
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {

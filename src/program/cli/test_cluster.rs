@@ -122,13 +122,7 @@ pub(crate) fn more_help() -> String {
          causes faults while it runs, and exits with its exit code.\n\n\
          Actions (MEMBER is leader, follower, m1, m2, … or all; OPTIONS are the flags\n\
          from --prefix to --probability):\n{}",
-        columns(
-            request::QUESTIONS
-                .into_iter()
-                .chain(Action::explanations())
-                .collect::<Rows>()
-                .into_iter()
-        )
+        columns(request::QUESTIONS.iter().copied().chain(Action::explanations()))
     )
 }
 

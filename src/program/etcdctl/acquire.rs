@@ -4,6 +4,7 @@
 //! member: the first one deletes the key when it notices the broken connection.
 
 use bytes::Bytes;
+use kvorum::client::remote::{RANGE, WATCH};
 use kvorum::pb::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use kvorum::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum::pb::etcdserverpb::request_op::Request;
@@ -17,8 +18,6 @@ use prost::Message as _;
 
 use super::client::{RETRY_PAUSE, decode};
 use super::{Client, Failure};
-
-const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// Creates the key of a new `lease` below `name`, and reads it when no older one is left. The response has
 /// no key if it was deleted meanwhile.
@@ -93,7 +92,7 @@ pub(super) fn first_key(found: &RangeResponse) -> Result<Option<Bytes>, Failure>
 async fn wait_for_change(client: &Client, key: Bytes, start_revision: i64) -> Result<(), Failure> {
     let create = WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let (_requests, mut responses) = client.open("/etcdserverpb.Watch/Watch", &[request]).await?;
+    let (_requests, mut responses) = client.open(WATCH, &[request]).await?;
     while let Ok(Some(WatchResponse { canceled: false, events, .. })) = responses.message().await {
         if !events.is_empty() {
             return Ok(());

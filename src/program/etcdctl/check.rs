@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kvorum::client::prefix_range;
+use kvorum::client::remote::RANGE;
 use kvorum::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse,
@@ -148,7 +149,7 @@ fn run<T>(
     let delete =
         DeleteRangeRequest { key: key.clone(), range_end: range_end.clone(), prev_kv: false };
     let count = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-    if client.call::<_, RangeResponse>("/etcdserverpb.KV/Range", count)?.count > 0 {
+    if client.call::<_, RangeResponse>(RANGE, count)?.count > 0 {
         let message =
             format!("prefix {prefix:?} has keys. Delete them first, or set another --prefix");
         return Err(Failure::with_code(message, EXIT_INVALID_INPUT));

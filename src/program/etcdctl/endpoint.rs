@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::time::Instant;
 
 use futures_util::future::join_all;
+use kvorum::client::remote::RANGE;
 use kvorum::pb::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, HashKvRequest, HashKvResponse, MemberListRequest,
     MemberListResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
@@ -187,7 +188,7 @@ fn health(call: &Call) -> Result<(), Failure> {
 async fn check(endpoint: &str, client: &Client, has_certificate: bool) -> Health {
     let start = Instant::now();
     let request = RangeRequest { key: "health".into(), ..RangeRequest::default() };
-    let read = client.send::<_, RangeResponse>("/etcdserverpb.KV/Range", request).await;
+    let read = client.send::<_, RangeResponse>(RANGE, request).await;
     let mut took = took(start);
     let error = match read {
         // A certificate without a common name is no user, and only users get the alarms through gRPC.

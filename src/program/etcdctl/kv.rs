@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum::client::prefix_range;
+use kvorum::client::remote::RANGE;
 use kvorum::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -102,7 +103,7 @@ fn get(call: &Call) -> Result<(), Failure> {
     let client = call.connect()?;
     let response = match arguments.is_set("stream") {
         true => client.block_on(get_stream(&client, request))?,
-        false => client.call("/etcdserverpb.KV/Range", request)?,
+        false => client.call(RANGE, request)?,
     };
     if arguments.is_set("count-only") && call.output.format != Format::Fields {
         return Err(bad_arguments("--count-only is only for `--write-out=fields`"));

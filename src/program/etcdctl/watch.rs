@@ -11,17 +11,14 @@ use std::process::Command as Process;
 use bytes::Bytes;
 use kvorum::Error;
 use kvorum::client::prefix_range;
-use kvorum::client::remote::{WATCH, error_of, is_lost, resume};
+use kvorum::client::remote::resume;
 use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
-use kvorum::pb::etcdserverpb::{
-    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
-};
+use kvorum::pb::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchResponse};
 use kvorum::pb::mvccpb::Event;
 use prost::Message as _;
 use tokio::sync::mpsc;
-use tonic::Code;
 
-use super::client::{Client, RETRY_PAUSE, failure};
+use super::client::WatchStream;
 use super::json::{Json, array, object, string as json_string};
 use super::notation::{quote, split};
 use super::output::{Reply, write};
@@ -64,13 +61,6 @@ struct Watch {
     /// Whether the server has confirmed it on the current stream.
     is_created: bool,
     is_ended: bool,
-}
-
-impl Watch {
-    fn to_request(&self) -> WatchRequest {
-        let create = RequestUnion::CreateRequest(self.request.clone());
-        WatchRequest { request_union: Some(create) }
-    }
 }
 
 /// A key, its range end if it has one, and the command.
@@ -140,7 +130,8 @@ fn watch(call: &Call) -> Result<(), Failure> {
     };
     let client = call.connect()?;
     let lines = is_interactive.then(read_lines);
-    let mut session = Session { call, client: &client, variables, watches, lines };
+    let stream = WatchStream::new(&client, client.settings.endpoints.len() > 1);
+    let mut session = Session { call, stream, variables, watches, lines };
     client.block_on(session.run())
 }
 
@@ -160,7 +151,7 @@ fn read_lines() -> mpsc::Receiver<String> {
 
 struct Session<'a> {
     call: &'a Call,
-    client: &'a Client,
+    stream: WatchStream<'a>,
     variables: Vec<OsString>,
     /// The ID of a watch is its position here, from 1.
     watches: Vec<Watch>,
@@ -173,47 +164,25 @@ impl Session<'_> {
         loop {
             while self.watches.iter().all(|watch| watch.is_ended) {
                 let line = next_line(&mut self.lines).await?;
-                self.execute(&line, None).await?;
+                self.execute(&line).await?;
             }
-            self.watches.iter_mut().for_each(|watch| watch.is_created = false);
-            let first: Vec<WatchRequest> = self
-                .watches
-                .iter()
-                .filter(|watch| !watch.is_ended)
-                .map(Watch::to_request)
-                .collect();
-            let (requests, mut responses) =
-                self.client.open::<_, WatchResponse>(WATCH, &first).await?;
-            loop {
-                tokio::select! {
-                    response = responses.message() => match response {
-                        Ok(Some(response)) if self.client.is_revision_old(&response.cancel_reason) => break,
-                        Ok(Some(response)) => self.receive(response).await?,
-                        Err(status) if is_final(&status, self.client.settings.endpoints.len()) => {
-                            let reason = failure("the server", &status).message;
-                            for at in 0..self.watches.len() {
-                                self.end(at, &reason)?;
-                            }
-                            break;
-                        }
-                        Ok(None) | Err(_) => break,
-                    },
-                    line = next_line(&mut self.lines) => {
-                        let line = line?;
-                        self.execute(&line, Some(&requests)).await?;
-                    }
-                }
+            let open = self.watches.iter().filter(|watch| !watch.is_ended);
+            if self.stream.open(open.map(|watch| &watch.request)).await? {
+                self.watches.iter_mut().for_each(|watch| watch.is_created = false);
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::select! {
+                response = self.stream.receive() => match response {
+                    Ok(Some(response)) => self.receive(response).await?,
+                    Ok(None) => {}
+                    Err(failure) => (0..self.watches.len()).try_for_each(|at| self.end(at, &failure.message))?,
+                },
+                line = next_line(&mut self.lines) => self.execute(&line?).await?,
+            }
         }
     }
 
     /// Executes a line of standard input.
-    async fn execute(
-        &mut self,
-        line: &str,
-        requests: Option<&mpsc::Sender<WatchRequest>>,
-    ) -> Result<(), Failure> {
+    async fn execute(&mut self, line: &str) -> Result<(), Failure> {
         let complain = |why: String| drop(writeln!(io::stderr(), "Invalid command{why}"));
         let line = line.trim_end_matches('\r');
         let invalid = || Failure::with_code(line, EXIT_INVALID_INPUT);
@@ -241,23 +210,19 @@ impl Session<'_> {
                 };
                 watch.request.watch_id = self.watches.len() as i64 + 1;
                 watch.request.progress_notify |= self.call.arguments.is_set("progress-notify");
-                let request = watch.to_request();
+                let request = RequestUnion::CreateRequest(watch.request.clone());
                 self.watches.push(watch);
                 request
             }
             Some((name, _)) if name == b"progress" => {
-                let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
-                WatchRequest { request_union: Some(progress) }
+                RequestUnion::ProgressRequest(WatchProgressRequest {})
             }
             Some(_) => {
                 complain(format!(" {line} (only support watch)"));
                 return Ok(());
             }
         };
-        if let Some(requests) = requests {
-            // If the stream is broken, the next one has the request.
-            let _ = requests.send(request).await;
-        }
+        self.stream.send(request).await;
         Ok(())
     }
 
@@ -326,12 +291,6 @@ impl Session<'_> {
             None => Err(Failure::with_code("watch is canceled by the server", EXIT_INTERRUPTED)),
         }
     }
-}
-
-/// Returns whether a new stream would fail in the same way.
-fn is_final(status: &tonic::Status, endpoints: usize) -> bool {
-    let is_broken = is_lost(status) || [Code::Internal, Code::Cancelled].contains(&status.code());
-    !is_broken || (endpoints == 1 && error_of(status) == Error::NoLeader)
 }
 
 /// Waits for a line of standard input, or forever if the command is not interactive.

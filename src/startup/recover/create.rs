@@ -225,7 +225,7 @@ pub(crate) fn first_state(
             return Err(OpenError::CorrectFlags(format!(
                 "the member has been permanently removed from the cluster, and \
                  --initial-cluster-state=new would give it its old ID {id:x}: run `etcdctl member add` \
-                 unless you have, and start with --initial-cluster-state=existing"
+                 if you have not done so, and start with --initial-cluster-state=existing"
             )));
         }
         if cluster.cluster_id != members.cluster_id() {

@@ -14,10 +14,8 @@ use super::{
 use crate::os::files;
 use crate::storage::record::{OWN_TABLE, stored_key};
 use crate::storage::sync_count::SyncCount;
+use crate::storage::version_file::two_numbers;
 use crate::storage::{StorageError, Table};
-
-/// The length and the number of records precede the last key in the record of the version file.
-const LAST_KEY_OFFSET: usize = 16;
 
 /// The intact records of a checkpoint, without its versions.
 #[derive(Debug, Default)]
@@ -51,12 +49,10 @@ impl Tables {
             return Err(StorageError::NewerFormat { dir: dir.to_owned(), found, known: FORMAT });
         }
         tables.progress = own(PROGRESS_KEY).and_then(|progress| Progress::decode(&progress));
-        let of_versions = own(VERSION_FILE_KEY).filter(|record| record.len() >= LAST_KEY_OFFSET);
-        tables.version_count = of_versions
-            .as_ref()
-            .and_then(|record| record.get(..LAST_KEY_OFFSET)?.last_chunk().copied())
-            .map(u64::from_le_bytes);
-        tables.last_version = of_versions.map(|it| it.slice(LAST_KEY_OFFSET..)).unwrap_or_default();
+        if let Some(Ok((_, count, last))) = own(VERSION_FILE_KEY).as_deref().map(two_numbers) {
+            (tables.version_count, tables.last_version) =
+                (Some(count), Bytes::copy_from_slice(last));
+        }
         let synced = SyncCount::open(&copy.join(SYNC_COUNT_FILE))
             .ok()
             .flatten()

@@ -369,7 +369,7 @@ fn warn_of_index(error: &io::Error) {
 }
 
 /// Two numbers and the rest of a value that sled stored.
-fn two_numbers(encoded: &[u8]) -> io::Result<(u64, u64, &[u8])> {
+pub(super) fn two_numbers(encoded: &[u8]) -> io::Result<(u64, u64, &[u8])> {
     let read = || {
         let (first, rest) = encoded.split_first_chunk()?;
         let (second, rest) = rest.split_first_chunk()?;

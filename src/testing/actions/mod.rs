@@ -36,7 +36,7 @@ impl Action {
     }
 
     /// [`Action::syntax`], with what each action does.
-    pub fn explanations() -> impl Iterator<Item = (&'static str, &'static str)> {
+    pub fn explanations() -> impl Iterator<Item = (&'static str, &'static str)> + Clone {
         ENTRIES.iter().map(|entry| (entry.syntax, entry.help))
     }
 

@@ -4,6 +4,7 @@
 //! future with [`Client::block_on`].
 
 mod attempt;
+mod watch;
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, Write as _};
@@ -26,6 +27,7 @@ use tokio::time::{Instant, timeout};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status, Streaming};
 
+pub(crate) use self::watch::WatchStream;
 use super::arguments::Arguments;
 use super::connection::{self, Settings, Unusable, transport_error};
 use super::endpoint::{Endpoint, PATIENCE};
@@ -179,11 +181,6 @@ impl Client {
             remote.headers.insert_bin(LOGIN_KEY, MetadataValue::from_bytes(&login.encode_to_vec()));
         }
         Ok(client)
-    }
-
-    /// See [`Remote::is_revision_old`].
-    pub(crate) fn is_revision_old(&self, error: &str) -> bool {
-        self.remote.is_revision_old(error)
     }
 
     /// The URL of the endpoint that answered last.

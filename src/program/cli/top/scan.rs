@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum::client::remote::RANGE;
 use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
 use kvorum::pb::kvorumpb::{KeyUsage, KeysUsage};
 use kvorum::usage::Tally;
@@ -60,7 +61,7 @@ async fn writes(
         serializable: true,
         ..Default::default()
     };
-    let now: RangeResponse = client.send("/etcdserverpb.KV/Range", first).await?;
+    let now: RangeResponse = client.send(RANGE, first).await?;
     let start_revision = now.header.unwrap_or_default().revision + 1;
     let request = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
     let (mut changes, end) = (Changes::new(client, request, None), Instant::now() + interval);
