@@ -264,6 +264,10 @@ pub enum Error {
     /// request.
     #[error("etcdserver: request timed out, possibly due to connection lost")]
     TimeoutConnectionLost,
+    /// The leader is transferring its leadership, and has refused the write. Only etcd, and test clusters with
+    /// etcd's errors, return this error.
+    #[error("raft proposal dropped")]
+    ProposalDropped,
     /// The leadership transfer did not finish in time. It may still finish.
     #[error("etcdserver: request timed out, leader transfer took too long")]
     LeaderTransferTimeout,

@@ -91,6 +91,7 @@ pub(crate) fn code(error: &Error) -> Code {
         Error::TooManyRequests | Error::NotEnoughStartedMembers => Code::Unknown,
         // etcd has no code for these errors either.
         Error::UnknownMethod
+        | Error::ProposalDropped
         | Error::LeaderTransferTimeout
         | Error::MemberRemoved
         | Error::NoPasswordUser
@@ -128,6 +129,7 @@ mod tests {
     fn table() -> Vec<(Error, Code, &'static str)> {
         use Code::*;
         vec![
+            (Error::ProposalDropped, Unknown, "raft proposal dropped"),
             (Error::EmptyKey, InvalidArgument, "etcdserver: key is not provided"),
             (Error::KeyNotFound, InvalidArgument, "etcdserver: key not found"),
             (Error::ValueProvided, InvalidArgument, "etcdserver: value is provided"),

@@ -46,10 +46,12 @@ impl Engine {
         let deadline = Instant::now() + self.request_timeout();
         let mut role = self.parts.shared.published.role.subscribe();
         let mut stopped = self.parts.shared.published.stopped.subscribe();
+        // etcd waits for a leader that is silent, even if there is another one.
+        let (waits, mut silent) = (self.parts.proposer.has_etcd_errors, None);
         loop {
             let (leader, term) = tokio::select! {
-                role = role.wait_for(|role| role.leader != 0) => {
-                    role.map(|role| (role.leader, role.term)).map_err(|_| Error::Stopped)?
+                role = role.wait_for(|role| role.leader != 0 || silent.is_some()) => {
+                    role.map(|role| (silent.unwrap_or(role.leader), role.term)).map_err(|_| Error::Stopped)?
                 }
                 _ = stopped.wait_for(|stopped| *stopped) => return Err(Error::Stopped),
                 () = tokio::time::sleep_until(deadline.into()) => return Err(Error::NoLeader),
@@ -59,7 +61,11 @@ impl Engine {
                     return here().await;
                 }
                 let client = self.parts.peers.client_for(leader, identity);
+                let began = Instant::now();
                 let answer = there(client.ok_or(Error::NotLeader)?).await;
+                let is_slow =
+                    silent.is_some() || began.elapsed() > self.parts.limits.election_timeout / 2;
+                silent = Some(leader).filter(|_| waits && is_slow && matches!(answer, Err(None)));
                 // A member that does not answer may no longer be the leader.
                 let answer = answer.map_err(|refused| refused.unwrap_or(Error::NotLeader));
                 answer.inspect_err(|error| self.note_denied(error, identity))
@@ -69,7 +75,7 @@ impl Engine {
                 answer = tokio::time::timeout_at(deadline.into(), asked) => answer,
                 // The call to a leader that hangs would fail only when its connection is given up.
                 Ok(_) = role.wait_for(|now| now.leader != 0 && now.term != term),
-                    if leader != self.member_id() => continue,
+                    if leader != self.member_id() && !waits => continue,
             };
             match answer {
                 Err(_) => return Err(Error::Timeout),

@@ -56,6 +56,18 @@ pub(super) fn mix(number: u64) -> u64 {
 }
 
 impl Node {
+    /// [`Node::tick`], but it neither begins an election nor makes the leader step down.
+    pub fn tick_and_keep_leader(&mut self) {
+        let raft = &mut self.raw.raft;
+        if raft.state == StateRole::Leader {
+            let ids: Vec<u64> = raft.prs().iter().map(|(id, _)| *id).collect();
+            for id in ids {
+                raft.mut_prs().get_mut(id).into_iter().for_each(|one| one.recent_active = true);
+            }
+            self.tick();
+        }
+    }
+
     /// Reports that messages reach a member from now on. When this member can talk to a majority for the
     /// first time since its start, and hears from no leader, there need not be one. Then the voter with
     /// the lowest ID campaigns at once, and the others soon, in case that one is down. If there is a

@@ -70,7 +70,7 @@ pub(crate) struct Proposer {
     pub(super) max_request_bytes: usize,
     pub(super) election_timeout: Duration,
     /// See [`Faults::has_etcd_errors`](crate::faults::Faults::has_etcd_errors).
-    pub(super) has_etcd_errors: bool,
+    pub(crate) has_etcd_errors: bool,
 }
 
 impl Proposer {
@@ -174,6 +174,10 @@ impl Proposer {
             if self.has_etcd_errors
                 && let Ok(Ok(Answer::Overtaken | Answer::Refused(Refused::NotLeader))) = answer
             {
+                let is_refused = matches!(answer, Ok(Ok(Answer::Refused(_))));
+                if is_refused && role.is_leader && *self.published.role.borrow() == role {
+                    return Err(Error::ProposalDropped);
+                }
                 // etcd does not notice that a proposal is lost.
                 if self.wait_for(&self.published.role, |_| false, deadline).await
                     == Err(Error::Stopped)

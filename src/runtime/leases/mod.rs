@@ -186,6 +186,8 @@ impl LeaseClock {
                 (deadlines.expiry.renew(id, self.now()), deadlines.complete)
             };
             match renewal {
+                // etcd does not ask the others. The next leader gives the lease more time.
+                Renewal::Renewed { ttl_secs } if proposer.has_etcd_errors => return Ok(ttl_secs),
                 // Confirm after the renewal: the member could be suspended between an earlier check
                 // and the answer.
                 Renewal::Renewed { ttl_secs } => {
@@ -220,6 +222,10 @@ impl LeaseClock {
     /// Commits the remaining time of leases that nobody renews, before this member transfers
     /// leadership or stops, if it leads. Takes at most [`HANDOVER_MAX`].
     pub(crate) async fn hand_over(&self, proposer: &Proposer) {
+        if proposer.has_etcd_errors {
+            // In etcd, a new leader gives each lease its whole TTL again.
+            return;
+        }
         // After a timeout, the last proposal may still be committed. That is harmless: a keepalive
         // that resets the value is proposed later, and this proposal is not repeated.
         match tokio::time::timeout(HANDOVER_MAX, self.commit_all_remainders(proposer)).await {

@@ -305,8 +305,10 @@ impl RaftThread {
                 "leader failed to send out heartbeat on time; took too long, leader is overloaded"
             );
         }
+        let is_steady =
+            self.parts.shared.published.is_steady.load(std::sync::atomic::Ordering::Relaxed);
         let RaftParts { node, tick, .. } = &mut self.parts;
-        if !leads {
+        if !leads || is_steady {
             self.slow_disk = SlowDisk::default();
         } else if self.slow_disk.is_too_slow(now, *tick, node.committed(), node.logged())
             && node.resign()
@@ -318,7 +320,9 @@ impl RaftThread {
         }
         let mut ticks = 0;
         while self.next_tick <= now && ticks < CATCH_UP_TICKS_MAX {
-            if self.is_fit_to_lead(hangs_for) {
+            if is_steady {
+                self.parts.node.tick_and_keep_leader();
+            } else if self.is_fit_to_lead(hangs_for) {
                 self.parts.node.tick();
             }
             self.next_tick += self.parts.tick;
