@@ -236,3 +236,39 @@ func (c *Cluster) Compact(t T) {
 	t.Helper()
 	check(t, c.Do("compact"))
 }
+
+// CompactWatch lets a compaction pass watchers, and ends all holds of watchers.
+func (c *Cluster) CompactWatch(t T, selector Selector) {
+	t.Helper()
+	check(t, c.Do(selector.after("compact-watch")...))
+}
+
+// HoldRenewals answers no renewal of a lease until it has expired. It takes a key, an ID, "one" or "all".
+func (c *Cluster) HoldRenewals(t T, lease string) {
+	t.Helper()
+	check(t, c.Do("hold-renewals", "key="+lease))
+}
+
+// ExpireTokens lets all tokens of logins expire.
+func (c *Cluster) ExpireTokens(t T) {
+	t.Helper()
+	check(t, c.Do("expire-tokens"))
+}
+
+// SaveSnapshot saves a snapshot, which can be restored later.
+func (c *Cluster) SaveSnapshot(t T) {
+	t.Helper()
+	check(t, c.Do("save-snapshot"))
+}
+
+// RestoreSnapshot restores the saved snapshot on all members, so that the revision goes back.
+func (c *Cluster) RestoreSnapshot(t T) {
+	t.Helper()
+	check(t, c.Do("restore-snapshot"))
+}
+
+// Quiet ends all faults and schedules, and restarts the members that are down.
+func (c *Cluster) Quiet(t T) {
+	t.Helper()
+	check(t, c.Do("quiet"))
+}

@@ -183,4 +183,16 @@ export interface Cluster {
   cancelWatch(selector?: Selector): Promise<void>;
   /** Compacts up to the current revision. */
   compact(): Promise<void>;
+  /** Lets a compaction pass watchers, and ends all holds of watchers. */
+  compactWatch(selector?: Selector): Promise<void>;
+  /** Answers no renewal of a lease until it has expired. It takes a key, an ID, "one" or "all". */
+  holdRenewals(lease: string): Promise<void>;
+  /** Lets all tokens of logins expire. */
+  expireTokens(): Promise<void>;
+  /** Saves a snapshot, which can be restored later. */
+  saveSnapshot(): Promise<void>;
+  /** Restores the saved snapshot on all members, so that the revision goes back. */
+  restoreSnapshot(): Promise<void>;
+  /** Ends all faults and schedules, and restarts the members that are down. */
+  quiet(): Promise<void>;
 }

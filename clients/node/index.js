@@ -42,6 +42,11 @@ const ACTIONS = [
   'delay-watch',
   'cancel-watch',
   'compact',
+  'compact-watch',
+  'expire-tokens',
+  'save-snapshot',
+  'restore-snapshot',
+  'quiet',
 ];
 
 /** @param {import('./index.js').Options} options */
@@ -227,6 +232,11 @@ class Cluster {
   /** @param {string} lease */
   expireLease(lease) {
     return this.do('expire-lease', `key=${lease}`);
+  }
+
+  /** @param {string} lease */
+  holdRenewals(lease) {
+    return this.do('hold-renewals', `key=${lease}`);
   }
 }
 

@@ -431,7 +431,7 @@ mod tests {
             ("test-cluster --members 0", "1 to 9 members, not 0", EXIT_USAGE),
             ("test-cluster members --output x.json", "remove one of them", EXIT_USAGE),
             ("test-cluster --program etcd members", "remove one of them", EXIT_USAGE),
-            ("test-cluster nosuch", "expire-lease, members, leader", EXIT_ERROR),
+            ("test-cluster nosuch", "quiet, members, leader", EXIT_ERROR),
             ("test-cluster membrs", "did you mean members?", EXIT_ERROR),
             ("test-cluster --log-level warm", "Did you mean this?\n\twarn", EXIT_USAGE),
             ("test-cluster kil leader", "did you mean kill?", EXIT_ERROR),

@@ -38,8 +38,9 @@
 //! | There is no leader | [`no_leader`](Cluster::no_leader) |
 //! | A client of [`add_client`](Cluster::add_client) loses the cluster | [`isolate_client`](Cluster::isolate_client), [`delay_client`](Cluster::delay_client), [`drop_connections`](Cluster::drop_connections) |
 //! | A request fails | [`lose_response`](Cluster::lose_response), [`fail_request`](Cluster::fail_request), [`delay_request`](Cluster::delay_request) |
-//! | A watcher falls behind | [`hold_watch`](Cluster::hold_watch), [`delay_watch`](Cluster::delay_watch), [`cancel_watch`](Cluster::cancel_watch), [`compact`](Cluster::compact) |
-//! | A session ends | [`expire_lease`](Cluster::expire_lease) |
+//! | A watcher falls behind | [`hold_watch`](Cluster::hold_watch), [`delay_watch`](Cluster::delay_watch), [`cancel_watch`](Cluster::cancel_watch), [`compact`](Cluster::compact), [`compact_watch`](Cluster::compact_watch) |
+//! | A session ends | [`hold_renewals`](Cluster::hold_renewals), [`expire_tokens`](Cluster::expire_tokens) |
+//! | An operator acts | [`expire_lease`](Cluster::expire_lease), [`save_snapshot`](Cluster::save_snapshot), [`restore_snapshot`](Cluster::restore_snapshot), [`quiet`](Cluster::quiet) |
 //!
 //! kvorum hides most changes of leader from its clients, and etcd does not. Use [`Builder::etcd_errors`] to
 //! test a program that will run with etcd.
@@ -77,6 +78,6 @@ pub use self::cluster::status::MemberStatus;
 pub use self::error::Error;
 pub use self::faults::selector::Selector;
 pub use self::schedule::Schedule;
-pub use self::schedule::run::Run;
+pub use self::schedule::run::{HeldRequests, Run};
 pub use self::state::State;
 pub use self::timeline::{READS, Timeline, WRITES};

@@ -12,6 +12,7 @@ mod chaos;
 mod differential;
 mod examples;
 mod locks;
+mod member_faults;
 mod replace;
 mod snapshot_files;
 mod third_party;

@@ -71,6 +71,11 @@ test('each action of the binary has a method', async (t) => {
   assert.ok(!c.endpoints.includes((await c.addClient('db'))[0]));
   await c.expireLease('/A b=%/');
   await c.compact();
+  await c.holdRenewals('all');
+  await c.expireTokens();
+  await c.saveSnapshot();
+  await c.restoreSnapshot();
+  await c.quiet();
   await c.advanceClock('1s');
   await c.moveLeader('m1');
   await c.addMember();
@@ -84,6 +89,7 @@ test('each action of the binary has a method', async (t) => {
   await c.holdWatch({ prefix: 'a' });
   await c.delayWatch('4ms', { prefix: 'b' });
   await c.cancelWatch({ prefix: 'c' });
+  await c.compactWatch({ prefix: 'd' });
   await c.delayDisk('m2', '5ms');
   await c.delayNetwork('m2', '6ms');
   await c.fillDisk('m2');

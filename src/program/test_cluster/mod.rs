@@ -6,16 +6,17 @@
 //! ```
 //!
 //! With `--program`, each member is a process too, which ends with this one (`kvorum::testing`).
-//! `command` runs a program on the cluster. `single` gives an ordinary server the HTTP API.
+//! `run` runs a program on the cluster, below `supervisor`. `single` gives an ordinary server the HTTP API.
 //!
 //! The cluster is for one run of a test. It ends when the process that started it ends, and leaves no
 //! process and no file.
 
 mod api;
-mod command;
 mod report;
 pub(crate) mod request;
+mod run;
 pub(crate) mod single;
+pub(crate) mod supervisor;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,8 +27,8 @@ use kvorum::testing::{Builder, Cluster, Schedule, Timeline};
 use serde_json::{Value, json};
 
 use self::api::Control;
-pub(crate) use self::command::Runs;
 pub(crate) use self::report::Report;
+pub(crate) use self::run::Runs;
 use super::failure::Failure;
 use super::ready_file::ReadyFile;
 use super::signals::Signals;
@@ -75,7 +76,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
             .map_err(|error| Failure::new(format!("cannot get signals: {error}")))?;
         parent::exit_with(parent).map_err(no_thread)?;
         match &options.runs {
-            Some(runs) => command::run(options, runs).await.map(|()| None),
+            Some(runs) => run::run(options, runs).await.map(|()| None),
             None => serve(options, &mut signals).await.map_err(Failure::new),
         }
     });

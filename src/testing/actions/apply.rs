@@ -10,6 +10,7 @@ use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
 use crate::testing::members::Member;
 use crate::testing::state::State;
+use crate::testing::timeline::met::Meets;
 
 impl Cluster {
     /// Carries out an action, and records it for [`Cluster::report`].
@@ -28,11 +29,33 @@ impl Cluster {
     /// Those of the method with the same name; [`Error::Nobody`] if the action names no member that
     /// fits; [`Error::NoMajority`] if it names the leader or a follower, and there can be no leader.
     pub async fn apply(&self, action: &Action) -> Result<(), Error> {
+        self.apply_as(action, false).await
+    }
+
+    /// [`Cluster::apply`] for a schedule. [`Cluster::quiet`] waits for it.
+    pub(crate) async fn apply_scheduled(&self, action: &Action) -> Result<(), Error> {
+        let _acting = match action {
+            Action::Quiet => None,
+            _ => Some(self.acting.read().await),
+        };
+        self.apply_as(action, true).await
+    }
+
+    async fn apply_as(&self, action: &Action, is_scheduled: bool) -> Result<(), Error> {
         self.observer().look();
         let meant = self.meant(action);
-        let begun =
-            self.journal.begin_action(&action.to_string(), meant.as_ref().map(|one| one.name()));
+        let (text, meant) = (action.to_string(), meant.as_ref().map(|one| one.name()));
+        let begun = self.journal.begin_action(&text, meant, action.meets(), is_scheduled);
+        if action.meets() == Meets::Connections {
+            for client in self.names.connected() {
+                self.layer.met(&text, || format!("a connection of client {client}"), None);
+            }
+        }
         let result = action.clone().take_effect(self).await;
+        let is_down = |one: &Arc<dyn Member>| one.state() != State::Running;
+        if action.meets() == Meets::Connections && self.all().iter().all(is_down) {
+            self.layer.met(&text, || "each new connection".to_owned(), None);
+        }
         begun.end(&result.as_ref().map_err(Error::to_string).copied());
         self.observer().look();
         result

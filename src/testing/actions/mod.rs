@@ -54,7 +54,7 @@ impl Action {
         let options = query.replace('+', "%20").replace('&', " ");
         match decoded.parse::<Action>() {
             // A key decodes itself.
-            Ok(Action::ExpireLease(_)) => path.parse(),
+            Ok(Action::ExpireLease(_) | Action::HoldRenewals(_)) => path.parse(),
             Ok(action) if !action.parts().0.ends_with("[OPTIONS]") => Ok(action),
             _ => format!("{decoded} {options}").trim_end().parse(),
         }

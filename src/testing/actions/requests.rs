@@ -1,18 +1,26 @@
 //! Faults of requests, watchers and leases. [`crate::testing::faults::layer`] carries out the first two.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::table::Action;
-use crate::pb::etcdserverpb::{CompactionRequest, CompactionResponse, RangeRequest};
+use crate::pb::etcdserverpb::RangeRequest;
 use crate::pb::mvccpb::KeyValue;
 use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
-use crate::testing::faults::layer::Fault;
+use crate::testing::faults::layer::{Fault, quietly};
 use crate::testing::faults::selector::{Selector, escaped};
 use crate::testing::members::admin::Admin;
+use crate::testing::wait::until;
+
+/// How long `compact-watch` waits for events that a watcher lacks.
+const EVENTS_MAX: Duration = Duration::from_secs(5);
+const EVENTS_INTERVAL: Duration = Duration::from_millis(20);
+/// How long `cancel-watch` waits until watchers are back, and then until their clients know that.
+const RESUME_MAX: Duration = Duration::from_secs(8);
+const RESUMED_FOR: Duration = Duration::from_millis(300);
 
 impl Cluster {
     /// Lets requests take effect, and fail with `etcdserver: request timed out` nevertheless.
@@ -66,14 +74,56 @@ impl Cluster {
     }
 
     /// Ends the streams that have such a watcher: with `etcdserver: no leader` if the stream requires a
-    /// leader, and otherwise with `etcdserver: server stopped`.
+    /// leader, and otherwise with `etcdserver: server stopped`. With a count, it does so again when watchers
+    /// are back, if that takes less than 8 seconds.
     ///
     /// # Errors
     /// Those of [`Cluster::hold_watch`].
     pub async fn cancel_watch(&self, watchers: Selector) -> Result<(), Error> {
         self.check_client(&watchers)?;
-        self.layer.cancel(of_watchers(watchers)?);
+        let (action, count) = (Action::CancelWatch(watchers.clone()).to_string(), watchers.count);
+        let watchers = of_watchers(Selector { count: None, ..watchers })?;
+        for left in (0..count.unwrap_or(1)).rev() {
+            let (before, _) = self.layer.watchers();
+            self.layer.cancel(watchers.clone(), &action);
+            let are_back = || (self.layer.watchers().0 > before).then_some(());
+            if left == 0 || until(RESUME_MAX, are_back).await.is_none() {
+                break;
+            }
+            tokio::time::sleep(RESUMED_FOR).await;
+        }
         Ok(())
+    }
+
+    /// Lets a compaction pass watchers. It holds them until one lacks an event before the current revision,
+    /// compacts, and ends all holds of watchers. After 5 seconds without such an event it ends their streams
+    /// instead, so that they resume at their old revisions.
+    ///
+    /// # Errors
+    /// Those of [`Cluster::hold_watch`] and [`Cluster::compact`].
+    pub async fn compact_watch(&self, watchers: Selector) -> Result<(), Error> {
+        let (watchers, admin) = (of_watchers(watchers)?, self.admin().await?);
+        let action = Action::CompactWatch(watchers.clone());
+        self.add_fault(Fault::HoldWatch, &action, watchers.clone())?;
+        let (action, began) = (action.to_string(), Instant::now());
+        let passes = loop {
+            let held = self.layer.rules.borrow().find(&action);
+            match held {
+                // `heal` has ended it.
+                None => return Ok(()),
+                Some(Some(first)) if admin.revision().await.is_ok_and(|now| now > first) => {
+                    break true;
+                }
+                _ if began.elapsed() > EVENTS_MAX => break false,
+                _ => tokio::time::sleep(EVENTS_INTERVAL).await,
+            }
+        };
+        let compacted = self.compact().await;
+        if !passes {
+            self.layer.cancel(watchers, &action);
+        }
+        self.layer.change(|rules| rules.end_holds());
+        compacted
     }
 
     /// Compacts the store up to its current revision. A held watcher that lacks an earlier revision is
@@ -83,35 +133,74 @@ impl Cluster {
     /// Those of [`Cluster::leader`]; [`Error::Request`].
     pub async fn compact(&self) -> Result<(), Error> {
         let admin = self.admin().await?;
-        let compact = async {
-            let now = admin.range(RangeRequest { key: "\0".into(), ..Default::default() }).await?;
-            let revision = now.header.map_or(0, |header| header.revision);
-            let request = CompactionRequest { revision, physical: false };
-            match admin.call::<CompactionResponse>("/etcdserverpb.KV/Compact", request).await {
-                // Otherwise it was compacted before.
-                Err(status) if status.code() != Code::OutOfRange => Err(status),
-                _ => Ok(revision),
-            }
-        };
+        let compact = async { admin.compact(admin.revision().await?).await };
         self.layer.compacted(compact.await.map_err(|status| Error::request("compact", &status))?);
         Ok(())
     }
 
-    /// Ends a lease as if it had expired. `lease` is a key that has the lease, its ID in hexadecimal or
-    /// decimal digits, or `all` for every lease.
+    /// Revokes a lease that has time left. With etcd, only an operator can cause that, and programs may rely on
+    /// it; see [`Cluster::hold_renewals`]. `lease` is a key that has the lease, its ID in hexadecimal or decimal
+    /// digits, `one` for the oldest of those with the shortest TTL, or `all`.
     ///
     /// # Errors
     /// Those of [`Cluster::leader`]; [`Error::Request`]; [`Error::NoLease`].
     pub async fn expire_lease(&self, lease: impl Into<Bytes>) -> Result<(), Error> {
         let (lease, admin) = (lease.into(), self.admin().await?);
-        let failed = |status| Error::request("expire the lease", &status);
-        let ids = leases_named(&admin, &lease).await.map_err(failed)?;
-        for id in ids.ok_or_else(|| Error::NoLease(escaped(&lease)))? {
-            admin.revoke(id).await.map_err(failed)?;
-            self.journal
-                .each(|timeline, now| timeline.clients.record_leases(now, now, |one| one != id));
+        let action = Action::ExpireLease(lease.clone()).to_string();
+        for id in self.leases_named(&admin, &lease).await? {
+            self.layer.met(&action, || format!("lease {id:x}"), None);
+            admin.revoke(id).await.map_err(|status| Error::request("expire the lease", &status))?;
+            self.layer.expired(&[id]);
         }
         Ok(())
+    }
+
+    /// Answers no renewal of a lease until it has expired, or until [`Cluster::heal`]. Later renewals in the same
+    /// stream wait too. `lease` is as in [`Cluster::expire_lease`].
+    ///
+    /// # Errors
+    /// Those of [`Cluster::expire_lease`] and [`Cluster::lose_response`].
+    pub async fn hold_renewals(&self, lease: impl Into<Bytes>) -> Result<(), Error> {
+        self.check_client(&Selector::default())?;
+        let lease = lease.into();
+        let ids = self.leases_named(&self.admin().await?, &lease).await?;
+        let action = Action::HoldRenewals(lease).to_string().into();
+        quietly(&self.layer.leases, |leases| {
+            ids.into_iter().for_each(|id| leases.hold(id, &action))
+        });
+        Ok(())
+    }
+
+    /// Lets the tokens of all logins so far expire. A stream that is open goes on.
+    ///
+    /// # Errors
+    /// Those of [`Cluster::lose_response`].
+    pub async fn expire_tokens(&self) -> Result<(), Error> {
+        self.check_client(&Selector::default())?;
+        let mut tokens = self.layer.tokens.lock();
+        tokens.expired = tokens.last;
+        Ok(())
+    }
+
+    /// The leases that a key, an ID, `one` or `all` means.
+    async fn leases_named(&self, admin: &Admin, name: &Bytes) -> Result<Vec<i64>, Error> {
+        let failed = |status: Status| Error::request("find the lease", &status);
+        let all = admin.leases().await.map_err(failed)?;
+        let text = String::from_utf8_lossy(name).to_lowercase();
+        if text == "all" {
+            return Ok(all);
+        }
+        let found = admin.range(RangeRequest { key: name.clone(), ..Default::default() }).await;
+        let kv = found.map_err(failed)?.kvs.into_iter().next();
+        let kv = kv.and_then(|kv| <KeyValue as prost::Message>::decode(kv).ok());
+        let hexadecimal = i64::from_str_radix(text.trim_start_matches("0x"), 16).ok();
+        let mut ids = [kv.map(|kv| kv.lease), hexadecimal, text.parse().ok()].into_iter().flatten();
+        match ids.find(|id| all.contains(id)) {
+            None if text == "one" => {
+                Ok(Vec::from_iter(self.layer.leases.borrow().one().map(|(id, _)| id)))
+            }
+            found => found.map(|id| vec![id]).ok_or_else(|| Error::NoLease(escaped(name))),
+        }
     }
 
     /// Waits until a client has sent its first call.
@@ -119,19 +208,18 @@ impl Cluster {
         self.layer.used().await;
     }
 
-    pub(crate) async fn admin(&self) -> Result<Admin, Error> {
-        Ok(self.member(self.leader().await?)?.admin().clone())
-    }
-
     fn add_fault(&self, fault: Fault, action: &Action, selector: Selector) -> Result<(), Error> {
         self.check_client(&selector)?;
-        self.layer.add(fault, selector, action.to_string()).map_err(Error::Invalid)
+        self.layer
+            .change(|rules| rules.add(fault, selector, &action.to_string()))
+            .map_err(Error::Invalid)
     }
 
     /// Refuses a fault that no request can meet.
     fn check_client(&self, selector: &Selector) -> Result<(), Error> {
-        if selector.client.is_some() || self.settings.has_processes() {
-            self.clients_named(selector.client.as_deref())?;
+        selector.clients.iter().try_for_each(|name| self.clients_named(Some(name)).map(drop))?;
+        if self.settings.has_processes() {
+            self.clients_named(None)?;
         }
         Ok(())
     }
@@ -139,24 +227,9 @@ impl Cluster {
 
 fn of_watchers(selector: Selector) -> Result<Selector, Error> {
     match selector {
-        Selector { method: None, count: None, parts: None, .. } => Ok(selector),
+        Selector { count: None, parts: None, .. } if selector.methods.is_empty() => Ok(selector),
         _ => Err(Error::Invalid(
             "watchers are selected by prefix and client; leave out the rest".into(),
         )),
     }
-}
-
-/// The leases that a key, an ID or `all` means; `None` if it means none.
-async fn leases_named(admin: &Admin, name: &Bytes) -> Result<Option<Vec<i64>>, Status> {
-    let all = admin.leases().await?;
-    let text = String::from_utf8_lossy(name).to_lowercase();
-    if text == "all" {
-        return Ok(Some(all));
-    }
-    let found = admin.range(RangeRequest { key: name.clone(), ..Default::default() }).await?;
-    let kv =
-        found.kvs.into_iter().next().and_then(|kv| <KeyValue as prost::Message>::decode(kv).ok());
-    let hexadecimal = i64::from_str_radix(text.trim_start_matches("0x"), 16).ok();
-    let mut ids = [kv.map(|kv| kv.lease), hexadecimal, text.parse().ok()].into_iter().flatten();
-    Ok(ids.find(|id| all.contains(id)).map(|id| vec![id]))
 }

@@ -60,7 +60,7 @@ fn each_action_is_read_as_it_is_written() {
             ("NAME", "db"),
             ("ERROR", "no-leader"),
             ("[OPTIONS]", "client=db"),
-            ("ID|KEY|all", "all"),
+            ("ID|KEY|one|all", "all"),
         ];
         let text =
             examples.iter().fold(syntax.to_owned(), |text, (word, by)| text.replace(word, by));
@@ -94,6 +94,10 @@ fn spaces_case_dashes_and_quotes_do_not_matter() {
             "fail-request \"etcdserver: no leader\" method=LeaseGrant",
             "fail-request no-leader method=lease-grant",
         ),
+        (
+            "hold-watch prefix=/a/,/b%2C --prefix c client=x,Y",
+            "hold-watch prefix=/a/ prefix=/b%2C prefix=c client=x client=y",
+        ),
         ("fail-request/space-exceeded", "fail-request database-space-exceeded"),
     ] {
         assert_eq!(written(text), meant, "{text}");
@@ -121,6 +125,8 @@ fn an_error_says_what_to_write() {
         ("lose-response prefx=a", "did you mean prefix?"),
         ("lose-response method=watch", "use one of write, read"),
         ("lose-response count=0", "from 1"),
+        ("lose-response count=1 count=2", "give it once"),
+        ("lose-response method=put,watch", "no method \"watch\""),
         ("lose-response probability=2", "such as 0.1"),
         ("fail-request possibly", "previous-leader-failure"),
     ] {

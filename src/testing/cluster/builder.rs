@@ -40,6 +40,7 @@ pub struct Builder {
     fails_without_majority: bool,
     has_etcd_errors: bool,
     flags: Vec<String>,
+    client_ports: Vec<u16>,
     has_tls: bool,
     root_password: Option<String>,
     server: Option<Box<Config>>,
@@ -55,6 +56,7 @@ impl Default for Builder {
             fails_without_majority: false,
             has_etcd_errors: false,
             flags: Vec::new(),
+            client_ports: Vec::new(),
             has_tls: false,
             root_password: None,
             server: None,
@@ -116,6 +118,9 @@ impl Builder {
     /// a write that was sent to the old leader with `request timed out`, after 5 seconds. Without this
     /// setting the members repeat such requests, and a program that mishandles these errors passes.
     ///
+    /// Also as in etcd, a leader refuses writes while it transfers its leadership, a new leader gives each lease its
+    /// whole TTL, a renewal waits for a leader that is cut off, and a restart ends a member's simple tokens.
+    ///
     /// Members that are processes behave as their program does.
     pub fn etcd_errors(mut self) -> Builder {
         self.has_etcd_errors = true;
@@ -126,6 +131,12 @@ impl Builder {
     /// Processes can also get flags that kvorum does not know.
     pub fn flags(mut self, flags: impl IntoIterator<Item: Into<String>>) -> Builder {
         self.flags.extend(flags.into_iter().map(Into::into));
+        self
+    }
+
+    /// Gives the first members these client ports, such as 2379, instead of free ones.
+    pub fn client_ports(mut self, ports: impl IntoIterator<Item = u16>) -> Builder {
+        self.client_ports = ports.into_iter().collect();
         self
     }
 
@@ -179,9 +190,11 @@ impl Builder {
         };
         let (names, journal) = (Names::default(), Journal::default());
         let layer = Layer::new(names.clone(), journal.clone());
+        layer.change(|rules| rules.has_auth = self.root_password.is_some());
         let settings = Settings {
             change: self.change,
             flags: self.flags,
+            client_ports: self.client_ports,
             server: self.server,
             certificates: self.has_tls.then(|| certificates(&directory)).transpose()?,
             syncs,
@@ -233,6 +246,8 @@ impl Builder {
             history: journal.record(Timeline::new(settings.program(), String::new(), 1)),
             settings,
             changes: Arc::default(),
+            acting: Default::default(),
+            quiets: Default::default(),
             names,
             endpoints: Default::default(),
             layer,

@@ -47,6 +47,14 @@ impl Cluster {
     /// # Errors
     /// [`Error::Invalid`] unless the name has letters, digits, `-`, `_` and `.`; [`Error::Io`].
     pub async fn add_client(&self, name: &str) -> Result<Vec<String>, Error> {
+        self.add_client_on(name, &[]).await
+    }
+
+    /// [`Cluster::add_client`] with these ports for the first members, such as 2379, instead of free ones.
+    ///
+    /// # Errors
+    /// Those of [`Cluster::add_client`].
+    pub async fn add_client_on(&self, name: &str, ports: &[u16]) -> Result<Vec<String>, Error> {
         let name = name.to_lowercase();
         let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if !(1..=NAME_BYTES_MAX).contains(&name.len())
@@ -66,7 +74,13 @@ impl Cluster {
                     format!("a cluster has at most {CLIENTS_MAX} named clients; use one again");
                 return Err(Error::Invalid(text));
             }
-            self.all().iter().try_for_each(|member| self.open_endpoint(&name, member))?;
+            for member in self.all() {
+                self.open_endpoint(
+                    &name,
+                    &member,
+                    ports.get(member.index()).copied().unwrap_or(0),
+                )?;
+            }
         }
         let members = self.all();
         let present = members.iter().filter(|member| member.state() != State::Removed);
@@ -123,6 +137,7 @@ impl Cluster {
         &self,
         client: &Arc<str>,
         member: &Arc<dyn Member>,
+        own_port: u16,
     ) -> Result<(), Error> {
         let _runtime = self.runtime.handle().enter();
         let open = || {
@@ -134,7 +149,7 @@ impl Cluster {
                 client: Arc::clone(client),
                 member: Arc::clone(member),
                 target: (host.to_owned(), port),
-                port: Port::reserve(0)?,
+                port: Port::reserve_given(own_port)?,
                 is_closed: AtomicBool::new(false),
                 names: self.names.clone(),
                 network: self.network.clone(),
@@ -146,7 +161,7 @@ impl Cluster {
             task::spawn(endpoint.serve(listener));
             Ok(())
         };
-        let next = "check the limit of open files, and that the first client URL has a port";
+        let next = "check that the port is free, the limit of open files, and that the first client URL has a port";
         open().map_err(|error| Error::Io { what: "open an endpoint for the client", error, next })
     }
 
@@ -182,7 +197,6 @@ impl Endpoint {
 
     async fn serve(self: Arc<Self>, listener: TcpListener) {
         let mut listener = Some(listener);
-        let is_up = || matches!(self.member.state(), State::Running | State::Paused);
         loop {
             if let Some(open) = &listener
                 && let Ok(accepted) = timeout(STATE_INTERVAL, open.accept()).await
@@ -195,7 +209,11 @@ impl Endpoint {
             }
             // Before the look at the member, so that a restart that ends meanwhile waits for the listener.
             self.is_closed.store(true, SeqCst);
-            listener = if is_up() { listener.or_else(|| self.listen().ok()) } else { None };
+            listener = if self.member.is_listening() {
+                listener.or_else(|| self.listen().ok())
+            } else {
+                None
+            };
             self.is_closed.store(listener.is_none(), SeqCst);
             if listener.is_none() {
                 sleep(STATE_INTERVAL).await;
@@ -211,7 +229,9 @@ impl Endpoint {
         callee.set_nodelay(true)?;
         let addresses = (callee.local_addr()?, callee.peer_addr()?);
         let _claim = self.names.claim(addresses, Arc::clone(&self.client));
+        self.names.count(&self.client, 1);
         self.network.join_client(Arc::clone(&self.client), caller, callee).await;
+        self.names.count(&self.client, -1);
         sleep(CLAIM_AFTER_END).await;
         Ok(())
     }

@@ -250,7 +250,7 @@ impl Cluster {
 }
 
 /// The disk and the clock of a member that runs in this process.
-fn simulated<'a>(
+pub(super) fn simulated<'a>(
     member: &'a dyn Member,
     what: &'static str,
     instead: &'static str,

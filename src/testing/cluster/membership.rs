@@ -15,7 +15,10 @@ impl Cluster {
     /// [`Error::NoMember`]; [`Error::State`] if the member is down.
     pub async fn kill(&self, member: usize) -> Result<(), Error> {
         let member = self.member(member)?;
-        self.runtime.complete(async move { member.kill().await }).await
+        let killed = self.runtime.complete(async move { member.kill().await }).await;
+        // The others may begin an election at once.
+        self.observer().look();
+        killed
     }
 
     /// Shuts a member down in an orderly way: a leader hands over first.
@@ -84,7 +87,7 @@ impl Cluster {
         let name = config.name.clone();
         let urls = urls.iter().map(|url| url.as_str().to_owned()).collect();
         let member = self.settings.create(prepared, self.runtime.handle())?;
-        self.names.all().iter().try_for_each(|client| self.open_endpoint(client, &member))?;
+        self.names.all().iter().try_for_each(|client| self.open_endpoint(client, &member, 0))?;
         self.network.change(|rules| rules.copy_cuts(leader.index(), index));
         let members = Arc::clone(&self.members);
         self.runtime
@@ -98,6 +101,11 @@ impl Cluster {
             })
             .await?;
         self.wait_until_it_follows(index).await?;
+        // A write that it got before its snapshot would have an unknown result. With faults, this read can fail.
+        let member = self.member(index)?;
+        if member.running().is_some_and(|view| view.leader != 0) {
+            let _ = member.admin().revision().await;
+        }
         Ok(index)
     }
 
@@ -139,6 +147,6 @@ impl Cluster {
 }
 
 /// The name and the peer URLs of a member, for `--initial-cluster`.
-fn in_cluster(member: &dyn Member) -> (String, Vec<Url>) {
+pub(super) fn in_cluster(member: &dyn Member) -> (String, Vec<Url>) {
     (member.name().to_owned(), member.identity().peer_urls.clone())
 }

@@ -6,6 +6,7 @@ mod leader;
 mod member_faults;
 mod membership;
 mod observer;
+mod operator;
 pub(super) mod settings;
 pub(super) mod status;
 
@@ -27,6 +28,7 @@ use crate::testing::faults::layer::Layer;
 use crate::testing::faults::named_clients::Names;
 use crate::testing::faults::network::Network;
 use crate::testing::members::Member;
+use crate::testing::members::admin::Admin;
 use crate::testing::members::directory::Directory;
 use crate::testing::members::own_runtime::OwnRuntime;
 use crate::testing::state::State;
@@ -49,9 +51,13 @@ pub struct Cluster {
     pub(super) settings: Settings,
     /// Held while a member is added or removed.
     changes: Arc<AsyncMutex<()>>,
-    names: Names,
+    /// Locked for reading during each action of a schedule.
+    pub(super) acting: tokio::sync::RwLock<()>,
+    /// Changes with each [`Cluster::quiet`].
+    pub(super) quiets: tokio::sync::watch::Sender<()>,
+    pub(super) names: Names,
     endpoints: Mutex<Vec<Weak<endpoints::Endpoint>>>,
-    pub(super) layer: Layer,
+    pub(super) layer: Arc<Layer>,
     pub(super) journal: Journal,
     /// What has happened since the start.
     history: Arc<Recording>,
@@ -133,6 +139,40 @@ impl Cluster {
     pub fn report(&self) -> Timeline {
         self.observer().look();
         self.history.timeline()
+    }
+
+    /// Why a member has ended by itself, if no fault has caused that. A test that fails then may be correct.
+    pub fn failure(&self) -> Option<Error> {
+        self.all().iter().find_map(|member| member.failure())
+    }
+
+    /// The numbers of the clients' requests and of the faults so far. This is cheaper than a [report](Cluster::report).
+    #[doc(hidden)]
+    pub fn progress(&self) -> (u64, usize) {
+        self.history.read(|timeline| {
+            let faults = timeline.actions().iter().filter(|action| action.met.is_some()).count();
+            (timeline.clients().iter().map(|client| client.requests).sum(), faults)
+        })
+    }
+
+    /// Creates a directory that is removed with the cluster.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    #[doc(hidden)]
+    pub fn scratch_directory(&self) -> Result<std::path::PathBuf, Error> {
+        let (path, what, next) =
+            (self.directory.member("scratch"), "create a directory", "check the free space");
+        std::fs::create_dir_all(&path).map(|()| path).map_err(|error| Error::Io {
+            what,
+            error,
+            next,
+        })
+    }
+
+    /// For the cluster's own calls to its leader.
+    pub(super) async fn admin(&self) -> Result<Admin, Error> {
+        Ok(self.member(self.leader().await?)?.admin().clone())
     }
 
     pub(super) fn observer(&self) -> Observer {

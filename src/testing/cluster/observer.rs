@@ -1,4 +1,5 @@
-//! Looks at the members, the faults and the leases of a test cluster again and again, for its reports.
+//! Looks at the members, the faults and the leases of a test cluster again and again, for its reports. It also
+//! tells members when they need no election.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,8 +7,8 @@ use std::time::{Duration, Instant};
 use parking_lot::RwLock;
 use tokio::time::{sleep, timeout};
 
-use super::status::{Disks, statuses};
-use crate::testing::faults::layer::Layer;
+use super::status::{Disks, MemberStatus, statuses};
+use crate::testing::faults::layer::{Layer, quietly};
 use crate::testing::faults::named_clients::{Names, UNNAMED};
 use crate::testing::faults::network::Network;
 use crate::testing::members::Member;
@@ -19,6 +20,7 @@ use crate::testing::timeline::{Lane, MemberState};
 const INTERVAL: Duration = Duration::from_millis(10);
 /// The time between two questions for the leases, and the time for the answer.
 const LEASES_INTERVAL: Duration = Duration::from_millis(200);
+const LEASES_MAX: Duration = Duration::from_secs(1);
 
 /// See the module documentation.
 #[derive(Clone)]
@@ -27,7 +29,7 @@ pub(crate) struct Observer {
     pub(crate) network: Network,
     pub(crate) disks: Arc<Disks>,
     pub(crate) names: Names,
-    pub(crate) layer: Layer,
+    pub(crate) layer: Arc<Layer>,
     pub(crate) journal: Journal,
 }
 
@@ -43,7 +45,7 @@ impl Observer {
         let leases = async {
             loop {
                 sleep(LEASES_INTERVAL).await;
-                let _ = timeout(LEASES_INTERVAL, self.look_at_leases()).await;
+                let _ = timeout(LEASES_MAX, self.look_at_leases()).await;
             }
         };
         tokio::join!(members, leases);
@@ -51,8 +53,19 @@ impl Observer {
 
     /// Records what the members do now, and the faults of members and clients.
     pub(crate) fn look(&self) {
-        let (members, rules) = (self.members.read().clone(), self.network.rules());
-        let members = statuses(&members, &rules, &self.disks);
+        let (all, rules) = (self.members.read().clone(), self.network.rules());
+        let members = statuses(&all, &rules, &self.disks);
+        let steady = steady(&all, &members);
+        for member in &all {
+            member
+                .simulated()
+                .iter()
+                .for_each(|it| it.set_steady(steady.contains(&member.index())));
+        }
+        let has_fault =
+            members.iter().any(|one| one.state != State::Removed && !steady.contains(&one.index))
+                || rules.clients.values().any(|client| !client.texts().is_empty());
+        let connected = self.names.connected();
         let mut faults = Vec::new();
         for member in &members {
             // A pause is a state.
@@ -61,7 +74,7 @@ impl Observer {
         }
         for name in self.names.all().into_iter().chain([UNNAMED.into()]) {
             let own = rules.clients.get(&name).map(|rules| rules.texts()).unwrap_or_default();
-            let texts = own.into_iter().chain(self.layer.faults_of(&name));
+            let texts = own.into_iter().chain(self.layer.rules.borrow().texts(&name));
             faults.extend(texts.map(|text| (Lane::Client(name.to_string()), text)));
         }
         self.journal.each(|timeline, at| {
@@ -71,27 +84,38 @@ impl Observer {
                 timeline.record_member(&member.name, state);
             }
             timeline.record_faults(at, &faults);
+            timeline.record_situation(at, has_fault, &connected);
         });
     }
 
     /// Asks the leader which leases exist, if a client has one.
     async fn look_at_leases(&self) -> Option<()> {
-        let mut has_sessions = false;
-        self.journal.each(|timeline, _| has_sessions |= timeline.clients.have_sessions());
-        let members = has_sessions.then(|| self.members.read().clone())?;
+        // A new leader may not have applied the last grants yet.
+        let granted = Instant::now().checked_sub(LEASES_INTERVAL)?;
+        self.layer.leases.borrow().before(granted).next()?;
+        let members = self.members.read().clone();
         let views = members.iter().filter_map(|member| Some((member, member.running()?)));
         let (leader, _) =
             views.filter(|(_, view)| view.is_leader).max_by_key(|(_, view)| view.term)?;
-        let asked = Instant::now();
         let mut leases = leader.admin().leases().await.ok()?;
         leases.sort_unstable();
-        self.journal.each(|timeline, now| {
-            // A new leader may not have applied the last grants yet.
-            let granted_before = now.saturating_sub(asked.elapsed() + LEASES_INTERVAL);
-            timeline
-                .clients
-                .record_leases(granted_before, now, |id| leases.binary_search(&id).is_ok());
-        });
-        Some(())
+        let is_gone = |id: &i64| leases.binary_search(id).is_err();
+        let gone: Vec<i64> = self.layer.leases.borrow().before(granted).filter(is_gone).collect();
+        self.layer.expired(&gone);
+        let due = quietly(&self.layer.leases, |leases| leases.take_due());
+        if due.is_empty() { None } else { leader.admin().renew(&due).await.ok() }
     }
+}
+
+/// The indexes of a leader without a fault, and of its followers without one, if they are a majority.
+fn steady(all: &[Arc<dyn Member>], statuses: &[MemberStatus]) -> Vec<usize> {
+    let healthy = all.iter().zip(statuses).filter(|(_, status)| status.faults.is_empty());
+    let views: Vec<_> =
+        healthy.filter_map(|(member, _)| Some((member.index(), member.running()?))).collect();
+    let leader =
+        views.iter().filter(|(_, view)| view.is_leader).map(|(_, view)| (view.term, view.id)).max();
+    let followers = views.iter().filter(|(_, view)| Some((view.term, view.leader)) == leader);
+    let followers: Vec<usize> = followers.map(|(index, _)| *index).collect();
+    let voters = statuses.iter().filter(|status| status.state != State::Removed).count();
+    if followers.len() > voters / 2 { followers } else { Vec::new() }
 }

@@ -18,8 +18,7 @@ use crate::tls::test_certificates;
 /// Time between two heartbeats, in milliseconds.
 const HEARTBEAT_MS: u64 = 20;
 /// Time without a leader after which an election begins, in milliseconds. When the leader's
-/// connections break, as after a kill, a fifth of it is enough. Less would cause elections on a busy
-/// machine.
+/// connections break, as after a kill, a fifth of it is enough.
 const ELECTION_MS: u64 = 200;
 
 /// What members run that are in this process.
@@ -38,6 +37,21 @@ const OWN_FLAGS: [&str; 11] = [
     "initial-advertise-peer-urls",
     "initial-cluster",
     "initial-cluster-state",
+];
+
+/// The flags that have no effect on a member in this process.
+const PROCESS_FLAGS: [&str; 11] = [
+    "logger",
+    "log-level",
+    "log-format",
+    "log-outputs",
+    "enable-log-rotation",
+    "log-rotation-config-json",
+    "memory-mlock",
+    "experimental-memory-mlock",
+    "listen-urls-file",
+    "listen-control-url",
+    "exit-with-parent",
 ];
 
 /// The lowest cost of a password hash, so that clients authenticate quickly.
@@ -61,6 +75,8 @@ pub(super) type Change = Arc<dyn Fn(&mut Config) + Send + Sync>;
 pub(crate) struct Settings {
     pub(super) change: Option<Change>,
     pub(super) flags: Vec<String>,
+    /// Those of the first members.
+    pub(super) client_ports: Vec<u16>,
     /// See [`Builder::server`](super::Builder::server).
     pub(crate) server: Option<Box<Config>>,
     pub(crate) certificates: Option<Certificates>,
@@ -98,14 +114,14 @@ impl Settings {
         directory: &Arc<Directory>,
     ) -> Result<Prepared, Error> {
         let name = format!("m{}", index.saturating_add(1));
-        let reserve = |name: &str| {
-            directory.ports(name).map_err(|error| Error::Io {
+        let reserve = |name: &str, client| {
+            directory.ports(name, client).map_err(|error| Error::Io {
                 what: "reserve a port",
                 error,
-                next: "if another program uses it, stop that program, or use another directory",
+                next: "if another program uses it, stop that program, or use another port or directory",
             })
         };
-        let ports = reserve(&name)?;
+        let ports = reserve(&name, self.client_ports.get(index).copied())?;
         if let Some(server) = &self.server {
             let mut config = Config::clone(server);
             if let Some(url) =
@@ -118,7 +134,8 @@ impl Settings {
             return Ok(Prepared { index, config, ports, behind: None });
         }
         let is_process = self.processes.is_some();
-        let behind = is_process.then(|| reserve(&format!("{name}-behind-proxy"))).transpose()?;
+        let behind =
+            is_process.then(|| reserve(&format!("{name}-behind-proxy"), None)).transpose()?;
         let data_dir = directory.member(&name);
         let mut config = Config {
             heartbeat_interval: HEARTBEAT_MS,
@@ -139,6 +156,14 @@ impl Settings {
             change(&mut config);
         }
         let mut config = self.with_flags(config)?;
+        let mut own = config.listen_metrics_urls.iter().chain(&config.listen_client_http_urls);
+        if let Some(url) = own.find(|url| index > 0 && url.port() != Some(0)) {
+            return Err(Error::Invalid(format!(
+                "several members cannot listen on {}; leave out --listen-metrics-urls and --listen-client-http-urls. \
+                 The client URL of each member has /metrics",
+                url.as_str()
+            )));
+        }
         let client = url(ports.client.number, config.cert_file.is_some() || config.auto_tls)?;
         let has_tls = config.peer_cert_file.is_some() || config.peer_auto_tls;
         let peer = url(ports.peer.number, has_tls)?;
@@ -164,6 +189,12 @@ impl Settings {
     fn with_flags(&self, config: Config) -> Result<Config, Error> {
         let flags = self.flags.iter().filter(|flag| flag.starts_with('-'));
         let mut names = flags.filter_map(|flag| flag.trim_start_matches('-').split('=').next());
+        let is_ignored = |name: &&str| !self.has_processes() && PROCESS_FLAGS.contains(name);
+        if let Some(name) = names.clone().find(is_ignored) {
+            return Err(Error::Invalid(format!(
+                "--{name} is for a whole process, and the members share one; leave it out, or use --program kvorum"
+            )));
+        }
         if let Some(name) = names.find(|name| OWN_FLAGS.contains(name)) {
             return Err(Error::Invalid(format!(
                 "the cluster sets --{name} of its members; leave it out"

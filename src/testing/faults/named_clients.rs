@@ -25,6 +25,8 @@ struct Known {
     clients: Vec<(Arc<str>, Endpoints)>,
     /// By the ports. An address can look different to both ends.
     connections: BTreeMap<(u16, u16), Arc<str>>,
+    /// The number of connections that each client has open.
+    open: BTreeMap<Arc<str>, isize>,
 }
 
 /// Lets a connection belong to a client until this is dropped.
@@ -56,6 +58,22 @@ impl Names {
         let ports = (from.port(), to.port());
         self.0.lock().connections.insert(ports, client);
         Claim(self.clone(), ports)
+    }
+
+    /// Counts a connection that opens (1) or closes (-1).
+    pub(crate) fn count(&self, client: &Arc<str>, change: isize) {
+        *self.0.lock().open.entry(Arc::clone(client)).or_default() += change;
+    }
+
+    /// The clients that have an open connection.
+    pub(crate) fn connected(&self) -> Vec<Arc<str>> {
+        let known = self.0.lock();
+        known
+            .open
+            .iter()
+            .filter(|(_, count)| **count > 0)
+            .map(|(name, _)| Arc::clone(name))
+            .collect()
     }
 
     /// The client of a connection.

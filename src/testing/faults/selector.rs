@@ -16,6 +16,7 @@ pub(crate) const PARTS: u32 = 1_000_000;
 /// The calls that faults of requests can select, and what the cluster calls them.
 pub(crate) const METHODS: &[(&str, &str)] = &[
     ("/etcdserverpb.KV/Range", "range"),
+    ("/etcdserverpb.KV/RangeStream", "range"),
     ("/etcdserverpb.KV/Put", "put"),
     ("/etcdserverpb.KV/DeleteRange", "delete-range"),
     ("/etcdserverpb.KV/Txn", "txn"),
@@ -47,9 +48,10 @@ pub(crate) const READ_METHODS: [&str; 4] =
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[must_use]
 pub struct Selector {
-    pub(crate) prefix: Bytes,
-    pub(crate) client: Option<String>,
-    pub(crate) method: Option<String>,
+    // One value of each list must fit, unless the list is empty.
+    pub(crate) prefixes: Vec<Bytes>,
+    pub(crate) clients: Vec<String>,
+    pub(crate) methods: Vec<String>,
     pub(crate) count: Option<u32>,
     /// Of [`PARTS`].
     pub(crate) parts: Option<u32>,
@@ -58,11 +60,11 @@ pub struct Selector {
 impl Selector {
     /// The names of the options in an action, with an explanation of each.
     pub const OPTIONS: [(&str, &str); 5] = [
-        ("prefix", "only requests and watchers for keys with this prefix"),
-        ("client", "only those of this named client"),
+        ("prefix", "only requests and watchers for keys with one of these prefixes"),
+        ("client", "only those of these named clients"),
         (
             "method",
-            "only this kind of request: write (default), read, any, put, txn, lease-grant, …",
+            "only these kinds of requests: write (default), read, any, put, txn, lease-grant, …",
         ),
         ("count", "so many requests; the default is 1, or all until heal with a probability"),
         ("probability", "each request with this probability, such as 0.1 or 10%"),
@@ -70,12 +72,15 @@ impl Selector {
 
     /// Only those that concern a key with this prefix.
     pub fn prefix(self, prefix: impl Into<Bytes>) -> Selector {
-        Selector { prefix: prefix.into(), ..self }
+        Selector {
+            prefixes: [prefix.into()].into_iter().filter(|one| !one.is_empty()).collect(),
+            ..self
+        }
     }
 
     /// Only those of a client of [`Cluster::add_client`](crate::testing::Cluster::add_client).
     pub fn client(self, name: &str) -> Selector {
-        Selector { client: Some(name.to_lowercase()), ..self }
+        Selector { clients: vec![name.to_lowercase()], ..self }
     }
 
     /// Only `write`, `read` or `any` requests, or one method: `range`, `put`, `txn`, `lease-grant`, …
@@ -87,7 +92,7 @@ impl Selector {
             "del" | "delete" => "delete-range",
             other => other,
         });
-        Selector { method: Some(method.to_owned()), ..self }
+        Selector { methods: vec![method.to_owned()], ..self }
     }
 
     /// So many requests. The default is one, or with a probability all until
@@ -102,14 +107,28 @@ impl Selector {
         Selector { parts: Some(parts), ..self }
     }
 
-    /// Sets an option from its text.
-    pub(crate) fn with(self, name: &str, value: &str) -> Result<Selector, String> {
-        let bytes = unescaped(value);
-        let text = String::from_utf8_lossy(&bytes).trim().to_owned();
+    /// Sets an option from its text. Prefixes, clients and methods add up, and commas separate several.
+    pub(crate) fn with(mut self, name: &str, value: &str) -> Result<Selector, String> {
+        let text_of = |value: &str| String::from_utf8_lossy(&unescaped(value)).trim().to_owned();
+        let (text, new) = (text_of(value), Selector::default);
+        let values = value.split(',').filter(|one| !one.is_empty() || value.is_empty());
         match name {
-            "prefix" => Ok(self.prefix(bytes)),
-            "client" => Ok(self.client(&text)),
-            "method" => Ok(self.method(&text)),
+            "prefix" => {
+                self.prefixes.extend(values.flat_map(|one| new().prefix(unescaped(one)).prefixes));
+                Ok(self)
+            }
+            "client" => {
+                self.clients.extend(values.map(|one| text_of(one).to_lowercase()));
+                Ok(self)
+            }
+            "method" => {
+                self.methods.extend(values.flat_map(|one| new().method(&text_of(one)).methods));
+                Ok(self)
+            }
+            "count" if self.count.is_some() => Err("count is given twice; give it once".to_owned()),
+            "probability" if self.parts.is_some() => {
+                Err("probability is given twice; give it once".to_owned())
+            }
             "count" => match text.parse() {
                 Ok(count @ 1..) => Ok(self.count(count)),
                 _ => Err(format!("count={text}: give a whole number from 1")),
@@ -125,24 +144,27 @@ impl Selector {
         }
     }
 
-    /// Checks that the method exists.
+    /// Checks that the methods exist.
     pub(crate) fn check_method(&self) -> Result<(), String> {
         let methods = METHODS.iter().map(|(_, name)| *name);
-        let known: Vec<&str> = ["write", "read", "any"].into_iter().chain(methods).collect();
-        match self.method.as_deref() {
-            Some(method) if !known.contains(&method) => Err(unknown("method", method, &known)),
-            _ => Ok(()),
-        }
+        let mut known: Vec<&str> = ["write", "read", "any"].into_iter().chain(methods).collect();
+        known.dedup();
+        let wrong = self.methods.iter().find(|method| !known.contains(&method.as_str()));
+        wrong.map_or(Ok(()), |method| Err(unknown("method", method, &known)))
+    }
+
+    pub(crate) fn has_client(&self, client: &str) -> bool {
+        self.clients.is_empty() || self.clients.iter().any(|name| name == client)
     }
 
     /// Whether it is for this client, and for a key or one of the keys of a range.
     pub(crate) fn concerns(&self, client: &str, ranges: &[(Bytes, Bytes)]) -> bool {
-        let has_key = |(key, end): &(Bytes, Bytes)| {
-            key.starts_with(&self.prefix)
-                || *key < self.prefix && (end[..] == [0] || self.prefix < *end)
+        let has_key = |prefix: &Bytes| {
+            ranges.iter().any(|(key, end)| {
+                key.starts_with(prefix) || key < prefix && (end[..] == [0] || prefix < end)
+            })
         };
-        self.client.as_deref().is_none_or(|name| name == client)
-            && (self.prefix.is_empty() || ranges.iter().any(has_key))
+        self.has_client(client) && (self.prefixes.is_empty() || self.prefixes.iter().any(has_key))
     }
 }
 
@@ -150,14 +172,16 @@ impl Selector {
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let values = [
-            (!self.prefix.is_empty()).then(|| escaped(&self.prefix)),
-            self.client.clone(),
-            self.method.clone(),
-            self.count.map(|count| count.to_string()),
-            self.parts.map(|parts| (f64::from(parts) / f64::from(PARTS)).to_string()),
+            self.prefixes.iter().map(|prefix| escaped(prefix)).collect(),
+            self.clients.clone(),
+            self.methods.clone(),
+            Vec::from_iter(self.count.map(|count| count.to_string())),
+            Vec::from_iter(
+                self.parts.map(|parts| (f64::from(parts) / f64::from(PARTS)).to_string()),
+            ),
         ];
-        for ((name, _), value) in Selector::OPTIONS.into_iter().zip(values) {
-            value.map_or(Ok(()), |value| write!(f, " {name}={value}"))?;
+        for ((name, _), values) in Selector::OPTIONS.into_iter().zip(values) {
+            values.iter().try_for_each(|value| write!(f, " {name}={value}"))?;
         }
         Ok(())
     }

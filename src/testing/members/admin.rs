@@ -9,9 +9,10 @@ use tonic::{Code, Status};
 use crate::client::remote::{Credentials, RANGE, Remote};
 use crate::pb::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
-    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, RangeRequest, RangeResponse,
+    CompactionRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
+    LeaseLeasesResponse, LeaseRevokeRequest, RangeRequest, RangeResponse,
 };
-use crate::testing::faults::layer::OWN_CALL;
+use crate::testing::faults::layer::{KEEP_ALIVE, OWN_CALL};
 
 const ROOT: &str = "root";
 
@@ -42,6 +43,30 @@ impl Admin {
 
     pub(crate) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
         self.call(RANGE, request).await
+    }
+
+    pub(crate) async fn revision(&self) -> Result<i64, Status> {
+        let now = self.range(RangeRequest { key: "\0".into(), ..Default::default() }).await?;
+        Ok(now.header.map_or(0, |header| header.revision))
+    }
+
+    /// Compacts up to this revision, unless that has happened before. Returns the revision.
+    pub(crate) async fn compact(&self, revision: i64) -> Result<i64, Status> {
+        let request = CompactionRequest { revision, physical: false };
+        unless(Code::OutOfRange, self.call("/etcdserverpb.KV/Compact", request).await)
+            .map(|()| revision)
+    }
+
+    /// Renews these leases once.
+    pub(crate) async fn renew(&self, ids: &[i64]) -> Result<(), Status> {
+        let requests = ids.iter().map(|id| LeaseKeepAliveRequest { id: *id }).collect();
+        let session = self.remote.log_in().await?;
+        let (_requests, mut responses) =
+            session.open::<_, LeaseKeepAliveResponse>(KEEP_ALIVE, requests).await?;
+        for _ in ids {
+            responses.message().await?;
+        }
+        Ok(())
     }
 
     /// The IDs of all leases.

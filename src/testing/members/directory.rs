@@ -79,8 +79,8 @@ impl Directory {
         }
     }
 
-    /// Reserves the ports of a member: those that it had before, or free ones.
-    pub(crate) fn ports(self: &Arc<Self>, name: &str) -> io::Result<Ports> {
+    /// Reserves the ports of a member: those that it had before, or free ones. `client` is a port that the user wants.
+    pub(crate) fn ports(self: &Arc<Self>, name: &str, client: Option<u16>) -> io::Result<Ports> {
         let file = self.path.join(format!("{name}.{PORTS_FILE}"));
         let mut before = [0, 0];
         if self.is_kept()
@@ -93,8 +93,8 @@ impl Directory {
                 })?;
             }
         }
-        let [client, peer] = before;
-        let (client, peer) = (Port::reserve(client)?, Port::reserve(peer)?);
+        let client = client.map_or_else(|| Port::reserve(before[0]), Port::reserve_given)?;
+        let peer = Port::reserve(before[1])?;
         let ports = Ports { client, peer, _directory: Arc::clone(self) };
         if self.is_kept() {
             fs::write(&file, format!("{} {}\n", ports.client.number, ports.peer.number))?;
@@ -150,6 +150,15 @@ pub(crate) struct Port {
 }
 
 impl Port {
+    /// Reserves a port that the user has chosen; 0 for any free one. Another cluster that listens on it would
+    /// share it.
+    pub(crate) fn reserve_given(number: u16) -> io::Result<Port> {
+        std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, number)).map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot use port {number}: {error}"))
+        })?;
+        Port::reserve(number)
+    }
+
     /// Reserves a port; 0 for any free one.
     pub(crate) fn reserve(number: u16) -> io::Result<Port> {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?;
@@ -175,7 +184,8 @@ mod tests {
         let kept = tempfile::tempdir().unwrap();
         let numbers = || {
             let directory = Arc::new(Directory::kept(kept.path().join("cluster")).unwrap());
-            let (one, two) = (directory.ports("m1").unwrap(), directory.ports("m2").unwrap());
+            let (one, two) =
+                (directory.ports("m1", None).unwrap(), directory.ports("m2", None).unwrap());
             [one.client.number, one.peer.number, two.client.number, two.peer.number]
         };
         let first = numbers();
@@ -197,7 +207,7 @@ mod tests {
     #[test]
     fn what_a_member_creates_after_the_end_of_the_cluster_is_removed() {
         let directory = Arc::new(Directory::temporary().unwrap());
-        let (path, ports) = (directory.path.clone(), directory.ports("m1").unwrap());
+        let (path, ports) = (directory.path.clone(), directory.ports("m1", None).unwrap());
         directory.remove().unwrap();
         drop(directory);
         fs::create_dir_all(path.join("m1")).unwrap();

@@ -1,5 +1,8 @@
 //! A member that is a server in this process. Its faults are caused inside the server.
 
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -13,14 +16,14 @@ use super::admin::Admin;
 use super::directory::Ports;
 use super::{Change, Common, Identity, Member, Simulated, View};
 use crate::client::Client;
-use crate::config::{Config, Url};
+use crate::config::{ClusterState, Config, Url};
 use crate::engine::Engine;
 use crate::faults::{Disk, Faults, Gate, Passage};
 use crate::os::task;
 use crate::pb::etcdserverpb::{
     LeaseTimeToLiveRequest, MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest,
 };
-use crate::server::{Hooks, OpenSockets, Server, Start};
+use crate::server::{Fatal, Hooks, OpenSockets, Server, Start};
 use crate::testing::error::Error;
 use crate::testing::state::State;
 use crate::testing::wait::until;
@@ -37,7 +40,7 @@ pub(crate) struct InProcess {
     identity: Identity,
     /// For clients in this process, also after a restart.
     clients: Restartable,
-    config: Config,
+    config: Mutex<Config>,
     common: Common,
     admin: Admin,
     disk: Disk,
@@ -57,6 +60,11 @@ struct Seen {
     gate: Gate,
     /// The task that ends the member after a fatal error.
     supervisor: Option<AbortHandle>,
+    /// Whether its disk was told to fail in the last run.
+    must_fail: bool,
+    failure: Option<Fatal>,
+    /// The number of the last token that it knew when it ended.
+    last_token: u64,
 }
 
 impl InProcess {
@@ -74,11 +82,19 @@ impl InProcess {
             identity,
             admin: Admin::new(clients.channel(), common.root_password.clone()),
             clients,
-            config,
+            config: Mutex::new(config),
             common,
             disk: Disk::default(),
             server: AsyncMutex::new(None),
-            seen: Mutex::new(Seen { state, engine: None, gate, supervisor: None }),
+            seen: Mutex::new(Seen {
+                state,
+                engine: None,
+                gate,
+                supervisor: None,
+                must_fail: false,
+                failure: None,
+                last_token: 0,
+            }),
             is_over: AtomicBool::new(false),
             _ports: ports,
         }
@@ -129,6 +145,7 @@ impl InProcess {
     fn end(&self, state: State) -> Option<AbortHandle> {
         let mut seen = self.seen.lock();
         seen.state = state;
+        seen.last_token = self.common.layer.tokens.lock().last;
         seen.gate.set(Passage::Closed);
         self.clients.refuse();
         self.common.network.change(|rules| rules.paused.remove(&self.identity.index));
@@ -148,6 +165,11 @@ impl Member for InProcess {
 
     fn view(&self) -> Option<View> {
         self.engine().map(|engine| View::new(engine.member_id(), &engine.raft_status()))
+    }
+
+    fn failure(&self) -> Option<Error> {
+        let error = self.seen.lock().failure.clone()?;
+        Some(Error::Failed { member: self.identity.name.clone(), error })
     }
 
     fn knows_client_urls(&self) -> bool {
@@ -170,14 +192,17 @@ impl Member for InProcess {
         // The start uses the disk, and can be killed.
         self.seen.lock().gate = gate.clone();
         let Common { network, layer, has_etcd_errors, .. } = self.common.clone();
+        let config = self.config.lock().clone();
+        // etcd keeps its simple tokens in memory.
+        let forgets = has_etcd_errors && config.auth_token.starts_with("simple");
+        let forgotten = if forgets { self.seen.lock().last_token } else { 0 };
         let hooks = Hooks {
             faults: Faults { gate: gate.clone(), disk: self.disk.clone(), has_etcd_errors },
             wire: network.wire(self.identity.index, gate.clone()),
-            layer: Arc::new(move |services| layer.wrap(services)),
+            layer: Arc::new(move |services| layer.wrap(services, forgotten)),
         };
         let started =
-            Server::start_with(self.config.clone(), OpenSockets::default(), Start::InTest(hooks))
-                .await;
+            Server::start_with(config, OpenSockets::default(), Start::InTest(hooks)).await;
         let started = started.map_err(|error| Error::Start {
             member: self.identity.name.clone(),
             error: Box::new(error),
@@ -189,14 +214,20 @@ impl Member for InProcess {
                 let fatal = fatal.wait().await;
                 if let Some(member) = member.upgrade() {
                     let state = if fatal.is_removal() { State::Removed } else { State::Down };
+                    if state == State::Down && !member.seen.lock().must_fail {
+                        member.seen.lock().failure = Some(fatal);
+                    }
                     member.end_failed(state).await;
                 }
             }
         });
         let supervisor = Some(supervisor.abort_handle());
         let engine = started.engine().clone();
-        let seen = Seen { state: State::Running, engine: Some(engine.clone()), gate, supervisor };
-        *self.seen.lock() = seen;
+        {
+            let mut seen = self.seen.lock();
+            (seen.state, seen.engine, seen.gate) = (State::Running, Some(engine.clone()), gate);
+            (seen.supervisor, seen.must_fail) = (supervisor, false);
+        }
         // After the engine can be seen, so that no call of `set_full` is lost.
         engine.shared().shortage.simulate(self.disk.is_full());
         if self.is_over.load(Ordering::SeqCst) {
@@ -330,7 +361,31 @@ impl Simulated for InProcess {
     }
 
     fn set_fails(&self, fails: bool) {
+        self.seen.lock().must_fail |= fails;
         self.disk.set_fails(fails);
+    }
+
+    fn set_steady(&self, is_steady: bool) {
+        if let Some(engine) = self.engine() {
+            engine.shared().published.is_steady.store(is_steady, Ordering::Relaxed);
+        }
+    }
+
+    async fn save(&self, file: &Path) -> io::Result<()> {
+        let engine = self.engine().ok_or(io::ErrorKind::NotConnected)?;
+        let mut snapshot = engine.begin_snapshot().await.map_err(io::Error::other)?;
+        let mut file = std::fs::File::create(file)?;
+        while let Some(data) = snapshot.next().await.map_err(io::Error::other)? {
+            file.write_all(&data)?;
+        }
+        Ok(())
+    }
+
+    fn restore(&self, file: &Path, cluster: BTreeMap<String, Vec<Url>>) -> io::Result<()> {
+        let mut config = self.config.lock();
+        (config.initial_snapshot, config.initial_cluster) = (Some(file.to_owned()), cluster);
+        config.initial_cluster_state = ClusterState::New;
+        std::fs::remove_dir_all(&config.data_dir)
     }
 
     fn is_full(&self) -> bool {

@@ -8,6 +8,8 @@ pub(super) mod in_process;
 pub(super) mod own_runtime;
 pub(super) mod process;
 
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +37,7 @@ pub(crate) struct Identity {
 #[derive(Clone)]
 pub(crate) struct Common {
     pub(crate) network: Network,
-    pub(crate) layer: Layer,
+    pub(crate) layer: Arc<Layer>,
     pub(crate) root_password: Option<String>,
     pub(crate) has_etcd_errors: bool,
 }
@@ -90,6 +92,14 @@ pub(crate) trait Member: Send + Sync {
     fn running(&self) -> Option<View> {
         self.view().filter(|_| self.state() == State::Running)
     }
+
+    /// Whether clients can connect.
+    fn is_listening(&self) -> bool {
+        matches!(self.state(), State::Running | State::Paused)
+    }
+
+    /// Why it has ended by itself, if no fault has caused that.
+    fn failure(&self) -> Option<Error>;
 
     /// Whether it knows the client URLs of all members.
     fn knows_client_urls(&self) -> bool;
@@ -159,6 +169,15 @@ pub(crate) trait Simulated: Send + Sync {
     fn set_fails(&self, fails: bool);
 
     fn is_full(&self) -> bool;
+
+    /// Tells the member whether it and its leader are free of faults. Then it causes no election.
+    fn set_steady(&self, is_steady: bool);
+
+    /// Writes a snapshot file.
+    async fn save(&self, file: &Path) -> std::io::Result<()>;
+
+    /// Removes the data of a member that is down. Its next start restores the file, for this cluster.
+    fn restore(&self, file: &Path, cluster: BTreeMap<String, Vec<Url>>) -> std::io::Result<()>;
 
     /// Lets the disk be full or not, and waits until the member has noticed, if it runs.
     async fn set_full(&self, is_full: bool) -> Result<(), Error>;

@@ -24,9 +24,10 @@ const MAX_DISTURBANCES: usize = 10_000;
 const MAX_ROWS: usize = 500;
 
 impl Timeline {
-    /// A line for each client, and the mistakes that it may have made.
+    /// The findings, a line for each client, and what each fault has met if there are clients.
     pub fn summary(&self) -> String {
-        sessions::text(self)
+        let faults = (!self.clients().is_empty()).then(|| sessions::faults(self));
+        sessions::text(self) + &faults.unwrap_or_default()
     }
 
     /// The report as JSON, for CI and other programs.
@@ -42,6 +43,9 @@ impl Timeline {
             "version": JSON_VERSION,
             "has_passed": verdict.has_passed,
             "verdict": verdict.reason,
+            "command": self.command.as_ref().map(|(command, _)| command),
+            "output": self.command.as_ref().map(|(_, output)| output),
+            "findings": self.findings().into_iter().map(sessions::finding_json).collect::<Value>(),
             "began_unix_ms": began.map(ms),
             "clients": self.clients().iter().map(sessions::json).collect::<Value>(),
             "faults": self.faults().iter().map(|fault| {
@@ -114,6 +118,7 @@ impl Timeline {
             "action": action.action,
             "member": action.member,
             "error": action.error,
+            "met": action.met.as_ref().map(|met| json!({ "count": met.count, "first": met.first })),
             "unavailable_ms": cluster.collect::<Map<_, _>>(),
             "unavailable_on_members_ms": members.collect::<Map<_, _>>(),
             "new_leader": self.leader_after(index).map(|leader| json!({

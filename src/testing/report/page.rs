@@ -20,7 +20,7 @@ th{font-weight:600}td.number,th.number{text-align:right;white-space:nowrap}\
 .quiet{color:var(--quiet)}small{display:block;color:var(--quiet)}\
 .verdict{font-size:1.15rem;font-weight:600;border-left:.3rem solid;padding:.4rem .8rem;background:var(--calm)}\
 .good{color:var(--leader)}.bad{color:var(--failed);font-weight:600}\
-pre{background:var(--calm);padding:.8rem;overflow-x:auto}\
+pre{background:var(--calm);padding:.8rem;overflow:auto;max-height:24rem}\
 @media(max-width:40rem){body{margin:1rem auto;padding:0 .6rem}table{font-size:11px}small{font-size:10px}\
 th,td{padding:.25rem .45rem .25rem 0}}\
 </style>";
@@ -29,10 +29,9 @@ pub(super) fn html(timeline: &Timeline) -> String {
     format!(
         "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width\">\n<title>Test cluster: report</title>\n{STYLE}\n\
-         </head>\n<body>\n<h1>Test cluster: report</h1>\n{}{}<div class=\"wide\">{}</div>\n{}{}{}{}{}\
+         </head>\n<body>\n<h1>Test cluster: report</h1>\n{}<div class=\"wide\">{}</div>\n{}{}{}{}{}\
          </body>\n</html>\n",
         summary(timeline),
-        sessions::hints(timeline),
         chart::svg(timeline),
         actions(timeline),
         sessions::html(timeline),
@@ -45,8 +44,16 @@ pub(super) fn html(timeline: &Timeline) -> String {
 fn summary(timeline: &Timeline) -> String {
     let verdict = timeline.verdict();
     let (class, word) = if verdict.has_passed { ("good", "Passed") } else { ("bad", "Failed") };
+    let command = timeline.command.iter().map(|(command, output)| {
+        format!(
+            "<pre><b>$ {}</b>\n{}</pre>\n",
+            escaped(command),
+            escaped(&output.replace('\r', ""))
+        )
+    });
+    let (command, findings) = (command.collect::<String>(), sessions::findings(timeline));
     let mut text = format!(
-        "<p class=\"verdict {class}\">{word}: {}.</p>\n<p>{} members of <b>{}</b>, {} actions in {}.",
+        "<p class=\"verdict {class}\">{word}: {}.</p>\n{command}{findings}<p>{} members of <b>{}</b>, {} actions in {}.",
         escaped(&verdict.reason),
         timeline.members().len(),
         escaped(timeline.program()),
@@ -80,8 +87,9 @@ fn summary(timeline: &Timeline) -> String {
 fn actions(timeline: &Timeline) -> String {
     let kinds: Vec<String> =
         timeline.kinds().map(|kind| format!("{} unavailable", capitalized(kind))).collect();
-    let titles =
-        ["#No.", "#Time", "#UTC", "Action"].into_iter().chain(kinds.iter().map(String::as_str));
+    let titles = ["#No.", "#Time", "#UTC", "Action", "What it met"]
+        .into_iter()
+        .chain(kinds.iter().map(String::as_str));
     let rows = timeline.actions().iter().enumerate().map(|(index, action)| {
         let text = escaped(&action_text(action));
         let text = if action.error.is_some() {
@@ -91,6 +99,7 @@ fn actions(timeline: &Timeline) -> String {
         };
         let mut row =
             vec![(index + 1).to_string(), seconds(action.at), clock(timeline, action.at), text];
+        row.push(action.met.as_ref().map(|met| escaped(&met.to_string())).unwrap_or_default());
         row.extend(timeline.unavailable(index).iter().map(unavailable_cell));
         row.push(escaped(&new_leader(timeline, index)));
         row
@@ -160,7 +169,7 @@ fn method(timeline: &Timeline) -> String {
          time that a client would have waited for a success if it had tried again after each failure, on any member. \
          Times up to {slow} ms are not counted. Smaller text names members that were unavailable for longer than the \
          cluster. An outage belongs to the last action before it.</p>\n\
-         <h2>Schedule</h2>\n<p>Run it again with seed {} to get the same actions.</p>\n<pre>{schedule}</pre>\n",
+         <h2>Schedule</h2>\n<p>Give this to <code>--schedule</code>, with <code>--seed {}</code>, to get the same actions.</p>\n<pre>{schedule}</pre>\n",
         timeline.seed()
     )
 }

@@ -4,10 +4,10 @@ use serde_json::{Value, json};
 
 use super::{clock, escaped, ms, seconds, table};
 use crate::testing::timeline::clients::{Client, Held};
-use crate::testing::timeline::{SLOW, Timeline};
+use crate::testing::timeline::{Finding, Met, SLOW, Timeline};
 
-/// The most hints of a client in text.
-const TEXT_HINTS_MAX: usize = 5;
+/// The most findings, and kinds of faults, in text.
+const TEXT_LINES_MAX: usize = 40;
 
 /// The kinds of spans, with their names.
 pub(super) const HELD: [(Held, &str); 3] =
@@ -21,9 +21,7 @@ pub(super) fn json(client: &Client) -> Value {
             "from_ms": ms(one.from), "to_ms": ms(one.to), "count": one.count, "method": one.method,
             "error": one.error, "is_ambiguous": one.is_ambiguous,
         })).collect::<Value>(),
-        "hints": client.hints.iter().map(|hint| json!({
-            "at_ms": ms(hint.at), "count": hint.count, "text": hint.text,
-        })).collect::<Value>(),
+        "hints": client.hints.iter().map(finding_json).collect::<Value>(),
     });
     for (kind, name) in HELD {
         let spans = client.spans.iter().filter(|span| span.kind == kind).map(|span| {
@@ -34,16 +32,58 @@ pub(super) fn json(client: &Client) -> Value {
     all
 }
 
-/// A line for each client and for its first hints.
+pub(super) fn finding_json(one: &Finding) -> Value {
+    json!({
+        "at_ms": ms(one.at), "count": one.count, "text": one.text, "kind": one.kind, "client": one.client,
+        "key": one.key, "fault": one.fault, "fix": one.fix,
+    })
+}
+
+/// The findings, and a line for each client.
 pub(super) fn text(timeline: &Timeline) -> String {
     let mut text = String::new();
+    for one in timeline.findings().into_iter().take(TEXT_LINES_MAX) {
+        let fault =
+            one.fault.as_ref().map(|fault| format!(", after `{fault}`")).unwrap_or_default();
+        let times = if one.count > 1 { format!(" ({} times)", one.count) } else { String::new() };
+        text.push_str(&format!("finding {} at {}{fault}{times}:\n", one.kind, seconds(one.at)));
+        text.push_str(&format!("  client {} {}.\n  hint: {}.\n", one.client, one.text, one.fix));
+    }
     for client in timeline.clients() {
         text.push_str(&format!("client {}: {}\n", client.name, counts(client)));
-        for hint in client.hints.iter().take(TEXT_HINTS_MAX) {
-            text.push_str(&format!("  hint, at {}: it {}\n", seconds(hint.at), hint.text));
-        }
     }
     text
+}
+
+/// A line for each fault, with what it has met. Equal faults share a line.
+pub(super) fn faults(timeline: &Timeline) -> String {
+    let mut all: Vec<(&str, usize, Met)> = Vec::new();
+    for (action, met) in
+        timeline.actions().iter().filter_map(|one| Some((&*one.action, one.met.as_ref()?)))
+    {
+        match all.iter_mut().find(|(known, ..)| *known == action) {
+            Some((_, times, sum)) => {
+                let first = if sum.count == 0 { met } else { &*sum };
+                (*times, *sum) =
+                    (*times + 1, Met { count: sum.count + met.count, ..first.clone() });
+            }
+            None => all.push((action, 1, met.clone())),
+        }
+    }
+    let lines = all.iter().take(TEXT_LINES_MAX).map(|(action, times, met)| match times {
+        1 => format!("fault `{action}` met {met}\n"),
+        _ => format!("fault `{action}`, {times} times, met {met}\n"),
+    });
+    let more = all
+        .len()
+        .checked_sub(TEXT_LINES_MAX + 1)
+        .map(|more| format!("{} more faults are in --report\n", more + 1));
+    let unreached = timeline
+        .unreached
+        .iter()
+        .take(TEXT_LINES_MAX)
+        .map(|step| format!("the request of `{step}` never came\n"));
+    lines.chain(more).chain(unreached).collect()
 }
 
 fn counts(client: &Client) -> String {
@@ -63,27 +103,20 @@ fn counts(client: &Client) -> String {
     text
 }
 
-/// The hints of all clients.
-pub(super) fn hints(timeline: &Timeline) -> String {
-    let all =
-        timeline.clients().iter().flat_map(|one| one.hints.iter().map(move |hint| (one, hint)));
-    let rows = all.map(|(client, hint)| {
-        let text = escaped(&format!("It {}.", hint.text));
-        vec![
-            seconds(hint.at),
-            clock(timeline, hint.at),
-            escaped(&client.name),
-            hint.count.to_string(),
-            text,
-        ]
+/// The findings of all clients.
+pub(super) fn findings(timeline: &Timeline) -> String {
+    let rows = timeline.findings().into_iter().map(|one| {
+        let text = format!("It {}.<small>{}.</small>", escaped(&one.text), escaped(one.fix));
+        let fault = escaped(one.fault.as_deref().unwrap_or_default());
+        vec![seconds(one.at), escaped(&one.client), text, fault, one.count.to_string()]
     });
-    let rows: Vec<_> = rows.collect();
-    if rows.is_empty() {
-        return String::new();
+    match table(
+        &["#First", "Client", "What it did, and the usual fix", "Fault before", "#Times"],
+        rows.collect(),
+    ) {
+        table if table.is_empty() => table,
+        table => format!("<h2>Findings</h2>\n{table}"),
     }
-    "<h2>Hints</h2>\n<p>These are often bugs. The server cannot know whether they matter.</p>\n"
-        .to_owned()
-        + &table(&["#First", "#UTC", "Client", "#Times", "What it did"], rows)
 }
 
 /// The numbers and the failed requests of each client.

@@ -17,28 +17,32 @@
 //! | `every 10s for 1m:` | After 10, 20, … and 60 seconds, or later if the actions take longer than 10 seconds. Can follow `at`, `then` or `after` |
 //! | `kill leader, after 2s heal` | Two actions, the second one 2 seconds after the end of the first |
 //! | `random every 5s for 1m: kill, pause` | One of these on a random member. It ends before the next one |
+//! | `at the third write below /orders/:` | When this request arrives. It waits for the first action, so that a fault of requests meets it |
 //! | `seed 7` | Other random faults. The same seed gives the same faults |
 //! | `end at 3m` | The run lasts at least so long |
 //!
 //! This module has no clock: [`Schedule::events`] says what to do when.
 
 mod mix;
+mod replay;
 pub(super) mod run;
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+pub use self::mix::Faults;
 use crate::config::{closest, parse_duration};
 use crate::random::Rng;
 use crate::testing::actions::{Action, InvalidAction, Target};
+use crate::testing::faults::layer::Point;
+use crate::testing::timeline::met::Meets;
 
 /// The most actions of a schedule. It limits the memory of a run and the size of its report.
 const MAX_EVENTS: u128 = 10_000;
 
 /// How a step can begin, for error texts.
-const STARTS: &str =
-    "`at 70s:`, `then:`, `after 10s:`, `every 10s for 1m:` or `random every 5s for 1m:`";
+const STARTS: &str = "`at 70s:`, `then:`, `after 10s:`, `at the third write:`, `every 10s for 1m:` or `random every 5s for 1m:`";
 
 /// When which action happens. See the [module](self) for the syntax.
 #[derive(Debug, Clone)]
@@ -46,7 +50,19 @@ pub struct Schedule {
     text: String,
     seed: u64,
     steps: Vec<Step>,
+    awaiting: Vec<Awaiting>,
     end: Duration,
+    /// Whether it has `end at`. Otherwise a run waits for the requests of its steps.
+    has_end: bool,
+}
+
+/// A step that waits for a request.
+#[derive(Debug, Clone)]
+struct Awaiting {
+    text: String,
+    point: Point,
+    /// Each with its time after the first.
+    actions: Vec<(Duration, Action)>,
 }
 
 /// An action of a [`Schedule`] and its time.
@@ -157,7 +173,19 @@ impl Schedule {
         self.end
     }
 
-    /// All actions in the order of time, for a cluster with so many members. In a run, those that
+    /// Whether it causes a fault.
+    pub fn has_faults(&self) -> bool {
+        let is_fault = |actions: &[(Duration, Action)]| {
+            actions.iter().any(|(_, one)| one.meets() != Meets::Nothing)
+        };
+        self.awaiting.iter().any(|step| is_fault(&step.actions))
+            || self.steps.iter().any(|step| match &step.actions {
+                Actions::Listed(actions) => is_fault(actions),
+                Actions::Random(_) => true,
+            })
+    }
+
+    /// All actions at times, in their order, for a cluster with so many members. In a run, those that
     /// follow the end of others are later by the time that the others take.
     ///
     /// # Errors
@@ -224,10 +252,12 @@ impl FromStr for Schedule {
             text: text.trim().to_owned(),
             seed: 1,
             steps: Vec::new(),
+            awaiting: Vec::new(),
+            has_end: false,
             end: Duration::ZERO,
         };
         let mut earliest_end = Duration::ZERO;
-        let mut count = 0;
+        let (mut count, mut follows_request) = (0, false);
         for (index, line) in text.lines().enumerate() {
             let line = line.split('#').next().unwrap_or_default();
             for step in line.split(';').map(unquoted).filter(|step| !step.is_empty()) {
@@ -235,7 +265,10 @@ impl FromStr for Schedule {
                     |reason| InvalidSchedule { line: index + 1, step: step.to_owned(), reason };
                 match setting(step).map_err(invalid)? {
                     Some(Setting::Seed(seed)) => schedule.seed = seed,
-                    Some(Setting::End(end)) => earliest_end = end,
+                    Some(Setting::End(end)) => (earliest_end, schedule.has_end) = (end, true),
+                    None if schedule
+                        .add_awaiting(step, &mut follows_request)
+                        .map_err(invalid)? => {}
                     None => {
                         let step = Step::parse(index + 1, step, schedule.end).map_err(invalid)?;
                         count += step.count();
@@ -253,6 +286,49 @@ impl FromStr for Schedule {
         }
         schedule.end = schedule.end.max(earliest_end);
         Ok(schedule)
+    }
+}
+
+impl Schedule {
+    /// Reads a step that waits for a request, or that follows such a step. Returns whether it is one.
+    fn add_awaiting(&mut self, text: &str, follows_request: &mut bool) -> Result<bool, String> {
+        let (when, what) = text.split_once(':').unwrap_or_default();
+        let words: Vec<&str> = when.split_whitespace().collect();
+        let point = words.split_first().filter(|(at, _)| at.eq_ignore_ascii_case("at"));
+        if let Some(point) = point.and_then(|(_, words)| Point::read(words)) {
+            if self.awaiting.len() as u128 >= MAX_EVENTS {
+                return Err(format!(
+                    "more than {MAX_EVENTS} steps wait for a request; use a probability"
+                ));
+            }
+            self.awaiting.push(Awaiting {
+                text: text.to_owned(),
+                point: point?,
+                actions: list(what)?,
+            });
+            *follows_request = true;
+            return Ok(true);
+        }
+        let Some(last) = self.awaiting.last_mut().filter(|_| *follows_request) else {
+            return Ok(false);
+        };
+        let step =
+            Step::parse(0, text, last.actions.last().map_or(Duration::ZERO, |(time, _)| *time))?;
+        *follows_request = step.follows;
+        match (step.follows, step.repeat, step.actions) {
+            (false, ..) => return Ok(false),
+            (true, None, Actions::Listed(more)) => {
+                last.actions.extend(
+                    more.into_iter().map(|(time, one)| (step.start.saturating_add(time), one)),
+                );
+            }
+            _ => {
+                return Err(
+                    "`every` cannot follow a request; begin this step with `at 10s`".to_owned()
+                );
+            }
+        }
+        Ok(true)
     }
 }
 
@@ -616,6 +692,22 @@ mod tests {
         ];
         assert_eq!(events(text), expected);
         assert_eq!(text.parse::<Schedule>().unwrap().end(), Duration::from_secs(60));
+    }
+
+    #[test]
+    fn a_step_can_wait_for_a_request() {
+        let text = "AT the 2nd Write below /A/: kill leader, after 1s restart all; after 2s: compact; at 1s: heal";
+        let schedule: Schedule = text.parse().unwrap();
+        let [step] = &schedule.awaiting[..] else { panic!("{schedule:?}") };
+        assert_eq!(step.point.to_string(), "the 2nd write below /A/");
+        assert_eq!(step.actions.last(), Some(&(Duration::from_secs(3), Action::Compact)));
+        assert_eq!(events(text), ["1s heal"]);
+        assert!(schedule.has_faults() && !"at 1s: heal".parse::<Schedule>().unwrap().has_faults());
+        assert!(error("at the write soon: heal").contains("`soon` does not fit"));
+        assert!(
+            error("at read 1: heal; then every 1s for 1s: heal")
+                .contains("cannot follow a request")
+        );
     }
 
     #[test]

@@ -1,18 +1,17 @@
 //! Writes what happens on a test cluster to its timelines: one for its whole life, and one for each run.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 
 use super::Timeline;
+use super::met::Meets;
 
 /// See the module documentation. Clones are the same.
 #[derive(Clone, Default)]
 pub(crate) struct Journal {
     recordings: Arc<Mutex<Vec<Weak<Recording>>>>,
-    numbers: Arc<AtomicU64>,
 }
 
 /// A timeline that is written until this value is dropped.
@@ -43,20 +42,23 @@ impl Journal {
     }
 
     /// Records that an action begins. `member` is the one that `leader` or `follower` means.
-    pub(crate) fn begin_action(&self, action: &str, member: Option<&str>) -> Begun {
+    pub(crate) fn begin_action(
+        &self,
+        action: &str,
+        member: Option<&str>,
+        meets: Meets,
+        is_scheduled: bool,
+    ) -> Begun {
         let recordings = self.recordings.lock();
         let begin = |recording: Arc<Recording>| {
             let (action, member) = (action.to_owned(), member.map(str::to_owned));
-            let index =
-                recording.timeline.lock().record_action(recording.elapsed(), action, member);
+            let mut timeline = recording.timeline.lock();
+            let index = timeline.record_action(recording.elapsed(), action, member);
+            timeline.record_kind(index, meets, is_scheduled);
+            drop(timeline);
             (recording, index)
         };
         Begun(recordings.iter().filter_map(Weak::upgrade).map(begin).collect())
-    }
-
-    /// A number that no earlier call has returned.
-    pub(crate) fn number(&self) -> u64 {
-        self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 }
 
@@ -72,6 +74,11 @@ impl Begun {
 impl Recording {
     pub(crate) fn elapsed(&self) -> Duration {
         self.begin.elapsed()
+    }
+
+    /// Reads the unfinished timeline.
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Timeline) -> T) -> T {
+        read(&self.timeline.lock())
     }
 
     /// What has happened until now.

@@ -12,13 +12,18 @@
 //! This module has no clock: all times are durations since the start of the run.
 
 pub mod clients;
+mod findings;
 pub(super) mod journal;
+pub(super) mod met;
+mod seen;
 
 use std::collections::BTreeMap;
 use std::iter::once;
 use std::time::{Duration, SystemTime};
 
 use self::clients::{Client, Clients};
+pub use self::findings::Finding;
+pub use self::met::Met;
 use crate::testing::state::State;
 
 /// The kind of requests that write a key.
@@ -58,6 +63,14 @@ pub struct Timeline {
     faults: Vec<Fault>,
     /// The indexes of the faults that have not ended.
     open_faults: Vec<usize>,
+    /// The indexes of the actions that meet all requests now.
+    meeting: Vec<usize>,
+    /// When the first schedule began.
+    pub(crate) origin: Option<Duration>,
+    /// The steps whose requests never came.
+    pub(crate) unreached: Vec<String>,
+    /// The command under test, and the end of its output.
+    pub(super) command: Option<(String, String)>,
     verdict: Option<Verdict>,
     // Computed when the run has ended.
     leaders: Vec<Leader>,
@@ -143,6 +156,12 @@ pub struct ActionRecord {
     pub member: Option<String>,
     /// Why it failed.
     pub error: Option<String>,
+    /// What it has met of the clients. `None` if it is no fault.
+    pub met: Option<Met>,
+    /// Whether a schedule has caused it, and not a request.
+    pub(crate) is_scheduled: bool,
+    /// Whether it has had its effect, or has failed.
+    pub(crate) has_ended: bool,
 }
 
 /// A member that became the leader.
@@ -276,7 +295,16 @@ impl Timeline {
             return MAX_ENTRIES;
         }
         let error = Some("it had no effect before the end of the run".to_owned());
-        self.actions.push(ActionRecord { at, took: Duration::ZERO, action, member, error });
+        self.actions.push(ActionRecord {
+            at,
+            took: Duration::ZERO,
+            action,
+            member,
+            error,
+            met: None,
+            is_scheduled: false,
+            has_ended: false,
+        });
         self.actions.len() - 1
     }
 
@@ -289,7 +317,7 @@ impl Timeline {
     ) {
         if let Some(action) = self.actions.get_mut(action) {
             action.took = now.saturating_sub(action.at);
-            action.error = result.err();
+            (action.error, action.has_ended) = (result.err(), true);
         }
     }
 
@@ -323,6 +351,7 @@ impl Timeline {
     /// Ends the recording.
     pub(crate) fn finish(&mut self, length: Duration) {
         self.length = length;
+        self.clients.finish(length);
         // Writes and reads come first, then the program's own requests.
         let rank =
             |kind: &str| [WRITES, READS].iter().position(|known| *known == kind).unwrap_or(2);
@@ -390,7 +419,7 @@ impl Timeline {
 
     /// The clients that sent requests, and what they did.
     pub fn clients(&self) -> &[Client] {
-        &self.clients.0
+        &self.clients.all
     }
 
     /// The faults of networks, disks and clients, in the order of their beginnings.
@@ -408,6 +437,18 @@ impl Timeline {
     /// Sets the verdict, for example from the result of the program under test.
     pub fn set_verdict(&mut self, has_passed: bool, reason: impl Into<String>) {
         self.verdict = Some(Verdict { has_passed, reason: reason.into() });
+    }
+
+    /// Names the command under test, and gives the end of its output. Reports show both below the verdict.
+    pub fn set_command(&mut self, command: impl Into<String>, output: impl Into<String>) {
+        self.command = Some((command.into(), output.into()));
+    }
+
+    /// What clients did that is nearly always a bug, in the order of time.
+    pub fn findings(&self) -> Vec<&Finding> {
+        let mut all: Vec<_> = self.clients().iter().flat_map(|client| &client.hints).collect();
+        all.sort_by_key(|finding| finding.at);
+        all
     }
 
     /// The members and their states.

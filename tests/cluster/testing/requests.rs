@@ -4,11 +4,12 @@ use std::time::{Duration, Instant};
 
 use kvorum::pb::etcdserverpb::cluster_client::ClusterClient;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
+use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::watch_client::WatchClient;
 use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
 use kvorum::pb::etcdserverpb::{
-    DeleteRangeRequest, MemberListRequest, PutRequest, RangeRequest, WatchCreateRequest,
-    WatchProgressRequest, WatchRequest, WatchResponse,
+    DeleteRangeRequest, LeaseKeepAliveRequest, MemberListRequest, PutRequest, RangeRequest,
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use kvorum::pb::v3lockpb::LockRequest;
 use kvorum::pb::v3lockpb::lock_client::LockClient;
@@ -48,7 +49,7 @@ async fn watch(
     channel: &Channel,
     keys: &[&'static str],
 ) -> (mpsc::Sender<WatchRequest>, Streaming<WatchResponse>) {
-    let (sender, requests) = mpsc::channel(8);
+    let (sender, requests) = mpsc::channel(8 + keys.len());
     for key in keys {
         let create = WatchCreateRequest { key: (*key).into(), ..Default::default() };
         sender
@@ -137,7 +138,8 @@ async fn faults_meet_only_their_client(builder: Builder) {
     let report = cluster.report();
     let one = report.clients().iter().find(|client| client.name == "one").unwrap();
     assert!(one.ambiguous == 2 && one.failed == 2, "{one:?}");
-    assert!(one.hints[0].text.contains("\"A/lost\" without a comparison"), "{one:?}");
+    assert!(report.findings().is_empty(), "a put can be repeated: {report}");
+    assert_eq!(report.actions()[0].met.as_ref().unwrap().to_string(), "put \"A/lost\"");
     let error = cluster.isolate_client("three").await.unwrap_err();
     assert!(error.to_string().contains("named clients: one, two"), "{error}");
 }
@@ -217,6 +219,82 @@ async fn one_lease_expires_and_its_holder_is_noticed() {
     assert!(matches!(cluster.expire_lease(key).await, Err(Error::NoLease(_))));
     apply(&cluster, &format!("expire-lease {:x}", other.id())).await;
     assert!(!has(&channel, "other").await.unwrap());
+}
+
+#[tokio::test]
+async fn held_renewals_let_one_lease_expire_after_its_time() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let (client, channel) = (cluster.client(0), cluster.channel(0));
+    let renew = async |id| {
+        let call = LeaseClient::new(channel.clone())
+            .lease_keep_alive(tokio_stream::once(LeaseKeepAliveRequest { id }))
+            .await;
+        call.unwrap().into_inner().message().await.unwrap().unwrap().ttl
+    };
+    let (long, short) =
+        (client.lease_grant(600).await.unwrap().id(), client.lease_grant(3).await.unwrap().id());
+    let began = Instant::now();
+    assert_eq!((renew(short).await, renew(long).await), (3, 600));
+    apply(&cluster, "hold-renewals one").await;
+    assert_eq!(
+        soon("the renewals", async { tokio::join!(renew(short), renew(long)) }).await,
+        (0, 600)
+    );
+    // The client has time to notice that its TTL is over.
+    assert!(began.elapsed() > Duration::from_secs(4), "{:?}", began.elapsed());
+    assert!(cluster.report().has_met_clients());
+}
+
+#[tokio::test]
+async fn a_compaction_passes_many_held_watchers() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let channel = cluster.channel(0);
+    // With a cost for each pair of them, this would take minutes.
+    let (_requests, mut responses) = watch(&channel, &["held"; 10_000]).await;
+    apply(&cluster, "hold-watch").await;
+    put(&channel, "held").await.unwrap();
+    put(&channel, "other").await.unwrap();
+    soon("the held events", async {
+        while cluster.report().actions()[0].met.as_ref().unwrap().count < 10_000 {
+            sleep(SILENCE).await;
+        }
+    })
+    .await;
+    apply(&cluster, "compact-watch").await;
+    for _ in 0..10_000 {
+        assert_eq!(next(&mut responses).await.compact_revision, 3);
+    }
+}
+
+#[tokio::test]
+async fn a_watch_is_cancelled_again_when_it_is_back() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let channel = cluster.channel(0);
+    let (_requests, mut first) = watch(&channel, &["a"]).await;
+    let client = async {
+        first.message().await.unwrap_err();
+        let (_requests, mut second) = watch(&channel, &["a"]).await;
+        second.message().await.unwrap_err();
+    };
+    soon("both ends", async { tokio::join!(client, apply(&cluster, "cancel-watch count=2")) })
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_snapshot_lets_the_revision_go_back() {
+    let cluster = Cluster::start(3).await.unwrap();
+    assert!(cluster.restore_snapshot().await.unwrap_err().to_string().contains("save-snapshot"));
+    let channel = cluster.channel(1);
+    for _ in 0..2 {
+        put(&channel, "saved").await.unwrap();
+        cluster.save_snapshot().await.unwrap();
+        put(&channel, "lost").await.unwrap();
+        cluster.restore_snapshot().await.unwrap();
+        assert!(has(&channel, "saved").await.unwrap() && !has(&channel, "lost").await.unwrap());
+    }
+    cluster.kill(1).await.unwrap();
+    cluster.quiet().await.unwrap();
+    assert_eq!(cluster.client(1).get("saved").await.unwrap().unwrap().mod_revision, 3);
 }
 
 /// The errors of a read and a write that a follower has sent to a leader that is gone.

@@ -1,8 +1,5 @@
-//! The programs in `examples/bugs`: the default mix of `kvorum test-cluster run` exposes each bug, and the
-//! corrected twin passes. `examples/bugs/campaign.py` is the long version.
-//!
-//! Each seed begins with the fault that exposes its bug. After a change of the mix, choose such seeds
-//! again: with others the bugs are found later, and the twins end before they meet their faults.
+//! The programs in `examples/bugs`: `kvorum test-cluster run` exposes each bug with its kind of faults, and the
+//! corrected twin passes without a finding. `examples/bugs/campaign.py` is the long version, with the whole mix.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -14,33 +11,25 @@ use super::{common, go, python};
 /// A program ends when its bug shows. On a slow machine, that can be in a later round of the mix.
 const BUG_SECONDS: &str = "150";
 /// Longer than the first fault.
-const TWIN_SECONDS: &str = "4";
+const TWIN_SECONDS: &str = "6";
 
-/// The name of a program, the members of its cluster, the seed, and a part of its message.
+/// The name of a program, the members of its cluster, the kind of faults, and a part of its message.
 ///
-/// One member needs much less processor time than three, and has no elections on a slow machine.
+/// One member needs much less processor time than three.
 type Bug = (&'static str, &'static str, &'static str, &'static str);
 
 const IN_GO: &[Bug] = &[
-    // expire-lease
-    ("lock-without-fencing", "1", "159", "has written after holder"),
-    // expire-lease, and then faults that let reads pass
-    ("lost-session", "1", "9481", "has not been registered for"),
-    // cancel-watch
-    ("watch-from-now", "1", "178", "the resumed watch has missed job"),
-    // compact
-    ("watch-compacted", "1", "21", "was compacted, and is not in the cache"),
-    // isolate follower
-    ("watch-without-leader", "3", "22", "on a member without a leader"),
+    ("lock-without-fencing", "1", "hold-renewals", "has written after holder"),
+    ("lost-session", "1", "hold-renewals", "has not been registered for"),
+    ("watch-from-now", "1", "cancel-watch", "finding watch-gap"),
+    ("watch-compacted", "1", "compact", "finding watch-gap"),
+    ("watch-without-leader", "3", "isolate", "on a member without a leader"),
 ];
 
 const IN_PYTHON: &[Bug] = &[
-    // lose-response
-    ("repeated_increment", "1", "59", "the counter is"),
-    // isolate-client
-    ("no_timeout", "1", "96", "a call has blocked its loop"),
-    // fail-request leader-changed
-    ("leader_changed", "1", "724", "given up after \"etcdserver: leader changed\""),
+    ("repeated_increment", "1", "lose-response", "the counter is"),
+    ("no_timeout", "1", "isolate-client", "a call has blocked its loop"),
+    ("leader_changed", "1", "fail-request", "given up after \"etcdserver: leader changed\""),
 ];
 
 #[test]
@@ -81,10 +70,10 @@ fn printed(command: &mut Command) -> String {
 /// Runs all these bugs at the same time, and then each one's twin. `program` returns a command line.
 fn check(bugs: &[Bug], program: impl Fn(&str) -> Vec<OsString>) {
     thread::scope(|scope| {
-        for &(name, members, seed, message) in bugs {
+        for &(name, members, faults, message) in bugs {
             let program = program(name);
             scope.spawn(move || {
-                let flags = ["--members", members, "--seed", seed];
+                let flags = ["--members", members, "--faults", faults, "--seed=1", "--strict"];
                 let (code, output) = run(&flags, &program, &["--seconds", BUG_SECONDS]);
                 assert!(
                     code == Some(1) && output.contains(message),

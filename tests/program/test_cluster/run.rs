@@ -34,17 +34,107 @@ fn text(bytes: &[u8]) -> String {
 fn a_failed_command_gives_its_exit_code_and_the_schedule_that_repeats_it() {
     let directory = tempfile::tempdir().unwrap();
     // The second run fails after its first fault.
-    let script = r#"[ -e once ] || exec touch once; ctl get "" --prefix
-        until "$KVORUM" test-cluster report | grep -q '^[0-9].* s  [a-z]'; do sleep 0.1; done; exit 7"#;
-    let output = run(directory.path(), &["--runs=5", "--seed=10", "--report=report.json"], script);
+    let script =
+        "[ -e once ] || exec touch once; ctl put /orders/1 paid || { echo '<lost>' >&2; exit 7; }";
+    let output = run(directory.path(), &["--runs=5", "--seed=9", "--report=report.json"], script);
     let error = text(&output.stderr);
     assert!(output.status.code() == Some(7) && output.stdout.is_empty(), "{output:?}");
-    assert!(error.contains("run 2 of 5, seed 11") && !error.contains("run 3"), "{error}");
-    let first =
-        kvorum::testing::Schedule::mix(11, 3).first_rounds(1).to_string().replace('\n', "; ");
-    assert!(error.contains(&format!("--schedule '{first}")), "{error}");
+    assert!(error.contains("run 2 of 5, seed 10: failed") && !error.contains("run 3"), "{error}");
+    assert!(
+        error.contains("run 1 of 5, seed 9: tested nothing") && error.contains("<lost>"),
+        "{error}"
+    );
+    assert!(error.contains("--schedule 'at the 1st put below /orders/: lose-response'"), "{error}");
     let report = json_file(&directory.path().join("report.json"));
     assert!(report["has_passed"] == false && report["clients"][0]["name"] == "command", "{report}");
+    assert!(report["output"].as_str().unwrap().ends_with("<lost>"), "{report}");
+}
+
+#[test]
+fn a_failure_is_shrunk_to_the_request_that_it_needs() {
+    let directory = tempfile::tempdir().unwrap();
+    // It counts twice if the response for the key b is lost.
+    let script = r#"for key in a1 a2 b a3; do until ctl put $key 1; do :; done; done
+        ctl get b -w fields | grep -q '"Version" : 1'"#;
+    let schedule = "--schedule=at 0s: compact; at write 1: lose-response; at the first put below b: lose-response
+        at the 6th write: fail-request request-timed-out; at the 99th write: kill all";
+    let output =
+        run(directory.path(), &["--members=1", "--shrink", "--parallel=2", schedule], script);
+    let error = text(&output.stderr);
+    let shrunk = "1 action, which repeats the failure in 10 of 10 runs:\n\
+                  kvorum: --schedule 'at the 1st put below b: lose-response'";
+    assert!(output.status.code() == Some(1) && error.contains(shrunk), "{error}");
+    assert!(error.contains("the request of `at the 99th write: kill all` never came"), "{error}");
+}
+
+#[test]
+fn the_exit_code_tells_whether_the_command_was_tested() {
+    let directory = tempfile::tempdir().unwrap();
+    let locked = "lease=$(ctl lease grant 600 | cut -d' ' -f2)
+        printf 'create(\"lock\") = \"0\"\n\nput lock 1 --lease=%s\n\n\n' $lease | ctl txn
+        act expire-lease all; ctl put work 1";
+    for (flags, script, code, part) in [
+        (
+            &["--schedule=at 0s: lose-response prefix=b"][..],
+            "ctl put a 1",
+            125,
+            "`lose-response prefix=b` met nothing",
+        ),
+        (
+            &["--schedule=at 0s: lose-response prefix=b prefix=a"],
+            "! ctl put a 1",
+            0,
+            "met put \"a\"",
+        ),
+        (&[], "true", 125, "sent no request"),
+        (&["--member-flags=--log-level=debug"], "true", 125, "for a whole process"),
+        (&["--timeout=100ms", "--quiet-time=0s"], "sleep 600", 124, "within --timeout"),
+        (&["--start=request"], locked, 0, "finding former-lock-holder"),
+        (&["--start=request", "--strict"], locked, 1, "--strict allows no findings"),
+        (&["--faults=kil"], "true", 2, "did you mean kill?"),
+        (
+            &["--schedule=at 0s: kill all"],
+            "ctl get a || :; act quiet; ctl get a",
+            0,
+            "fault `kill all` met",
+        ),
+    ] {
+        let output = run(directory.path(), &[&["--members=1"], flags].concat(), script);
+        assert!(
+            output.status.code() == Some(code) && text(&output.stderr).contains(part),
+            "{flags:?}: {output:?}"
+        );
+    }
+}
+
+#[test]
+fn services_are_separate_clients_and_are_checked_after_the_quiet_end() {
+    let directory = tempfile::tempdir().unwrap();
+    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let script = r#"[ -z "$ETCDCTL_ENDPOINTS" ]; echo "$STORE" >"$KVORUM_TEST_CLIENT"; cd "$KVORUM_TEST_DIRECTORY"
+        while sleep 0.05; do ctl --endpoints="$STORE" put "$KVORUM_TEST_CLIENT" 1 >/dev/null && touch "$KVORUM_TEST_CLIENT" || :; done"#;
+    let flags = [
+        "--members=1",
+        "--clients=one,two",
+        &format!("--client-ports={port}"),
+        "--endpoints-variable=STORE",
+        r#"--ready=cd "$KVORUM_TEST_DIRECTORY" && ls one two"#,
+        "--schedule=at 0s: kill all",
+        "--duration=1s",
+        "--quiet-time=100ms",
+        r#"--check="$KVORUM" etcdctl --endpoints="$STORE" get two && exit 3"#,
+    ];
+    let output = run(directory.path(), &flags, script);
+    assert!(output.status.code() == Some(3) && text(&output.stdout) == "two\n1\n", "{output:?}");
+    assert!(
+        ["client one:", "client two:"].iter().all(|line| text(&output.stderr).contains(line)),
+        "{output:?}"
+    );
+    let endpoints = |name| std::fs::read_to_string(directory.path().join(name)).unwrap();
+    assert!(
+        endpoints("one") == format!("http://127.0.0.1:{port}\n")
+            && endpoints("two") != endpoints("one")
+    );
 }
 
 #[test]
@@ -68,7 +158,7 @@ fn a_failed_action_fails_the_run_although_the_command_ends_before_the_schedule()
         until "$KVORUM" test-cluster report | grep -q '^[0-9].*compact'; do sleep 0.1; done"#;
     let schedule = "--schedule=at 0s: no-leader 1s; then: compact; end at 1h";
     let output = run(directory.path(), &["--members=1", schedule], script);
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert_eq!(output.status.code(), Some(125), "{output:?}");
     assert!(text(&output.stderr).contains("`no-leader 1s` of the schedule failed"), "{output:?}");
 }
 
@@ -76,7 +166,7 @@ fn a_failed_action_fails_the_run_although_the_command_ends_before_the_schedule()
 fn signals_reach_the_command_and_nothing_is_left() {
     for signal in [Signal::TERM, Signal::KILL] {
         let directory = tempfile::tempdir().unwrap();
-        let script = "trap 'exit 5' TERM; sleep 600 & echo $! > new; mv new pid; wait";
+        let script = "trap 'exit 5' TERM; setsid sleep 600 & echo $! > new; mv new pid; wait";
         let arguments =
             strings(&["test-cluster", "run", "--members=1", "--runs=9", "--", "sh", "-c", script]);
         let mut process = Process::start(&kvorum(), directory.path(), &arguments);

@@ -368,3 +368,27 @@ class Cluster:
     def compact(self) -> None:
         """Compacts up to the current revision."""
         self.do("compact")
+
+    def compact_watch(self, **selector: Unpack[Selector]) -> None:
+        """Lets a compaction pass watchers, and ends all holds of watchers."""
+        self.do("compact-watch", *_options(selector))
+
+    def hold_renewals(self, lease: str) -> None:
+        """Answers no renewal of a lease until it has expired. It takes a key, an ID, one or all."""
+        self.do("hold-renewals", f"key={lease}")
+
+    def expire_tokens(self) -> None:
+        """Lets all tokens of logins expire."""
+        self.do("expire-tokens")
+
+    def save_snapshot(self) -> None:
+        """Saves a snapshot, which can be restored later."""
+        self.do("save-snapshot")
+
+    def restore_snapshot(self) -> None:
+        """Restores the saved snapshot on all members, so that the revision goes back."""
+        self.do("restore-snapshot")
+
+    def quiet(self) -> None:
+        """Ends all faults and schedules, and restarts the members that are down."""
+        self.do("quiet")

@@ -1,17 +1,23 @@
 //! `kvorum test-cluster`: starts a cluster for tests, or applies an action to one that runs.
 
+mod runs;
+
 use std::ffi::OsString;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvorum::config::{LogLevel, decode_text, parse_duration};
+use kvorum::testing::schedule::Faults;
 use kvorum::testing::{Action, Builder, Cluster, Error, MEMBERS_MAX, Schedule, Selector};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::Failure;
-use super::arguments::{self, Arguments, Flag, did_you_mean, duration, list, string, switch, uint};
+use super::arguments::{
+    self, Arguments, Flag, did_you_mean, duration, items, list, string, switch, uint,
+};
 use super::help::{Rows, columns};
-use crate::program::test_cluster::{self, Options, Report, Runs, request};
+use crate::program::test_cluster::{self, Options, Report, request, supervisor};
 
 const LOG_LEVELS: [LogLevel; 4] =
     [LogLevel::Debug, LogLevel::Info, LogLevel::Warn, LogLevel::Error];
@@ -33,6 +39,11 @@ pub(crate) const FLAGS: &[Flag] = &[
         "",
         "flags for each member, such as \"--quota-backend-bytes=1000000 --max-txn-ops=10\"",
     ),
+    list(
+        "client-ports",
+        "",
+        "ports for the first members, such as 2379,22379,32379, instead of free ones",
+    ),
     switch(
         "tls",
         "serve clients with generated certificates, and write their paths with the addresses",
@@ -51,7 +62,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     string(
         "schedule",
         "",
-        "faults to cause, such as \"every 10s for 1m: kill leader, after 2s restart all\", or a file with them; default of run: a random mix",
+        "faults to cause, such as \"every 10s for 1m: kill leader, after 2s restart all\", or a file or pipe with them; default of run: a random mix",
     ),
     string(
         "report",
@@ -79,27 +90,87 @@ pub(crate) const FLAGS: &[Flag] = &[
         "first-request",
         "for run: when faults begin. first-request: with the command's first request; request: after `kvorum test-cluster start`",
     ),
-    option(0),
-    option(1),
-    option(2),
-    option(3),
-    option(4),
+    list(
+        "faults",
+        "",
+        "for run: the kinds of faults in the mix, such as requests,kill, or changes of the default, such as -pause,+expire-lease",
+    ),
+    switch("strict", "for run: fail if there is a finding"),
+    switch("shrink", "for run: after a failure, find the few actions that repeat it"),
+    uint(
+        "parallel",
+        "1",
+        "for run: so many runs at a time; only the end of a failed run's output is shown then",
+    ),
+    duration(
+        "timeout",
+        "",
+        "for run: after this time, end the faults, and fail if the command still runs after --quiet-time",
+    ),
+    duration(
+        "duration",
+        "",
+        "for run: the command is a service; end the faults after this time, and stop it after --quiet-time",
+    ),
+    duration("quiet-time", "15s", "for run: the time without faults after --duration or --timeout"),
+    string(
+        "ready",
+        "",
+        "for run: a shell command that is repeated until it succeeds; then faults begin",
+    ),
+    string(
+        "check",
+        "",
+        "for run: a shell command that checks the result after the faults have ended",
+    ),
+    list(
+        "clients",
+        "command",
+        "for run: start the command once for each of these names, each as a client of its own",
+    ),
+    string(
+        "endpoints-variable",
+        "ETCDCTL_ENDPOINTS",
+        "for run: the variable in which the command gets its endpoints; empty for none",
+    ),
+    list(Selector::OPTIONS[0].0, "", Selector::OPTIONS[0].1),
+    list(Selector::OPTIONS[1].0, "", Selector::OPTIONS[1].1),
+    list(Selector::OPTIONS[2].0, "", Selector::OPTIONS[2].1),
+    string(Selector::OPTIONS[3].0, "", Selector::OPTIONS[3].1),
+    string(Selector::OPTIONS[4].0, "", Selector::OPTIONS[4].1),
 ];
 
 /// The flags that shape a new cluster.
-const OF_START: [&str; 7] =
-    ["members", "program", "errors", "member-flags", "tls", "root-password", "log-level"];
+const OF_START: [&str; 8] = [
+    "members",
+    "client-ports",
+    "program",
+    "errors",
+    "member-flags",
+    "tls",
+    "root-password",
+    "log-level",
+];
 const OF_SCHEDULE: [&str; 3] = ["schedule", "report", "max-unavailable"];
-const OF_RUN: [&str; 3] = ["runs", "seed", "start"];
+const OF_RUN: [&str; 14] = [
+    "runs",
+    "seed",
+    "start",
+    "faults",
+    "strict",
+    "shrink",
+    "parallel",
+    "timeout",
+    "duration",
+    "quiet-time",
+    "ready",
+    "check",
+    "clients",
+    "endpoints-variable",
+];
 
-/// A random seed is below this, so that it is short.
-const SEEDS: u32 = 1_000_000;
-
-/// One of the OPTIONS of an action, as a flag.
-#[expect(clippy::indexing_slicing, reason = "the compiler evaluates it")]
-const fn option(index: usize) -> Flag {
-    string(Selector::OPTIONS[index].0, "", Selector::OPTIONS[index].1)
-}
+/// The longest file of a schedule.
+const SCHEDULE_BYTES_MAX: u64 = 4 << 20;
 
 /// The flags of the program to run look like unknown flags without `--`.
 pub(crate) fn explain(arguments: &[OsString], failure: Failure) -> Failure {
@@ -119,9 +190,12 @@ pub(crate) fn more_help() -> String {
     format!(
         "A cluster ends with the process that started it.\n\n\
          run gives COMMAND the variables ETCDCTL_ENDPOINTS and KVORUM_TEST_CLUSTER,\n\
-         causes faults while it runs, and exits with its exit code.\n\n\
+         causes faults while it runs, and exits with its exit code. It exits with 124\n\
+         after --timeout, and with 125 if no fault met COMMAND or kvorum had trouble.\n\n\
+         Groups and kinds of --faults (the default has all but operator):\n{}\n\
          Actions (MEMBER is leader, follower, m1, m2, … or all; OPTIONS are the flags\n\
          from --prefix to --probability):\n{}",
+        columns(Faults::groups().into_iter().map(|(group, kinds)| (group, kinds.join(", ")))),
         columns(request::QUESTIONS.iter().copied().chain(Action::explanations()))
     )
 }
@@ -147,7 +221,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         arguments.given.contains("control")
             || arguments.given.contains("schedule") && !is_new && request::is_running(control)
     };
-    if is("run") {
+    if is(supervisor::WORD) {
+        supervisor::run(arguments.positional.get(1..).unwrap_or_default())?;
+    } else if is("run") {
         only(arguments, &[&OF_START, &OF_SCHEDULE, &OF_RUN], "`run`")?;
         start(arguments, true)?;
     } else if arguments.before_dashes == Some(0)
@@ -175,7 +251,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         only(arguments, &[&["control"], &options], "an action")?;
         for (name, value) in options.iter().filter_map(|name| Some((name, arguments.given(name)?)))
         {
-            text.push_str(&format!(" {name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
+            // The comma of a probability is a decimal one.
+            let is_list = value.contains(',') && *name != "probability";
+            for value in if is_list { items(value).collect() } else { vec![value] } {
+                text.push_str(&format!(" {name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
+            }
         }
         return request::send(control, &text).map_err(Failure::new);
     } else if is_for_running() {
@@ -183,7 +263,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         let missing =
             || Failure::usage("--control is for a cluster that runs; add an action or --schedule");
         let schedule = schedule(arguments.given("schedule").ok_or_else(missing)?, None)?;
-        let (file, limit) = (report(arguments)?, limit(arguments)?);
+        let (file, limit) = (report(arguments)?, time(arguments, "max-unavailable")?);
         request::report(control, Some(&schedule.to_string()), file.as_ref(), limit)
             .map_err(Failure::new)?;
     } else {
@@ -224,23 +304,25 @@ fn start(arguments: &Arguments, has_command: bool) -> Result<(), Failure> {
     let schedule =
         arguments.given("schedule").map(|given| schedule(given, Some(members))).transpose()?;
     let root_password = arguments.given("root-password").map(str::to_owned);
+    let ports = ports(arguments, members)?;
     test_cluster::run(&Options {
-        builder: builder(arguments, members, has_command)?,
+        // The command of `run` reaches the members through the endpoints of its client.
+        builder: builder(arguments, members, has_command)?
+            .client_ports(ports.clone().into_iter().filter(|_| !has_command)),
         root_password,
         output: path(arguments, "output"),
-        runs: has_command.then(|| runs(arguments, schedule.as_ref())).transpose()?,
+        runs: has_command.then(|| runs::read(arguments, schedule.as_ref(), ports)).transpose()?,
         schedule,
         report: report(arguments)?,
-        max_unavailable: limit(arguments)?,
+        max_unavailable: time(arguments, "max-unavailable")?,
         log_level: log_level.unwrap_or(LogLevel::Error),
     })
 }
 
 fn builder(arguments: &Arguments, members: usize, has_command: bool) -> Result<Builder, Failure> {
     // A second --member-flags follows a comma.
-    let flags = arguments.get("member-flags").replace(",--", " --");
-    let flags = flags.split_whitespace().map(|flag| flag.replace(['"', '\''], ""));
-    let mut builder = Cluster::builder().members(members).fail_without_majority().flags(flags);
+    let flags = member_flags(&arguments.get("member-flags").replace(",--", " --"));
+    let mut builder = Cluster::builder().members(members).fail_without_majority();
     let program = arguments.get("program").trim().trim_matches(['"', '\'']);
     if !program.is_empty() {
         if arguments.given.contains("errors") {
@@ -249,7 +331,18 @@ fn builder(arguments: &Arguments, members: usize, has_command: bool) -> Result<B
             ));
         }
         builder = builder.program(program);
+        if has_command
+            && !flags.iter().any(|flag| {
+                flag.contains("-heartbeat-interval") || flag.contains("-election-timeout")
+            })
+        {
+            // etcd's defaults. With less, a busy machine causes elections between processes.
+            builder = builder.config(|config| {
+                (config.heartbeat_interval, config.election_timeout) = (100, 1000)
+            });
+        }
     }
+    builder = builder.flags(flags);
     if choice(arguments, "errors", &["etcd", "kvorum"])?.map_or(has_command, |name| name == "etcd")
     {
         builder = builder.etcd_errors();
@@ -266,33 +359,39 @@ fn builder(arguments: &Arguments, members: usize, has_command: bool) -> Result<B
     }
 }
 
-fn runs(arguments: &Arguments, schedule: Option<&Schedule>) -> Result<Runs, Failure> {
-    let [_, program, rest @ ..] = &arguments.positional[..] else {
-        return Err(Failure::usage(
-            "the command is missing; write `kvorum test-cluster run -- go test ./...`",
-        ));
+/// The words of `--member-flags`. Quotes keep the spaces of a value, but not those around all flags.
+fn member_flags(text: &str) -> Vec<String> {
+    let (mut words, mut quote) = (vec![String::new()], None);
+    let mut chars = text.chars().peekable();
+    while let Some(char) = chars.next() {
+        match (char, quote) {
+            (_, Some(open)) if open == char => quote = None,
+            ('"' | '\'', None) => {
+                quote = Some(char).filter(|_| {
+                    chars.peek().is_some_and(|next| *next != '-' && !next.is_whitespace())
+                })
+            }
+            (_, None) if char.is_whitespace() => words.push(String::new()),
+            _ => words.last_mut().into_iter().for_each(|word| word.push(char)),
+        }
+    }
+    words.retain(|word| !word.is_empty());
+    words
+}
+
+fn ports(arguments: &Arguments, members: usize) -> Result<Vec<u16>, Failure> {
+    let text = arguments.get("client-ports");
+    let ports = items(text)
+        .map(|port| port.parse().ok().filter(|port| *port != 0))
+        .collect::<Option<Vec<u16>>>();
+    let are_fit = |ports: &Vec<u16>| {
+        ports.len() <= members
+            && ports.iter().collect::<std::collections::BTreeSet<_>>().len() == ports.len()
     };
-    let number = |name: &str, least: u64| {
-        let wrong = || {
-            Failure::usage(format!(
-                "--{name}={}: give a whole number from {least}",
-                arguments.get(name)
-            ))
-        };
-        arguments.get(name).trim().parse().ok().filter(|number| *number >= least).ok_or_else(wrong)
-    };
-    let seed = match schedule {
-        _ if arguments.given.contains("seed") => number("seed", 0)?,
-        Some(schedule) => schedule.seed(),
-        None => (getrandom::u32().unwrap_or_default() % SEEDS).into(),
-    };
-    let waits_for_start =
-        choice(arguments, "start", &["first-request", "request"])? == Some("request");
-    Ok(Runs {
-        command: (program.clone(), rest.to_vec()),
-        count: number("runs", 1)?,
-        seed,
-        waits_for_start,
+    ports.filter(are_fit).ok_or_else(|| {
+        Failure::usage(format!(
+            "--client-ports={text}: give up to {members} different ports, such as 2379"
+        ))
     })
 }
 
@@ -324,22 +423,29 @@ fn report(arguments: &Arguments) -> Result<Option<Report>, Failure> {
     Ok(report)
 }
 
-fn limit(arguments: &Arguments) -> Result<Option<Duration>, Failure> {
-    let wrong =
-        |error| Failure::usage(format!("--max-unavailable: {error}; write it like 500ms or 2s"));
-    arguments
-        .given("max-unavailable")
-        .map(|text| parse_duration(text.trim()).map_err(wrong))
-        .transpose()
+/// The value of a flag with a duration, unless it has none.
+fn time(arguments: &Arguments, name: &str) -> Result<Option<Duration>, Failure> {
+    let wrong = |error| Failure::usage(format!("--{name}: {error}; write it like 500ms or 2s"));
+    let text =
+        Some(arguments.get(name)).filter(|text| !text.is_empty() || arguments.given.contains(name));
+    text.map(|text| parse_duration(&text.trim().to_lowercase()).map_err(wrong)).transpose()
 }
 
-/// Reads `--schedule`: a file with this name, or the text itself. A running cluster checks the members.
+/// Reads `--schedule`: a file or a pipe with this name, `-` for standard input, or the text itself. A running cluster checks the members.
 fn schedule(given: &str, members: Option<usize>) -> Result<Schedule, Failure> {
     let unreadable =
         |error: String| Failure::new(format!("cannot read the schedule {given}: {error}"));
-    let text = match Path::new(given).is_file() {
+    let path = Path::new(if given == "-" { "/dev/stdin" } else { given });
+    let text = match path.exists() {
         true => {
-            let bytes = std::fs::read(given).map_err(|error| unreadable(error.to_string()))?;
+            let (file, mut bytes) = (std::fs::File::open(path), Vec::new());
+            let read =
+                file.and_then(|file| file.take(SCHEDULE_BYTES_MAX + 1).read_to_end(&mut bytes));
+            if read.map_err(|error| unreadable(error.to_string()))? as u64 > SCHEDULE_BYTES_MAX {
+                return Err(unreadable(format!(
+                    "it has more than {SCHEDULE_BYTES_MAX} bytes; check the path"
+                )));
+            }
             decode_text(&bytes).map_err(|error| unreadable(format!("{error}; save it as UTF-8")))?
         }
         // Every step has several words.
@@ -351,7 +457,10 @@ fn schedule(given: &str, members: Option<usize>) -> Result<Schedule, Failure> {
     let schedule: Schedule = text.parse().map_err(Failure::usage)?;
     let events =
         members.map(|members| schedule.events(members)).transpose().map_err(Failure::usage)?;
-    if events.is_some_and(|events| events.is_empty()) && schedule.end().is_zero() {
+    if events.is_some_and(|events| events.is_empty())
+        && schedule.end().is_zero()
+        && !schedule.has_faults()
+    {
         return Err(Failure::usage(
             "the schedule is empty, perhaps because a variable is not set; write what happens when, \
              such as --schedule=\"at 5s: kill leader, after 2s restart all\", or leave --schedule out \
@@ -359,4 +468,17 @@ fn schedule(given: &str, members: Option<usize>) -> Result<Schedule, Failure> {
         ));
     }
     Ok(schedule)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn quotes_keep_the_spaces_of_a_value() {
+        for (text, words) in [
+            ("\"--a=1  --b 2\"", &["--a=1", "--b", "2"][..]),
+            ("--a='x y' '--b=1' --c \"it's\"", &["--a=x y", "--b=1", "--c", "it's"]),
+        ] {
+            assert_eq!(super::member_flags(text), words);
+        }
+    }
 }

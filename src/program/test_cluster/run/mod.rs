@@ -1,239 +1,211 @@
 //! `kvorum test-cluster run -- COMMAND`: runs a program on a cluster with faults, until it fails.
 //!
-//! The program has a process group of its own, which ends with the run. This command writes only to
-//! standard error, so standard output is the program's.
+//! This command writes only to standard error, so standard output is the program's.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `trial` | one run on a new cluster, and its verdict |
+//! | `process` | the processes of a run, and their output |
+//! | `shrink` | finds the steps that a failure needs |
 
+mod process;
+mod shrink;
+mod trial;
+
+use std::cell::RefCell;
 use std::ffi::OsString;
-use std::io::{self, IsTerminal as _, Write as _};
-use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::pin::pin;
-use std::process::{Command, ExitStatus, Stdio};
-use std::sync::Arc;
+use std::io::{self, Write as _};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::select_all;
-use kvorum::testing::{Cluster, Schedule, Timeline};
-use rustix::process::{Pid, Signal, kill_process_group};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use kvorum::testing::Schedule;
+use kvorum::testing::schedule::Faults;
+use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::watch;
 
-use super::api::Control;
-use super::report::check_limit;
-use super::{Options, request};
+use self::process::Output;
+use self::trial::{Outcome, Trial, Verdict};
+use super::Options;
 use crate::program::failure::Failure;
-
-/// The name of the client whose endpoints the program gets.
-const CLIENT: &str = "command";
-
-/// Kills the process group `$1` when its input closes, which it also does if this process gets a SIGKILL.
-const WATCH: &str = r#"trap '' HUP INT TERM; read -r line; kill -9 "-$1""#;
-
-/// The time between two probes, unless a limit needs more precision. The processors are the program's.
-const PROBE_INTERVAL: Duration = Duration::from_millis(200);
-
-/// A schedule without faults.
-const CALM: &str = "end at 1h";
 
 /// The signals that the program gets too. No further run begins after one of them.
 const SIGNALS: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
 
-/// The exit code if the program does not start, as in a shell.
-const EXIT_NOT_FOUND: u8 = 127;
+/// The exit code if nothing was tested, or if kvorum itself had trouble, as in timeout(1) and `git bisect run`.
+pub(super) const EXIT_TROUBLE: u8 = 125;
 /// The exit code after a signal is this plus its number, as in a shell.
-const EXIT_SIGNAL: i32 = 128;
+pub(super) const EXIT_SIGNAL: i32 = 128;
 
 /// What to run, and how often.
 pub(crate) struct Runs {
     /// The program and its arguments.
-    pub(crate) command: (OsString, Vec<OsString>),
+    pub(crate) command: Vec<OsString>,
+    /// The command runs once for each of these names.
+    pub(crate) clients: Vec<String>,
+    /// The ports of the first client's endpoints.
+    pub(crate) ports: Vec<u16>,
+    /// The variable for the endpoints. It may be empty.
+    pub(crate) variable: String,
     pub(crate) count: u64,
+    pub(crate) parallel: usize,
     /// The seed of the first run.
     pub(crate) seed: u64,
+    /// The mix, unless there is a schedule.
+    pub(crate) faults: Faults,
     /// Whether faults begin on request, and not with the program's first request.
     pub(crate) waits_for_start: bool,
+    /// Shell commands: faults begin when the first one succeeds, and the second one checks the result.
+    pub(crate) ready: Option<String>,
+    pub(crate) check: Option<String>,
+    /// How long a service meets faults.
+    pub(crate) duration: Option<Duration>,
+    /// The length of the quiet end.
+    pub(crate) quiet_time: Duration,
+    pub(crate) timeout: Option<Duration>,
+    /// Whether a finding fails the run.
+    pub(crate) is_strict: bool,
+    pub(crate) shrinks: bool,
 }
 
-struct Signals {
-    streams: Vec<(Signal, unix::Signal)>,
-    /// The last one that has arrived.
-    last: Option<Signal>,
-}
+pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
-    fn listen() -> io::Result<Signals> {
-        let stream = |one: Signal| Ok((one, unix::signal(SignalKind::from_raw(one.as_raw()))?));
-        Ok(Signals {
-            streams: SIGNALS.into_iter().map(stream).collect::<io::Result<_>>()?,
-            last: None,
-        })
+    /// Listens for [`SIGNALS`] and these.
+    pub(super) fn listen(more: &[Signal]) -> io::Result<Signals> {
+        let stream = |one: &Signal| Ok((*one, unix::signal(SignalKind::from_raw(one.as_raw()))?));
+        SIGNALS.iter().chain(more).map(stream).collect::<io::Result<_>>().map(Signals)
     }
 
-    async fn next(&mut self) -> Signal {
-        let next =
-            self.streams.iter_mut().map(|(one, stream)| Box::pin(stream.recv().map(|_| *one)));
-        let (signal, ..) = select_all(next).await;
-        *self.last.insert(signal)
+    pub(super) async fn next(&mut self) -> Signal {
+        select_all(self.0.iter_mut().map(|(one, stream)| Box::pin(stream.recv().map(|_| *one))))
+            .await
+            .0
     }
+}
+
+/// What all runs share.
+struct Runner<'a> {
+    options: &'a Options,
+    runs: &'a Runs,
+    /// The last signal that has arrived.
+    signal: watch::Sender<Option<Signal>>,
+    /// Whether a run has each slot. Runs at the same time have different ones.
+    slots: RefCell<Vec<bool>>,
 }
 
 /// Runs the program with one seed after the other. The failure has the program's exit code.
 pub(super) async fn run(options: &Options, runs: &Runs) -> Result<(), Failure> {
     let mut signals =
-        Signals::listen().map_err(|error| Failure::new(format!("cannot get signals: {error}")))?;
-    for number in 1..=runs.count {
-        let seed = runs.seed.wrapping_add(number - 1);
-        let cluster = tokio::select! {
-            cluster = options.builder.clone().start() => Arc::new(cluster.map_err(Failure::new)?),
-            signal = signals.next() => return Err(interrupted(signal)),
-        };
-        say(&format!("run {number} of {}, seed {seed}", runs.count));
-        let (timeline, exit_code) = once(&cluster, options, runs, seed, &mut signals).await?;
-        let verdict = timeline.verdict();
-        let is_last = !verdict.has_passed || number == runs.count || signals.last.is_some();
-        if let Some(report) = options.report.as_ref().filter(|_| is_last) {
-            // The exit code is the program's.
-            report.write(&timeline).unwrap_or_else(|error| say(&error));
-        }
-        say(timeline.summary().trim_end());
-        if verdict.has_passed {
-            say(&verdict.reason);
-        }
-        if !verdict.has_passed {
-            let steps: Vec<&str> = timeline.schedule().lines().collect();
-            let repeat = match options.schedule {
-                _ if signals.last.is_some() || steps.is_empty() => String::new(),
-                Some(_) => format!("\nRepeat it with the same --schedule and --seed {seed}"),
-                None => format!(
-                    "\nRepeat it with --seed {seed}, or with\n--schedule '{}'",
-                    steps.join("; ")
-                ),
-            };
-            return Err(Failure::with_code(format!("{}{repeat}", verdict.reason), exit_code));
-        }
-        if let Some(signal) = signals.last.filter(|_| number < runs.count) {
-            return Err(interrupted(signal));
-        }
-    }
-    Ok(())
-}
-
-/// One run. Returns its timeline, and the exit code if it has failed.
-async fn once(
-    cluster: &Arc<Cluster>,
-    options: &Options,
-    runs: &Runs,
-    seed: u64,
-    signals: &mut Signals,
-) -> Result<(Timeline, u8), Failure> {
-    // Each endpoint has the same role in each run.
-    if cluster.leader().await.map_err(Failure::new)? != 0 {
-        cluster.move_leader(0).await.map_err(Failure::new)?;
-    }
-    let endpoints = cluster.add_client(CLIENT).await.map_err(Failure::new)?;
-    let control = Control::open(Arc::clone(cluster), 0, false).await.map_err(Failure::new)?;
-    let mut command = Command::new(&runs.command.0);
-    command.args(&runs.command.1).env("ETCDCTL_ENDPOINTS", endpoints.join(","));
-    command.env(request::VARIABLE, &control.url);
-    command.envs(
-        options.root_password.iter().map(|password| ("ETCDCTL_USER", format!("root:{password}"))),
-    );
-    if let Some(files) = cluster.certificates() {
-        command.envs([
-            ("ETCDCTL_CACERT", &files.ca),
-            ("ETCDCTL_CERT", &files.cert),
-            ("ETCDCTL_KEY", &files.key),
-        ]);
-    }
-    let given = options.schedule.clone().map(|schedule| schedule.with_seed(seed));
-    let schedule = given.unwrap_or_else(|| Schedule::mix(seed, endpoints.len()));
-
-    let program = watch::Sender::new(false);
-    let ended = || async { drop(program.subscribe().wait_for(|has_ended| *has_ended).await) };
-    let (mut has_begun, mut scheduled) = (false, None);
-    let faults = async {
-        tokio::select! {
-            () = control.started() => {}
-            () = cluster.first_request(), if !runs.waits_for_start => {}
-            () = ended() => return,
-        }
-        has_begun = true;
-        // The probes go on after the schedule.
-        for schedule in [&schedule].into_iter().chain(CALM.parse().iter()) {
-            let run = cluster.run(schedule).without_keys().until(ended());
-            let run =
-                if options.max_unavailable.is_some() { run } else { run.every(PROBE_INTERVAL) };
-            let verdict = run.await.ok().map(|run| run.verdict());
-            scheduled = scheduled.take().or(verdict);
-        }
+        Signals::listen(&[]).map_err(|error| trouble(format!("cannot get signals: {error}")))?;
+    let runner = Runner {
+        options,
+        runs,
+        signal: watch::Sender::new(None),
+        slots: vec![false; runs.parallel].into(),
     };
-    let supervised = supervise(command, signals).inspect(|_| program.send_modify(|is| *is = true));
-    let status = tokio::join!(supervised, faults).0?;
-
-    let mut timeline = cluster.report();
-    // An action of the mix can be impossible, for example if the program has removed a member.
-    let failed = scheduled.filter(|verdict| !verdict.has_passed && options.schedule.is_some());
-    let mut reason = match status.code() {
-        Some(code) => format!("the command exited with {code}"),
-        None => format!("the command ended with {status}"),
-    };
-    match timeline.actions().len() {
-        0 if signals.last.is_some() => {}
-        0 if runs.waits_for_start => {
-            reason.push_str(" before any fault; `kvorum test-cluster start` begins them")
-        }
-        0 if timeline.clients().is_empty() => {
-            reason.push_str(" and sent no request; let it use $ETCDCTL_ENDPOINTS")
-        }
-        0 => reason.push_str(" before the first fault"),
-        1 => reason.push_str(" after 1 action"),
-        count => reason.push_str(&format!(" after {count} actions")),
-    }
-    timeline.set_verdict(status.success(), reason);
-    if let Some(failed) = failed.filter(|_| status.success()) {
-        timeline.set_verdict(false, failed.reason);
-    }
-    check_limit(&mut timeline, options.max_unavailable);
-    // Actions that the program has caused count too, so this can be a few more than have happened.
-    let count = if has_begun { timeline.actions().len() } else { 0 };
-    let first = options.schedule.is_none().then(|| schedule.first_rounds(count));
-    timeline.set_schedule(first.as_ref().unwrap_or(&schedule));
-    let code = status.code().or(status.signal().map(|signal| EXIT_SIGNAL + signal));
-    Ok((timeline, code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1).max(1)))
-}
-
-/// Runs the program to its end, passes signals on, and then ends all that it has started.
-async fn supervise(mut command: Command, signals: &mut Signals) -> Result<ExitStatus, Failure> {
-    if io::stdin().is_terminal() {
-        // The terminal would stop a process of another group that reads.
-        command.stdin(Stdio::null());
-    }
-    let mut program = command.process_group(0).spawn().map_err(|error| {
-        Failure::with_code(
-            format!(
-                "cannot start {:?}: {error}; check the command after --",
-                command.get_program()
-            ),
-            EXIT_NOT_FOUND,
-        )
-    })?;
-    let group = Pid::from_child(&program);
-    let mut watcher = Command::new("/bin/sh");
-    watcher.args(["-c", WATCH, "kvorum-test-cluster", &program.id().to_string()]).process_group(0);
-    let watcher = watcher.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-    let mut ended = pin!(tokio::task::spawn_blocking(move || {
-        let status = program.wait();
-        // This fails if nothing is left.
-        let _ = kill_process_group(group, Signal::KILL);
-        let _ = watcher.and_then(|mut watcher| watcher.kill().and_then(|()| watcher.wait()));
-        status
-    }));
+    let mut all = std::pin::pin!(runner.all());
     loop {
         tokio::select! {
-            status = &mut ended => return status.map_err(Failure::new)?.map_err(Failure::new),
-            signal = signals.next() => drop(kill_process_group(group, signal)),
+            biased;
+            signal = signals.next() => drop(runner.signal.send_replace(Some(signal))),
+            ended = &mut all => return ended,
         }
     }
+}
+
+impl Runner<'_> {
+    async fn all(&self) -> Result<(), Failure> {
+        let Runner { options, runs, .. } = self;
+        let trials = stream::iter(1..=runs.count)
+            .take_while(|_| std::future::ready(self.signal.borrow().is_none()));
+        let trials = trials.map(|number| {
+            let seed = runs.seed.wrapping_add(number - 1);
+            let title = format!("run {number} of {}, seed {seed}", runs.count);
+            say(&title);
+            let output =
+                Output::new(runs.parallel == 1 || runs.count == 1, options.report.is_some());
+            let trial = Trial {
+                runner: self,
+                seed,
+                schedule: options.schedule.clone(),
+                title: Some(title.clone()),
+                output,
+            };
+            trial.run().map(move |outcome| (title, seed, outcome))
+        });
+        let mut trials = Box::pin(trials.buffer_unordered(runs.parallel));
+        let (mut ended, mut untested, mut failed) = (0, 0, None);
+        while let Some((title, seed, outcome)) = trials.next().await {
+            let outcome = outcome?;
+            ended += 1;
+            untested += u64::from(outcome.verdict == Verdict::Untested);
+            self.tell(&title, &outcome);
+            if let Verdict::Failed(code) = outcome.verdict {
+                failed = Some((seed, code, outcome.timeline));
+                // The other runs have got the signal too, and may need time to end.
+                if self.signal.borrow().is_none() {
+                    break;
+                }
+            }
+        }
+        drop(trials);
+        let signal = *self.signal.borrow();
+        match (failed, signal) {
+            (Some((seed, code, timeline)), _) => {
+                if signal.is_none() && code != EXIT_TROUBLE {
+                    self.explain(seed, code, timeline.steps()).await;
+                }
+                Err(Failure::with_code(timeline.verdict().reason, code))
+            }
+            (None, Some(signal)) if ended < runs.count => Err(interrupted(signal)),
+            (None, None) if untested == ended => {
+                Err(trouble("nothing was tested, because no fault met the command"))
+            }
+            (None, _) if runs.count > 1 => {
+                say(&format!("{} runs passed, and {untested} met no fault", ended - untested));
+                Ok(())
+            }
+            (None, _) => Ok(()),
+        }
+    }
+
+    /// Prints the result of a run, and writes its report.
+    fn tell(&self, title: &str, Outcome { timeline, verdict, hidden }: &Outcome) {
+        if let Some(report) = &self.options.report {
+            // The exit code is the program's.
+            report.write(timeline).unwrap_or_else(|error| say(&error));
+        }
+        let word = match verdict {
+            Verdict::Passed => "passed",
+            Verdict::Untested => "tested nothing",
+            Verdict::Failed(_) => "failed",
+        };
+        say(&format!("{title}: {word}: {}", timeline.verdict().reason));
+        if matches!(verdict, Verdict::Failed(_)) && !hidden.is_empty() {
+            say("the end of its output:");
+            hidden.lines().for_each(|line| say(&format!("| {line}")));
+        }
+        say(timeline.summary().trim_end());
+    }
+
+    /// Says how to repeat a failure.
+    async fn explain(&self, seed: u64, code: u8, steps: Vec<String>) {
+        if steps.is_empty() {
+            return;
+        }
+        say(&format!("repeat it with --seed {seed}, or with\n--schedule '{}'", steps.join("; ")));
+        if self.runs.shrinks {
+            shrink::shrink(self, seed, code, steps).await;
+        } else if steps.len() > 1 {
+            say("--shrink finds the steps that it needs");
+        }
+    }
+}
+
+fn trouble(message: impl ToString) -> Failure {
+    Failure::with_code(message, EXIT_TROUBLE)
 }
 
 fn interrupted(signal: Signal) -> Failure {
@@ -241,9 +213,14 @@ fn interrupted(signal: Signal) -> Failure {
     Failure::with_code("received a signal; the remaining runs are skipped", exit_code)
 }
 
+/// The schedule with these steps.
+fn schedule_of(steps: &[String]) -> Option<Schedule> {
+    steps.join("\n").parse().ok()
+}
+
 fn say(text: &str) {
     for line in text.lines() {
         // Standard error may be a closed pipe. Then nobody waits for the text.
-        let _ = writeln!(io::stderr(), "kvorum: {line}");
+        let _ = io::stderr().write_all(format!("kvorum: {line}\n").as_bytes());
     }
 }

@@ -1,17 +1,19 @@
 //! What a unary call asks for: its keys, and whether it writes.
 
 use bytes::Bytes;
+use crc32c::crc32c;
 
 use super::wire::decode;
 use crate::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RangeRequest, TxnRequest,
+    CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, MemberListRequest, PutRequest,
+    RangeRequest, TxnRequest,
 };
 use crate::pb::v3electionpb::{CampaignRequest, ProclaimRequest, ResignRequest};
 use crate::pb::v3lockpb::{LockRequest, UnlockRequest};
 use crate::testing::faults::selector::READ_METHODS;
-use crate::testing::timeline::clients::Request as Described;
+use crate::testing::timeline::clients::{Put, Request as Described};
 
 /// A request.
 #[derive(Default)]
@@ -24,8 +26,9 @@ pub(super) struct Call {
     pub(super) is_serializable: bool,
     /// Whether it reads or compacts at a revision that it names.
     pub(super) has_revision: bool,
-    /// Whether it names a lease.
-    pub(super) has_lease: bool,
+    /// Whether it has the header that demands a leader, and whether it has a token.
+    pub(super) requires_leader: bool,
+    pub(super) has_token: bool,
     /// The lease of the lock that it asks for.
     pub(super) lock_lease: Option<i64>,
     /// The lease that it revokes, or the revision that it compacts.
@@ -42,11 +45,11 @@ impl Call {
             "range" => {
                 let range: RangeRequest = decode(frame)?;
                 call.is_serializable = range.serializable;
-                call.add(Request::RequestRange(range));
+                call.add(Request::RequestRange(range), None);
             }
-            "put" => call.add(Request::RequestPut(decode::<PutRequest>(frame)?)),
+            "put" => call.add(Request::RequestPut(decode::<PutRequest>(frame)?), Some(true)),
             "delete-range" => {
-                call.add(Request::RequestDeleteRange(decode::<DeleteRangeRequest>(frame)?));
+                call.add(Request::RequestDeleteRange(decode::<DeleteRangeRequest>(frame)?), None);
             }
             "txn" => {
                 let txn: TxnRequest = decode(frame)?;
@@ -54,10 +57,15 @@ impl Call {
                 call.is_serializable = true;
                 call.described.has_comparison = !txn.compare.is_empty();
                 call.lock_lease = lock_lease(&txn);
-                call.add(Request::RequestTxn(txn));
+                let is_swap = !txn.compare.is_empty() && txn.failure.is_empty();
+                call.described.swap = is_swap.then(|| crc32c(frame));
+                call.add_txn(txn, [Some(true), Some(false)]);
             }
             "compact" => call.number = decode::<CompactionRequest>(frame)?.revision,
             "lease-revoke" => call.number = decode::<LeaseRevokeRequest>(frame)?.id,
+            "member-list" => {
+                call.is_serializable = !decode::<MemberListRequest>(frame)?.linearizable
+            }
             "lock" => {
                 let LockRequest { name, lease } = decode(frame)?;
                 call.ask_for_lock(&name, lease);
@@ -74,11 +82,31 @@ impl Call {
             _ => {}
         }
         call.has_revision |= method == "compact";
-        call.has_lease |= method == "lease-revoke" || call.lock_lease.is_some();
         Some(call)
     }
 
-    fn add(&mut self, request: Request) {
+    /// Whether `method` of a selector means it: `write`, `read`, `any`, or its own method.
+    pub(super) fn is(&self, method: &str) -> bool {
+        let Described { is_write, method: own, .. } = self.described;
+        match method {
+            "write" => is_write,
+            "read" => !is_write && ["range", "txn"].contains(&own),
+            _ => method == "any" || method == own,
+        }
+    }
+
+    /// `branches` has [`Put::branch`] of its two lists.
+    fn add_txn(&mut self, txn: TxnRequest, branches: [Option<bool>; 2]) {
+        self.ranges.extend(txn.compare.into_iter().map(|one| (one.key, one.range_end)));
+        for (operations, branch) in [txn.success, txn.failure].into_iter().zip(branches) {
+            operations
+                .into_iter()
+                .filter_map(|one| one.request)
+                .for_each(|one| self.add(one, branch));
+        }
+    }
+
+    fn add(&mut self, request: Request, branch: Option<bool>) {
         let range = match request {
             Request::RequestRange(range) => {
                 self.is_serializable &= range.serializable;
@@ -88,8 +116,13 @@ impl Call {
             }
             Request::RequestPut(put) => {
                 self.described.is_write = true;
-                self.has_lease |= put.lease != 0;
-                self.described.put.push(put.key.clone());
+                let value = (!put.value.is_empty()).then(|| crc32c(&put.value));
+                self.described.put.push(Put {
+                    key: put.key.clone(),
+                    value,
+                    lease: put.lease,
+                    branch,
+                });
                 (put.key, Bytes::new())
             }
             Request::RequestDeleteRange(delete) => {
@@ -97,12 +130,8 @@ impl Call {
                 self.described.deleted.push(delete.key.clone());
                 (delete.key, delete.range_end)
             }
-            Request::RequestTxn(TxnRequest { compare, success, failure }) => {
-                self.ranges.extend(compare.into_iter().map(|one| (one.key, one.range_end)));
-                // The decoder limits the depth.
-                let operations = success.into_iter().chain(failure).filter_map(|one| one.request);
-                return operations.for_each(|request| self.add(request));
-            }
+            // The decoder limits the depth.
+            Request::RequestTxn(txn) => return self.add_txn(txn, [None; 2]),
         };
         self.ranges.push(range);
     }
@@ -110,7 +139,7 @@ impl Call {
     fn ask_for_lock(&mut self, name: &[u8], lease: i64) {
         let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
         self.described.has_comparison = true;
-        self.described.put.push(key.clone());
+        self.described.put.push(Put { key: key.clone(), value: None, lease, branch: Some(true) });
         self.ranges.push((key, Bytes::new()));
         self.lock_lease = Some(lease);
     }

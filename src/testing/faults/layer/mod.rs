@@ -10,28 +10,44 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `rules` | decides which fault a request meets |
+//! | `rules`, `errors` | decide which fault a request meets |
 //! | `call` | reads what a request asks for |
-//! | `unary`, `watch` | carry out the faults |
+//! | `points` | counts requests, for schedules that wait for one |
+//! | `unary`, `watch`, `leases`, `tokens` | carry out the faults |
 //! | `wire` | splits bodies into messages |
 
 mod call;
+mod errors;
+mod leases;
+mod points;
 mod rules;
+mod tokens;
 mod unary;
 mod watch;
 mod wire;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::extract::Request;
 use axum::response::Response;
-use tokio::sync::{broadcast, watch::Sender};
+use http::HeaderMap;
+use parking_lot::Mutex;
+use tokio::sync::watch::Sender;
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock, broadcast};
 
+pub(crate) use self::errors::needs_method;
+use self::leases::Leases;
+use self::points::Points;
+pub(crate) use self::points::{Held, Point};
+pub(crate) use self::rules::Fault;
 use self::rules::Rules;
-pub(crate) use self::rules::{Fault, needs_method};
+use self::tokens::Tokens;
 pub(crate) use self::wire::failure;
 use super::named_clients::Names;
 use super::selector::{METHODS, Selector};
+use crate::client::remote::WATCH;
+use crate::invariant::Must as _;
 use crate::testing::timeline::clients::Seen;
 use crate::testing::timeline::journal::Journal;
 use crate::transport::listener::{Connection, Grpc};
@@ -39,88 +55,108 @@ use crate::transport::listener::{Connection, Grpc};
 /// The header that marks the cluster's own calls.
 pub(crate) const OWN_CALL: &str = "kvorum-test-cluster";
 
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+
+/// The action that lets tokens expire.
+const EXPIRE_TOKENS: &str = "expire-tokens";
 
 /// A stream that has not read so many `cancel-watch` actions is cancelled.
 const CANCELS_MAX: usize = 64;
 
-/// What the layers of all members share. Clones are the same.
-#[derive(Clone)]
+/// What the layers of all members share.
 pub(crate) struct Layer {
-    rules: Sender<Rules>,
-    cancels: broadcast::Sender<Selector>,
+    pub(crate) rules: Sender<Rules>,
+    pub(crate) leases: Sender<Leases>,
+    pub(crate) points: Mutex<Points>,
+    pub(crate) tokens: Mutex<Tokens>,
+    /// The numbers of the watchers that were created, and that have ended.
+    watchers: [AtomicU64; 2],
+    /// Watchers whose streams must end, and the action that says so.
+    cancels: broadcast::Sender<(Selector, Arc<str>)>,
     /// Whether a client has sent a request.
     is_used: Sender<bool>,
+    /// All calls wait while this is locked for writing.
+    turn: Arc<RwLock<()>>,
     names: Names,
     journal: Journal,
 }
 
 /// One call on its way to the services.
+#[derive(Clone)]
 struct Passing {
-    layer: Layer,
+    layer: Arc<Layer>,
     client: Arc<str>,
     services: Grpc,
 }
 
 impl Layer {
-    pub(crate) fn new(names: Names, journal: Journal) -> Layer {
-        let (rules, is_used) = (Sender::new(Rules::default()), Sender::new(false));
-        Layer { rules, cancels: broadcast::Sender::new(CANCELS_MAX), is_used, names, journal }
+    pub(crate) fn new(names: Names, journal: Journal) -> Arc<Layer> {
+        Arc::new(Layer {
+            rules: Sender::default(),
+            leases: Sender::default(),
+            points: Mutex::default(),
+            tokens: Mutex::default(),
+            watchers: Default::default(),
+            cancels: broadcast::Sender::new(CANCELS_MAX),
+            is_used: Sender::new(false),
+            turn: Arc::default(),
+            names,
+            journal,
+        })
     }
 
-    /// These services behind the layer.
-    pub(crate) fn wrap(&self, services: Grpc) -> Grpc {
-        let layer = self.clone();
+    /// These services behind the layer. They do not know the tokens up to the number `forgotten`.
+    pub(crate) fn wrap(self: &Arc<Self>, services: Grpc, forgotten: u64) -> Grpc {
+        let layer = Arc::clone(self);
         Arc::new(move |request| {
             if request.headers().contains_key(OWN_CALL) {
                 return services(request);
             }
             layer.is_used.send_if_modified(|is_used| !std::mem::replace(is_used, true));
-            let path = request.uri().path();
-            let method = METHODS.iter().find(|(known, _)| *known == path).map(|(_, name)| *name);
-            if method.is_none() && path != WATCH {
-                return services(request);
-            }
             let connection = request.extensions().get::<Arc<Connection>>();
             let client = layer.names.of(connection.and_then(|of| of.remote.zip(of.local)));
-            let passing = Passing { layer: layer.clone(), client, services: Arc::clone(&services) };
-            Box::pin(async move {
-                Ok(match method {
-                    Some(method) => unary::pass(passing, method, request).await,
-                    None => watch::pass(passing, request).await,
-                })
-            })
+            let passing =
+                Passing { layer: Arc::clone(&layer), client, services: Arc::clone(&services) };
+            Box::pin(async move { Ok(passing.pass(request, forgotten).await) })
         })
     }
 
-    /// Adds a fault, which the action `text` causes. The error says why that is impossible.
-    pub(crate) fn add(&self, fault: Fault, selector: Selector, text: String) -> Result<(), String> {
-        let mut added = Ok(());
-        self.rules.send_modify(|rules| added = rules.add(fault, selector, text));
-        added
+    /// Changes the faults of requests and watchers.
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Rules) -> T) -> T {
+        let changed = quietly(&self.rules, change);
+        self.rules.send_modify(|_| {});
+        changed
     }
 
     /// Ends the streams of these watchers.
-    pub(crate) fn cancel(&self, watchers: Selector) {
+    pub(crate) fn cancel(&self, watchers: Selector, action: &str) {
         // This fails if there is no stream.
-        let _ = self.cancels.send(watchers);
+        let _ = self.cancels.send((watchers, action.into()));
     }
 
     /// Notes that the store is compacted up to this revision.
     pub(crate) fn compacted(&self, revision: i64) {
-        self.rules.send_modify(|rules| rules.compacted = rules.compacted.max(revision));
+        self.change(|rules| rules.compacted = rules.compacted.max(revision));
+    }
+
+    /// Notes that these leases have ended, and that their clients did not ask for it.
+    pub(crate) fn expired(&self, ids: &[i64]) {
+        self.journal.each(|timeline, now| {
+            ids.iter().for_each(|id| timeline.clients.record_expiry(now, *id))
+        });
+        self.leases.send_modify(|leases| ids.iter().for_each(|id| leases.remove(*id)));
     }
 
     /// Ends all faults.
     pub(crate) fn heal(&self) {
-        self.rules.send_modify(Rules::clear);
+        self.change(Rules::heal);
+        self.leases.send_modify(Leases::heal);
     }
 
-    /// The actions whose faults have not ended, and that can concern this client.
-    pub(crate) fn faults_of(&self, client: &str) -> Vec<String> {
-        let rules = self.rules.borrow();
-        let texts = rules.texts().filter(|(name, _)| name.is_none_or(|name| name == client));
-        texts.map(|(_, text)| text.to_owned()).collect()
+    /// How many watchers were created so far, and how many of them are open.
+    pub(crate) fn watchers(&self) -> (u64, u64) {
+        let [created, ended] = self.watchers.each_ref().map(|count| count.load(Ordering::Relaxed));
+        (created, created.saturating_sub(ended))
     }
 
     /// Waits until a client has sent a request.
@@ -128,15 +164,63 @@ impl Layer {
         // The sender lives as long as `self`, so this does not fail.
         let _ = self.is_used.subscribe().wait_for(|is_used| *is_used).await;
     }
+
+    /// Lets new calls wait until the result is dropped.
+    pub(crate) async fn hold(&self) -> OwnedRwLockWriteGuard<()> {
+        Arc::clone(&self.turn).write_owned().await
+    }
+
+    /// Records that the fault of an action has met something.
+    pub(crate) fn met(&self, action: &str, what: impl Fn() -> String, point: Option<&Point>) {
+        self.journal.each(|timeline, now| {
+            timeline.record_met(now, action, || (what(), point.map(Point::to_string)));
+        });
+    }
 }
 
 impl Passing {
+    async fn pass(self, mut request: Request, forgotten: u64) -> Response {
+        drop(self.layer.turn.read().await);
+        let has_expired = self.layer.tokens.lock().check(request.headers_mut(), forgotten);
+        if has_expired == Some(true) {
+            self.layer.met(EXPIRE_TOKENS, || format!("a token of client {}", self.client), None);
+        }
+        let path = request.uri().path();
+        match (METHODS.iter().find(|(known, _)| *known == path), path) {
+            (Some((_, method)), _) => {
+                unary::pass(self, method, request, has_expired.is_some()).await
+            }
+            (_, WATCH) => watch::pass(self, request).await,
+            (_, KEEP_ALIVE) => leases::pass(self, request).await,
+            (_, "/etcdserverpb.Auth/AuthEnable" | "/etcdserverpb.Auth/AuthDisable") => {
+                let has_auth = path.ends_with("Enable");
+                self.layer.change(|rules| rules.has_auth = has_auth);
+                self.send(request).await
+            }
+            _ => {
+                self.record(&Seen::Other);
+                self.send(request).await
+            }
+        }
+    }
+
     async fn send(&self, request: Request) -> Response {
         let Ok(response) = (self.services)(request).await;
         response
     }
 
     fn record(&self, seen: &Seen) {
-        self.layer.journal.each(|timeline, now| timeline.clients.record(&self.client, now, seen));
+        self.layer.journal.each(|timeline, now| timeline.record_seen(&self.client, now, seen));
     }
+}
+
+fn requires_leader(headers: &HeaderMap) -> bool {
+    headers.get("hasleader").is_some_and(|value| value == "true")
+}
+
+/// Changes a value, and does not wake those who wait for changes.
+pub(crate) fn quietly<T, R>(value: &Sender<T>, change: impl FnOnce(&mut T) -> R) -> R {
+    let mut result = None;
+    value.send_if_modified(|value| result.replace(change(value)).is_some());
+    result.must("the closure was called")
 }

@@ -1,13 +1,15 @@
 //! The faults of requests and watchers that have not ended, and which of them a request meets.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::call::Call;
+use super::errors::{self, Occasion, is_possible, occasion};
 use crate::error::Error;
 use crate::random::Rng;
-use crate::testing::faults::selector::{PARTS, READ_METHODS, Selector};
+use crate::testing::faults::selector::{PARTS, Selector};
 
 /// The most faults of requests and watchers at a time.
 const RULES_MAX: usize = 1000;
@@ -23,159 +25,166 @@ pub(crate) enum Fault {
 }
 
 struct Rule {
+    /// Later rules have higher ones.
+    number: u64,
     fault: Fault,
     selector: Selector,
     /// The action that has caused it.
-    text: String,
+    text: Arc<str>,
     /// The number of requests that it can still meet.
     left: u32,
     /// Its own numbers, so that other rules do not change which requests it meets.
     random: Rng,
+    /// Whether `heal` leaves it.
+    stays: bool,
+    /// The lowest revision that it has held back from a watcher.
+    first_held: Option<i64>,
 }
 
 /// See the module documentation.
 #[derive(Default)]
-pub(super) struct Rules {
+pub(crate) struct Rules {
     rules: Vec<Rule>,
+    /// The number of the last rule.
+    last: u64,
+    /// Decides which requests a probability selects.
+    pub(crate) seed: u64,
     /// The highest revision that was compacted.
-    pub(super) compacted: i64,
-}
-
-/// The requests to which etcd can return an error.
-#[derive(Clone, Copy, PartialEq)]
-enum Occasion {
-    Any,
-    Reads,
-    Writes,
-    /// Only a method or a content that the user must choose.
-    Special,
-}
-
-fn occasion(error: &Error) -> Occasion {
-    match error {
-        Error::NoLeader
-        | Error::Timeout
-        | Error::TimeoutWaitAppliedIndex
-        | Error::DeadlineExceeded
-        | Error::Stopped
-        | Error::Corrupt
-        | Error::UserEmpty
-        | Error::PermissionDenied
-        | Error::InvalidAuthToken
-        | Error::AuthOldRevision => Occasion::Any,
-        Error::LeaderChanged | Error::Compacted | Error::FutureRevision => Occasion::Reads,
-        Error::TimeoutLeaderFail
-        | Error::TimeoutConnectionLost
-        | Error::NoSpace
-        | Error::RequestTooLarge
-        | Error::TooManyRequests
-        | Error::LeaseNotFound => Occasion::Writes,
-        _ => Occasion::Special,
-    }
-}
-
-/// Whether etcd returns this error only to certain methods.
-pub(crate) fn needs_method(error: &Error) -> bool {
-    occasion(error) == Occasion::Special
-}
-
-/// Whether etcd can return this error to this request.
-fn is_possible(error: &Error, call: &Call) -> bool {
-    let request = &call.described;
-    match error {
-        Error::LeaderChanged => !request.is_write && !call.is_serializable,
-        Error::Compacted | Error::FutureRevision => call.has_revision,
-        Error::NoSpace => !request.put.is_empty() || request.method == "lease-grant",
-        Error::LeaseNotFound => call.has_lease,
-        _ => request.is_write || occasion(error) != Occasion::Writes,
-    }
+    pub(crate) compacted: i64,
+    /// Whether authentication is enabled.
+    pub(crate) has_auth: bool,
 }
 
 impl Rules {
-    /// Adds a fault. The error says why that is impossible.
-    pub(super) fn add(
+    /// Adds a fault, which the action `text` causes. The error says why that is impossible.
+    pub(crate) fn add(
         &mut self,
         fault: Fault,
         selector: Selector,
-        text: String,
+        text: &str,
     ) -> Result<(), String> {
         selector.check_method()?;
         if let Fault::FailRequest(error) = &fault {
-            let is_read = |method| method == "read" || READ_METHODS.contains(&method);
-            let only = match (occasion(error), selector.method.as_deref()) {
-                (Occasion::Special, None | Some("any" | "read" | "write")) => {
-                    Some("certain methods; name one")
-                }
-                (_, None | Some("any" | "txn" | "compact")) => None,
-                (Occasion::Reads, Some(method)) if !is_read(method) => {
-                    Some("reads; leave out the method")
-                }
-                (Occasion::Writes, Some(method)) if is_read(method) => {
-                    Some("writes; leave out the method")
-                }
-                _ => None,
-            };
-            only.map_or(Ok(()), |only| Err(format!("etcd returns \"{error}\" only to {only}")))?;
+            let methods = selector.methods.iter().map(|method| Some(method.as_str()));
+            let mut methods = methods.chain(selector.methods.is_empty().then_some(None));
+            methods.try_for_each(|method| errors::check(error, method))?;
         }
         if self.rules.len() >= RULES_MAX {
             return Err(format!("{RULES_MAX} faults of requests have not ended; use heal"));
         }
         let left = selector.count.unwrap_or(if selector.parts.is_some() { u32::MAX } else { 1 });
-        let random = Rng::new(self.rules.len() as u64);
-        self.rules.extend((left > 0).then_some(Rule { fault, selector, text, left, random }));
+        self.last += 1;
+        let (number, text) = (self.last, text.into());
+        let random = Rng::new(self.seed.wrapping_add(number << 32));
+        let rule =
+            Rule { number, fault, selector, text, left, random, stays: false, first_held: None };
+        self.rules.extend((left > 0).then_some(rule));
         Ok(())
     }
 
-    pub(super) fn clear(&mut self) {
-        self.rules.clear();
+    /// Ends all faults, except for those of [`Rules::keep`].
+    pub(crate) fn heal(&mut self) {
+        self.rules.retain(|rule| rule.stays);
     }
 
-    /// The client that each fault is for, if it names one, and its action.
-    pub(super) fn texts(&self) -> impl Iterator<Item = (Option<&str>, &str)> {
-        self.rules.iter().map(|rule| (rule.selector.client.as_deref(), &*rule.text))
+    /// Lets the fault of this action stay after a `heal`.
+    pub(crate) fn keep(&mut self, text: &str) {
+        self.rules
+            .iter_mut()
+            .rev()
+            .filter(|rule| *rule.text == *text)
+            .take(1)
+            .for_each(|rule| rule.stays = true);
     }
 
-    /// The first fault that is for this request. It counts the request.
-    pub(super) fn take(&mut self, client: &str, call: &Call) -> Option<Fault> {
-        let index = self.rules.iter_mut().position(|rule| rule.meets(client, call))?;
+    /// Ends the faults of this action, or of all.
+    pub(crate) fn end(&mut self, text: Option<&str>) {
+        self.rules.retain(|rule| text.is_some_and(|text| *rule.text != *text));
+    }
+
+    pub(crate) fn end_holds(&mut self) {
+        self.rules.retain(|rule| rule.fault != Fault::HoldWatch);
+    }
+
+    /// `None` if the fault of this action has ended. Otherwise the lowest revision that it has held back.
+    pub(crate) fn find(&self, text: &str) -> Option<Option<i64>> {
+        self.rules.iter().rev().find(|rule| *rule.text == *text).map(|rule| rule.first_held)
+    }
+
+    /// The actions whose faults have not ended, and that can concern this client.
+    pub(crate) fn texts(&self, client: &str) -> Vec<String> {
+        let rules = self.rules.iter().filter(|rule| rule.selector.has_client(client));
+        rules.map(|rule| rule.text.to_string()).collect()
+    }
+
+    /// The first fault that is for this request, and its action. It counts the request.
+    pub(super) fn take(&mut self, client: &str, call: &Call) -> Option<(Fault, Arc<str>)> {
+        let index =
+            self.rules.iter_mut().position(|rule| rule.meets(client, call, self.has_auth))?;
         let rule = self.rules.get_mut(index)?;
         rule.left -= 1;
-        Some(if rule.left == 0 { self.rules.remove(index).fault } else { rule.fault.clone() })
+        let found = (rule.fault.clone(), Arc::clone(&rule.text));
+        if rule.left == 0 {
+            self.rules.remove(index);
+        }
+        Some(found)
     }
 
-    /// How long the responses for a watcher are delayed; `None` if they are held.
-    pub(super) fn delay(&self, client: &str, range: &[(Bytes, Bytes)]) -> Option<Duration> {
-        let mut rules = self.rules.iter().filter(|rule| rule.selector.concerns(client, range));
-        rules.try_fold(Duration::ZERO, |delay, rule| match rule.fault {
-            Fault::HoldWatch => None,
-            Fault::DelayWatch(by) => Some(by),
-            _ => Some(delay),
-        })
+    /// How long the responses for a watcher are delayed; `None` if they are held. `revision` is that of its next
+    /// event. `meets` gets the number and the action of each fault that the watcher meets.
+    pub(super) fn delay(
+        &mut self,
+        client: &str,
+        range: &[(Bytes, Bytes)],
+        revision: Option<i64>,
+        mut meets: impl FnMut(u64, &Arc<str>),
+    ) -> Option<Duration> {
+        let mut delay = Some(Duration::ZERO);
+        for rule in self.rules.iter_mut().filter(|rule| rule.selector.concerns(client, range)) {
+            match rule.fault {
+                Fault::HoldWatch => delay = None,
+                Fault::DelayWatch(by) => delay = delay.map(|_| by),
+                _ => continue,
+            }
+            rule.first_held = rule.first_held.into_iter().chain(revision).min();
+            meets(rule.number, &rule.text);
+        }
+        delay
     }
 }
 
 impl Rule {
-    fn meets(&mut self, client: &str, call: &Call) -> bool {
-        let is_write = call.described.is_write;
-        let prefers_reads = match &self.fault {
-            Fault::FailRequest(error) if is_possible(error, call) => {
-                occasion(error) == Occasion::Reads
+    fn meets(&mut self, client: &str, call: &Call, has_auth: bool) -> bool {
+        let usual = match &self.fault {
+            Fault::FailRequest(error) if is_possible(error, call, has_auth) => {
+                let kind = if occasion(error) == Occasion::Reads { "read" } else { "write" };
+                call.is(kind) || *error == Error::TimeoutWaitAppliedIndex
             }
-            Fault::LoseResponse | Fault::DelayRequest(_) => false,
+            Fault::LoseResponse if is_possible(&Error::Timeout, call, has_auth) => call.is("write"),
+            Fault::DelayRequest(_) => call.is("write"),
             _ => return false,
         };
-        let is_read = !is_write && ["range", "txn"].contains(&call.described.method);
-        let is_method = match self.selector.method.as_deref() {
-            None if prefers_reads => is_read,
-            None | Some("write") => is_write,
-            Some("read") => is_read,
-            Some(method) => method == "any" || method == call.described.method,
-        };
-        is_method
+        let Selector { methods, parts, .. } = &self.selector;
+        (methods.iter().any(|method| call.is(method)) || methods.is_empty() && usual)
             && self.selector.concerns(client, &call.ranges)
-            && self
-                .selector
-                .parts
-                .is_none_or(|parts| self.random.below(PARTS as usize) < parts as usize)
+            && parts.is_none_or(|parts| self.random.below(PARTS as usize) < parts as usize)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::wire::encode;
+    use super::*;
+    use crate::pb::etcdserverpb::PutRequest;
+
+    #[test]
+    fn the_seed_decides_which_requests_a_probability_selects() {
+        let put = Call::read("put", &encode(&PutRequest::default())).unwrap();
+        let met = |seed| {
+            let mut rules = Rules { seed, ..Rules::default() };
+            rules.add(Fault::LoseResponse, Selector::default().probability(0.5), "").unwrap();
+            (0..64).map(|_| rules.take("a", &put).is_some()).collect::<Vec<_>>()
+        };
+        assert!(met(1) == met(1) && met(1) != met(2));
     }
 }

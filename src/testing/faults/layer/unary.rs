@@ -1,6 +1,6 @@
 //! Passes a call with one request and one response on, with its fault, and records its result.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -10,17 +10,21 @@ use futures_util::StreamExt as _;
 use futures_util::stream::iter;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
-use super::Passing;
 use super::call::Call;
 use super::rules::Fault;
 use super::wire::{MESSAGE_BYTES_MAX, decode, encode, error_in, failure, trailers};
+use super::{Passing, quietly, requires_leader};
 use crate::api::status::{lock_status, status};
 use crate::client::remote::error_of;
 use crate::error::Error;
 use crate::os::task;
-use crate::pb::etcdserverpb::{LeaseGrantResponse, MemberListResponse, TxnResponse};
+use crate::pb::etcdserverpb::{
+    AuthenticateResponse, LeaseGrantResponse, MemberListResponse, PutResponse, TxnResponse,
+};
+use crate::testing::faults::named_clients::UNNAMED;
 use crate::testing::timeline::clients::Seen;
 
 /// A call that has not ended. If it is dropped so, its client has given up or is disconnected.
@@ -42,7 +46,12 @@ impl Drop for Open<'_> {
     }
 }
 
-pub(super) async fn pass(passing: Passing, method: &'static str, request: Request) -> Response {
+pub(super) async fn pass(
+    passing: Passing,
+    method: &'static str,
+    request: Request,
+    has_token: bool,
+) -> Response {
     let (head, body) = request.into_parts();
     let frame = match read(body).await {
         Ok(frame) => frame,
@@ -51,6 +60,7 @@ pub(super) async fn pass(passing: Passing, method: &'static str, request: Reques
     let call = Call::read(method, &frame);
     let request = Request::from_parts(head, frame.into());
     let Some(call) = call else { return passing.send(request).await };
+    let call = Call { requires_leader: requires_leader(request.headers()), has_token, ..call };
     let error = Some(Status::cancelled("the client gave up, or its connection ended"));
     let mut open = Open { passing: &passing, call: &call, began: Instant::now(), error };
     let answered = answer(&passing, &call, request).await;
@@ -76,13 +86,33 @@ async fn read(mut body: Body) -> Result<Bytes, Body> {
     Err(Body::from_stream(read.chain(body.into_data_stream())))
 }
 
+/// Counts a request, lets a schedule that waits for it act, and returns its fault.
+async fn fault_of(Passing { layer, client, .. }: &Passing, call: &Call) -> Option<Fault> {
+    let waiting = layer.points.lock().count(client, call);
+    // No other request may take the fault that is meant for this one.
+    let _turn = match waiting.is_empty() {
+        true => Ok(layer.turn.read().await),
+        false => Err(layer.turn.write().await),
+    };
+    for schedule in waiting {
+        let (held, released) = oneshot::channel();
+        drop(schedule.send(held));
+        let _ = released.await;
+    }
+    let (fault, action) = quietly(&layer.rules, |rules| rules.take(client, call))?;
+    let names_client = layer.names.all().len() > 1 && **client != *UNNAMED;
+    let point = layer.points.lock().of(client, call, names_client);
+    layer.met(&action, || call.described.to_string(), Some(&point));
+    Some(fault)
+}
+
 async fn answer(passing: &Passing, call: &Call, mut request: Request) -> Result<Response, Status> {
-    let mut fault = None;
-    passing.layer.rules.send_if_modified(|rules| {
-        fault = rules.take(&passing.client, call);
-        // Watchers need not know this.
-        false
-    });
+    let fault = fault_of(passing, call).await;
+    if call.is("lease-revoke") {
+        // Its client has given the lease up, even if this request fails.
+        passing.layer.leases.send_modify(|leases| leases.remove(call.number));
+        passing.record(&Seen::Revoked(call.number));
+    }
     let of = if request.uri().path().starts_with("/v3") { lock_status } else { status };
     let response = match &fault {
         Some(Fault::FailRequest(error)) => return Err(of(error.clone())),
@@ -110,23 +140,25 @@ async fn answer(passing: &Passing, call: &Call, mut request: Request) -> Result<
     }
     let frames = iter(first.map(Ok)).chain(BodyStream::new(body));
     let response = Response::from_parts(head, Body::new(StreamBody::new(frames)));
-    let response = note_effect(passing, call, response).await?;
-    if fault == Some(Fault::LoseResponse) { Err(of(Error::Timeout)) } else { Ok(response) }
+    let is_lost = fault == Some(Fault::LoseResponse);
+    let response = note_effect(passing, call, response, is_lost).await?;
+    if is_lost { Err(of(Error::Timeout)) } else { Ok(response) }
 }
 
-/// Records the sessions and locks of a call that has succeeded. Gives a named client its own endpoints.
+/// Records the writes, sessions and locks of a call that has succeeded. Gives a named client its own endpoints.
 async fn note_effect(
     passing: &Passing,
     call: &Call,
     response: Response,
+    is_lost: bool,
 ) -> Result<Response, Status> {
     let method = call.described.method;
-    match method {
-        "lease-revoke" => passing.record(&Seen::Revoked(call.number)),
-        "compact" => passing.layer.compacted(call.number),
-        _ => {}
+    if method == "compact" {
+        passing.layer.compacted(call.number);
     }
-    if call.lock_lease.is_none() && !["lease-grant", "member-list"].contains(&method) {
+    if call.described.put.is_empty()
+        && !["lease-grant", "member-list", "authenticate"].contains(&method)
+    {
         return Ok(response);
     }
     let (head, body) = response.into_parts();
@@ -135,13 +167,28 @@ async fn note_effect(
         return Err(error);
     }
     let mut frame = body.to_bytes();
-    if let Some((lease, key)) = call.lock_lease.zip(call.described.put.first()) {
-        if method != "txn" || decode(&frame).is_some_and(|txn: TxnResponse| txn.succeeded) {
-            passing.record(&Seen::Locked { key, lease });
+    if let Some(first) = call.described.put.first() {
+        let (header, succeeded) = match method {
+            "txn" => decode(&frame).map(|txn: TxnResponse| (txn.header, txn.succeeded)),
+            "put" => decode(&frame).map(|put: PutResponse| (put.header, true)),
+            _ => Some((None, true)),
         }
+        .unwrap_or_default();
+        if let Some(lease) = call.lock_lease.filter(|_| succeeded) {
+            passing.record(&Seen::Locked { key: &first.key, lease });
+        }
+        let revision = header.map_or(0, |header| header.revision);
+        passing.record(&Seen::Wrote { request: &call.described, revision, succeeded, is_lost });
+    } else if method == "authenticate" {
+        let login = decode::<AuthenticateResponse>(&frame).unwrap_or_default();
+        passing.layer.tokens.lock().add(login.token.as_bytes());
     } else if method == "lease-grant" {
-        let lease = decode::<LeaseGrantResponse>(&frame);
-        lease.iter().for_each(|lease| passing.record(&Seen::Granted(lease.id)));
+        // Nobody knows a lease whose response is lost.
+        if let Some(LeaseGrantResponse { id, ttl, .. }) = decode(&frame).filter(|_| !is_lost) {
+            quietly(&passing.layer.leases, |leases| leases.note(id, ttl, false));
+            passing
+                .record(&Seen::Granted { lease: id, ttl: Duration::from_secs(ttl.unsigned_abs()) });
+        }
     } else if let Some(mut list) = decode::<MemberListResponse>(&frame) {
         for member in &mut list.members {
             let own = passing.layer.names.endpoint(&passing.client, &member.name);

@@ -6,9 +6,9 @@
 //! - The stream gets no progress notification for all watchers meanwhile.
 //! - If an event that it lacks is compacted, it is cancelled.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering::Relaxed;
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -19,19 +19,20 @@ use http_body_util::{BodyExt as _, StreamBody};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::{broadcast, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-use super::Passing;
 use super::rules::Rules;
 use super::wire::{Frames, decode, encode, error_in, trailers};
+use super::{Passing, quietly, requires_leader};
 use crate::api::status::status;
 use crate::error::Error;
+use crate::pb::etcdserverpb::watch_create_request::FilterType;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::pb::mvccpb::Event;
 use crate::testing::faults::selector::Selector;
-use crate::testing::timeline::clients::Seen;
+use crate::testing::timeline::clients::{Interruption, Seen, quoted};
 
 /// A stream that holds so many bytes reads no more responses, so all its watchers wait.
 const HELD_BYTES_MAX: usize = 16 << 20;
@@ -49,14 +50,15 @@ struct Stream {
     frames: Frames,
     asked: Asked,
     watchers: BTreeMap<i64, Watcher>,
-    /// The watchers that have responses in their queues.
-    behind: Vec<i64>,
+    /// When the next response of each watcher passes, unless it has none or is held.
+    due: BTreeSet<(Instant, i64)>,
+    /// The size of the responses in all queues.
     held_bytes: usize,
     rules: watch::Receiver<Rules>,
-    cancels: broadcast::Receiver<Selector>,
+    cancels: broadcast::Receiver<(Selector, Arc<str>)>,
     requires_leader: bool,
-    /// Why it has ended, for the report.
-    end: String,
+    /// The error with which it has ended.
+    error: Option<String>,
 }
 
 struct Watcher {
@@ -66,14 +68,20 @@ struct Watcher {
     queue: VecDeque<(Instant, Bytes, WatchResponse)>,
     /// The client has all events up to this revision.
     seen: i64,
+    /// Its entry in [`Stream::due`].
+    due: Option<Instant>,
+    /// The number of the last rule that it has met.
+    met: u64,
     was_held: bool,
+    /// Whether it has asked for no puts.
+    is_filtered: bool,
     /// Whether this layer has cancelled it. The server goes on sending its events.
     is_lost: bool,
 }
 
 pub(super) async fn pass(passing: Passing, request: Request) -> Response {
     let asked = Asked::default();
-    let requires_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
+    let requires_leader = requires_leader(request.headers());
     let (mut frames, noted) = (Frames::default(), Arc::clone(&asked));
     let note = move |part: Frame<Bytes>| {
         part.data_ref().iter().for_each(|data| frames.push(data));
@@ -98,10 +106,10 @@ pub(super) async fn pass(passing: Passing, request: Request) -> Response {
             frames: Frames::default(),
             asked,
             watchers: BTreeMap::new(),
-            behind: Vec::new(),
+            due: BTreeSet::new(),
             held_bytes: 0,
             requires_leader,
-            end: "its stream ended".to_owned(),
+            error: None,
         };
         let next = async |mut stream: Stream| Some((stream.next().await?, stream));
         Body::new(StreamBody::new(futures_util::stream::unfold(stream, next)))
@@ -115,16 +123,28 @@ impl Stream {
         let mut cancel = None;
         loop {
             // First, because a `heal` that follows must not let the events pass.
-            while let Some(watchers) = cancel.take().or_else(|| self.unread_cancel()) {
-                let client = &self.passing.client;
-                if self.watchers.values().any(|one| watchers.concerns(client, &one.range)) {
+            while let Some((watchers, action)) = cancel.take().or_else(|| self.unread_cancel()) {
+                let Passing { client, layer, .. } = &self.passing;
+                if let Some(one) =
+                    self.watchers.values().find(|one| watchers.concerns(client, &one.range))
+                {
+                    layer.met(&action, || one.title(), None);
                     return Some(Ok(self.end_with(trailers(&self.cancellation()))));
                 }
             }
-            let wait = match self.release() {
-                Ok(frame) => return Some(Ok(Frame::data(frame))),
-                Err(wait) => wait,
-            };
+            if self.rules.has_changed().unwrap_or_default() {
+                self.rules.mark_unchanged();
+                let behind = self.watchers.iter().filter(|(_, one)| !one.queue.is_empty());
+                behind
+                    .map(|(id, _)| *id)
+                    .collect::<Vec<_>>()
+                    .into_iter()
+                    .for_each(|id| self.plan(id));
+            }
+            if let Some(frame) = self.release() {
+                return Some(Ok(Frame::data(frame)));
+            }
+            let due = self.due.first().map(|(due, _)| *due);
             if let Some(frame) = self.frames.next() {
                 match self.receive(frame) {
                     Some(frame) => return Some(Ok(Frame::data(frame))),
@@ -140,15 +160,15 @@ impl Stream {
                     }
                 }
                 watchers = self.cancels.recv() => cancel = Some(watchers.unwrap_or_default()),
-                _ = self.rules.changed() => {}
-                () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
+                _ = self.rules.changed() => self.rules.mark_changed(),
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
             }
         }
     }
 
-    fn unread_cancel(&mut self) -> Option<Selector> {
+    fn unread_cancel(&mut self) -> Option<(Selector, Arc<str>)> {
         match self.cancels.try_recv() {
-            Err(broadcast::error::TryRecvError::Lagged(_)) => Some(Selector::default()),
+            Err(broadcast::error::TryRecvError::Lagged(_)) => Some(Default::default()),
             other => other.ok(),
         }
     }
@@ -160,9 +180,7 @@ impl Stream {
 
     fn end_with(&mut self, last: Frame<Bytes>) -> Frame<Bytes> {
         self.responses = None;
-        if let Some(error) = last.trailers_ref().and_then(error_in) {
-            error.message().clone_into(&mut self.end);
-        }
+        self.error = last.trailers_ref().and_then(error_in).map(|error| error.message().to_owned());
         last
     }
 
@@ -178,7 +196,7 @@ impl Stream {
             return Some(frame);
         }
         if id == ALL_WATCHERS {
-            let progress = response.header.filter(|_| self.behind.is_empty())?.revision;
+            let progress = response.header.filter(|_| self.held_bytes == 0)?.revision;
             self.watchers.values_mut().for_each(|one| one.seen = one.seen.max(progress));
             return Some(frame);
         }
@@ -190,84 +208,127 @@ impl Stream {
             return Some(frame);
         }
         if !watcher.is_lost {
-            self.behind.extend(watcher.queue.is_empty().then_some(id));
             self.held_bytes += frame.len();
             watcher.queue.push_back((Instant::now(), frame, response));
+            if watcher.queue.len() == 1 {
+                self.plan(id);
+            }
         }
         None
     }
 
     fn created(&self, asked: WatchCreateRequest, response: &WatchResponse) -> Watcher {
-        let WatchCreateRequest { key, range_end, start_revision, .. } = asked;
+        let WatchCreateRequest { key, range_end, start_revision, filters, .. } = asked;
         let now = response.header.as_ref().map_or(0, |header| header.revision);
         let seen = if start_revision > 0 { start_revision - 1 } else { now };
-        let number = self.passing.layer.journal.number();
-        self.passing.record(&Seen::Watching { number, key: &key, after: seen });
-        let (range, queue) = ([(key, range_end)], VecDeque::new());
-        Watcher { number, range, queue, seen, was_held: false, is_lost: false }
+        let number = self.passing.layer.watchers[0].fetch_add(1, Relaxed);
+        // They refer to the buffer of all requests.
+        let range = (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&range_end));
+        self.passing.record(&Seen::Watching { number, range: &range, after: seen });
+        Watcher {
+            number,
+            range: [range],
+            queue: VecDeque::new(),
+            seen,
+            due: None,
+            met: 0,
+            was_held: false,
+            is_filtered: filters.contains(&(FilterType::Noput as i32)),
+            is_lost: false,
+        }
     }
 
-    /// Takes a response whose time has come. The error is the time until there may be one.
-    fn release(&mut self) -> Result<Bytes, Option<Duration>> {
-        let rules = self.rules.borrow_and_update();
-        let mut wait: Option<Duration> = None;
-        let due = self.behind.iter().copied().find(|id| {
-            let Some(watcher) = self.watchers.get_mut(id) else { return false };
-            let delay = rules.delay(&self.passing.client, &watcher.range);
-            watcher.was_held |= delay.is_none();
-            let left = delay.zip(watcher.queue.front());
-            let left = left.map(|(delay, (came, ..))| delay.saturating_sub(came.elapsed()));
-            wait = wait.into_iter().chain(left).min();
-            left == Some(Duration::ZERO)
-        });
-        let compact_revision = rules.compacted;
-        drop(rules);
-        let id = due.ok_or(wait)?;
-        let watcher = self.watchers.get_mut(&id).ok_or(wait)?;
-        let (_, mut frame, mut response) = watcher.queue.pop_front().ok_or(wait)?;
-        self.held_bytes -= frame.len();
-        let is_compacted =
-            revision_of(response.events.first()).is_some_and(|first| first < compact_revision);
-        if watcher.was_held && is_compacted {
-            let header = response.header;
-            response = WatchResponse {
+    /// Finds the time at which the next response of a watcher passes.
+    fn plan(&mut self, id: i64) {
+        let Passing { client, layer, .. } = &self.passing;
+        let Some(watcher) = self.watchers.get_mut(&id) else { return };
+        if let Some(due) = watcher.due.take() {
+            self.due.remove(&(due, id));
+        }
+        let Some((came, _, response)) = watcher.queue.front() else {
+            watcher.was_held = false;
+            return;
+        };
+        let (mut met, revision) = (Vec::new(), revision_of(response.events.first()));
+        let meets = |number, action: &Arc<str>| {
+            met.extend((number > watcher.met).then(|| (number, Arc::clone(action))))
+        };
+        let delay =
+            quietly(&layer.rules, |rules| rules.delay(client, &watcher.range, revision, meets));
+        watcher.was_held |= delay.is_none();
+        watcher.due = delay.and_then(|delay| came.checked_add(delay));
+        self.due.extend(watcher.due.map(|due| (due, id)));
+        for (number, action) in met {
+            watcher.met = number;
+            layer.met(&action, || watcher.title(), None);
+        }
+    }
+
+    /// Takes a response whose time has come.
+    fn release(&mut self) -> Option<Bytes> {
+        let (_, id) = *self.due.first().filter(|(due, _)| *due <= Instant::now())?;
+        let watcher = self.watchers.get_mut(&id)?;
+        let (_, frame, response) = watcher.queue.front()?;
+        let (mut frame, compact_revision) = (frame.clone(), self.rules.borrow().compacted);
+        let is_passed = watcher.was_held
+            && revision_of(response.events.first()).is_some_and(|first| first < compact_revision);
+        if is_passed {
+            let (header, watch_id, canceled) = (response.header, id, true);
+            frame = encode(&WatchResponse {
                 header,
-                watch_id: id,
-                canceled: true,
+                watch_id,
+                canceled,
                 compact_revision,
                 ..Default::default()
-            };
-            frame = encode(&response);
+            });
         }
-        if response.canceled {
-            self.end_watcher(id, Some(&Error::Compacted.to_string()));
-            return Ok(frame);
+        if is_passed || response.canceled {
+            self.end_watcher(id, Some(Interruption::Compacted));
+            return Some(frame);
         }
         let progress = response.header.map(|header| header.revision);
         watcher.seen = revision_of(response.events.last()).or(progress).unwrap_or(watcher.seen);
-        if watcher.queue.is_empty() {
-            watcher.was_held = false;
-            self.behind.retain(|other| *other != id);
-        }
-        Ok(frame)
+        watcher.queue.pop_front();
+        self.held_bytes -= frame.len();
+        self.plan(id);
+        Some(frame)
     }
 
-    /// Lets a watcher get nothing more. `reason` is `None` if its client has cancelled it.
-    fn end_watcher(&mut self, id: i64, reason: Option<&str>) {
+    /// Lets a watcher get nothing more. Without an interruption, its client has cancelled it.
+    fn end_watcher(&mut self, id: i64, interruption: Option<Interruption<'_>>) {
         let Some(watcher) = self.watchers.get_mut(&id).filter(|one| !one.is_lost) else { return };
         watcher.is_lost = true;
+        let lacks =
+            watcher.queue.iter().find_map(|(.., response)| revision_of(response.events.first()));
         self.held_bytes -= watcher.queue.drain(..).map(|(_, frame, _)| frame.len()).sum::<usize>();
-        self.behind.retain(|other| *other != id);
-        let (number, seen) = (watcher.number, watcher.seen);
-        self.passing.record(&Seen::WatchEnded { number, seen, reason });
+        self.passing.layer.watchers[1].fetch_add(1, Relaxed);
+        let Watcher { number, seen, is_filtered, range: [range], .. } = &*watcher;
+        let seen = (!is_filtered).then_some(*seen);
+        self.passing.record(&Seen::WatchEnded {
+            number: *number,
+            range,
+            seen,
+            lacks,
+            interruption,
+        });
+        self.plan(id);
+    }
+}
+
+impl Watcher {
+    fn title(&self) -> String {
+        format!("a watch of {}", quoted(&self.range[0].0))
     }
 }
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        let reason = std::mem::take(&mut self.end);
+        let error = self.error.take();
         for id in self.watchers.keys().copied().collect::<Vec<_>>() {
-            self.end_watcher(id, Some(&reason));
+            self.end_watcher(
+                id,
+                Some(error.as_deref().map_or(Interruption::Closed, Interruption::Failed)),
+            );
         }
     }
 }

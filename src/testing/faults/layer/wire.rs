@@ -24,6 +24,15 @@ impl Frames {
         self.0.extend_from_slice(data);
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// The bytes after the last complete frame.
+    pub(super) fn rest(&mut self) -> Option<Bytes> {
+        (!self.0.is_empty()).then(|| self.0.split().freeze())
+    }
+
     /// The next frame, if it is complete.
     pub(super) fn next(&mut self) -> Option<Bytes> {
         let &[_, a, b, c, d] = self.0.first_chunk()?;

@@ -14,8 +14,11 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
+use futures_util::{FutureExt as _, StreamExt as _};
 use http::StatusCode;
-use http_body_util::BodyExt as _;
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use parking_lot::Mutex;
+use tokio::sync::watch;
 use tonic::Status;
 use tonic::transport::Channel;
 use tower::ServiceExt as _;
@@ -31,6 +34,9 @@ use crate::transport::listener::{self, Grpc, Listener, Routes, ServeOptions, Soc
 
 /// etcd closes connections that ping without a call, and a pause must not break them.
 const PING_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// After the connection to a member broke, its process has this time to end.
+const END_MAX: Duration = Duration::from_secs(1);
 
 /// How this process reaches the client port of a member.
 #[derive(Clone)]
@@ -72,6 +78,8 @@ pub(super) struct Front {
     pub(super) url: Url,
     tls: Option<Tls>,
     routes: Routes,
+    /// That of the current run.
+    gate: Arc<Mutex<Gate>>,
 }
 
 impl Front {
@@ -79,41 +87,73 @@ impl Front {
         url: Url,
         config: &Config,
         remote: Remote,
-        layer: &Layer,
+        layer: &Arc<Layer>,
     ) -> io::Result<Front> {
         let tls = url.scheme().is_tls().then(|| Tls::load(client_tls_settings(config)));
         let tls = tls.transpose().map_err(io::Error::other)?;
         let channel = remote.channel()?;
+        let gate = Arc::<Mutex<Gate>>::default();
+        let current = Arc::clone(&gate);
         let grpc: Grpc = Arc::new(move |request| {
             let sent = channel.clone().oneshot(request.map(tonic::body::Body::new));
+            let gate = current.lock().clone();
             Box::pin(async move {
-                let broken = |error| match Status::from_error(Box::new(error)) {
-                    // The channel ends a call at its deadline.
-                    status if status.code() == tonic::Code::Cancelled => {
-                        crate::Error::DeadlineExceeded
-                    }
-                    _ => crate::Error::Stopped,
+                let status = match sent.await {
+                    Ok(response) => return Ok(response.map(|body| ending_with(gate, body))),
+                    Err(error) => Status::from_error(Box::new(error)),
                 };
-                let broken = |error| failure(crate::api::status::status(broken(error)));
-                Ok(sent.await.map_or_else(broken, |response| response.map(Body::new)))
+                // The channel ends a call at its deadline.
+                let is_late = status.code() == tonic::Code::Cancelled;
+                if !is_late {
+                    let _ = tokio::time::timeout(END_MAX, gate.closed()).await;
+                }
+                let error =
+                    if is_late { crate::Error::DeadlineExceeded } else { crate::Error::Stopped };
+                Ok(failure(crate::api::status::status(error)))
             })
         });
-        let Routes { router, grpc } = Routes::of_grpc(layer.wrap(grpc));
+        let Routes { router, grpc } = Routes::of_grpc(layer.wrap(grpc, 0));
         // The process refuses what is too large.
         #[cfg(feature = "gateway")]
         let router =
             crate::api::gateway::router(router, config.max_request_bytes as usize + (1 << 20))
                 .map_err(io::Error::other)?;
         let router = router.fallback(move |request| async move { remote.forward(request).await });
-        Ok(Front { url, tls, routes: Routes { router, grpc } })
+        Ok(Front { url, tls, routes: Routes { router, grpc }, gate })
     }
 
-    /// Listens until the returned future is dropped. Connections pass the gate.
-    pub(super) fn listen(&self, gate: Gate) -> io::Result<impl Future<Output = ()> + Send + use<>> {
+    /// Serves until the returned future is dropped. Connections pass the gate. When the member is stopping, it closes
+    /// its port and sends GOAWAY, and calls in progress go on, as in etcd.
+    pub(super) fn listen(
+        &self,
+        gate: Gate,
+        mut is_stopping: watch::Receiver<bool>,
+    ) -> io::Result<impl Future<Output = ()> + Send + use<>> {
+        *self.gate.lock() = gate.clone();
         let url = self.url.as_str().parse().map_err(io::Error::other)?;
         let options = SocketOptions { reuse_port: true, ipv4_only: false };
         let listener = Listener::bind(&url, self.tls.clone(), &options)?;
-        let options = ServeOptions { gate: Some(gate), ..ServeOptions::default() };
-        Ok(listener::run(listener, self.routes.clone(), options, std::future::pending()))
+        let options = ServeOptions {
+            gate: Some(gate),
+            drain_timeout: PING_INTERVAL,
+            ..ServeOptions::default()
+        };
+        let stopping = async move { drop(is_stopping.wait_for(|is_stopping| *is_stopping).await) };
+        let served = listener::run(listener, self.routes.clone(), options, stopping);
+        Ok(served.then(|()| std::future::pending()))
     }
+}
+
+/// The body of a response. If it breaks because the process ends, the client's connection breaks first.
+fn ending_with(gate: Gate, body: tonic::body::Body) -> Body {
+    let parts = BodyStream::new(body).then(move |part| {
+        let gate = part.is_err().then(|| gate.clone());
+        async move {
+            if let Some(gate) = gate {
+                let _ = tokio::time::timeout(END_MAX, gate.closed()).await;
+            }
+            part
+        }
+    });
+    Body::new(StreamBody::new(parts))
 }

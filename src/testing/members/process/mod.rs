@@ -30,7 +30,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use serde_json::Value;
-use tokio::sync::Mutex as AsyncMutex;
+use tokio::sync::{Mutex as AsyncMutex, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
@@ -63,6 +63,9 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(20);
 const STATUS_MAX: Duration = Duration::from_millis(500);
 /// Time for an orderly shutdown, or until a signal has its effect.
 const SIGNAL_MAX: Duration = Duration::from_secs(30);
+
+/// Time for the named clients of a member that will stop to turn to other members.
+const GOAWAY_TIME: Duration = Duration::from_millis(100);
 
 /// What all members of a cluster have in common that are processes.
 pub(crate) struct Processes {
@@ -134,8 +137,10 @@ struct Run {
     /// Whether the cluster has ended it, and not the program itself.
     is_ended: AtomicBool,
     view: Mutex<View>,
-    /// Holds the connections of the front during a pause.
+    /// Holds the connections of the front during a pause, and breaks them with the process.
     gate: Gate,
+    /// Whether the front takes no more connections and calls.
+    is_stopping: watch::Sender<bool>,
 }
 
 impl Process {
@@ -176,13 +181,15 @@ impl Process {
         proxies.add(self.identity.index, child.id());
         let proxy = proxies.listen(self.identity.index, known.peer.number, behind.peer.number)?;
         let gate = Gate::default();
-        let front = self.front.listen(gate.clone())?;
+        let is_stopping = watch::Sender::new(false);
+        let front = self.front.listen(gate.clone(), is_stopping.subscribe())?;
         child.begin()?;
         // It has no leader yet, but its ID and its term remain.
         let view = before.map(|run| *run.view.lock()).unwrap_or_default();
         let run = Arc::new(Run {
             child,
             gate,
+            is_stopping,
             is_paused: Mutex::new(false),
             is_ended: AtomicBool::new(false),
             view: Mutex::new(View { leader: 0, is_leader: false, ..view }),
@@ -191,11 +198,12 @@ impl Process {
             let (run, admin, remote) = (Arc::clone(&run), self.admin.clone(), self.remote.clone());
             async move {
                 tokio::select! {
-                                    () = proxy => {}
-                                    () = front => {}
-                () = observe(&run, admin, remote) => {}
-                                    () = run.child.ended() => {}
-                                }
+                    () = proxy => {}
+                    () = front => {}
+                    () = observe(&run, admin, remote) => {}
+                    () = run.child.ended() => {}
+                }
+                run.gate.set(Passage::Closed);
             }
         });
         Ok((run, task))
@@ -210,6 +218,12 @@ impl Process {
     async fn end(&self, signal: Signal) -> Result<(), Error> {
         let run = self.up().ok_or_else(|| self.unfit())?;
         run.is_ended.store(true, Ordering::Relaxed);
+        // Named clients must learn of the end no later than the clients of the process itself.
+        run.is_stopping.send_replace(true);
+        match signal {
+            Signal::TERM => sleep(GOAWAY_TIME).await,
+            _ => run.gate.set(Passage::Closed),
+        }
         run.child.signal(signal);
         if timeout(SIGNAL_MAX, run.child.ended()).await.is_ok() {
             return Ok(());
@@ -235,6 +249,14 @@ impl Member for Process {
 
     fn view(&self) -> Option<View> {
         self.current.lock().run.as_ref().map(|run| *run.view.lock())
+    }
+
+    fn is_listening(&self) -> bool {
+        self.up().is_some_and(|run| !*run.is_stopping.borrow())
+    }
+
+    fn failure(&self) -> Option<Error> {
+        Some(self.unfit()).filter(|error| matches!(error, Error::Ended { .. }))
     }
 
     fn knows_client_urls(&self) -> bool {

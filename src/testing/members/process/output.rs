@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::{BufRead as _, BufReader, Read};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -19,11 +19,12 @@ const LEFT_OUT: [&str; 5] = ["level", "ts", "caller", "msg", "stacktrace"];
 pub(super) struct Output {
     member: String,
     last: Arc<Mutex<VecDeque<String>>>,
+    keeps_first: Arc<OnceLock<bool>>,
 }
 
 impl Output {
     pub(super) fn new(member: &str) -> Output {
-        Output { member: member.to_owned(), last: Arc::default() }
+        Output { member: member.to_owned(), last: Arc::default(), keeps_first: Arc::default() }
     }
 
     /// Reads until the end.
@@ -39,7 +40,7 @@ impl Output {
         }
     }
 
-    /// The last lines, with what they say about errors.
+    /// The last lines, with what they say about errors, after the first one if that is no log entry.
     pub(super) fn last_lines(&self) -> String {
         let last = self.last.lock();
         match last.is_empty() {
@@ -58,8 +59,11 @@ impl Output {
             _ => tracing::error!(member, "{text}"),
         }
         let mut last = self.last.lock();
-        if last.len() == LAST_LINES {
-            last.pop_front();
+        // A program that refuses its flags says why in its first line, and then prints its usage.
+        let is_first = last.is_empty() && !line.starts_with('{');
+        let kept = usize::from(*self.keeps_first.get_or_init(|| is_first));
+        if last.len() == LAST_LINES + kept {
+            last.remove(kept);
         }
         last.push_back(text);
     }
@@ -88,9 +92,9 @@ mod tests {
     #[test]
     fn the_last_lines_say_why() {
         let output = Output::new("m1");
-        let log = "1\n2\r\n\n{\"level\":\"fatal\",\"ts\":\"…\",\"msg\":\"discovery failed\",\"error\":\"no\"}\n4";
+        let log = "0\n1\n2\r\n\n{\"level\":\"fatal\",\"ts\":\"…\",\"msg\":\"discovery failed\",\"error\":\"no\"}\n4";
         output.pass_on(log.as_bytes());
-        assert_eq!(output.last_lines(), "2; discovery failed {\"error\":\"no\"}; 4");
+        assert_eq!(output.last_lines(), "0; 2; discovery failed {\"error\":\"no\"}; 4");
         assert_eq!(read("{\"level\":\"warn\",\"msg\":\"slow\"}"), ("warn".into(), "slow".into()));
         assert_eq!(Output::new("m1").last_lines(), "none");
     }

@@ -150,7 +150,7 @@ mod tests {
         proxies.add(0, std::process::id());
         let directory = tempfile::tempdir().unwrap();
         let ports = Arc::new(Directory::kept(directory.path().to_owned()).unwrap());
-        let ports = ports.ports("m2").unwrap();
+        let ports = ports.ports("m2", None).unwrap();
         let proxy = proxies.listen(1, ports.peer.number, ports.client.number).unwrap();
         let proxy = task::spawn(proxy);
         let connect = async || {

@@ -5,6 +5,7 @@
 //! Everything happens in one future: when it is dropped, nothing goes on.
 
 mod pending;
+mod steps;
 
 use std::fmt::Display;
 use std::future::pending;
@@ -14,9 +15,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use tokio::sync::OwnedRwLockWriteGuard;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use self::pending::Pending;
+use super::mix::{Faults, Mix};
 use super::{InvalidSchedule, Schedule};
 use crate::pb::etcdserverpb::{PutRequest, RangeRequest};
 use crate::testing::actions::Action;
@@ -43,6 +46,9 @@ const SETTLE: Duration = Duration::from_secs(1);
 /// takes less than a second.
 const RECOVER: Duration = Duration::from_secs(5);
 
+/// A request that a step has waited for goes on after this time, if the action takes longer.
+const HOLD_MAX: Duration = Duration::from_millis(200);
+
 /// The keys that the requests write. The name of the member follows.
 const KEY_PREFIX: &str = "kvorum-test-cluster/";
 
@@ -60,7 +66,14 @@ pub struct Run<'a> {
     until: Work<'a, ()>,
     writes_keys: bool,
     interval: Duration,
+    mix: Option<Faults>,
+    held: Option<HeldRequests>,
 }
+
+/// The requests of clients wait until this is dropped. See [`Run::releasing`].
+pub struct HeldRequests(
+    #[expect(dead_code, reason = "it holds the lock")] OwnedRwLockWriteGuard<()>,
+);
 
 /// Sends one request of the program.
 type Request<'a> = Box<dyn Fn() -> Work<'a, Result<(), String>> + Send + Sync + 'a>;
@@ -95,7 +108,15 @@ impl Cluster {
             until: Box::pin(pending()),
             writes_keys: true,
             interval: INTERVAL,
+            mix: None,
+            held: None,
         }
+    }
+
+    /// Lets the requests of clients wait. With [`Cluster::first_request`] and [`Run::releasing`], the first fault of a
+    /// run can meet the first request.
+    pub async fn hold_requests(&self) -> HeldRequests {
+        HeldRequests(self.layer.hold().await)
     }
 }
 
@@ -143,8 +164,22 @@ impl<'a> Run<'a> {
         self
     }
 
+    /// Causes a random mix of these faults too, with the seed of the schedule. The run then lasts
+    /// [until](Run::until) another future ends, or until [`Cluster::quiet`]. The cluster needs a named client.
+    pub fn mix(mut self, faults: Faults) -> Run<'a> {
+        self.mix = Some(faults);
+        self
+    }
+
+    /// Lets the requests go on when the actions at the time 0 have had their effect.
+    pub fn releasing(mut self, held: HeldRequests) -> Run<'a> {
+        self.held = Some(held);
+        self
+    }
+
     async fn run(self) -> Result<Timeline, InvalidSchedule> {
-        let Run { cluster, schedule, own, mut until, writes_keys, interval: least } = self;
+        let Run { cluster, schedule, own, mut until, writes_keys, interval: least, mix, mut held } =
+            self;
         let count = cluster.members().len();
         let mut pending = Pending::new(schedule.plan(count)?);
         let mut actions = FuturesUnordered::new();
@@ -154,6 +189,24 @@ impl<'a> Run<'a> {
         let timeline = Timeline::new(cluster.program(), schedule.to_string(), schedule.seed());
         let recording = cluster.journal.record(timeline);
         cluster.observer().look();
+        let mut quiet = cluster.quiets.subscribe();
+        cluster.layer.change(|rules| rules.seed = schedule.seed());
+        cluster.layer.points.lock().reset();
+        cluster.journal.each(|timeline, now| {
+            timeline.origin.get_or_insert(now);
+            timeline.unreached.extend(schedule.awaiting.iter().map(|step| step.text.clone()));
+        });
+        let mut awaiting: FuturesUnordered<Work<'_, Option<String>>> = FuturesUnordered::new();
+        for step in &schedule.awaiting {
+            let request = cluster.layer.points.lock().expect(step.point.clone());
+            awaiting.push(Box::pin(steps::awaiting(cluster, step, request, quiet.clone())));
+        }
+        let waits = !schedule.has_end || mix.is_some();
+        if let Some(mix) = mix
+            .map(|faults| steps::mixed(cluster, Mix::new(schedule.seed(), &faults), quiet.clone()))
+        {
+            awaiting.push(Box::pin(async { mix.await.map(|never| match never {}) }));
+        }
         let of_probes = least.max(interval_of(schedule.end(), 2 * count + probes.all.len()));
         let [mut ticks, mut probe_ticks] = [INTERVAL, of_probes].map(|period| {
             let mut ticks = interval(period);
@@ -162,7 +215,13 @@ impl<'a> Run<'a> {
         });
         loop {
             tokio::select! {
+                biased;
                 () = &mut until => break,
+                _ = quiet.changed() => pending.clear(),
+                Some(failure) = awaiting.next() => {
+                    first_failure = first_failure.or(failure);
+                    last_effect = recording.elapsed();
+                }
                 Some((number, failure)) = actions.next() => {
                     first_failure = first_failure.or(failure);
                     last_effect = recording.elapsed();
@@ -175,17 +234,20 @@ impl<'a> Run<'a> {
                     while let Some(planned) = pending.next(now) {
                         actions.push(async move {
                             let action = planned.event.action;
-                            let error = cluster.apply(&action).await.err();
+                            let error = cluster.apply_scheduled(&action).await.err();
                             (planned.number, error.map(|error| failed(&action, &error)))
                         });
                     }
+                    held.take_if(|_| pending.has_begun() || now >= HOLD_MAX);
                     let end = last_effect.max(schedule.end());
-                    if pending.is_over(now) && now >= end && now >= last_effect + SETTLE {
+                    if pending.is_over(now) && (awaiting.is_empty() || !waits) && now >= end && now >= last_effect + SETTLE {
                         // Without a majority, nothing gets better.
                         let is_settled = probes.work_since(end) || !cluster.can_have_leader();
                         if is_settled || now >= end + RECOVER {
                             let hangs = || "an action of the schedule had no effect before the end".to_owned();
                             first_failure = first_failure.or((!actions.is_empty()).then(hangs));
+                            let unmet = || "a step of the schedule still waited at the end".to_owned();
+                            first_failure = first_failure.or((!awaiting.is_empty()).then(unmet));
                             break;
                         }
                     }

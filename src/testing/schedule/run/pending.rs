@@ -53,6 +53,16 @@ impl Pending {
         self.ended.insert(number, now);
     }
 
+    /// Lets no more actions begin.
+    pub(super) fn clear(&mut self) {
+        self.waiting.clear();
+    }
+
+    /// Whether all actions at the time 0 have had their effect.
+    pub(super) fn has_begun(&self) -> bool {
+        self.running.is_empty() && self.waiting.front().is_none_or(|next| !next.event.at.is_zero())
+    }
+
     /// Whether nothing will happen any more.
     pub(super) fn is_over(&self, now: Duration) -> bool {
         self.waiting.is_empty() && self.is_free(now)

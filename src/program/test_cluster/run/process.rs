@@ -1,0 +1,148 @@
+//! A process of a run, below its [supervisor](super::super::supervisor), and the end of the run's output.
+
+use std::collections::VecDeque;
+use std::ffi::OsString;
+use std::io::{self, IsTerminal as _, Read, Write};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::sleep;
+
+use super::super::supervisor;
+use super::EXIT_TROUBLE;
+
+/// How much of the output is kept, and how many lines of it are shown.
+const KEPT_BYTES_MAX: usize = 16 << 10;
+const SHOWN_LINES_MAX: usize = 30;
+/// Time for the rest of the output after the end of the processes.
+const REST_MAX: Duration = Duration::from_secs(1);
+/// The time between two looks at a process.
+pub(super) const INTERVAL: Duration = Duration::from_millis(10);
+
+/// Where the output of a run's processes goes. Clones are the same.
+#[derive(Clone)]
+pub(super) struct Output {
+    /// Whether it goes to the output of this process.
+    pub(super) is_shown: bool,
+    /// `None` if the processes write there themselves, so that they see a terminal.
+    kept: Option<Arc<Mutex<VecDeque<u8>>>>,
+}
+
+impl Output {
+    pub(super) fn new(is_shown: bool, is_kept: bool) -> Output {
+        Output { is_shown, kept: (is_kept || !is_shown).then(Arc::default) }
+    }
+
+    /// The last lines. Call this after the end of the processes.
+    pub(super) async fn end(&self) -> String {
+        let Some(kept) = &self.kept else { return String::new() };
+        let began = Instant::now();
+        // Each thread that reads has a reference.
+        while Arc::strong_count(kept) > 1 && began.elapsed() < REST_MAX {
+            sleep(INTERVAL).await;
+        }
+        let text = String::from_utf8_lossy(kept.lock().make_contiguous()).into_owned();
+        let lines: Vec<&str> = text.lines().collect();
+        lines.split_at(lines.len().saturating_sub(SHOWN_LINES_MAX)).1.join("\n")
+    }
+
+    fn read(
+        &self,
+        mut from: impl Read + Send + 'static,
+        mut to: impl Write + Send + 'static,
+    ) -> io::Result<()> {
+        let (Output { is_shown, kept }, mut buffer) = (self.clone(), vec![0; KEPT_BYTES_MAX]);
+        let reader = move || {
+            while let (Ok(len @ 1..), Some(kept)) = (from.read(&mut buffer), &kept) {
+                let data = buffer.split_at(len).0;
+                // The output may be a closed pipe. Then nobody waits for the text.
+                let _ = is_shown.then(|| to.write_all(data).and_then(|()| to.flush()));
+                let mut kept = kept.lock();
+                let excess = (kept.len() + len).saturating_sub(KEPT_BYTES_MAX);
+                kept.drain(..excess);
+                kept.extend(data);
+            }
+        };
+        std::thread::Builder::new().name("output".to_owned()).spawn(reader).map(drop)
+    }
+}
+
+/// Dropping it kills the process and all that it has started.
+pub(super) struct Process(Child);
+
+/// Variables to set, and without a value to remove.
+pub(super) type Variables = Vec<(String, Option<OsString>)>;
+
+impl Process {
+    /// Only a process that `has_input` gets the standard input.
+    pub(super) fn start(
+        words: &[OsString],
+        variables: &Variables,
+        output: &Output,
+        has_input: bool,
+    ) -> io::Result<Process> {
+        // On Linux, this also works after a build has replaced the file.
+        let own = if cfg!(target_os = "linux") {
+            "/proc/self/exe".into()
+        } else {
+            std::env::current_exe()?
+        };
+        let mut command = Command::new(own);
+        command.arg0("kvorum").args([
+            "test-cluster",
+            supervisor::WORD,
+            &std::process::id().to_string(),
+            "--",
+        ]);
+        for (name, value) in variables {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        // The terminal would stop a process of another group that reads.
+        if !has_input || io::stdin().is_terminal() {
+            command.stdin(Stdio::null());
+        }
+        if output.kept.is_some() {
+            command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        }
+        let mut process = Process(command.args(words).process_group(0).spawn()?);
+        process.0.stdout.take().map(|from| output.read(from, io::stdout())).transpose()?;
+        process.0.stderr.take().map(|from| output.read(from, io::stderr())).transpose()?;
+        Ok(process)
+    }
+
+    /// Its exit code, if it has ended.
+    pub(super) fn code(&mut self) -> Option<u8> {
+        let code = self.0.try_wait().transpose()?.ok().and_then(|status| status.code());
+        Some(code.and_then(|code| code.try_into().ok()).unwrap_or(EXIT_TROUBLE))
+    }
+
+    pub(super) async fn ended(&mut self) -> u8 {
+        loop {
+            match self.code() {
+                Some(code) => return code,
+                None => sleep(INTERVAL).await,
+            }
+        }
+    }
+
+    pub(super) fn signal(&mut self, signal: Signal) {
+        // Until `code` has seen its end, the ID is its own.
+        if self.code().is_none() {
+            let _ = kill_process(Pid::from_child(&self.0), signal);
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.signal(supervisor::KILL);
+        let _ = self.0.wait();
+    }
+}

@@ -1,0 +1,177 @@
+//! `--shrink`: reduces the steps of a failed run to those that the failure needs.
+//!
+//! Most failures need one step, and it is often the last one. So single steps are tried first, and only then are parts
+//! of the schedule removed. A schedule counts if the command fails twice with it, with the same exit code.
+
+use std::cell::Cell;
+
+use futures_util::{StreamExt as _, stream};
+
+use super::process::Output;
+use super::trial::{Trial, Verdict};
+use super::{Runner, say, schedule_of};
+
+/// The most runs of the search.
+const RUNS_MAX: usize = 100;
+/// The result runs so often, and is good if it fails so often.
+const REPEATS: usize = 10;
+const REPEATED_MIN: usize = 9;
+/// The most single steps that run [`REPEATS`] times.
+const SINGLES_MAX: usize = 3;
+
+type Steps = Vec<String>;
+
+/// The search. `fails` runs a schedule once.
+struct Search<F> {
+    fails: F,
+    parallel: usize,
+    runs: Cell<usize>,
+}
+
+/// Prints the result.
+pub(super) async fn shrink(runner: &Runner<'_>, seed: u64, code: u8, steps: Steps) {
+    say(&format!("shrinking {} with --parallel {}", counted(&steps), runner.runs.parallel));
+    let fails = async |steps: &[String]| {
+        let Some(schedule) = schedule_of(steps).filter(|_| runner.signal.borrow().is_none()) else {
+            return false;
+        };
+        let trial = Trial {
+            runner,
+            seed,
+            schedule: Some(schedule),
+            title: None,
+            output: Output::new(false, true),
+        };
+        let has_failed =
+            trial.run().await.is_ok_and(|outcome| outcome.verdict == Verdict::Failed(code));
+        let shown = if let [step] = steps { format!("`{step}`") } else { counted(steps) };
+        say(&format!("  {} with {shown}", if has_failed { "fails" } else { "does not fail" }));
+        has_failed && runner.signal.borrow().is_none()
+    };
+    let (steps, repeated) =
+        Search { fails, parallel: runner.runs.parallel, runs: Cell::new(0) }.run(steps).await;
+    let repeat = if actions(&steps) == 1 { "repeats" } else { "repeat" };
+    say(&match runner.signal.borrow().is_some() {
+        _ if steps.is_empty() => {
+            format!("the command also fails without faults, in {repeated} of {REPEATS} runs")
+        }
+        true => format!(
+            "received a signal; the shortest schedule so far:\n--schedule '{}'",
+            steps.join("; ")
+        ),
+        false => format!(
+            "shrunk to {}, which {repeat} the failure in {repeated} of {REPEATS} runs:\n--schedule '{}'",
+            counted(&steps),
+            steps.join("; ")
+        ),
+    });
+}
+
+fn actions(steps: &[String]) -> usize {
+    steps.iter().map(|step| step.split(", ").count()).sum()
+}
+
+fn counted(steps: &[String]) -> String {
+    match actions(steps) {
+        1 => "1 action".to_owned(),
+        count => format!("{count} actions"),
+    }
+}
+
+impl<F: AsyncFn(&[String]) -> bool> Search<F> {
+    /// Returns the steps, and in how many of [`REPEATS`] runs they fail.
+    async fn run(&self, steps: Steps) -> (Steps, usize) {
+        let mut singles: Vec<Steps> =
+            steps.iter().rev().take(RUNS_MAX / 3).map(|step| vec![step.clone()]).collect();
+        let mut best: Option<(Steps, usize)> = None;
+        for _ in 0..SINGLES_MAX {
+            let Some(single) = self.first_failing(&mut singles).await else { break };
+            let repeated = self.repeat(&single).await;
+            if repeated >= REPEATED_MIN {
+                // A command that fails without faults fails with each step.
+                let has_no_cause = self.first_failing(&mut vec![Steps::new()]).await.is_some();
+                return if has_no_cause {
+                    (Steps::new(), self.repeat(&[]).await)
+                } else {
+                    (single, repeated)
+                };
+            }
+            best = best.filter(|(_, most)| *most >= repeated).or(Some((single, repeated)));
+        }
+        let fewest = self.remove_parts(steps).await;
+        let repeated = self.repeat(&fewest).await;
+        best.filter(|(_, most)| *most >= repeated).unwrap_or((fewest, repeated))
+    }
+
+    /// Removes halves, quarters and so on, as long as the rest fails.
+    async fn remove_parts(&self, mut steps: Steps) -> Steps {
+        let mut size = steps.len() / 2;
+        // Single steps have been tried.
+        while size > 0 && steps.len() > 2 {
+            let without = |from| {
+                steps.iter().enumerate().filter(move |(at, _)| !(from..from + size).contains(at))
+            };
+            let rests = (0..steps.len())
+                .step_by(size)
+                .map(|from| without(from).map(|(_, step)| step.clone()).collect());
+            match self.first_failing(&mut rests.collect()).await {
+                Some(rest) => (size, steps) = (size.min(rest.len() / 2), rest),
+                None => size /= 2,
+            }
+        }
+        steps
+    }
+
+    /// Takes candidates from the list until one fails twice.
+    async fn first_failing(&self, candidates: &mut Vec<Steps>) -> Option<Steps> {
+        let tried = stream::iter(candidates.clone()).map(async |steps| {
+            let fails = self.fails(&steps).await && self.fails(&steps).await;
+            (steps, fails)
+        });
+        let mut tried = std::pin::pin!(tried.buffer_unordered(self.parallel));
+        while let Some((steps, fails)) = tried.next().await {
+            candidates.retain(|other| *other != steps);
+            if fails {
+                return Some(steps);
+            }
+        }
+        None
+    }
+
+    async fn fails(&self, steps: &[String]) -> bool {
+        self.runs.replace(self.runs.get() + 1) < RUNS_MAX && (self.fails)(steps).await
+    }
+
+    async fn repeat(&self, steps: &[String]) -> usize {
+        let runs =
+            stream::iter(0..REPEATS).map(|_| (self.fails)(steps)).buffer_unordered(self.parallel);
+        runs.filter(|fails| std::future::ready(*fails)).count().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_search_finds_the_steps_that_a_failure_needs() {
+        let steps = |numbers: &[usize]| numbers.iter().map(usize::to_string).collect::<Steps>();
+        for needed in [&[][..], &[0], &[11], &[3, 17], &[0, 9, 10]].map(steps) {
+            let fails = async |steps: &[String]| needed.iter().all(|step| steps.contains(step));
+            let search = Search { fails, parallel: 3, runs: Cell::new(0) };
+            assert_eq!(search.run(steps(&Vec::from_iter(0..20))).await, (needed.clone(), REPEATS));
+        }
+    }
+
+    #[tokio::test]
+    async fn the_search_ends_if_the_failure_does_not_repeat() {
+        let runs = Cell::new(0);
+        let fails = async |_: &[String]| runs.replace(runs.get() + 1) == usize::MAX;
+        let steps: Steps = (0..500).map(|number| number.to_string()).collect();
+        assert_eq!(
+            Search { fails, parallel: 1, runs: Cell::new(0) }.run(steps.clone()).await,
+            (steps, 0)
+        );
+        assert_eq!(runs.get(), RUNS_MAX + REPEATS);
+    }
+}

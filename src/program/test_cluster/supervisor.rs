@@ -1,0 +1,94 @@
+//! The process between `run` and its command. It ends all that the command has started, when the command ends and
+//! when `run` ends, also by a SIGKILL.
+//!
+//! On Linux, a process whose parent ends becomes a child of this one. So it also finds daemons that have left the
+//! command's process group. Elsewhere it ends only that group.
+
+use std::ffi::OsString;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::Command;
+use std::time::Duration;
+
+use rustix::process::{
+    Pid, Signal, WaitOptions, getpid, getppid, kill_process, kill_process_group, wait,
+};
+
+use super::run::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
+use crate::program::failure::Failure;
+
+/// The word of `kvorum test-cluster` that starts it. The ID of its parent and the command follow.
+pub(crate) const WORD: &str = "supervise";
+/// Tells it to kill the command. It passes the other [`Signals`] on.
+pub(super) const KILL: Signal = Signal::USR1;
+
+/// The exit code if the command does not start, as in a shell.
+const EXIT_NOT_FOUND: u8 = 127;
+/// The time between two looks at its parent.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs the command. The failure has its exit code, and no text.
+pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
+    let [parent, program, arguments @ ..] = words else {
+        return Err(Failure::usage("only `kvorum test-cluster run` can use this word"));
+    };
+    let parent = parent.to_str().and_then(|id| Pid::from_raw(id.parse().ok()?));
+    let trouble =
+        |error| Failure::with_code(format!("cannot supervise the command: {error}"), EXIT_TROUBLE);
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(trouble)?;
+    // An old or restricted system lacks this. The group ends nevertheless.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_child_subreaper(Some(getpid()));
+    let code = runtime.block_on(async {
+        let mut signals = Signals::listen(&[KILL, Signal::CHILD]).map_err(trouble)?;
+        #[expect(clippy::zombie_processes, reason = "`wait` takes all children")]
+        let child =
+            Command::new(program).args(arguments).process_group(0).spawn().map_err(|error| {
+                Failure::with_code(
+                    format!("cannot start {program:?}: {error}; check the command after --"),
+                    EXIT_NOT_FOUND,
+                )
+            })?;
+        let command = Pid::from_child(&child);
+        let status = loop {
+            match wait(WaitOptions::NOHANG) {
+                Ok(Some((ended, status))) if ended == command => break status,
+                Ok(Some(_)) => continue,
+                Ok(None) | Err(_) => {}
+            }
+            // A signal fails if the group has just ended.
+            let _ = match tokio::time::timeout(INTERVAL, signals.next()).await {
+                Ok(Signal::CHILD) => Ok(()),
+                Err(_) if getppid() == parent => Ok(()),
+                Ok(KILL) | Err(_) => kill_process(command, Signal::KILL),
+                Ok(signal) => kill_process_group(command, signal),
+            };
+        };
+        let _ = kill_process_group(command, Signal::KILL);
+        let status = std::process::ExitStatus::from_raw(status.as_raw());
+        Ok::<_, Failure>(status.code().or(status.signal().map(|signal| EXIT_SIGNAL + signal)))
+    })?;
+    // Their children become children of this process in turn. One that cannot be killed must not block the end.
+    while children().filter(|child| kill_process(*child, Signal::KILL).is_ok()).count() > 0 {
+        let _ = wait(WaitOptions::empty());
+        while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
+    }
+    match code {
+        Some(0) => Ok(()),
+        code => {
+            Err(Failure::with_code("", code.and_then(|code| code.try_into().ok()).unwrap_or(1)))
+        }
+    }
+}
+
+/// The children of this process, if the system has /proc.
+fn children() -> impl Iterator<Item = Pid> {
+    let own = getpid().to_string();
+    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(move |entry| {
+        let id = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+        // `pid (name) state parent …`; the name may contain anything.
+        let stat = std::fs::read(entry.path().join("stat")).ok()?;
+        (String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(1)? == own)
+            .then_some(id)
+    })
+}

@@ -1,0 +1,158 @@
+//! Carries out the steps whose times are not known in advance: those that wait for a request, and those of a mix.
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
+
+use super::{HOLD_MAX, failed};
+use crate::testing::actions::Action;
+use crate::testing::cluster::Cluster;
+use crate::testing::faults::layer::Held;
+use crate::testing::schedule::mix::{Mix, Need};
+use crate::testing::schedule::{Awaiting, list};
+use crate::testing::state::State;
+use crate::testing::wait::until;
+
+/// The mix goes on after this time if a fault of requests has met none. The fault stays.
+const REQUEST_MAX: Duration = Duration::from_secs(2);
+/// Such a fault gives way to another one after this time.
+const WAITING_MAX: Duration = Duration::from_secs(12);
+/// A fault of writes can be for a kind of writes that was seen in this time.
+const USUAL_WITHIN: Duration = Duration::from_secs(5);
+/// A held lease has expired so long after its TTL.
+const EXPIRY_MAX: Duration = Duration::from_secs(5);
+/// The time between two looks at whether a fault can meet something, or has ended.
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Changes when the faults of a run must end.
+pub(super) type Quiet = watch::Receiver<()>;
+
+/// Waits for the request of a step, and carries the step out. Returns why it failed.
+pub(super) async fn awaiting(
+    cluster: &Cluster,
+    step: &Awaiting,
+    request: oneshot::Receiver<Held>,
+    mut quiet: Quiet,
+) -> Option<String> {
+    let held = tokio::select! {
+        held = request => held.ok()?,
+        _ = quiet.changed() => return None,
+    };
+    cluster.journal.each(|timeline, _| timeline.unreached.retain(|text| *text != step.text));
+    play(cluster, &step.actions, Some(held), &mut quiet).await.err().flatten()
+}
+
+/// Applies actions, each at its time after the first. A held request goes on after the first one. The error is that
+/// of the first action that failed, or `None` after `quiet`.
+async fn play(
+    cluster: &Cluster,
+    actions: &[(Duration, Action)],
+    mut held: Option<Held>,
+    quiet: &mut Quiet,
+) -> Result<(), Option<String>> {
+    let (mut before, mut failure) = (Duration::ZERO, None);
+    for (time, action) in actions {
+        calm(time.saturating_sub(std::mem::replace(&mut before, *time)), quiet)
+            .await
+            .ok_or(None)?;
+        let mut applied = Box::pin(cluster.apply_scheduled(action));
+        let early = timeout(HOLD_MAX, &mut applied).await;
+        drop(held.take());
+        let applied = match early {
+            Ok(applied) => applied,
+            Err(_) => applied.await,
+        };
+        failure = failure.or(applied.err().map(|error| failed(action, &error)));
+    }
+    failure.map_or(Ok(()), |failure| Err(Some(failure)))
+}
+
+/// Waits; `None` if the faults must end.
+async fn calm(time: Duration, quiet: &mut Quiet) -> Option<()> {
+    // A fault without a delay must begin before the next request.
+    if !time.is_zero() && timeout(time, quiet.changed()).await.is_ok() {
+        quiet.mark_changed();
+    }
+    (quiet.has_changed().ok() == Some(false)).then_some(())
+}
+
+/// Causes the faults of a mix until `quiet`. An action can be impossible, for example if the program has removed a
+/// member. That is no failure.
+pub(super) async fn mixed(cluster: &Cluster, mut mix: Mix, mut quiet: Quiet) -> Option<Infallible> {
+    let (began, layer) = (Instant::now(), &cluster.layer);
+    // The faults of requests that may have met none yet.
+    let mut waiting: Vec<(Need, String, Instant)> = Vec::new();
+    let mut pause = mix.first_calm();
+    loop {
+        calm(pause, &mut quiet).await?;
+        waiting.retain(|(_, action, _)| layer.rules.borrow().find(action).is_some());
+        let is_taken = |need| {
+            waiting.iter().any(|(of, _, since)| *of == need && since.elapsed() < WAITING_MAX)
+        };
+        let Some((actions, need, after)) =
+            mix.next(began.elapsed(), |need| !is_taken(need) && has(cluster, need))
+        else {
+            pause = LOOK_INTERVAL;
+            continue;
+        };
+        pause = after;
+        // The end of a round can have no actions.
+        let Ok(actions) = list(&filled(cluster, &mut mix, &actions, need)) else { continue };
+        for (_, action, _) in waiting.extract_if(.., |(of, ..)| *of == need) {
+            layer.change(|rules| rules.end(Some(&action)));
+        }
+        let _ = play(cluster, &actions, None, &mut quiet).await;
+        match (need, actions.first()) {
+            (Need::Write | Need::Read, Some((_, action))) => {
+                let action = action.to_string();
+                layer.change(|rules| rules.keep(&action));
+                until(REQUEST_MAX, || layer.rules.borrow().find(&action).is_none().then_some(()))
+                    .await;
+                waiting.push((need, action, Instant::now()));
+            }
+            // Another fault could give the lease more time.
+            (Need::Lease(ttl), _) => {
+                let held = Instant::now();
+                while layer.leases.borrow().has_holds()
+                    && held.elapsed() < ttl.saturating_add(EXPIRY_MAX)
+                {
+                    calm(LOOK_INTERVAL, &mut quiet).await?;
+                }
+                if layer.leases.borrow().has_holds() {
+                    let _ = cluster.apply_scheduled(&Action::Heal).await;
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+fn has(cluster: &Cluster, need: Need) -> bool {
+    let layer = &cluster.layer;
+    match need {
+        Need::Nothing | Need::Write | Need::Read => true,
+        Need::Followers => {
+            cluster.all().iter().filter(|one| one.state() != State::Removed).count() > 1
+        }
+        Need::Watcher => layer.watchers().1 > 0,
+        Need::Lease(longest) => layer.leases.borrow().one().is_some_and(|(_, ttl)| ttl <= longest),
+        Need::Token => layer.tokens.lock().has_valid(),
+        Need::OwnMembers => !cluster.settings.has_processes(),
+    }
+}
+
+/// Fills in what depends on the program. A rare kind of writes gets as many faults as a frequent one.
+fn filled(cluster: &Cluster, mix: &mut Mix, actions: &str, need: Need) -> String {
+    let mut clients = cluster.names.all();
+    clients.truncate(if clients.len() > 1 { usize::MAX } else { 0 });
+    let client = clients.get(mix.random.below(clients.len() + 1)).map_or("all", |name| name);
+    let writes = cluster.layer.points.lock().usual_writes(USUAL_WITHIN);
+    let write = writes.get(mix.random.below(writes.len())).filter(|_| writes.len() > 1);
+    let are_short =
+        matches!(need, Need::Lease(ttl) if cluster.layer.leases.borrow().longest_ttl() <= ttl);
+    let actions =
+        actions.replace("CLIENT", client).replace("LEASES", if are_short { "all" } else { "one" });
+    actions.replace("WRITE", &write.map(ToString::to_string).unwrap_or_default())
+}

@@ -1,0 +1,218 @@
+//! The rules about one client's leases, locks and tokens.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Cause, Context, FOLLOWED_MAX, Kind, REPAIR_TIME, Repeats};
+use crate::error::Error;
+use crate::testing::timeline::seen::{Request, Seen, quoted, stem};
+
+const NEW_LEASE: &str = "When a lease is not found or a renewal has the TTL 0, grant a new lease and write its keys again";
+const USED: Kind = ("dead-lease-used", NEW_LEASE);
+const NOT_REPLACED: Kind = ("dead-lease-not-replaced", NEW_LEASE);
+const FORMER_HOLDER: Kind =
+    ("former-lock-holder", "Compare the lock's key in the transaction of each write");
+const TOKEN: Kind =
+    ("refused-token-used", "After \"invalid auth token\", log in again and repeat the request");
+
+/// The most dead leases that are followed. The lowest IDs go first.
+const DEAD_MAX: usize = 1000;
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Sessions {
+    leases: BTreeMap<i64, Lease>,
+    last_grant: Duration,
+    /// Leases that do not exist, and the refusals since.
+    dead: BTreeMap<i64, (Option<Bytes>, Option<Cause>, Option<Repeats>)>,
+    /// A key that a lease has taken with it, and the lease's TTL.
+    missing: Option<(Cause, Bytes, Duration)>,
+    /// The locks that it has or waits for, with their leases.
+    locks: BTreeMap<Bytes, i64>,
+    lost_lock: Option<LostLock>,
+    /// The stems of the keys that it has written, and whether it always had a lock then.
+    written: BTreeMap<Bytes, bool>,
+    refused_token: Option<Repeats>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Lease {
+    ttl: Duration,
+    renewed: Option<Duration>,
+    /// The last of its keys, and whether one was a lock.
+    key: Option<Bytes>,
+    had_lock: bool,
+}
+
+#[derive(Debug, Clone)]
+struct LostLock {
+    cause: Cause,
+    key: Bytes,
+    lease: i64,
+    /// Whether the client has done something that shows that it knows.
+    is_noticed: bool,
+}
+
+impl Sessions {
+    pub(super) fn record(&mut self, context: &mut Context<'_>, seen: &Seen<'_>) {
+        match *seen {
+            Seen::Granted { lease, ttl } => {
+                (self.last_grant, self.missing) = (context.now, None);
+                self.dead.remove(&lease);
+                self.notice();
+                if self.leases.len() < FOLLOWED_MAX {
+                    self.leases.insert(lease, Lease { ttl, ..Lease::default() });
+                }
+            }
+            Seen::Renewed { lease, exists: true } => {
+                self.leases.entry(lease).and_modify(|lease| lease.renewed = Some(context.now));
+            }
+            Seen::Renewed { lease, exists: false } => self.refused(context, lease, None),
+            Seen::Revoked(_) => self.notice(),
+            Seen::Locked { key, lease } => {
+                self.lost_lock = None;
+                self.leases.entry(lease).and_modify(|lease| lease.had_lock = true);
+                if self.locks.len() < FOLLOWED_MAX {
+                    self.locks.insert(Bytes::copy_from_slice(key), lease);
+                }
+            }
+            Seen::Wrote { request, succeeded, .. } => {
+                for put in request.put.iter().filter(|put| put.branch == Some(succeeded)) {
+                    self.missing.take_if(|(_, key, _)| *key == put.key);
+                    self.leases
+                        .entry(put.lease)
+                        .and_modify(|one| one.key = Some(Bytes::copy_from_slice(&put.key)));
+                }
+            }
+            Seen::Call { request, took, error } => {
+                for key in &request.deleted {
+                    self.locks.remove(key);
+                    self.lost_lock.take_if(|lost| lost.key == key);
+                }
+                self.refused_token.take_if(|_| request.method == "authenticate");
+                match error {
+                    None => self.succeeded(context, request, context.now.saturating_sub(took)),
+                    Some((error, _)) => self.failed(context, request, error),
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// A client has revoked the lease.
+    pub(super) fn forget(&mut self, lease: i64) {
+        self.leases.remove(&lease);
+        self.locks.retain(|_, of| *of != lease);
+    }
+
+    pub(super) fn note_expiry(&mut self, context: &Context<'_>, id: i64) {
+        if let Some((key, _)) = self.locks.iter().find(|(_, of)| **of == id) {
+            let is_noticed = self.dead.contains_key(&id);
+            self.lost_lock =
+                Some(LostLock { cause: context.cause(), key: key.clone(), lease: id, is_noticed });
+        }
+        if let Some(Lease { ttl, renewed, key, had_lock }) = self.leases.get(&id).cloned() {
+            // Otherwise the client has let it expire on purpose, or has replaced it already.
+            let fault = context.situation.fault.as_ref().map(|fault| fault.at);
+            let is_needed =
+                renewed.is_some_and(|renewed| self.last_grant <= renewed && Some(renewed) <= fault);
+            // The holder of a lock may stop for good.
+            if let Some(key) = key.clone().filter(|_| is_needed && !had_lock) {
+                self.missing = Some((context.cause(), key, ttl));
+            }
+            let dead = self.dead(id);
+            (dead.0, dead.1) = (key, Some(context.cause()));
+        }
+        self.forget(id);
+    }
+
+    pub(super) fn check(&mut self, context: &mut Context<'_>) {
+        // A client can take a TTL to notice the end.
+        let is_late = |(cause, _, ttl): &mut (Cause, Bytes, Duration)| {
+            context.has_had(REPAIR_TIME.saturating_add(*ttl), cause)
+        };
+        if let Some((cause, key, _)) = self.missing.take_if(is_late) {
+            context.report(
+                NOT_REPLACED,
+                &cause,
+                &key,
+                "went on without KEY after its lease had expired, and granted no new lease",
+            );
+        }
+    }
+
+    fn notice(&mut self) {
+        self.lost_lock.iter_mut().for_each(|lost| lost.is_noticed = true);
+    }
+
+    fn dead(&mut self, lease: i64) -> &mut (Option<Bytes>, Option<Cause>, Option<Repeats>) {
+        if self.dead.len() >= DEAD_MAX && !self.dead.contains_key(&lease) {
+            self.dead.pop_first();
+        }
+        self.dead.entry(lease).or_default()
+    }
+
+    /// The client has learned that a lease does not exist.
+    fn refused(&mut self, context: &mut Context<'_>, lease: i64, key: Option<&Bytes>) {
+        self.notice();
+        let (known, expiry, repeats) = self.dead(lease);
+        if let Some(first) = context.repeat(repeats) {
+            let name =
+                key.or(known.as_ref()).cloned().unwrap_or_else(|| format!("{lease:x}").into());
+            let text = "kept using the lease of KEY, although it was told that the lease had ended";
+            context.report(USED, expiry.as_ref().unwrap_or(&first), &name, text);
+            self.missing = None;
+        }
+    }
+
+    fn failed(&mut self, context: &mut Context<'_>, request: &Request, error: &str) {
+        match (Error::from_text(error), request.put.iter().find(|put| put.lease != 0)) {
+            (Some(Error::LeaseNotFound), Some(put)) => {
+                self.refused(context, put.lease, Some(&put.key))
+            }
+            (Some(Error::InvalidAuthToken), _) => {
+                if let Some(first) = context.repeat(&mut self.refused_token) {
+                    let text = "kept using a token that was refused, for example for KEY, and did not log in again";
+                    context.report(
+                        TOKEN,
+                        &first,
+                        request.key().map_or(request.method.as_bytes(), |key| key),
+                        text,
+                    );
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn succeeded(&mut self, context: &mut Context<'_>, request: &Request, sent: Duration) {
+        let Some(put) = request.put.first().filter(|put| put.lease == 0 && !request.has_comparison)
+        else {
+            return;
+        };
+        let is_guarded = self.written.get(stem(&put.key)).copied();
+        let Some(lost) = self.lost_lock.as_ref().filter(|_| self.locks.is_empty()) else {
+            if is_guarded.is_some() || self.written.len() < FOLLOWED_MAX {
+                let is_guarded = is_guarded.unwrap_or(true) && !self.locks.is_empty();
+                self.written.insert(Bytes::copy_from_slice(stem(&put.key)), is_guarded);
+            }
+            return;
+        };
+        // A write that a fault has delayed may have been sent in time.
+        if is_guarded.unwrap_or(!lost.is_noticed)
+            && lost.cause.at <= sent
+            && !context.situation.is_disturbed(sent)
+        {
+            // The key of a lock ends with its lease, which differs each time.
+            let name =
+                lost.key.strip_suffix(format!("/{:x}", lost.lease).as_bytes()).unwrap_or(&lost.key);
+            let text = format!(
+                "wrote KEY without a comparison after its lock {} had expired",
+                quoted(name)
+            );
+            context.report(FORMER_HOLDER, &lost.cause, &put.key, &text);
+            self.lost_lock = None;
+        }
+    }
+}

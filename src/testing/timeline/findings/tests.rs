@@ -1,0 +1,129 @@
+//! Each rule, with a client that breaks it and with correct ones that differ in one step.
+
+use bytes::Bytes;
+
+use super::super::seen::{Interruption, Put, Request};
+use super::*;
+use crate::error::Error;
+
+/// The kinds of the findings after these steps, one second apart. See the arms below for their words.
+fn found(steps: &str) -> String {
+    let (mut findings, mut now) = (Findings::default(), Duration::ZERO);
+    let range = (Bytes::from("jobs/"), Bytes::from("jobs0"));
+    for step in steps.split(", ") {
+        now += Duration::from_secs(1);
+        let words: Vec<&str> = step.split(' ').collect();
+        let number = |at: usize| words.get(at).map_or(0, |word| word.parse::<i64>().unwrap());
+        let key = Bytes::from(words.get(1).map_or("", |key| key).to_owned());
+        let mut record = |seen: Seen<'_>| findings.record("a", now, &seen);
+        let put = |value: i64, lease| {
+            let put =
+                Put { key: key.clone(), value: Some(value as u32), lease, branch: Some(true) };
+            Request { put: vec![put], ..Request::default() }
+        };
+        let mut write = |request: Request, succeeded, is_lost| {
+            let revision = now.as_secs() as i64;
+            record(Seen::Wrote { request: &request, revision, succeeded, is_lost });
+            record(Seen::Call {
+                request: &request,
+                took: Duration::ZERO,
+                error: is_lost.then_some(("", true)),
+            });
+        };
+        let swap =
+            |value| Request { swap: Some(value as u32), has_comparison: true, ..put(value, 0) };
+        let ended = |interruption| Seen::WatchEnded {
+            number: 0,
+            range: &range,
+            seen: Some(1),
+            lacks: None,
+            interruption,
+        };
+        let took = Duration::ZERO;
+        match words[0] {
+            "put" | "lost-put" => write(put(number(2), number(3)), true, words[0] != "put"),
+            "swap" | "lost-swap" => write(swap(number(2)), true, words[0] != "swap"),
+            "conflict" => write(swap(number(2)), false, false),
+            "grant" => record(Seen::Granted { lease: number(1), ttl: Duration::from_secs(2) }),
+            "renew" | "renew-dead" => {
+                record(Seen::Renewed { lease: number(1), exists: words[0] == "renew" })
+            }
+            "lock" => record(Seen::Locked { key: &key, lease: number(2) }),
+            "unlock" => record(Seen::Call {
+                request: &Request { deleted: vec![key], ..Request::default() },
+                took,
+                error: None,
+            }),
+            "watch" => record(Seen::Watching { number: 0, range: &range, after: number(1) }),
+            "broken" => record(ended(Some(Interruption::Failed("")))),
+            "closed" => record(ended(Some(Interruption::Closed))),
+            "compacted" => record(ended(Some(Interruption::Compacted))),
+            "list" => record(Seen::Call {
+                request: &Request { read: vec![range.clone()], ..Request::default() },
+                took,
+                error: None,
+            }),
+            "login" => record(Seen::Call {
+                request: &Request { method: "authenticate", ..Request::default() },
+                took,
+                error: None,
+            }),
+            "refused" => {
+                let error = Error::InvalidAuthToken.to_string();
+                record(Seen::Call { request: &put(0, 0), took, error: Some((&error, false)) });
+            }
+            "expire" => {
+                findings.note_met(now, "expire-lease all");
+                findings.note_expiry(now, number(1));
+            }
+            "kill" => findings.note_fault(now, Some("kill all"), true),
+            "wait" | "outage" => (0..number(1) * 2).for_each(|_| {
+                now += Duration::from_millis(500);
+                findings.note_situation(now, words[0] == "outage", &["a".into()]);
+            }),
+            other => panic!("{other}"),
+        }
+    }
+    findings.finish(now).iter().map(|finding| finding.kind).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn each_rule_blames_its_bug_and_no_correct_client() {
+    let registered = "grant 7, put web 1 7, renew 7, expire 7";
+    let dead = "renew-dead 7, renew-dead 7, renew-dead 7";
+    let many_locks = "lock l 7, unlock l, ".repeat(3000);
+    for (steps, kind) in [
+        (&*format!("{registered}, {dead}, renew-dead 7, wait 20"), "dead-lease-used"),
+        (&format!("{registered}, {dead}, grant 8, wait 20"), ""),
+        (&format!("{registered}, wait 20"), "dead-lease-not-replaced"),
+        (&format!("{registered}, wait 5"), ""),
+        (&format!("{registered}, outage 30, wait 20"), ""),
+        ("grant 7, put cache 1 7, expire 7, wait 20", ""),
+        ("grant 7, put web 1 7, renew 7, grant 8, expire 7, wait 20", ""),
+        (&format!("{many_locks}lock l 7, expire 7, put work 1"), "former-lock-holder"),
+        ("lock l 7, put work 1, expire 7, renew-dead 7, put work 2", "former-lock-holder"),
+        ("lock l 7, expire 7, swap work 1", ""),
+        ("lock l 7, unlock l, expire 7, put work 1", ""),
+        ("put status 1, lock l 7, expire 7, put status 2", ""),
+        ("lock l 7, lock m 8, expire 7, put work 1", ""),
+        ("refused a, refused a, refused a, refused a", "refused-token-used"),
+        ("refused a, refused a, login, refused a, refused a", ""),
+        ("watch 1, broken, put jobs/1 1, wait 20", "watch-abandoned"),
+        ("watch 1, broken, put other 1, wait 20", ""),
+        ("watch 1, closed, put jobs/1 1, wait 20", ""),
+        ("watch 1, broken, put jobs/1 1, watch 9", "watch-gap"),
+        ("watch 1, compacted, watch 9, wait 3, kill, list", "watch-gap"),
+        ("watch 1, broken, put jobs/1 1, watch 1, wait 20", ""),
+        ("watch 1, broken, put jobs/1 1, watch 9, list", ""),
+        ("watch 1, compacted, list, watch 9", ""),
+        (&["watch 1, compacted"; 4].join(", "), "compacted-watch-repeated"),
+        (&["watch 1, compacted, list"; 4].join(", "), ""),
+        ("lost-swap n 1, conflict n 1, swap n 2", "applied-twice"),
+        ("lost-swap n 1, swap n 2", ""),
+        ("put q/1 1, lost-put q/2 2, put q/3 2", "applied-twice"),
+        ("put q/1 1, lost-put q/2 2, put q/2 2", ""),
+        ("put q/1 2, lost-put q/2 2, put q/3 2", ""),
+    ] {
+        assert_eq!(found(steps), kind, "{}", &steps[steps.len().saturating_sub(100)..]);
+    }
+}

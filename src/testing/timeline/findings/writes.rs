@@ -1,0 +1,74 @@
+//! The rule about one client's changes that are applied twice. It follows the last write whose response was lost.
+//!
+//! A program that reads, changes and writes again after an error looks like one that goes on with its next change.
+//! So the rule needs a repeated request, or a repeated value.
+
+use bytes::Bytes;
+
+use super::{Cause, Context, Kind};
+use crate::testing::timeline::seen::{Seen, quoted, stem};
+
+const TWICE: Kind = (
+    "applied-twice",
+    "A write that timed out may have been applied. Store a unique ID with it, and look for that before you repeat it",
+);
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Writes {
+    lost: Option<Lost>,
+    /// The key and the value of the last write.
+    last: Option<(Bytes, Option<u32>)>,
+}
+
+#[derive(Debug, Clone)]
+struct Lost {
+    cause: Cause,
+    key: Bytes,
+    value: u32,
+    swap: Option<u32>,
+    /// Whether the write before it had a similar key and another value.
+    is_unique: bool,
+    /// Whether the same transaction came again, and its comparison failed.
+    is_repeated: bool,
+}
+
+impl Writes {
+    pub(super) fn record(&mut self, context: &mut Context<'_>, seen: &Seen<'_>) {
+        let Seen::Wrote { request, succeeded, is_lost, .. } = *seen else { return };
+        if let Some(lost) =
+            self.lost.as_mut().filter(|lost| lost.swap.is_some() && lost.swap == request.swap)
+        {
+            lost.is_repeated = !succeeded;
+            return;
+        }
+        // Writes with leases are registrations and locks, which clients repeat on purpose.
+        let Some(put) =
+            request.put.iter().find(|put| put.branch == Some(succeeded) && put.lease == 0)
+        else {
+            return;
+        };
+        let is_similar = |key: &Bytes| stem(key) == stem(&put.key);
+        if let Some(lost) = self.lost.take_if(|lost| is_similar(&lost.key)) {
+            let (has_key, has_value) = (put.key == lost.key, put.value == Some(lost.value));
+            if lost.is_repeated && has_key && !has_value && request.has_comparison {
+                let text = "sent a transaction on KEY again after its response was lost, took the failed comparison \
+                            for a conflict, and changed the key once more";
+                context.report(TWICE, &lost.cause, &put.key, text);
+            } else if lost.is_unique && has_value && !has_key {
+                let text = format!(
+                    "wrote the value of KEY also to {}, after the response was lost",
+                    quoted(&put.key)
+                );
+                context.report(TWICE, &lost.cause, &lost.key, &text);
+            }
+        }
+        let key = Bytes::copy_from_slice(&put.key);
+        if let Some(value) = put.value.filter(|_| is_lost) {
+            let is_unique =
+                self.last.as_ref().is_some_and(|(key, last)| is_similar(key) && *last != put.value);
+            let (cause, key, swap) = (context.cause(), key.clone(), request.swap);
+            self.lost = Some(Lost { cause, key, value, swap, is_unique, is_repeated: false });
+        }
+        self.last = Some((key, put.value));
+    }
+}

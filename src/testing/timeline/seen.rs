@@ -1,0 +1,140 @@
+//! What the layer in front of the services tells a timeline about a client.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::error::Error;
+
+/// Longer keys are shortened in texts and in stems.
+const KEY_CHARS_MAX: usize = 80;
+
+/// A key and the end of its range.
+pub(crate) type Range = (Bytes, Bytes);
+
+/// A request of a client. Its keys refer to the buffer of the whole request, so copy those that you keep.
+#[derive(Debug, Default)]
+pub(crate) struct Request {
+    pub(crate) method: &'static str,
+    pub(crate) is_write: bool,
+    pub(crate) has_comparison: bool,
+    /// The checksum of a transaction that compares, and does nothing if that fails.
+    pub(crate) swap: Option<u32>,
+    pub(crate) read: Vec<Range>,
+    pub(crate) put: Vec<Put>,
+    /// The first keys of the ranges that it deletes.
+    pub(crate) deleted: Vec<Bytes>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Put {
+    pub(crate) key: Bytes,
+    /// The checksum of the value, unless that is empty.
+    pub(crate) value: Option<u32>,
+    pub(crate) lease: i64,
+    /// Whether it happens if the comparisons succeed, or if they fail. `None` in a nested transaction.
+    pub(crate) branch: Option<bool>,
+}
+
+/// What a client has done.
+pub(crate) enum Seen<'a> {
+    /// A call has ended. An error has a text, and says whether a write may have happened.
+    Call {
+        request: &'a Request,
+        took: Duration,
+        error: Option<(&'a str, bool)>,
+    },
+    /// A request with a put was applied. `is_lost`: the client gets an error nevertheless.
+    Wrote {
+        request: &'a Request,
+        revision: i64,
+        succeeded: bool,
+        is_lost: bool,
+    },
+    Granted {
+        lease: i64,
+        ttl: Duration,
+    },
+    Renewed {
+        lease: i64,
+        exists: bool,
+    },
+    Revoked(i64),
+    Locked {
+        key: &'a Bytes,
+        lease: i64,
+    },
+    /// A watcher gets the events after a revision.
+    Watching {
+        number: u64,
+        range: &'a Range,
+        after: i64,
+    },
+    /// A watcher has ended. Without an interruption, its client has cancelled it.
+    WatchEnded {
+        number: u64,
+        range: &'a Range,
+        /// It got the events up to this revision. `None` if it has asked for no puts.
+        seen: Option<i64>,
+        /// The revision of an event that was on its way.
+        lacks: Option<i64>,
+        interruption: Option<Interruption<'a>>,
+    },
+    /// A call of another method.
+    Other,
+}
+
+/// Why a watcher has ended.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Interruption<'a> {
+    Compacted,
+    /// Its stream has ended with this error.
+    Failed(&'a str),
+    /// Its client has closed the stream, or the connection broke.
+    Closed,
+}
+
+impl fmt::Display for Interruption<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Interruption::Compacted => Error::Compacted.fmt(f),
+            Interruption::Failed(error) => f.write_str(error),
+            Interruption::Closed => f.write_str("its stream ended"),
+        }
+    }
+}
+
+impl Request {
+    /// The first key that it writes, or else reads.
+    pub(crate) fn key(&self) -> Option<&Bytes> {
+        let keys = self.put.iter().map(|put| &put.key).chain(&self.deleted);
+        keys.chain(self.read.iter().map(|(key, _)| key)).next()
+    }
+}
+
+/// The method and the key: `put "a"`.
+impl fmt::Display for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.key() {
+            Some(key) => write!(f, "{} {}", self.method, quoted(key)),
+            None => f.write_str(self.method),
+        }
+    }
+}
+
+/// A key in quotes, with escapes for what cannot be printed.
+pub(crate) fn quoted(key: &[u8]) -> String {
+    let text = String::from_utf8_lossy(key);
+    format!("{:?}", text.chars().take(KEY_CHARS_MAX).collect::<String>())
+}
+
+/// The beginning of a key that is likely the same in each run, and in similar keys: the parts between slashes up to
+/// the first one with a digit.
+pub(crate) fn stem(key: &[u8]) -> &[u8] {
+    let parts = key.split_inclusive(|byte| *byte == b'/');
+    let plain = parts.take_while(|part| {
+        part.iter().all(|byte| byte.is_ascii_graphic() && !byte.is_ascii_digit())
+    });
+    key.get(..plain.map(<[u8]>::len).sum::<usize>().min(KEY_CHARS_MAX)).unwrap_or_default()
+}
