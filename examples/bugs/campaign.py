@@ -1,24 +1,103 @@
 #!/usr/bin/env python3
-"""Measures how well the default mix of `kvorum test-cluster run` finds the bugs in this directory.
+"""Measures whether `kvorum test-cluster run` finds the bugs in this directory, and passes the correct programs.
 
-The targets: each seed exposes each bug within 60 seconds, the printed schedule repeats it in at least
-9 of 10 runs, and no corrected twin fails. The exit code is 1 if one is missed.
-It needs `go`, and a Python with the packages of ../python/requirements.txt.
+The targets: each bug is found and shrunk to at most 4 actions, which repeat it in at least 9 of 10 runs,
+and no correct program fails. The exit code is 1 if one is missed, and 2 after other trouble.
 """
 
 import argparse
 import os
 import re
+import shlex
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from functools import cache, partial
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-BUGS = [
+LIBRARIES = HERE / "libraries"
+ACTIONS_MAX = 4
+REPEATED_MIN = 0.9
+NOTHING_TESTED = 125
+FAILED = re.compile(r"^kvorum: (run \d+ of \d+, seed \d+): failed", re.MULTILINE)
+SHRUNK = re.compile(
+    r"^kvorum: shrunk to (\d+) actions?, which repeats? the failure in (\d+) of (\d+) runs:\nkvorum: (--schedule .*)",
+    re.MULTILINE,
+)
+
+
+def call(*command: str | Path) -> None:
+    if subprocess.call(command, stdout=sys.stderr):
+        raise OSError(f"this has failed: {shlex.join(map(str, command))}")
+
+
+def install(directory: Path, *commands: list[str]) -> None:
+    """Runs the commands, unless the same ones have filled the directory before."""
+    stamp, text = directory / "installed", "\n".join(map(shlex.join, commands))
+    if not stamp.exists() or stamp.read_text() != text:
+        print(f"Installing {directory}", file=sys.stderr)
+        for command in commands:
+            call(*command)
+        stamp.write_text(text)
+
+
+@cache
+def build_go() -> str:
+    call("env", "CGO_ENABLED=0", "go", "build", "-C", HERE / "go", "-buildvcs=false", "-trimpath", "-o", work / "bugs")
+    return f"{work}/bugs"
+
+
+def go(*arguments: str) -> list[str]:
+    return [build_go(), *arguments]
+
+
+def python(environment: str, packages: list[str], script: str, *arguments: str) -> list[str]:
+    home = work / environment
+    pip = [f"{home}/bin/pip", "install", "--quiet", "--disable-pip-version-check", *packages]
+    install(home, ["python3", "-m", "venv", str(home)], pip)
+    return [f"{home}/bin/python", "-B", str(HERE / script), *arguments]
+
+
+def example(name: str, *arguments: str) -> list[str]:
+    script = f"python/{name.replace('-', '_')}.py"
+    if not (HERE / script).exists():
+        return go(name, *arguments)
+    packages = re.findall(r"^\w\S*", (HERE.parent / "python/requirements.txt").read_text(), re.MULTILINE)
+    return python("examples", packages, script, *arguments)
+
+
+def tooz(version: str) -> list[str]:
+    packages = [f"tooz=={version}", "etcd3gw==2.8.0", "oslo.utils==8.2.0"]  # The newest oslo.utils lacks md5.
+    return python(f"tooz-{version}", packages, "libraries/tooz_group.py")
+
+
+def patroni(version: str) -> list[str]:
+    return python(f"patroni-{version}", [f"patroni[etcd3,psycopg2-binary]=={version}"], "libraries/patroni_view.py")
+
+
+def jetcd(version: str) -> list[str]:
+    home = work / f"jetcd-{version}"
+    maven = ["mvn", "--quiet", "--batch-mode", "--file", f"{home}/pom.xml", f"-Djetcd.version={version}"]
+    copy = ["install", "-D", "-m", "644", f"{LIBRARIES}/pom.xml", f"{home}/pom.xml"]
+    install(home, copy, [*maven, f"-DoutputDirectory={home}/lib", "dependency:copy-dependencies"])
+    path = f"{home}/classes{os.pathsep}{home}/lib/*"
+    source = LIBRARIES / "JetcdTransaction.java"
+    call("javac", "-Xlint:all", "-Werror", "-cp", f"{home}/lib/*", "-d", home / "classes", source)
+    return ["java", "-Xmx64m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", path, "JetcdTransaction"]
+
+
+def etcd3(script: str) -> list[str]:
+    home = work / "etcd3-1.1.2"
+    npm = ["npm", "install", "--ignore-scripts", "--no-audit", "--no-fund"]
+    install(home, [*npm, "--prefix", str(home), "etcd3@1.1.2"])
+    return ["env", f"NODE_PATH={home}/node_modules", "node", str(LIBRARIES / script)]
+
+
+EXAMPLES = [
     "repeated-increment",
     "lock-without-fencing",
     "lost-session",
@@ -28,108 +107,96 @@ BUGS = [
     "no-timeout",
     "leader-changed",
 ]
-SECONDS_MAX = 60
-REPEATED_MIN = 0.9
-# A run hangs if it takes so many seconds more than its program should.
-SECONDS_HANG = 120
+# Each function installs what its program needs, and returns the command line.
+BUGS: dict[str, Callable[[], list[str]]] = {
+    **{name: partial(example, name) for name in EXAMPLES},
+    "tooz": partial(tooz, "2.11.1"),
+    "jetcd": partial(jetcd, "0.8.2"),
+    "patroni": partial(patroni, "4.0.6"),
+    "etcd3-stm": partial(etcd3, "etcd3_stm.js"),
+    "etcd3-watch": partial(etcd3, "etcd3_watch.js"),
+}
+CORRECT: dict[str, Callable[[], list[str]]] = {
+    **{f"{name}-fixed": partial(example, name, "--fixed") for name in EXAMPLES},
+    "tooz-fixed": partial(tooz, "3.0.0"),
+    "jetcd-fixed": partial(jetcd, "0.8.6"),
+    "patroni-fixed": partial(patroni, "4.0.7"),
+    "mutex": partial(go, "mutex"),
+}
+PROGRAMS = BUGS | CORRECT
 
 
-@dataclass
-class Run:
-    code: int
-    seconds: float
-    output: str
-
-    @property
-    def is_violated(self) -> bool:
-        return self.code == 1 and "violated: " in self.output
-
-    @property
-    def has_passed(self) -> bool:
-        """A program that never got to check its invariant has not passed."""
-        return self.code == 0 and "ok: 0 checks" not in self.output
-
-    @property
-    def schedule(self) -> str | None:
-        found = re.search(r"--schedule '([^']*)'", self.output)
-        return found[1] if found and self.is_violated else None
-
-
-def run(bug: str, name: str, flags: list[str], seconds: int, fixed: bool = False) -> Run:
-    """Runs a program on a new cluster, and keeps its output in the log `name`."""
-    script = HERE / "python" / f"{bug.replace('-', '_')}.py"
-    program = [options.python, "-B", script] if script.exists() else [logs / "bugs", bug]
-    program += ["--seconds", str(seconds), *(["--fixed"] if fixed else [])]
+def measure(name: str, program: list[str]) -> list[str]:
+    """Returns the program's row of the table."""
+    is_bug = name in BUGS
+    runs = options.runs or (5 if is_bug else 20)
+    mode = ["--strict"] if not is_bug else [] if options.no_shrink else ["--shrink"]
+    flags = ["--runs", str(runs), "--seed", str(options.first_seed), *mode, "--parallel", str(options.parallel)]
     command = [options.kvorum, "test-cluster", "run", *flags, "--", *program]
-    log, began = logs / f"{bug}-{name}.log", time.monotonic()
+    log, began = logs / f"{name}.log", time.monotonic()
     with log.open("w") as file:
-        try:
-            code = subprocess.call(command, stdout=file, stderr=file, timeout=seconds + SECONDS_HANG)
-        except subprocess.TimeoutExpired:
-            code = -1
-    done = Run(code, time.monotonic() - began, log.read_text())
-    print(f"{log.stem}: exit code {code} after {done.seconds:.0f} s", file=sys.stderr)
-    return done
+        code = subprocess.call(command, stdout=file, stderr=file)
+    seconds, output = f"{time.monotonic() - began:.0f} s", log.read_text(errors="replace")
+    failed, shrunk = FAILED.search(output), SHRUNK.search(output)
+
+    is_violated = False
+    if code == 0:
+        result = f"passed {runs} runs"
+    elif code == NOTHING_TESTED:
+        result = "nothing was tested"
+    elif failed and code == 1 and "violated: " in output:
+        result, is_violated = f"violated in {failed[1]}", True
+    else:
+        result = f"exit code {code}" + (f" in {failed[1]}" if failed else "")
+    is_small = shrunk and int(shrunk[1]) <= ACTIONS_MAX and int(shrunk[2]) >= REPEATED_MIN * int(shrunk[3])
+    is_met = is_violated and (options.no_shrink or is_small) if is_bug else code == 0
+    print(f"{name}: {result}, after {seconds}", file=sys.stderr)
+    details = [shrunk[1], f"{shrunk[2]}/{shrunk[3]}", shrunk[4]] if shrunk else ["-", "-", ""]
+    return [name, "met" if is_met else "MISSED", result, seconds, *details]
 
 
-def measure(pool: ThreadPoolExecutor) -> bool:
+def campaign() -> bool:
     """Prints the table. Returns whether all targets are met."""
-    first = options.first_seed
-    finds = {
-        (bug, seed): pool.submit(run, bug, f"seed{seed}", ["--seed", str(seed)], SECONDS_MAX)
-        for seed in range(first, first + options.seeds)
-        for bug in options.bugs
-    }
-    twins = {
-        (bug, seed): pool.submit(run, bug, f"twin{seed}", ["--seed", str(seed)], options.twin_seconds, True)
-        for seed in range(first, first + options.twins)
-        for bug in options.bugs
-    }
-    repeats = {}
-    for (bug, seed), find in finds.items():
-        if schedule := find.result().schedule:
-            flags = ["--schedule", schedule]
-            names = (f"seed{seed}-repeat{number}" for number in range(options.repeats))
-            repeats[bug, seed] = [pool.submit(run, bug, name, flags, SECONDS_MAX) for name in names]
-
-    rows, are_met = [("bug", "exposed", "slowest", "repeated, by seed", "twin failed", "targets")], True
-    for bug in options.bugs:
-        found = [find.result() for (of, _), find in finds.items() if of == bug]
-        times = [one.seconds for one in found if one.schedule and one.seconds <= SECONDS_MAX]
-        again = [sum(one.result().is_violated for one in runs) for (of, _), runs in repeats.items() if of == bug]
-        failed = sum(not twin.result().has_passed for (of, _), twin in twins.items() if of == bug)
-        is_met = len(times) == len(found) and not failed and all(n >= REPEATED_MIN * options.repeats for n in again)
-        are_met &= is_met
-        exposed, slowest = f"{len(times)}/{len(found)}", f"{max(times):.0f} s" if times else "-"
-        repeated = " ".join(f"{count}/{options.repeats}" for count in again) or "-"
-        rows.append((bug, exposed, slowest, repeated, f"{failed}/{options.twins}", "met" if is_met else "MISSED"))
+    kind = {"bugs": BUGS, "correct": CORRECT, None: PROGRAMS}[options.only]
+    names = [name for name in kind if {name, name.removesuffix("-fixed")} & set(options.programs or PROGRAMS)]
+    if not names:
+        parser.error("--only leaves none of these programs")
+    commands = [PROGRAMS[name]() for name in names]
+    print(f"The output for each program is in {logs}", file=sys.stderr)
+    with ThreadPoolExecutor(options.jobs) as pool:
+        rows = [["program", "targets", "result", "time", "actions", "repeated", "schedule"]]
+        rows += pool.map(measure, names, commands)
     widths = [max(map(len, column)) for column in zip(*rows)]
     for row in rows:
         print("  ".join(cell.ljust(width) for cell, width in zip(row, widths)).rstrip())
-    return are_met
+    return all(row[1] == "met" for row in rows[1:])
 
 
-parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
-parser.add_argument("kvorum", help="the program kvorum")
-parser.add_argument("--bugs", nargs="+", choices=BUGS, default=BUGS, metavar="BUG", help="the bugs to measure")
-parser.add_argument("--seeds", type=int, default=3, help="seeds that must expose each bug")
-parser.add_argument("--repeats", type=int, default=10, help="runs of each printed schedule")
-parser.add_argument("--twins", type=int, default=50, help="runs of each twin, each with another seed")
-parser.add_argument("--twin-seconds", type=int, default=35, help="the length of a twin's run")
-parser.add_argument("--first-seed", type=int, default=1, help="the lowest seed")
-parser.add_argument("--parallel", type=int, default=4, help="clusters at a time")
-parser.add_argument("--python", default=sys.executable, help="the Python that runs the programs")
-parser.add_argument("--logs", type=Path, help="the directory for the output of the runs, instead of a new one")
+parser = argparse.ArgumentParser(description=__doc__, epilog=f"The names: {', '.join(PROGRAMS)}")
+add = parser.add_argument
+add("kvorum", nargs="?", default="kvorum", help="the program kvorum; default: the one in $PATH")
+add("--work", type=Path, required=True, metavar="DIR", help="where to install the programs; reused if present")
+add("--programs", nargs="+", choices=PROGRAMS, metavar="NAME", help="only these; NAME includes NAME-fixed")
+add("--only", choices=["bugs", "correct"], help="only this kind of program")
+add("--runs", type=int, help="seeds for each program; default: 5 for a bug, 20 for a correct program")
+add("--first-seed", type=int, default=1, help="the lowest seed; default: 1")
+add("--parallel", type=int, default=5, help="runs of one program at a time; default: 5")
+add("--jobs", type=int, default=1, help="programs at a time; default: 1")
+add("--no-shrink", action="store_true", help="only find the bugs")
+add("--logs", type=Path, metavar="DIR", help="where to write kvorum's output; default: a new directory in --work")
+add("--print-command", choices=PROGRAMS, metavar="NAME", help="only install this program, and print its command line")
 options = parser.parse_args()
+work: Path = options.work.resolve()
+if work.is_relative_to(HERE.parents[1]):
+    parser.error("--work must be outside the repository")
 
-logs = (options.logs or Path(tempfile.mkdtemp(prefix="kvorum-bugs-"))).resolve()
-logs.mkdir(parents=True, exist_ok=True)
-print(f"The output of each run is in {logs}", file=sys.stderr)
-subprocess.run([options.python, "-c", "import pyetcd"], check=True)
-build = ["go", "build", "-buildvcs=false", "-trimpath", "-o", logs / "bugs", "."]
-subprocess.run(build, cwd=HERE / "go", env=os.environ | {"CGO_ENABLED": "0"}, check=True)
-executor = ThreadPoolExecutor(options.parallel)
 try:
-    sys.exit(0 if measure(executor) else 1)
-finally:
-    executor.shutdown(cancel_futures=True)
+    work.mkdir(parents=True, exist_ok=True)
+    if options.print_command:
+        print(shlex.join(PROGRAMS[options.print_command]()))
+        sys.exit(0)
+    logs: Path = options.logs or Path(tempfile.mkdtemp(prefix="logs-", dir=work))
+    logs.mkdir(parents=True, exist_ok=True)
+    sys.exit(0 if campaign() else 1)
+except OSError as error:
+    parser.exit(2, f"error: {error}\n")

@@ -1,6 +1,6 @@
 package main
 
-// Bug: a worker writes as long as its session seems alive. It learns too late that its lock is lost.
+// Bug: a worker looks at its session only before each batch of writes. It learns too late that its lock is lost.
 // Invariant: no holder of the lock writes after a later holder.
 
 import (
@@ -12,12 +12,14 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
+// The writes of a batch. A pause of the process would have the same effect as a long batch.
+const batch = 300
+
 func lockWithoutFencing(end time.Time) {
 	for range 2 {
 		go func() {
 			for client := connect(endpoints...); ; time.Sleep(pause) {
-				// With a long TTL, keep-alives are rare. A pause of the process would have the same effect.
-				session := newSession(client, 300)
+				session := newSession(client, 3)
 				workWithLock(client, session)
 				session.Orphan()
 				retry(func(ctx context.Context) (*clientv3.LeaseRevokeResponse, error) {
@@ -42,7 +44,8 @@ func workWithLock(client *clientv3.Client, session *concurrency.Session) {
 	if *fixed {
 		conditions = append(conditions, lock.IsOwner()) // FIX: etcd checks the lock with each write.
 	}
-	for ; session.Ctx().Err() == nil; time.Sleep(pause) {
+	for count := 0; count%batch != 0 || session.Ctx().Err() == nil; count++ {
+		time.Sleep(pause)
 		written := retry(func(ctx context.Context) (*clientv3.TxnResponse, error) {
 			return client.Txn(ctx).If(conditions...).Then(write).Commit()
 		})

@@ -13,7 +13,7 @@ import (
 
 const (
 	registration    = "services/web"
-	registrationTTL = 8 // Seconds.
+	registrationTTL = 4 // Seconds.
 	// The client notices the end of a session within this time.
 	noticeTime = (registrationTTL + 1) * time.Second
 	// So many more lookups may fail after that, because the machine can be slow.

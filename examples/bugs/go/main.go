@@ -24,6 +24,7 @@ import (
 var programs = map[string]func(end time.Time){
 	"lock-without-fencing": lockWithoutFencing,
 	"lost-session":         lostSession,
+	"mutex":                mutex,
 	"watch-from-now":       watchFromNow,
 	"watch-compacted":      watchCompacted,
 	"watch-without-leader": watchWithoutLeader,
