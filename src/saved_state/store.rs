@@ -80,7 +80,6 @@ pub(super) async fn despite_compaction<T, F: Future<Output = Result<T, StateErro
     read().await
 }
 
-/// Decodes a key of a response.
 /// Reads the selected keys in order, at the revision of the returned header.
 pub(super) async fn list(
     store: &impl Store,

@@ -10,7 +10,7 @@ use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
 use crate::testing::members::Member;
 use crate::testing::state::State;
-use crate::testing::timeline::met::Meets;
+use crate::testing::timeline::met::{Kind, Meets};
 
 impl Cluster {
     /// Carries out an action, and records it for [`Cluster::report`].
@@ -45,15 +45,30 @@ impl Cluster {
         self.observer().look();
         let meant = self.meant(action);
         let (text, meant) = (action.to_string(), meant.as_ref().map(|one| one.name()));
-        let begun = self.journal.begin_action(&text, meant, action.meets(), is_scheduled);
+        let client = match action {
+            Action::IsolateClient(name)
+            | Action::DelayClient(name, _)
+            | Action::DropConnections(name) => Some(name.as_str()).filter(|name| *name != "all"),
+            _ => None,
+        };
+        let kind = Kind { meets: action.meets(), client, is_scheduled };
+        let begun = self.journal.begin_action(&text, meant, kind);
         if action.meets() == Meets::Connections {
-            for client in self.names.connected() {
+            for client in self
+                .names
+                .connected()
+                .into_iter()
+                .filter(|name| client.is_none_or(|only| **name == *only))
+            {
                 self.layer.met(&text, || format!("a connection of client {client}"), None);
             }
         }
         let result = action.clone().take_effect(self).await;
         let is_down = |one: &Arc<dyn Member>| one.state() != State::Running;
-        if action.meets() == Meets::Connections && self.all().iter().all(is_down) {
+        if action.meets() == Meets::Connections
+            && client.is_none()
+            && self.all().iter().all(is_down)
+        {
             self.layer.met(&text, || "each new connection".to_owned(), None);
         }
         begun.end(&result.as_ref().map_err(Error::to_string).copied());

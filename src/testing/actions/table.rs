@@ -164,7 +164,7 @@ actions! { |cluster|
         => cluster.delay_watch(by, watchers).await;
     CancelWatch(watchers: Selector) = "cancel-watch [OPTIONS]", "ends the streams of watchers with an error; count=2: again when they are back", Done, Selected
         => cluster.cancel_watch(watchers).await;
-    Compact = "compact", "compacts up to now; held watchers lose their place", Done, Traffic
+    Compact = "compact", "compacts up to now; held watchers lose their place", Done, Selected
         => cluster.compact().await;
     CompactWatch(watchers: Selector) = "compact-watch [OPTIONS]",
         "holds watchers until they lack events, compacts, and ends all holds", Done, Selected

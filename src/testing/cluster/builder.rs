@@ -247,7 +247,7 @@ impl Builder {
             settings,
             changes: Arc::default(),
             acting: Default::default(),
-            quiets: Default::default(),
+
             names,
             endpoints: Default::default(),
             layer,

@@ -232,6 +232,9 @@ impl Endpoint {
         self.names.count(&self.client, 1);
         self.network.join_client(Arc::clone(&self.client), caller, callee).await;
         self.names.count(&self.client, -1);
+        while self.member.state() == State::Paused {
+            sleep(CLAIM_AFTER_END).await;
+        }
         sleep(CLAIM_AFTER_END).await;
         Ok(())
     }

@@ -53,8 +53,6 @@ pub struct Cluster {
     changes: Arc<AsyncMutex<()>>,
     /// Locked for reading during each action of a schedule.
     pub(super) acting: tokio::sync::RwLock<()>,
-    /// Changes with each [`Cluster::quiet`].
-    pub(super) quiets: tokio::sync::watch::Sender<()>,
     pub(super) names: Names,
     endpoints: Mutex<Vec<Weak<endpoints::Endpoint>>>,
     pub(super) layer: Arc<Layer>,

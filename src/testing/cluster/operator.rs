@@ -19,19 +19,20 @@ const HISTORY_BYTES: i64 = 32 << 20;
 const HISTORY_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Cluster {
-    /// Ends the schedules that run and all faults, and restarts the members that are down. Returns when the
-    /// cluster has a leader. Call this before a test checks its results.
+    /// Ends the schedules that run and all faults, and restarts the members that are down. Returns when delayed
+    /// requests have had their effect, and the cluster has a leader. Call this before a test checks its results.
     ///
     /// # Errors
     /// Those of [`Cluster::heal`] and [`Cluster::restart`].
     pub async fn quiet(&self) -> Result<(), Error> {
-        self.quiets.send_replace(());
+        self.layer.quiets.send_replace(());
         // An action in progress may wait for the end of a fault.
         self.heal().await?;
         let _acting = self.acting.write().await;
         self.heal().await?;
         self.layer.change(|rules| rules.end(None));
         self.restart_down().await?;
+        drop(self.layer.delayed.write().await);
         self.leader().await.map(drop)
     }
 

@@ -26,7 +26,8 @@ const MAX_ROWS: usize = 500;
 impl Timeline {
     /// The findings, a line for each client, and what each fault has met if there are clients.
     pub fn summary(&self) -> String {
-        let faults = (!self.clients().is_empty()).then(|| sessions::faults(self));
+        let faults =
+            (!self.clients().is_empty() || self.command.is_some()).then(|| sessions::faults(self));
         sessions::text(self) + &faults.unwrap_or_default()
     }
 

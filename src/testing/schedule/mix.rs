@@ -118,11 +118,13 @@ const THEMES: [&[&str]; 5] = [
 ];
 
 /// No fault begins later in a round, except for that of its theme.
-const ROUND: Duration = Duration::from_secs(22);
+const ROUND: Duration = Duration::from_secs(18);
 /// A round that has lasted so long ends at once.
 const ROUND_MAX: Duration = Duration::from_secs(30);
-/// The calm after a round.
+/// The calm after a round. It is long after the first one, so that a short run has a quiet end, and then after every
+/// third one.
 const CALM: Duration = Duration::from_secs(20);
+const LONG_CALM: Duration = Duration::from_secs(60);
 /// The calm before each other fault, in milliseconds.
 const GAPS: [u64; 8] = [500, 500, 500, 500, 1000, 1000, 2000, 4000];
 /// The fault of the theme follows so many others.
@@ -205,8 +207,9 @@ impl FromStr for Faults {
 pub(super) struct Mix {
     faults: Vec<&'static Fault>,
     pub(super) random: Rng,
-    /// The seed, plus the number of rounds before this one.
-    number: u64,
+    seed: u64,
+    /// The number of rounds that have ended.
+    rounds: u64,
     /// When the round began; `None` between two rounds.
     began: Option<Duration>,
     theme: Option<&'static Fault>,
@@ -222,7 +225,8 @@ impl Mix {
         Mix {
             faults: FAULTS.iter().filter(|fault| faults.contains(fault.1)).collect(),
             random: Rng::new(seed),
-            number: seed,
+            seed,
+            rounds: 0,
             began: None,
             theme: None,
             subset: Vec::new(),
@@ -231,10 +235,10 @@ impl Mix {
         }
     }
 
-    /// The calm before the first fault. A fault of writes can meet the first write.
+    /// The calm before the first fault. The theme of writes meets the first write.
     pub(super) fn first_calm(&mut self) -> Duration {
-        let is_of_writes = self.names().first() == Some(&"lose");
-        Duration::from_millis(if is_of_writes { 0 } else { self.random.pick(&[0, 200, 500]) })
+        let is_of_writes = THEMES.first() == Some(&self.names());
+        Duration::from_millis(if is_of_writes { 0 } else { self.random.pick(&[100, 200, 500]) })
     }
 
     /// The actions of the fault that begins now, its need, and the calm after it. The end of a round can have no
@@ -268,16 +272,23 @@ impl Mix {
         };
         self.since_theme =
             if theme.is_some() { Some(0) } else { self.since_theme.map(|since| since + 1) };
+        let calm = match is_last {
+            true if self.rounds.is_multiple_of(3) => LONG_CALM,
+            true => CALM,
+            false => Duration::from_millis(self.random.pick(&GAPS)),
+        };
         if is_last {
-            (self.began, self.number) = (None, self.number.wrapping_add(1));
+            (self.began, self.rounds) = (None, self.rounds + 1);
         }
-        let calm = if is_last { CALM } else { Duration::from_millis(self.random.pick(&GAPS)) };
         let (actions, need) = fault.map_or(("", Need::Nothing), |(fault, need)| (fault.4, need));
         Some((self.chosen(actions), need, calm))
     }
 
     fn names(&self) -> &'static [&'static str] {
-        THEMES.get((self.number % THEMES.len() as u64) as usize).copied().unwrap_or_default()
+        THEMES
+            .get((self.seed.wrapping_add(self.rounds) % THEMES.len() as u64) as usize)
+            .copied()
+            .unwrap_or_default()
     }
 
     fn begin_round(&mut self, now: Duration) {
@@ -389,12 +400,12 @@ mod tests {
     #[test]
     fn a_mix_has_rounds_and_only_the_faults_of_etcd() {
         let mix = Schedule::mix(7, 3);
-        assert!((50 * 60..70 * 60).contains(&mix.end().as_secs()), "{:?}", mix.end());
+        assert!((55 * 60..65 * 60).contains(&mix.end().as_secs()), "{:?}", mix.end());
         assert_ne!(first_round(7), first_round(12));
         let (text, one) = (mix.to_string(), mix.first_rounds(1));
         assert!((ROUND..ROUND_MAX + CALM).contains(&one.end()), "{one}");
         assert!(
-            text.strip_prefix(&one.to_string()).unwrap().starts_with("\nafter 20000ms"),
+            text.strip_prefix(&one.to_string()).unwrap().starts_with("\nafter 60000ms"),
             "{one}"
         );
         assert!(mix.events(3).unwrap().starts_with(&mix.first_rounds(40).events(3).unwrap()));

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::findings::{Finding, Findings};
-use super::met::Meets;
 pub(crate) use super::seen::{Interruption, Put, Request, Seen, quoted, stem};
 use super::{MERGE_WITHIN, SLOW};
 
@@ -129,11 +128,6 @@ impl Clients {
             .iter_mut()
             .for_each(|client| client.end(now, false, lease, Some("the lease expired")));
         self.findings.note_expiry(now, lease);
-    }
-
-    pub(super) fn record_fault(&mut self, now: Duration, action: &str, meets: Meets) {
-        let is_broad = meets != Meets::Selected;
-        self.findings.note_fault(now, is_broad.then_some(action), meets == Meets::Connections);
     }
 
     /// Ends the recording.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 
 use super::Timeline;
-use super::met::Meets;
+use super::met::Kind;
 
 /// See the module documentation. Clones are the same.
 #[derive(Clone, Default)]
@@ -42,19 +42,13 @@ impl Journal {
     }
 
     /// Records that an action begins. `member` is the one that `leader` or `follower` means.
-    pub(crate) fn begin_action(
-        &self,
-        action: &str,
-        member: Option<&str>,
-        meets: Meets,
-        is_scheduled: bool,
-    ) -> Begun {
+    pub(crate) fn begin_action(&self, action: &str, member: Option<&str>, kind: Kind<'_>) -> Begun {
         let recordings = self.recordings.lock();
         let begin = |recording: Arc<Recording>| {
             let (action, member) = (action.to_owned(), member.map(str::to_owned));
             let mut timeline = recording.timeline.lock();
             let index = timeline.record_action(recording.elapsed(), action, member);
-            timeline.record_kind(index, meets, is_scheduled);
+            timeline.record_kind(index, kind);
             drop(timeline);
             (recording, index)
         };

@@ -5,10 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Timeline;
-use super::clients::Seen;
+use super::clients::{Interruption, Seen};
+use crate::error::Error;
 
 /// The most faults that meet the same request.
 const MEETING_MAX: usize = 16;
+
+/// How the texts of these actions begin.
+const COMPACT: &str = "compact";
+const QUIET: &str = "quiet";
 
 /// What the fault of an action meets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,6 +26,15 @@ pub(crate) enum Meets {
     Traffic,
     /// That, and open connections. Requests that it stops cannot be seen.
     Connections,
+}
+
+/// What a timeline must know of an action.
+#[derive(Clone, Copy)]
+pub(crate) struct Kind<'a> {
+    pub(crate) meets: Meets,
+    /// The client, if it is a fault of only one.
+    pub(crate) client: Option<&'a str>,
+    pub(crate) is_scheduled: bool,
 }
 
 /// What a fault has met.
@@ -75,16 +89,27 @@ impl Timeline {
     }
 
     /// Completes the record of an action that begins.
-    pub(super) fn record_kind(&mut self, index: usize, meets: Meets, is_scheduled: bool) {
+    pub(super) fn record_kind(
+        &mut self,
+        index: usize,
+        Kind { meets, client, is_scheduled }: Kind<'_>,
+    ) {
         let Some(action) = self.actions.get_mut(index) else { return };
         (action.met, action.is_scheduled) =
             ((meets != Meets::Nothing).then(Met::default), is_scheduled);
         if meets != Meets::Nothing {
-            self.clients.record_fault(action.at, &action.action, meets);
+            let broad = (meets != Meets::Selected).then_some(&*action.action);
+            self.clients.findings.note_fault(
+                action.at,
+                broad,
+                (meets == Meets::Connections).then_some(client),
+            );
+        } else if action.action == QUIET {
+            self.meeting.clear();
         }
         if [Meets::Traffic, Meets::Connections].contains(&meets) {
             self.meeting.truncate(MEETING_MAX - 1);
-            self.meeting.insert(0, index);
+            self.meeting.insert(0, (index, client.map(str::to_owned)));
         }
     }
 
@@ -124,12 +149,29 @@ impl Timeline {
             Seen::Other => "a request".to_owned(),
             _ => "a watch".to_owned(),
         };
+        let is_compacted = match seen {
+            Seen::WatchEnded { interruption, .. } => *interruption == Some(Interruption::Compacted),
+            Seen::Call { error: Some((error, _)), .. } => *error == Error::Compacted.to_string(),
+            _ => false,
+        };
+        if is_compacted {
+            let action =
+                self.actions.iter_mut().rev().find(|action| action.action.starts_with(COMPACT));
+            action
+                .and_then(|action| action.met.as_mut())
+                .into_iter()
+                .for_each(|met| met.add(|| (what(), None)));
+        }
         // These are parts of a call.
         if !matches!(
             seen,
             Seen::Wrote { .. } | Seen::Granted { .. } | Seen::Revoked(_) | Seen::Locked { .. }
         ) {
-            for index in &self.meeting {
+            for (index, _) in self
+                .meeting
+                .iter()
+                .filter(|(_, only)| only.as_ref().is_none_or(|only| only == client))
+            {
                 let met = self.actions.get_mut(*index).and_then(|action| action.met.as_mut());
                 met.into_iter().for_each(|met| met.add(|| (what(), None)));
             }

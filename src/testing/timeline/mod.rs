@@ -63,8 +63,8 @@ pub struct Timeline {
     faults: Vec<Fault>,
     /// The indexes of the faults that have not ended.
     open_faults: Vec<usize>,
-    /// The indexes of the actions that meet all requests now.
-    meeting: Vec<usize>,
+    /// The indexes of the actions that meet all requests now, of all clients or of one.
+    meeting: Vec<(usize, Option<String>)>,
     /// When the first schedule began.
     pub(crate) origin: Option<Duration>,
     /// The steps whose requests never came.

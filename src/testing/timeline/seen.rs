@@ -19,7 +19,7 @@ pub(crate) struct Request {
     pub(crate) method: &'static str,
     pub(crate) is_write: bool,
     pub(crate) has_comparison: bool,
-    /// The checksum of a transaction that compares, and does nothing if that fails.
+    /// The checksum of a transaction that compares a key that it puts, and does nothing if that fails.
     pub(crate) swap: Option<u32>,
     pub(crate) read: Vec<Range>,
     pub(crate) put: Vec<Put>,

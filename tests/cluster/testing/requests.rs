@@ -345,3 +345,23 @@ async fn the_members_work_while_the_test_blocks_its_only_thread() {
     let answer = http::request(&address, "POST", "/v3/kv/put", &[], br#"{"key":"YQ=="}"#).unwrap();
     assert_eq!(answer.status, 200);
 }
+
+#[tokio::test]
+async fn the_history_of_a_long_run_is_limited() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let (client, value) = (cluster.client(0), vec![0; 1 << 20]);
+    client.put("a", "first").await.unwrap();
+    let writes = async {
+        let mut count = 0;
+        while client.get("a").revision(2).await.is_ok() {
+            client.put("a", value.clone()).await.unwrap();
+            sleep(SILENCE / 20).await;
+            count += 1;
+        }
+        count
+    };
+    tokio::select! {
+        count = soon("a compaction", writes) => assert!((64..500).contains(&count), "{count}"),
+        never = cluster.limit_history() => match never {},
+    }
+}

@@ -159,7 +159,7 @@ impl Runner<'_> {
                 }
                 Err(Failure::with_code(timeline.verdict().reason, code))
             }
-            (None, Some(signal)) if ended < runs.count => Err(interrupted(signal)),
+            (None, Some(signal)) => Err(interrupted(signal)),
             (None, None) if untested == ended => {
                 Err(trouble("nothing was tested, because no fault met the command"))
             }
@@ -210,7 +210,7 @@ fn trouble(message: impl ToString) -> Failure {
 
 fn interrupted(signal: Signal) -> Failure {
     let exit_code = u8::try_from(EXIT_SIGNAL + signal.as_raw()).unwrap_or(1);
-    Failure::with_code("received a signal; the remaining runs are skipped", exit_code)
+    Failure::with_code("received a signal, so the test is incomplete", exit_code)
 }
 
 /// The schedule with these steps.

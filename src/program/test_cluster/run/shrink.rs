@@ -59,6 +59,9 @@ pub(super) async fn shrink(runner: &Runner<'_>, seed: u64, code: u8, steps: Step
             "received a signal; the shortest schedule so far:\n--schedule '{}'",
             steps.join("; ")
         ),
+        false if repeated == 0 => {
+            format!("the failure did not repeat in {REPEATS} runs; it may depend on the timing")
+        }
         false => format!(
             "shrunk to {}, which {repeat} the failure in {repeated} of {REPEATS} runs:\n--schedule '{}'",
             counted(&steps),

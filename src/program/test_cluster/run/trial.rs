@@ -45,6 +45,8 @@ const PROGRESS_MAX: Duration = Duration::from_secs(60);
 /// The exit code if the command hangs, as in timeout(1).
 const EXIT_TIMEOUT: u8 = 124;
 
+/// The variable that always has the endpoints.
+const ENDPOINTS: &str = "KVORUM_TEST_ENDPOINTS";
 /// The variable that other tools read.
 const ETCDCTL_ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
 
@@ -85,6 +87,7 @@ struct Running<'a> {
     /// Those of `--ready` and `--check`. Their requests meet no faults of clients.
     variables: Variables,
     has_begun: watch::Sender<bool>,
+    is_quiet: watch::Sender<bool>,
     is_over: watch::Sender<bool>,
 }
 
@@ -134,9 +137,7 @@ impl Trial<'_> {
             common.extend(["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"].into_iter().zip(paths));
         }
         let variables = |client: &str, endpoints: Vec<String>| -> Variables {
-            let names = ["KVORUM_TEST_ENDPOINTS", &runs.variable]
-                .into_iter()
-                .filter(|name| !name.is_empty());
+            let names = [ENDPOINTS, &runs.variable].into_iter().filter(|name| !name.is_empty());
             let own = names
                 .map(|name| (name, endpoints.join(",").into()))
                 .chain([("KVORUM_TEST_CLIENT", client.into())]);
@@ -161,11 +162,14 @@ impl Trial<'_> {
             processes: processes.into(),
             variables: variables("", cluster.endpoints()),
             has_begun: watch::Sender::new(false),
+            is_quiet: watch::Sender::new(false),
             is_over: watch::Sender::new(false),
         };
 
         let faults = async {
             tokio::select! {
+                biased;
+                () = set(&running.is_quiet) => return,
                 () = control.started() => {}
                 () = cluster.first_request(), if waits_for_request => {}
                 () = set(&running.has_begun) => {}
@@ -215,13 +219,18 @@ impl Trial<'_> {
             return Verdict::Failed(EXIT_TROUBLE);
         }
         let faults = timeline.actions().iter().filter(|action| action.met.is_some()).count();
+        // The requests of `--ready` and `--check` have no name.
+        let has_scripts = runs.ready.is_some() || runs.check.is_some();
+        let has_client =
+            timeline.clients().iter().any(|one| !has_scripts || runs.clients.contains(&one.name));
+        let variable = if runs.variable.is_empty() { ENDPOINTS } else { &runs.variable };
         reason.push_str(&match faults {
+            _ if !has_client && code == 0 => {
+                format!(", but sent no request; let it use ${variable}, or give --client-ports")
+            }
+            _ if !has_client => " before its first request".to_owned(),
             0 if runs.waits_for_start => {
                 " before any fault; `kvorum test-cluster start` begins them".to_owned()
-            }
-            0 if timeline.clients().is_empty() => {
-                " and sent no request; let it use $ETCDCTL_ENDPOINTS, or give --client-ports"
-                    .to_owned()
             }
             0 => " before the first fault".to_owned(),
             1 => " after 1 fault".to_owned(),
@@ -237,12 +246,14 @@ impl Trial<'_> {
             None if runs.is_strict && findings > 0 => {
                 (Verdict::Failed(1), format!("{reason}, but --strict allows no findings"))
             }
-            None if timeline.has_met_clients()
+            None if has_client && timeline.has_met_clients()
                 || self.schedule.as_ref().is_some_and(|it| !it.has_faults()) =>
             {
                 return Verdict::Passed;
             }
-            None if faults > 0 => (Verdict::Untested, format!("{reason}, and no fault met it")),
+            None if has_client && faults > 0 => {
+                (Verdict::Untested, format!("{reason}, and no fault met it"))
+            }
             None => (Verdict::Untested, reason),
         };
         timeline.set_verdict(false, reason);
@@ -335,11 +346,9 @@ impl Running<'_> {
                 self.ready(ready).await?;
                 self.has_begun.send_replace(true);
             }
-            if runs.duration.is_some()
-                && !runs.waits_for_start
-                && timeout(READY_MAX, set(&self.has_begun)).await.is_err()
-            {
-                return Err((EXIT_TROUBLE, format!("the command ran for {READY_MAX:?}")));
+            let limit = runs.timeout.unwrap_or(READY_MAX);
+            if runs.duration.is_some() && timeout(limit, set(&self.has_begun)).await.is_err() {
+                return Err((EXIT_TROUBLE, format!("the command ran for {limit:?}")));
             }
             set(&self.has_begun).await;
             after(runs.duration).await;
@@ -389,6 +398,7 @@ impl Running<'_> {
     }
 
     async fn quiet(&self) -> Result<(), End> {
+        self.is_quiet.send_replace(true);
         let ended = self.cluster.apply(&Action::Quiet).await;
         ended.map_err(|error| (EXIT_TROUBLE, format!("the cluster did not recover ({error})")))
     }
@@ -405,7 +415,7 @@ impl Running<'_> {
 
     /// Passes signals on, limits the history, and tells the progress.
     async fn accompany(&self) -> Infallible {
-        let Trial { runner, title, .. } = self.trial;
+        let Trial { runner, title, schedule, .. } = self.trial;
         let signals = async {
             let mut signals = runner.signal.subscribe();
             loop {
@@ -428,7 +438,7 @@ impl Running<'_> {
         tokio::select! {
             never = signals => never,
             never = progress => never,
-            never = self.cluster.limit_history(), if runner.runs.faults.contains("compact") => never,
+            never = self.cluster.limit_history(), if schedule.is_none() && runner.runs.faults.contains("compact") => never,
         }
     }
 

@@ -8,7 +8,7 @@ use crate::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, MemberListRequest, PutRequest,
-    RangeRequest, TxnRequest,
+    RangeRequest, RequestOp, TxnRequest,
 };
 use crate::pb::v3electionpb::{CampaignRequest, ProclaimRequest, ResignRequest};
 use crate::pb::v3lockpb::{LockRequest, UnlockRequest};
@@ -57,7 +57,8 @@ impl Call {
                 call.is_serializable = true;
                 call.described.has_comparison = !txn.compare.is_empty();
                 call.lock_lease = lock_lease(&txn);
-                let is_swap = !txn.compare.is_empty() && txn.failure.is_empty();
+                let is_compared = |one: &RequestOp| matches!(&one.request, Some(Request::RequestPut(put)) if txn.compare.iter().any(|compare| compare.key == put.key));
+                let is_swap = txn.failure.is_empty() && txn.success.iter().any(is_compared);
                 call.described.swap = is_swap.then(|| crc32c(frame));
                 call.add_txn(txn, [Some(true), Some(false)]);
             }

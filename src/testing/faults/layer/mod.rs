@@ -77,6 +77,10 @@ pub(crate) struct Layer {
     is_used: Sender<bool>,
     /// All calls wait while this is locked for writing.
     turn: Arc<RwLock<()>>,
+    /// Changes when all faults must end.
+    pub(crate) quiets: Sender<()>,
+    /// Locked for reading by each delayed request, until it has had its effect.
+    pub(crate) delayed: Arc<RwLock<()>>,
     names: Names,
     journal: Journal,
 }
@@ -100,6 +104,8 @@ impl Layer {
             cancels: broadcast::Sender::new(CANCELS_MAX),
             is_used: Sender::new(false),
             turn: Arc::default(),
+            quiets: Sender::default(),
+            delayed: Arc::default(),
             names,
             journal,
         })
@@ -180,7 +186,11 @@ impl Layer {
 
 impl Passing {
     async fn pass(self, mut request: Request, forgotten: u64) -> Response {
-        drop(self.layer.turn.read().await);
+        if self.layer.turn.try_read().is_err() {
+            // The fault that it waits for may end its connection.
+            self.record(&Seen::Other);
+            drop(self.layer.turn.read().await);
+        }
         let has_expired = self.layer.tokens.lock().check(request.headers_mut(), forgotten);
         if has_expired == Some(true) {
             self.layer.met(EXPIRE_TOKENS, || format!("a token of client {}", self.client), None);
@@ -194,8 +204,11 @@ impl Passing {
             (_, KEEP_ALIVE) => leases::pass(self, request).await,
             (_, "/etcdserverpb.Auth/AuthEnable" | "/etcdserverpb.Auth/AuthDisable") => {
                 let has_auth = path.ends_with("Enable");
-                self.layer.change(|rules| rules.has_auth = has_auth);
-                self.send(request).await
+                let response = self.send(request).await;
+                if wire::error_in(response.headers()).is_none() {
+                    self.layer.change(|rules| rules.has_auth = has_auth);
+                }
+                response
             }
             _ => {
                 self.record(&Seen::Other);

@@ -1,5 +1,6 @@
 //! Passes a call with one request and one response on, with its fault, and records its result.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -120,8 +121,10 @@ async fn answer(passing: &Passing, call: &Call, mut request: Request) -> Result<
             // A task of its own, without the deadline: the write happens even if its client gives up.
             request.headers_mut().remove("grpc-timeout");
             let (by, services) = (*by, passing.services.clone());
+            let mut quiet = passing.layer.quiets.subscribe();
+            let delayed = Arc::clone(&passing.layer.delayed).read_owned().await;
             let late = task::spawn(async move {
-                tokio::time::sleep(by).await;
+                let (_delayed, _) = (delayed, tokio::time::timeout(by, quiet.changed()).await);
                 services(request).await
             });
             let Ok(response) = late.await.map_err(|_| of(Error::Stopped))?;

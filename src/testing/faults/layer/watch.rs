@@ -125,8 +125,10 @@ impl Stream {
             // First, because a `heal` that follows must not let the events pass.
             while let Some((watchers, action)) = cancel.take().or_else(|| self.unread_cancel()) {
                 let Passing { client, layer, .. } = &self.passing;
-                if let Some(one) =
-                    self.watchers.values().find(|one| watchers.concerns(client, &one.range))
+                if let Some(one) = self
+                    .watchers
+                    .values()
+                    .find(|one| !one.is_lost && watchers.concerns(client, &one.range))
                 {
                     layer.met(&action, || one.title(), None);
                     return Some(Ok(self.end_with(trailers(&self.cancellation()))));
@@ -284,6 +286,9 @@ impl Stream {
         }
         if is_passed || response.canceled {
             self.end_watcher(id, Some(Interruption::Compacted));
+            if !is_passed {
+                self.watchers.remove(&id);
+            }
             return Some(frame);
         }
         let progress = response.header.map(|header| header.revision);

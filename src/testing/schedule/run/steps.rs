@@ -40,7 +40,9 @@ pub(super) async fn awaiting(
         held = request => held.ok()?,
         _ = quiet.changed() => return None,
     };
-    cluster.journal.each(|timeline, _| timeline.unreached.retain(|text| *text != step.text));
+    cluster.journal.each(|timeline, _| {
+        drop(timeline.unreached.extract_if(.., |text| *text == step.text).next())
+    });
     play(cluster, &step.actions, Some(held), &mut quiet).await.err().flatten()
 }
 
@@ -54,6 +56,7 @@ async fn play(
 ) -> Result<(), Option<String>> {
     let (mut before, mut failure) = (Duration::ZERO, None);
     for (time, action) in actions {
+        held.take_if(|_| !time.is_zero());
         calm(time.saturating_sub(std::mem::replace(&mut before, *time)), quiet)
             .await
             .ok_or(None)?;

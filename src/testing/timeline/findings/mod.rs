@@ -79,8 +79,8 @@ struct Situation {
     fault: Option<Cause>,
     /// The begin and the end of the last time with faults of members or connections.
     disturbed: Option<(Duration, Duration)>,
-    /// Whether connections broke in that time.
-    has_broken: bool,
+    /// When connections broke last, and whose if not those of all clients.
+    broken: Option<(Duration, Option<String>)>,
 }
 
 /// When something happened to a client, and the fault before it.
@@ -138,13 +138,21 @@ impl Findings {
         self.each(now, |client, context| client.sessions.note_expiry(context, lease));
     }
 
-    /// A fault begins. It has an action if it concerns members or connections.
-    pub(super) fn note_fault(&mut self, now: Duration, action: Option<&str>, breaks: bool) {
+    /// A fault begins. It has an action if it concerns members or connections. It may break the connections of one
+    /// client, or of all.
+    pub(super) fn note_fault(
+        &mut self,
+        now: Duration,
+        action: Option<&str>,
+        breaks: Option<Option<&str>>,
+    ) {
         // The fault may repair a client.
         self.check(now, false);
         if let Some(action) = action {
             self.situation.disturb(now);
-            self.situation.has_broken |= breaks;
+            if let Some(client) = breaks {
+                self.situation.broken = Some((now, client.map(str::to_owned)));
+            }
             self.note_met(now, action);
         }
     }
@@ -188,7 +196,7 @@ impl Findings {
         self.each(now, |client, context| {
             // A client that has ended repairs nothing.
             context.now = client.active;
-            client.sessions.check(context);
+            client.sessions.check(context, is_end);
             client.watches.check(context, is_end);
         });
     }
@@ -211,7 +219,7 @@ impl Findings {
 impl Situation {
     fn disturb(&mut self, now: Duration) {
         let going_on = self.disturbed.filter(|_| self.is_disturbed(now));
-        self.has_broken &= going_on.is_some();
+        self.broken.take_if(|_| going_on.is_none());
         self.disturbed = Some((going_on.map_or(now, |(from, _)| from), now));
     }
 
@@ -235,6 +243,14 @@ impl Context<'_> {
         let recovered =
             self.situation.disturbed.map_or(Duration::ZERO, |(from, to)| to + (to - from));
         since.at.max(recovered).saturating_add(time) <= self.now
+    }
+
+    /// Whether a fault may just have broken a stream that was open at this time.
+    fn has_broken(&self, open: Duration) -> bool {
+        let is_it = |(at, client): &(Duration, Option<String>)| {
+            open <= *at && client.as_ref().is_none_or(|name| name == self.client)
+        };
+        self.situation.is_disturbed(self.now) && self.situation.broken.as_ref().is_some_and(is_it)
     }
 
     /// Counts a refusal. Returns the first one when there are [`REPEATS`].

@@ -11,6 +11,8 @@ use crate::testing::timeline::seen::{Request, Seen, quoted, stem};
 
 const NEW_LEASE: &str = "When a lease is not found or a renewal has the TTL 0, grant a new lease and write its keys again";
 const USED: Kind = ("dead-lease-used", NEW_LEASE);
+const USED_TEXT: &str =
+    "kept using the lease of KEY, although it was told that the lease had ended";
 const NOT_REPLACED: Kind = ("dead-lease-not-replaced", NEW_LEASE);
 const FORMER_HOLDER: Kind =
     ("former-lock-holder", "Compare the lock's key in the transaction of each write");
@@ -24,8 +26,9 @@ const DEAD_MAX: usize = 1000;
 pub(super) struct Sessions {
     leases: BTreeMap<i64, Lease>,
     last_grant: Duration,
-    /// Leases that do not exist, and the refusals since.
-    dead: BTreeMap<i64, (Option<Bytes>, Option<Cause>, Option<Repeats>)>,
+    dead: BTreeMap<i64, Dead>,
+    /// The key of a dead lease that it keeps using, until it grants a new one.
+    used: Option<(Cause, Bytes)>,
     /// A key that a lease has taken with it, and the lease's TTL.
     missing: Option<(Cause, Bytes, Duration)>,
     /// The locks that it has or waits for, with their leases.
@@ -45,6 +48,16 @@ struct Lease {
     had_lock: bool,
 }
 
+/// A lease that does not exist.
+#[derive(Debug, Clone, Default)]
+struct Dead {
+    key: Option<Bytes>,
+    end: Option<Cause>,
+    /// When the client was first told so.
+    told: Option<Cause>,
+    repeats: Option<Repeats>,
+}
+
 #[derive(Debug, Clone)]
 struct LostLock {
     cause: Cause,
@@ -58,7 +71,7 @@ impl Sessions {
     pub(super) fn record(&mut self, context: &mut Context<'_>, seen: &Seen<'_>) {
         match *seen {
             Seen::Granted { lease, ttl } => {
-                (self.last_grant, self.missing) = (context.now, None);
+                (self.last_grant, self.missing, self.used) = (context.now, None, None);
                 self.dead.remove(&lease);
                 self.notice();
                 if self.leases.len() < FOLLOWED_MAX {
@@ -122,12 +135,15 @@ impl Sessions {
                 self.missing = Some((context.cause(), key, ttl));
             }
             let dead = self.dead(id);
-            (dead.0, dead.1) = (key, Some(context.cause()));
+            (dead.key, dead.end) = (key, Some(context.cause()));
         }
         self.forget(id);
     }
 
-    pub(super) fn check(&mut self, context: &mut Context<'_>) {
+    pub(super) fn check(&mut self, context: &mut Context<'_>, is_end: bool) {
+        if let Some((cause, key)) = self.used.take_if(|_| is_end) {
+            context.report(USED, &cause, &key, USED_TEXT);
+        }
         // A client can take a TTL to notice the end.
         let is_late = |(cause, _, ttl): &mut (Cause, Bytes, Duration)| {
             context.has_had(REPAIR_TIME.saturating_add(*ttl), cause)
@@ -146,7 +162,7 @@ impl Sessions {
         self.lost_lock.iter_mut().for_each(|lost| lost.is_noticed = true);
     }
 
-    fn dead(&mut self, lease: i64) -> &mut (Option<Bytes>, Option<Cause>, Option<Repeats>) {
+    fn dead(&mut self, lease: i64) -> &mut Dead {
         if self.dead.len() >= DEAD_MAX && !self.dead.contains_key(&lease) {
             self.dead.pop_first();
         }
@@ -156,13 +172,21 @@ impl Sessions {
     /// The client has learned that a lease does not exist.
     fn refused(&mut self, context: &mut Context<'_>, lease: i64, key: Option<&Bytes>) {
         self.notice();
-        let (known, expiry, repeats) = self.dead(lease);
-        if let Some(first) = context.repeat(repeats) {
-            let name =
-                key.or(known.as_ref()).cloned().unwrap_or_else(|| format!("{lease:x}").into());
-            let text = "kept using the lease of KEY, although it was told that the lease had ended";
-            context.report(USED, expiry.as_ref().unwrap_or(&first), &name, text);
+        let dead = self.dead(lease);
+        let told = dead.told.get_or_insert_with(|| context.cause()).clone();
+        if context.repeat(&mut dead.repeats).is_some() {
+            let name = key
+                .or(dead.key.as_ref())
+                .map_or_else(|| format!("{lease:x}").into(), |key| Bytes::copy_from_slice(key));
+            let cause = dead.end.clone().unwrap_or_else(|| told.clone());
             self.missing = None;
+            // Some libraries replace a lease only at its next renewal.
+            self.used = Some((cause, name));
+            if let Some((cause, key)) =
+                self.used.take_if(|_| context.has_had(2 * REPAIR_TIME, &told))
+            {
+                context.report(USED, &cause, &key, USED_TEXT);
+            }
         }
     }
 

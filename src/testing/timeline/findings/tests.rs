@@ -76,7 +76,7 @@ fn found(steps: &str) -> String {
                 findings.note_met(now, "expire-lease all");
                 findings.note_expiry(now, number(1));
             }
-            "kill" => findings.note_fault(now, Some("kill all"), true),
+            "kill" => findings.note_fault(now, Some("kill all"), Some(None)),
             "wait" | "outage" => (0..number(1) * 2).for_each(|_| {
                 now += Duration::from_millis(500);
                 findings.note_situation(now, words[0] == "outage", &["a".into()]);
@@ -94,7 +94,8 @@ fn each_rule_blames_its_bug_and_no_correct_client() {
     let many_locks = "lock l 7, unlock l, ".repeat(3000);
     for (steps, kind) in [
         (&*format!("{registered}, {dead}, renew-dead 7, wait 20"), "dead-lease-used"),
-        (&format!("{registered}, {dead}, grant 8, wait 20"), ""),
+        (&format!("{registered}, {dead}, {dead}, grant 8, wait 20"), ""),
+        (&format!("{registered}, {dead}, wait 20, {dead}, grant 8"), "dead-lease-used"),
         (&format!("{registered}, wait 20"), "dead-lease-not-replaced"),
         (&format!("{registered}, wait 5"), ""),
         (&format!("{registered}, outage 30, wait 20"), ""),
@@ -120,9 +121,10 @@ fn each_rule_blames_its_bug_and_no_correct_client() {
         (&["watch 1, compacted, list"; 4].join(", "), ""),
         ("lost-swap n 1, conflict n 1, swap n 2", "applied-twice"),
         ("lost-swap n 1, swap n 2", ""),
-        ("put q/1 1, lost-put q/2 2, put q/3 2", "applied-twice"),
-        ("put q/1 1, lost-put q/2 2, put q/2 2", ""),
-        ("put q/1 2, lost-put q/2 2, put q/3 2", ""),
+        ("put q/8 8, put q/9 9, put q/1 1, lost-put q/2 2, put q/3 2", "applied-twice"),
+        ("put q/8 8, put q/9 9, put q/1 1, lost-put q/2 2, put q/2 2", ""),
+        ("put q/1 1, put q/2 1, put q/3 1, lost-put q/1 2, put q/2 2", ""),
+        ("watch 1, kill, watch 1, closed, closed, put jobs/1 1, wait 20", ""),
     ] {
         assert_eq!(found(steps), kind, "{}", &steps[steps.len().saturating_sub(100)..]);
     }

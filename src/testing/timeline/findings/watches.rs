@@ -28,8 +28,8 @@ const READ_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Watches {
-    /// The number of open watchers of each range.
-    open: BTreeMap<Range, usize>,
+    /// The number of open watchers of each range, and when the last one was created.
+    open: BTreeMap<Range, (usize, Duration)>,
     /// The ranges that it has neither read since, nor watched without a gap.
     interrupted: BTreeMap<Range, Interrupted>,
     /// The revision up to which the watchers of a range got all events, while another one is open.
@@ -53,7 +53,8 @@ impl Watches {
     pub(super) fn record(&mut self, context: &mut Context<'_>, seen: &Seen<'_>) {
         match *seen {
             Seen::Watching { range, after, .. } => {
-                *self.open.entry(range.clone()).or_default() += 1;
+                let (count, created) = self.open.entry(range.clone()).or_default();
+                (*count, *created) = (*count + 1, context.now);
                 match self.interrupted.get_mut(range) {
                     Some(one) if one.lacks.is_some_and(|lacks| lacks <= after) => {
                         one.skipped.get_or_insert(context.now);
@@ -105,11 +106,11 @@ impl Watches {
         interruption: Option<Interruption<'_>>,
     ) {
         let reached = self.reached.remove(range).max(seen);
-        if let Some(count) = self.open.get_mut(range).filter(|count| **count > 1) {
+        if let Some((count, _)) = self.open.get_mut(range).filter(|(count, _)| *count > 1) {
             *count -= 1;
             return self.reached.extend(reached.map(|reached| (range.clone(), reached)));
         }
-        self.open.remove(range);
+        let (_, created) = self.open.remove(range).unwrap_or_default();
         let Some(reached) =
             reached.filter(|_| seen.is_some() && self.interrupted.len() < FOLLOWED_MAX)
         else {
@@ -117,10 +118,7 @@ impl Watches {
         };
         match interruption {
             None => return,
-            Some(Interruption::Closed)
-                if !(context.situation.has_broken
-                    && context.situation.is_disturbed(context.now)) =>
-            {
+            Some(Interruption::Closed) if !context.has_broken(created) => {
                 return;
             }
             Some(Interruption::Compacted) => {

@@ -13,11 +13,18 @@ const TWICE: Kind = (
     "A write that timed out may have been applied. Store a unique ID with it, and look for that before you repeat it",
 );
 
+/// The values of a client count as unique after so many writes.
+const SERIES_MIN: usize = 3;
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct Writes {
     lost: Option<Lost>,
     /// The key and the value of the last write.
     last: Option<(Bytes, Option<u32>)>,
+    /// How many writes in a row had similar keys.
+    similar: usize,
+    /// Whether it has ever written a value to two keys in a row.
+    has_copies: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -26,7 +33,7 @@ struct Lost {
     key: Bytes,
     value: u32,
     swap: Option<u32>,
-    /// Whether the write before it had a similar key and another value.
+    /// Whether it is one of a series of similar keys, each with a value of its own.
     is_unique: bool,
     /// Whether the same transaction came again, and its comparison failed.
     is_repeated: bool,
@@ -50,7 +57,7 @@ impl Writes {
         let is_similar = |key: &Bytes| stem(key) == stem(&put.key);
         if let Some(lost) = self.lost.take_if(|lost| is_similar(&lost.key)) {
             let (has_key, has_value) = (put.key == lost.key, put.value == Some(lost.value));
-            if lost.is_repeated && has_key && !has_value && request.has_comparison {
+            if lost.is_repeated && has_key && !has_value && request.swap.is_some() {
                 let text = "sent a transaction on KEY again after its response was lost, took the failed comparison \
                             for a conflict, and changed the key once more";
                 context.report(TWICE, &lost.cause, &put.key, text);
@@ -63,9 +70,11 @@ impl Writes {
             }
         }
         let key = Bytes::copy_from_slice(&put.key);
+        let last = self.last.as_ref().filter(|(key, _)| is_similar(key));
+        self.similar = last.map_or(0, |_| self.similar + 1);
+        self.has_copies |= last.is_some_and(|(key, value)| *key != put.key && *value == put.value);
         if let Some(value) = put.value.filter(|_| is_lost) {
-            let is_unique =
-                self.last.as_ref().is_some_and(|(key, last)| is_similar(key) && *last != put.value);
+            let is_unique = self.similar >= SERIES_MIN && !self.has_copies;
             let (cause, key, swap) = (context.cause(), key.clone(), request.swap);
             self.lost = Some(Lost { cause, key, value, swap, is_unique, is_repeated: false });
         }
