@@ -276,7 +276,7 @@ fn servers_are_verified_as_by_etcdctl() {
     pki.issue("stranger", "stranger", Content { extensions: ca, ..PLAIN });
     pki.issue("middle", "root", Content { extensions: ca, ..PLAIN });
     let ip = "subjectAltName=IP:127.0.0.1\n";
-    let mut found = Vec::new();
+    let mut names = Vec::new();
     for (name, issuer, key, subject, extensions, years) in [
         ("address", "root", "P-256", "", ip, (2020, 2090)),
         ("p521", "root", "P-521", "", ip, (2020, 2090)),
@@ -308,6 +308,10 @@ fn servers_are_verified_as_by_etcdctl() {
         if issuer == "middle" {
             pki.join(name, &[name, issuer]);
         }
+        names.push(name);
+    }
+    let differences = |name: &str| {
+        let mut found = Vec::new();
         let flags = [format!("--cert-file={name}.crt"), format!("--key-file={name}.key")];
         let server = Server::start(&kvorum(), &pki, &flags.each_ref().map(String::as_str));
         server.process.wait_for_log("ready to serve client requests");
@@ -318,7 +322,7 @@ fn servers_are_verified_as_by_etcdctl() {
                 command.args(arguments).args([&endpoint, "--cacert=root.crt"]);
                 command.current_dir(pki.directory()).output().unwrap().status.success()
             };
-            let kvorum = is_trusted(&kvorum(), &["snapshot", "save", "db"]);
+            let kvorum = is_trusted(&kvorum(), &["snapshot", "save", &format!("{name}.db")]);
             // etcdctl refuses a server only at its timeout, and a busy machine needs longer for a success.
             let limit = if kvorum { "30s" } else { "1s" };
             let arguments = ["get", "k", "--dial-timeout", limit, "--command-timeout", limit];
@@ -327,6 +331,12 @@ fn servers_are_verified_as_by_etcdctl() {
                 found.push(format!("{name} as {host}: etcdctl {etcdctl}, kvorum {kvorum}"));
             }
         }
-    }
+        found
+    };
+    // Each refusal takes seconds of waiting.
+    let found: Vec<String> = std::thread::scope(|scope| {
+        let threads: Vec<_> = names.iter().map(|name| scope.spawn(|| differences(name))).collect();
+        threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+    });
     assert!(found.is_empty(), "\n{}", found.join("\n"));
 }
