@@ -8,11 +8,12 @@ import functools
 import logging
 
 from driver import ADDRESSES, run
+from etcd3gw.exceptions import Etcd3Exception
 from tooz import ToozError, coordination
 
 GROUP, MEMBER = b"workers", b"worker-1"
-# tooz passes on some errors of the package requests, which are OSErrors.
-ERRORS = (ToozError, OSError)
+# tooz passes on some errors of etcd3gw, and of the package requests, which are OSErrors.
+ERRORS = (ToozError, Etcd3Exception, OSError)
 
 
 @functools.cache
