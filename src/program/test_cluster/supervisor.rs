@@ -5,15 +5,18 @@
 //! command's process group. Elsewhere it ends only that group.
 
 use std::ffi::OsString;
+use std::io;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::Command;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::select_all;
 use rustix::process::{
     Pid, Signal, WaitOptions, getpid, getppid, kill_process, kill_process_group, wait,
 };
+use tokio::signal::unix::{self, SignalKind};
 
-use super::run::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
 use crate::program::failure::Failure;
 
 /// The word of `kvorum test-cluster` that starts it. The ID of its parent and the command follow.
@@ -21,10 +24,33 @@ pub(crate) const WORD: &str = "supervise";
 /// Tells it to kill the command. It passes the other [`Signals`] on.
 pub(super) const KILL: Signal = Signal::USR1;
 
+/// The signals that the program gets too.
+const SIGNALS: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
+
+/// The exit code if nothing was tested, or if kvorum itself had trouble, as in timeout(1) and `git bisect run`.
+pub(super) const EXIT_TROUBLE: u8 = 125;
+/// The exit code after a signal is this plus its number, as in a shell.
+pub(super) const EXIT_SIGNAL: i32 = 128;
 /// The exit code if the command does not start, as in a shell.
 const EXIT_NOT_FOUND: u8 = 127;
 /// The time between two looks at its parent.
 const INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
+
+impl Signals {
+    /// Listens for [`SIGNALS`] and these.
+    pub(super) fn listen(more: &[Signal]) -> io::Result<Signals> {
+        let stream = |one: &Signal| Ok((*one, unix::signal(SignalKind::from_raw(one.as_raw()))?));
+        SIGNALS.iter().chain(more).map(stream).collect::<io::Result<_>>().map(Signals)
+    }
+
+    pub(super) async fn next(&mut self) -> Signal {
+        select_all(self.0.iter_mut().map(|(one, stream)| Box::pin(stream.recv().map(|_| *one))))
+            .await
+            .0
+    }
+}
 
 /// Runs the command. The failure has its exit code, and no text.
 pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {

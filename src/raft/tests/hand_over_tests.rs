@@ -72,3 +72,17 @@ fn a_leader_that_hears_nobody_asks_nobody() {
     }
     assert!(!three.node(leader).resign());
 }
+
+#[test]
+fn late_messages_cause_no_election_while_the_leader_is_kept() {
+    let mut three = Cluster::new();
+    let leader = three.elect();
+    three.cut_off = vec![1, 2, 3];
+    for id in (1..=3).cycle().take(300) {
+        three.node(id).tick_and_keep_leader();
+        three.settle();
+        assert_eq!(three.node(id).role.leader, leader);
+    }
+    (0..30).for_each(|_| three.tick());
+    assert!(!three.node(leader).role.is_leader);
+}

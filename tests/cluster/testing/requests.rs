@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use kvorum::client::remote::{Credentials, Remote};
 use kvorum::pb::etcdserverpb::cluster_client::ClusterClient;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
@@ -364,4 +365,49 @@ async fn the_history_of_a_long_run_is_limited() {
         count = soon("a compaction", writes) => assert!((64..500).contains(&count), "{count}"),
         never = cluster.limit_history() => match never {},
     }
+}
+
+#[tokio::test]
+async fn a_leader_drops_writes_during_a_transfer_as_in_etcd() {
+    let cluster =
+        Cluster::builder().etcd_errors().flags(["--election-timeout=2000"]).start().await.unwrap();
+    let leader = cluster.leader().await.unwrap();
+    let (next, channel) = ((leader + 1) % 3, cluster.channel(leader));
+    // It cannot take over, so the transfer lasts.
+    cluster.cut(leader, next).await.unwrap();
+    let refused = async {
+        loop {
+            if let Err(status) = put(&channel, "a").await {
+                return status;
+            }
+        }
+    };
+    tokio::select! {
+        status = refused => assert_eq!((status.code(), status.message()), (Code::Unknown, "raft proposal dropped")),
+        moved = cluster.move_leader(next) => panic!("{moved:?}"),
+    }
+}
+
+#[tokio::test]
+async fn an_expired_token_is_refused_and_a_streamed_read_meets_faults() {
+    let cluster = Cluster::builder().members(1).root_password("secret").start().await.unwrap();
+    let remote =
+        Remote::new(cluster.channel(0), Credentials::Password("root".into(), "secret".into()));
+    let read = async || {
+        let request = RangeRequest { key: "a".into(), ..Default::default() };
+        remote
+            .log_in()
+            .await?
+            .download::<_, ()>("/etcdserverpb.KV/RangeStream", request)
+            .await?
+            .message()
+            .await
+    };
+    read().await.unwrap();
+    apply(&cluster, "expire-tokens").await;
+    assert_eq!(read().await.unwrap_err().message(), "etcdserver: invalid auth token");
+    remote.log_out();
+    apply(&cluster, "fail-request leader-changed").await;
+    assert_eq!(read().await.unwrap_err().message(), "etcdserver: leader changed");
+    read().await.unwrap();
 }

@@ -117,6 +117,19 @@ fn the_exit_code_tells_whether_the_command_was_tested() {
         (&["--timeout=100ms", "--quiet-time=0s"], "sleep 600", 124, "within --timeout"),
         (&["--start=request"], locked, 0, "finding former-lock-holder"),
         (&["--start=request", "--strict"], locked, 1, "--strict allows no findings"),
+        (
+            &["--members=2", "--member-flags=--listen-metrics-urls=http://127.0.0.1:1"],
+            "true",
+            125,
+            "several members",
+        ),
+        (
+            &[&format!("--program={}", kvorum().display()), "--member-flags=--snapshot-cuont=5"],
+            "true",
+            125,
+            "snapshot-cuont",
+        ),
+        (&["--schedule=-"], "true", 2, "the schedule is empty"),
         (&["--faults=kil"], "true", 2, "did you mean kill?"),
         (
             &["--schedule=at 0s: kill all"],

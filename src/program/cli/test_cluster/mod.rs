@@ -7,7 +7,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kvorum::config::{LogLevel, decode_text, parse_duration};
+use kvorum::config::{Config, LogLevel, decode_text, parse_duration};
 use kvorum::testing::schedule::Faults;
 use kvorum::testing::{Action, Builder, Cluster, Error, MEMBERS_MAX, Schedule, Selector};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -168,6 +168,10 @@ const OF_RUN: [&str; 14] = [
     "clients",
     "endpoints-variable",
 ];
+
+/// The members of `run` keep a short log and a small cache, because their files are in memory too.
+const RUN_LOG_ENTRIES: u64 = 1000;
+const RUN_CACHE_BYTES: u64 = 16 << 20;
 
 /// The longest file of a schedule.
 const SCHEDULE_BYTES_MAX: u64 = 4 << 20;
@@ -331,16 +335,24 @@ fn builder(arguments: &Arguments, members: usize, has_command: bool) -> Result<B
             ));
         }
         builder = builder.program(program);
-        if has_command
-            && !flags.iter().any(|flag| {
-                flag.contains("-heartbeat-interval") || flag.contains("-election-timeout")
-            })
-        {
-            // etcd's defaults. With less, a busy machine causes elections between processes.
-            builder = builder.config(|config| {
-                (config.heartbeat_interval, config.election_timeout) = (100, 1000)
-            });
-        }
+    }
+    if has_command {
+        let is_timing = |flag: &String| {
+            flag.contains("-heartbeat-interval") || flag.contains("-election-timeout")
+        };
+        let (has_processes, has_timing) = (!program.is_empty(), flags.iter().any(is_timing));
+        builder = builder.config(move |config| {
+            config.snapshot_count = RUN_LOG_ENTRIES;
+            if !has_processes {
+                (config.snapshot_catchup_entries, config.value_cache_bytes) =
+                    (RUN_LOG_ENTRIES / 2, RUN_CACHE_BYTES);
+            } else if !has_timing {
+                // With less than etcd's defaults, a busy machine causes elections between processes.
+                let Config { heartbeat_interval, election_timeout, .. } = Config::default();
+                (config.heartbeat_interval, config.election_timeout) =
+                    (heartbeat_interval, election_timeout);
+            }
+        });
     }
     builder = builder.flags(flags);
     if choice(arguments, "errors", &["etcd", "kvorum"])?.map_or(has_command, |name| name == "etcd")

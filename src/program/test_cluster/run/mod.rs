@@ -17,26 +17,17 @@ use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use futures_util::future::select_all;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use kvorum::testing::Schedule;
 use kvorum::testing::schedule::Faults;
 use rustix::process::Signal;
-use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::watch;
 
 use self::process::Output;
 use self::trial::{Outcome, Trial, Verdict};
 use super::Options;
+use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
 use crate::program::failure::Failure;
-
-/// The signals that the program gets too. No further run begins after one of them.
-const SIGNALS: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
-
-/// The exit code if nothing was tested, or if kvorum itself had trouble, as in timeout(1) and `git bisect run`.
-pub(super) const EXIT_TROUBLE: u8 = 125;
-/// The exit code after a signal is this plus its number, as in a shell.
-pub(super) const EXIT_SIGNAL: i32 = 128;
 
 /// What to run, and how often.
 pub(crate) struct Runs {
@@ -69,27 +60,11 @@ pub(crate) struct Runs {
     pub(crate) shrinks: bool,
 }
 
-pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
-
-impl Signals {
-    /// Listens for [`SIGNALS`] and these.
-    pub(super) fn listen(more: &[Signal]) -> io::Result<Signals> {
-        let stream = |one: &Signal| Ok((*one, unix::signal(SignalKind::from_raw(one.as_raw()))?));
-        SIGNALS.iter().chain(more).map(stream).collect::<io::Result<_>>().map(Signals)
-    }
-
-    pub(super) async fn next(&mut self) -> Signal {
-        select_all(self.0.iter_mut().map(|(one, stream)| Box::pin(stream.recv().map(|_| *one))))
-            .await
-            .0
-    }
-}
-
 /// What all runs share.
 struct Runner<'a> {
     options: &'a Options,
     runs: &'a Runs,
-    /// The last signal that has arrived.
+    /// The last signal that has arrived. No further run begins after one.
     signal: watch::Sender<Option<Signal>>,
     /// Whether a run has each slot. Runs at the same time have different ones.
     slots: RefCell<Vec<bool>>,

@@ -32,16 +32,24 @@ async fn the_timeline_shows_what_a_leader_failure_does() {
     assert_eq!((&*actions[1].action, &actions[1].error), ("restart all", &None));
     // The killed member was unavailable until its restart, and the others elected a leader.
     let killed = actions[0].member.clone().unwrap();
+    let errors = timeline.disturbances();
+    for kind in [WRITES, READS] {
+        let failed = errors
+            .iter()
+            .filter(|one| one.requests == kind && one.member.as_ref() == Some(&killed));
+        let (from, to) = failed
+            .fold((Duration::MAX, ms(0)), |(from, to), one| (one.from.min(from), one.to.max(to)));
+        assert!(to.saturating_sub(from) >= ms(900), "{errors:?}");
+    }
     for unavailable in timeline.unavailable(0).iter().take(2) {
+        // On a busy machine, its outage begins before the action, and does not belong to it.
         let of_killed = unavailable.members.iter().find(|(member, _)| *member == killed);
-        assert!(of_killed.unwrap().1 >= ms(900), "{unavailable:?}");
-        assert!(unavailable.cluster < of_killed.unwrap().1, "{unavailable:?}");
+        assert!(of_killed.is_none_or(|(_, time)| unavailable.cluster < *time), "{unavailable:?}");
     }
     let leader = timeline.leader_after(0).unwrap_or_else(|| panic!("no new leader: {timeline}"));
     assert_ne!(leader.member, killed);
     // The program's own requests are in the report.
     assert!(timeline.kinds().any(|kind| kind == "orders"));
-    let errors = timeline.disturbances();
     assert!(errors.iter().any(|one| one.error.as_deref() == Some("sold out")), "{errors:?}");
     cluster.shutdown().await.unwrap();
 }
