@@ -67,7 +67,7 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
     let _ = rustix::process::set_child_subreaper(Some(getpid()));
     let code = runtime.block_on(async {
         let mut signals = Signals::listen(&[KILL, Signal::CHILD]).map_err(trouble)?;
-        #[expect(clippy::zombie_processes, reason = "`wait` takes all children")]
+
         let child =
             Command::new(program).args(arguments).process_group(0).spawn().map_err(|error| {
                 Failure::with_code(

@@ -69,7 +69,7 @@ impl Cluster {
             && client.is_none()
             && self.all().iter().all(is_down)
         {
-            self.layer.met(&text, || "each new connection".to_owned(), None);
+            self.layer.met(&text, || "new connections".to_owned(), None);
         }
         begun.end(&result.as_ref().map_err(Error::to_string).copied());
         self.observer().look();

@@ -138,7 +138,7 @@ fn probes(timeline: &Timeline) -> String {
     let table = table(&["#From", "#To", "#Number", "Requests", "Member", "Error"], rows.collect());
     let failed = format!("<details><summary>Those that failed</summary>\n{table}</details>\n");
     format!(
-        "<h2>Probes</h2>\n<p>{slow} of {all} probes succeeded, but took longer than {}{slowest}.</p>\n{}",
+        "<h2>Probes</h2>\n<p>There were {all} probes. Of those that succeeded, {slow} took longer than {}{slowest}.</p>\n{}",
         length(SLOW),
         if table.is_empty() { "" } else { &failed },
     )

@@ -35,7 +35,8 @@ pub use self::mix::Faults;
 use crate::config::{closest, parse_duration};
 use crate::random::Rng;
 use crate::testing::actions::{Action, InvalidAction, Target};
-use crate::testing::faults::layer::Point;
+use crate::testing::faults::layer::{Point, check_error};
+use crate::testing::faults::selector::READ_METHODS;
 use crate::testing::timeline::met::Meets;
 
 /// The most actions of a schedule. It limits the memory of a run and the size of its report.
@@ -301,11 +302,9 @@ impl Schedule {
                     "more than {MAX_EVENTS} steps wait for a request; use a probability"
                 ));
             }
-            self.awaiting.push(Awaiting {
-                text: text.to_owned(),
-                point: point?,
-                actions: list(what)?,
-            });
+            let (point, mut actions) = (point?, list(what)?);
+            actions.first_mut().map_or(Ok(()), |(_, action)| aim(action, &point))?;
+            self.awaiting.push(Awaiting { text: text.to_owned(), point, actions });
             *follows_request = true;
             return Ok(true);
         }
@@ -330,6 +329,26 @@ impl Schedule {
         }
         Ok(true)
     }
+}
+
+/// Lets a fault of requests meet the request at a point. Without a method, it would wait for a write.
+fn aim(action: &mut Action, point: &Point) -> Result<(), String> {
+    let method = point.requests.methods.concat();
+    if let Action::FailRequest(error, _) = action
+        && method != "any"
+    {
+        check_error(error, Some(&method))
+            .map_err(|reason| reason.replace("leave out the method", "name another request"))?;
+    }
+    if let Action::LoseResponse(requests)
+    | Action::FailRequest(_, requests)
+    | Action::DelayRequest(_, requests) = action
+        && requests.methods.is_empty()
+        && (["read", "any"].contains(&&*method) || READ_METHODS.contains(&&*method))
+    {
+        requests.methods.push(method);
+    }
+    Ok(())
 }
 
 /// A line that is no step.
@@ -703,6 +722,9 @@ mod tests {
         assert_eq!(step.actions.last(), Some(&(Duration::from_secs(3), Action::Compact)));
         assert_eq!(events(text), ["1s heal"]);
         assert!(schedule.has_faults() && !"at 1s: heal".parse::<Schedule>().unwrap().has_faults());
+        let aimed: Schedule = "at get 1: lose-response".parse().unwrap();
+        assert_eq!(aimed.awaiting[0].actions[0].1.to_string(), "lose-response method=range");
+        assert!(error("at put 1: fail-request leader-changed").contains("only to reads"));
         assert!(error("at the write soon: heal").contains("`soon` does not fit"));
         assert!(
             error("at read 1: heal; then every 1s for 1s: heal")

@@ -130,6 +130,8 @@ fn the_exit_code_tells_whether_the_command_was_tested() {
             "snapshot-cuont",
         ),
         (&["--schedule=-"], "true", 2, "the schedule is empty"),
+        (&["--duration=1h"], "true", 1, "before the end of --duration"),
+        (&["--faults", "requests", "pause"], "true", 2, "belongs to no flag"),
         (&["--faults=kil"], "true", 2, "did you mean kill?"),
         (
             &["--schedule=at 0s: kill all"],

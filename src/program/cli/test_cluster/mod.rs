@@ -289,6 +289,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
 /// Refuses the flags that are not in these groups, because they would be ignored.
 fn only(arguments: &Arguments, groups: &[&[&str]], purpose: &str) -> Result<(), Failure> {
     match arguments.given.iter().find(|flag| !groups.concat().contains(flag)) {
+        Some(&"client") if groups.concat().contains(&"clients") => {
+            Err(Failure::usage("--client is for an action; did you mean --clients?"))
+        }
         Some(flag) => Err(Failure::usage(format!("--{flag} is not for {purpose}; remove it"))),
         None => Ok(()),
     }
@@ -402,7 +405,7 @@ fn ports(arguments: &Arguments, members: usize) -> Result<Vec<u16>, Failure> {
     };
     ports.filter(are_fit).ok_or_else(|| {
         Failure::usage(format!(
-            "--client-ports={text}: give up to {members} different ports, such as 2379"
+            "--client-ports={text}: give different numbers from 1 to 65535, such as 2379, and at most one for each member"
         ))
     })
 }

@@ -1,6 +1,7 @@
 //! Reads the flags of `kvorum test-cluster run`.
 
 use kvorum::testing::Schedule;
+use kvorum::testing::schedule::Faults;
 
 use super::super::Failure;
 use super::super::arguments::{Arguments, items};
@@ -27,6 +28,14 @@ pub(super) fn read(
     let command = command.ok_or_else(|| {
         Failure::usage("the command is missing; write `kvorum test-cluster run -- go test ./...`")
     })?;
+    let first = command.first().map(|word| word.to_string_lossy()).unwrap_or_default();
+    if arguments.before_dashes.is_some_and(|before| before > 1)
+        && (first.parse::<Faults>().is_ok() || first.parse::<u64>().is_ok())
+    {
+        return Err(Failure::usage(format!(
+            "{first:?} before -- belongs to no flag; write lists with commas and without spaces"
+        )));
+    }
     let is_given = |name: &str| arguments.given.contains(name);
     if let Some((one, other, why)) =
         EXCLUSIVE.into_iter().find(|(one, other, _)| is_given(one) && is_given(other))

@@ -139,7 +139,10 @@ impl Runner<'_> {
                 Err(trouble("nothing was tested, because no fault met the command"))
             }
             (None, _) if runs.count > 1 => {
-                say(&format!("{} runs passed, and {untested} met no fault", ended - untested));
+                say(&format!(
+                    "runs that passed: {}; runs that met no fault: {untested}",
+                    ended - untested
+                ));
                 Ok(())
             }
             (None, _) => Ok(()),
@@ -153,6 +156,7 @@ impl Runner<'_> {
             report.write(timeline).unwrap_or_else(|error| say(&error));
         }
         let word = match verdict {
+            _ if self.signal.borrow().is_some() => "interrupted",
             Verdict::Passed => "passed",
             Verdict::Untested => "tested nothing",
             Verdict::Failed(_) => "failed",

@@ -31,6 +31,7 @@ struct Search<F> {
 /// Prints the result.
 pub(super) async fn shrink(runner: &Runner<'_>, seed: u64, code: u8, steps: Steps) {
     say(&format!("shrinking {} with --parallel {}", counted(&steps), runner.runs.parallel));
+    let runs = Cell::new(0);
     let fails = async |steps: &[String]| {
         let Some(schedule) = schedule_of(steps).filter(|_| runner.signal.borrow().is_none()) else {
             return false;
@@ -45,14 +46,22 @@ pub(super) async fn shrink(runner: &Runner<'_>, seed: u64, code: u8, steps: Step
         let has_failed =
             trial.run().await.is_ok_and(|outcome| outcome.verdict == Verdict::Failed(code));
         let shown = if let [step] = steps { format!("`{step}`") } else { counted(steps) };
-        say(&format!("  {} with {shown}", if has_failed { "fails" } else { "does not fail" }));
-        has_failed && runner.signal.borrow().is_none()
+        if runner.signal.borrow().is_some() {
+            return false;
+        }
+        runs.set(runs.get() + 1);
+        say(&format!(
+            "  run {} {} with {shown}",
+            runs.get(),
+            if has_failed { "fails" } else { "does not fail" }
+        ));
+        has_failed
     };
     let (steps, repeated) =
         Search { fails, parallel: runner.runs.parallel, runs: Cell::new(0) }.run(steps).await;
     let repeat = if actions(&steps) == 1 { "repeats" } else { "repeat" };
     say(&match runner.signal.borrow().is_some() {
-        _ if steps.is_empty() => {
+        false if steps.is_empty() => {
             format!("the command also fails without faults, in {repeated} of {REPEATS} runs")
         }
         true => format!(

@@ -21,9 +21,9 @@ use tokio::time::{sleep, timeout};
 
 use super::super::api::Control;
 use super::super::report::check_limit;
-use super::super::request;
+use super::super::{request, supervisor};
 use super::process::{INTERVAL, Output, Process, Variables};
-use super::{EXIT_TROUBLE, Runner, interrupted, say, schedule_of, trouble};
+use super::{EXIT_TROUBLE, Runner, Runs, interrupted, say, schedule_of, trouble};
 use crate::program::failure::Failure;
 
 /// The time between two probes, unless a limit needs more precision. The processors are the program's.
@@ -36,6 +36,8 @@ const TRANSFERS_MAX: usize = 5;
 /// Time until `--ready` must succeed, unless there is a `--timeout`, and the pause between its attempts.
 const READY_MAX: Duration = Duration::from_secs(120);
 const READY_INTERVAL: Duration = Duration::from_millis(200);
+/// A signal that comes so long after the first one kills the command.
+const SECOND_SIGNAL: Duration = Duration::from_secs(1);
 /// Time for a process to end after SIGTERM.
 const STOP_MAX: Duration = Duration::from_secs(10);
 /// Limits of the time between two lines about the progress. It grows with the run.
@@ -190,7 +192,9 @@ impl Trial<'_> {
         running.stop().await;
         let verdict = self.judge(&cluster, &mut timeline, end);
         let output = self.output.end().await;
-        timeline.set_command(command_line(&runs.command), &output);
+        let check =
+            runs.check.as_ref().map(|check| format!("\n$ {check}  # --check")).unwrap_or_default();
+        timeline.set_command(command_line(&runs.command) + &check, &output);
         let steps = self.schedule.clone().or_else(|| schedule_of(&timeline.steps()));
         steps
             .into_iter()
@@ -232,7 +236,8 @@ impl Trial<'_> {
             0 if runs.waits_for_start => {
                 " before any fault; `kvorum test-cluster start` begins them".to_owned()
             }
-            0 => " before the first fault".to_owned(),
+            0 if code == 0 && self.schedule.is_none() => " before the first fault; some kinds need watchers, leases, tokens or several members".to_owned(),
+0 => " before the first fault".to_owned(),
             1 => " after 1 fault".to_owned(),
             count => format!(" after {count} faults"),
         });
@@ -318,14 +323,21 @@ impl Running<'_> {
 
     /// Waits until all processes have succeeded, or one has failed.
     async fn exited(&self) -> End {
-        let names = &self.trial.runner.runs.clients;
+        let Runs { clients: names, duration, .. } = self.trial.runner.runs;
         loop {
             let codes: Vec<_> = self.processes.borrow_mut().iter_mut().map(Process::code).collect();
+            let must_run = duration.is_some() && !*self.is_quiet.borrow() && !self.is_interrupted();
             match names
                 .iter()
                 .zip(&codes)
-                .find_map(|(name, code)| Some((name, code.filter(|code| *code != 0)?)))
+                .find_map(|(name, code)| Some((name, code.filter(|code| *code != 0 || must_run)?)))
             {
+                Some((name, 0)) => {
+                    return (
+                        1,
+                        format!("the service {name:?} exited with 0 before the end of --duration,"),
+                    );
+                }
                 Some((name, code)) if names.len() > 1 => {
                     return (code, format!("the command of {name} exited with {code}"));
                 }
@@ -389,12 +401,16 @@ impl Running<'_> {
         after(runs.timeout.filter(|_| runs.duration.is_none())).await;
         if *self.has_begun.borrow() && self.trial.schedule.as_ref().is_none_or(Schedule::has_faults)
         {
+            self.trial
+                .title
+                .iter()
+                .for_each(|title| say(&format!("{title}: --timeout is over, so the faults end")));
             if let Err(end) = self.quiet().await {
                 return end;
             }
             sleep(runs.quiet_time).await;
         }
-        (EXIT_TIMEOUT, "the command did not end within --timeout".to_owned())
+        (EXIT_TIMEOUT, "the command did not end within --timeout,".to_owned())
     }
 
     async fn quiet(&self) -> Result<(), End> {
@@ -417,10 +433,15 @@ impl Running<'_> {
     async fn accompany(&self) -> Infallible {
         let Trial { runner, title, schedule, .. } = self.trial;
         let signals = async {
-            let mut signals = runner.signal.subscribe();
+            let (mut signals, mut first) = (runner.signal.subscribe(), None::<Instant>);
             loop {
                 let signal = *signals.borrow_and_update();
-                signal.into_iter().for_each(|signal| self.signal(signal));
+                if let Some(signal) = signal {
+                    // The command may ignore it.
+                    let is_second =
+                        first.get_or_insert_with(Instant::now).elapsed() > SECOND_SIGNAL;
+                    self.signal(if is_second { supervisor::KILL } else { signal });
+                }
                 let _ = signals.changed().await;
             }
         };

@@ -65,7 +65,7 @@ pub(crate) fn needs_method(error: &Error) -> bool {
 }
 
 /// Checks that etcd can return this error to requests of this method.
-pub(super) fn check(error: &Error, method: Option<&str>) -> Result<(), String> {
+pub(crate) fn check(error: &Error, method: Option<&str>) -> Result<(), String> {
     let is_read = |method| method == "read" || READ_METHODS.contains(&method);
     let only = match (occasion(error), method) {
         (Occasion::Methods([]), _) => "requests that faults cannot select; use another error",

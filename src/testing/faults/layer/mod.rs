@@ -36,7 +36,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch::Sender;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, broadcast};
 
-pub(crate) use self::errors::needs_method;
+pub(crate) use self::errors::{check as check_error, needs_method};
 use self::leases::Leases;
 use self::points::Points;
 pub(crate) use self::points::{Held, Point};

@@ -126,6 +126,6 @@ fn each_rule_blames_its_bug_and_no_correct_client() {
         ("put q/1 1, put q/2 1, put q/3 1, lost-put q/1 2, put q/2 2", ""),
         ("watch 1, kill, watch 1, closed, closed, put jobs/1 1, wait 20", ""),
     ] {
-        assert_eq!(found(steps), kind, "{}", &steps[steps.len().saturating_sub(100)..]);
+        assert_eq!(found(steps), kind, "{}", steps.trim_start_matches(&many_locks));
     }
 }
