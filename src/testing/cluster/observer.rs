@@ -55,12 +55,13 @@ impl Observer {
     pub(crate) fn look(&self) {
         let (all, rules) = (self.members.read().clone(), self.network.rules());
         let members = statuses(&all, &rules, &self.disks);
-        let steady = steady(&all, &members);
+        let present = members.iter().filter(|member| member.state != State::Removed).count();
+        let steady = steady(&all, &members, present);
         for member in &all {
             member
                 .simulated()
                 .iter()
-                .for_each(|it| it.set_steady(steady.contains(&member.index())));
+                .for_each(|it| it.set_steady(steady.contains(&member.index()), present));
         }
         let has_fault =
             members.iter().any(|one| one.state != State::Removed && !steady.contains(&one.index))
@@ -108,7 +109,7 @@ impl Observer {
 }
 
 /// The indexes of a leader without a fault, and of its followers without one, if they are a majority.
-fn steady(all: &[Arc<dyn Member>], statuses: &[MemberStatus]) -> Vec<usize> {
+fn steady(all: &[Arc<dyn Member>], statuses: &[MemberStatus], voters: usize) -> Vec<usize> {
     let healthy = all.iter().zip(statuses).filter(|(_, status)| status.faults.is_empty());
     let views: Vec<_> =
         healthy.filter_map(|(member, _)| Some((member.index(), member.running()?))).collect();
@@ -116,6 +117,6 @@ fn steady(all: &[Arc<dyn Member>], statuses: &[MemberStatus]) -> Vec<usize> {
         views.iter().filter(|(_, view)| view.is_leader).map(|(_, view)| (view.term, view.id)).max();
     let followers = views.iter().filter(|(_, view)| Some((view.term, view.leader)) == leader);
     let followers: Vec<usize> = followers.map(|(index, _)| *index).collect();
-    let voters = statuses.iter().filter(|status| status.state != State::Removed).count();
+
     if followers.len() > voters / 2 { followers } else { Vec::new() }
 }

@@ -365,8 +365,9 @@ impl Simulated for InProcess {
         self.disk.set_fails(fails);
     }
 
-    fn set_steady(&self, is_steady: bool) {
+    fn set_steady(&self, is_steady: bool, members: usize) {
         if let Some(engine) = self.engine() {
+            let is_steady = is_steady && engine.member_records().len() == members;
             engine.shared().published.is_steady.store(is_steady, Ordering::Relaxed);
         }
     }

@@ -170,8 +170,9 @@ pub(crate) trait Simulated: Send + Sync {
 
     fn is_full(&self) -> bool;
 
-    /// Tells the member whether it and its leader are free of faults. Then it causes no election.
-    fn set_steady(&self, is_steady: bool);
+    /// Tells the member whether it and its leader are free of faults. Then it causes no election, unless
+    /// it knows another number of members than the test cluster: a client has added one.
+    fn set_steady(&self, is_steady: bool, members: usize);
 
     /// Writes a snapshot file.
     async fn save(&self, file: &Path) -> std::io::Result<()>;
