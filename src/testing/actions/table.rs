@@ -162,7 +162,8 @@ actions! { |cluster|
     DelayWatch(by: Duration, watchers: Selector) = "delay-watch DURATION [OPTIONS]",
         "delays the events of watchers", Heal, Selected
         => cluster.delay_watch(by, watchers).await;
-    CancelWatch(watchers: Selector) = "cancel-watch [OPTIONS]", "ends the streams of watchers with an error; count=2: again when they are back", Done, Selected
+    CancelWatch(watchers: Selector) = "cancel-watch [OPTIONS]",
+        "ends the streams of watchers with an error; count=2: again when they are back", Done, Selected
         => cluster.cancel_watch(watchers).await;
     Compact = "compact", "compacts up to now; held watchers lose their place", Done, Selected
         => cluster.compact().await;

@@ -5,10 +5,12 @@
 //! | Module | Job |
 //! |---|---|
 //! | `trial` | one run on a new cluster, and its verdict |
+//! | `running` | the phases of a run while its command runs |
 //! | `process` | the processes of a run, and their output |
 //! | `shrink` | finds the steps that a failure needs |
 
 mod process;
+mod running;
 mod shrink;
 mod trial;
 
@@ -24,7 +26,7 @@ use rustix::process::Signal;
 use tokio::sync::watch;
 
 use self::process::Output;
-use self::trial::{Outcome, Trial, Verdict};
+use self::trial::{Outcome, Verdict};
 use super::Options;
 use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
 use crate::program::failure::Failure;
@@ -68,6 +70,17 @@ struct Runner<'a> {
     signal: watch::Sender<Option<Signal>>,
     /// Whether a run has each slot. Runs at the same time have different ones.
     slots: RefCell<Vec<bool>>,
+}
+
+/// One run.
+struct Trial<'a> {
+    runner: &'a Runner<'a>,
+    seed: u64,
+    /// `None` for the mix.
+    schedule: Option<Schedule>,
+    /// Begins the lines about its progress. Without it there are none.
+    title: Option<String>,
+    output: Output,
 }
 
 /// Runs the program with one seed after the other. The failure has the program's exit code.

@@ -8,8 +8,8 @@ use std::cell::Cell;
 use futures_util::{StreamExt as _, stream};
 
 use super::process::Output;
-use super::trial::{Trial, Verdict};
-use super::{Runner, say, schedule_of};
+use super::trial::Verdict;
+use super::{Runner, Trial, say, schedule_of};
 
 /// The most runs of the search.
 const RUNS_MAX: usize = 100;

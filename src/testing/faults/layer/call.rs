@@ -57,9 +57,7 @@ impl Call {
                 call.is_serializable = true;
                 call.described.has_comparison = !txn.compare.is_empty();
                 call.lock_lease = lock_lease(&txn);
-                let is_compared = |one: &RequestOp| matches!(&one.request, Some(Request::RequestPut(put)) if txn.compare.iter().any(|compare| compare.key == put.key));
-                let is_swap = txn.failure.is_empty() && txn.success.iter().any(is_compared);
-                call.described.swap = is_swap.then(|| crc32c(frame));
+                call.described.swap = is_swap(&txn).then(|| crc32c(frame));
                 call.add_txn(txn, [Some(true), Some(false)]);
             }
             "compact" => call.number = decode::<CompactionRequest>(frame)?.revision,
@@ -149,6 +147,15 @@ impl Call {
         self.described.deleted.push(key.clone());
         self.ranges.push((key, Bytes::new()));
     }
+}
+
+/// Whether a transaction compares a key that it puts, and does nothing if that fails.
+fn is_swap(txn: &TxnRequest) -> bool {
+    let is_compared = |one: &RequestOp| match &one.request {
+        Some(Request::RequestPut(put)) => txn.compare.iter().any(|compare| compare.key == put.key),
+        _ => false,
+    };
+    txn.failure.is_empty() && txn.success.iter().any(is_compared)
 }
 
 /// The lease of a transaction that creates a key with a lease if it is missing. Clients take locks so.

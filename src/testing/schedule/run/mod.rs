@@ -215,46 +215,47 @@ impl<'a> Run<'a> {
         });
         loop {
             tokio::select! {
-                            biased;
-                            () = &mut until => break,
-                            _ = quiet.changed() => pending.clear(),
-                            Some(failure) = awaiting.next() => {
-                                first_failure = first_failure.or(failure);
-                                last_effect = recording.elapsed();
-                            }
-                            Some((number, failure)) = actions.next() => {
-                                first_failure = first_failure.or(failure);
-                                last_effect = recording.elapsed();
-                                pending.end(number, last_effect);
-                            }
-                            Some(answer) = probes.requests.next() => probes.record(answer, recording.elapsed()),
-                            _ = probe_ticks.tick() => probes.send(&cluster.members(), recording.elapsed()),
-                            _ = ticks.tick() => {
-                                let now = recording.elapsed();
-                                while let Some(planned) = pending.next(now) {
-                                    actions.push(async move {
-                                        let action = planned.event.action;
-                                        let error = cluster.apply_scheduled(&action).await.err();
-                                        (planned.number, error.map(|error| failed(&action, &error)))
-                                    });
-                                }
-                                held.take_if(|_| pending.has_begun() || now >= HOLD_MAX);
-                                let end = last_effect.max(schedule.end());
-                                // A step whose request has come goes on to its end.
-            let are_over = || awaiting.is_empty() || !waits && recording.read(|it| it.unreached.len()) >= awaiting.len();
-                                if pending.is_over(now) && are_over() && now >= end && now >= last_effect + SETTLE {
-                                    // Without a majority, nothing gets better.
-                                    let is_settled = probes.work_since(end) || !cluster.can_have_leader();
-                                    if is_settled || now >= end + RECOVER {
-                                        let hangs = || "an action of the schedule had no effect before the end".to_owned();
-                                        first_failure = first_failure.or((!actions.is_empty()).then(hangs));
-                                        let unmet = || "a step of the schedule still waited at the end".to_owned();
-                                        first_failure = first_failure.or((!awaiting.is_empty()).then(unmet));
-                                        break;
-                                    }
-                                }
-                            }
+                biased;
+                () = &mut until => break,
+                _ = quiet.changed() => pending.clear(),
+                Some(failure) = awaiting.next() => {
+                    first_failure = first_failure.or(failure);
+                    last_effect = recording.elapsed();
+                }
+                Some((number, failure)) = actions.next() => {
+                    first_failure = first_failure.or(failure);
+                    last_effect = recording.elapsed();
+                    pending.end(number, last_effect);
+                }
+                Some(answer) = probes.requests.next() => probes.record(answer, recording.elapsed()),
+                _ = probe_ticks.tick() => probes.send(&cluster.members(), recording.elapsed()),
+                _ = ticks.tick() => {
+                    let now = recording.elapsed();
+                    while let Some(planned) = pending.next(now) {
+                        actions.push(async move {
+                            let action = planned.event.action;
+                            let error = cluster.apply_scheduled(&action).await.err();
+                            (planned.number, error.map(|error| failed(&action, &error)))
+                        });
+                    }
+                    held.take_if(|_| pending.has_begun() || now >= HOLD_MAX);
+                    let end = last_effect.max(schedule.end());
+                    // A step whose request has come goes on to its end.
+                    let only_waits = || recording.read(|it| it.unreached.len()) >= awaiting.len();
+                    let is_over = pending.is_over(now) && (awaiting.is_empty() || !waits && only_waits());
+                    if is_over && now >= end && now >= last_effect + SETTLE {
+                        // Without a majority, nothing gets better.
+                        let is_settled = probes.work_since(end) || !cluster.can_have_leader();
+                        if is_settled || now >= end + RECOVER {
+                            let hangs = || "an action of the schedule had no effect before the end".to_owned();
+                            first_failure = first_failure.or((!actions.is_empty()).then(hangs));
+                            let unmet = || "a step of the schedule still waited at the end".to_owned();
+                            first_failure = first_failure.or((!awaiting.is_empty()).then(unmet));
+                            break;
                         }
+                    }
+                }
+            }
         }
         probes.finish(recording.elapsed());
         let mut timeline = recording.timeline();
