@@ -140,7 +140,7 @@ impl Cluster {
 
     /// Revokes a lease that has time left. With etcd, only an operator can cause that, and programs may rely on
     /// it; see [`Cluster::hold_renewals`]. `lease` is a key that has the lease, its ID in hexadecimal or decimal
-    /// digits, `one` for the oldest of those with the shortest TTL, or `all`.
+    /// digits, `one` for one with the shortest TTL, if possible that of a lock's holder, or `all`.
     ///
     /// # Errors
     /// Those of [`Cluster::leader`]; [`Error::Request`]; [`Error::NoLease`].

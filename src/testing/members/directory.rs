@@ -18,8 +18,8 @@ use crate::os::disk_space::DiskSpace;
 /// The memory of the machine as a file system.
 const MEMORY: &str = "/dev/shm";
 /// Free space that [`MEMORY`] must have. Containers often have 64 MiB there, which is not enough for
-/// the logs of some members.
-const MEMORY_BYTES_MIN: u64 = 512 << 20;
+/// the logs of some members. Three members reach 800 MiB in a long run with large values.
+const MEMORY_BYTES_MIN: u64 = 1 << 30;
 /// The file with the ports of a cluster whose directory is kept.
 const PORTS_FILE: &str = "ports";
 

@@ -34,6 +34,8 @@ struct Lease {
     granted: Instant,
     /// When its client last got the answer to a renewal.
     renewed: Option<Instant>,
+    /// The revision at which its client last asked for a lock with it. The holder of a lock has the lowest one.
+    locked: Option<i64>,
     /// The action that holds back its renewals.
     held_by: Option<Arc<str>>,
 }
@@ -47,9 +49,18 @@ impl Leases {
         }
     }
 
+    pub(super) fn note_lock(&mut self, id: i64, revision: i64) {
+        self.0.entry(id).and_modify(|lease| lease.locked = Some(revision));
+    }
+
     fn entry(&mut self, id: i64) -> Option<&mut Lease> {
-        let new =
-            Lease { ttl: Duration::ZERO, granted: Instant::now(), renewed: None, held_by: None };
+        let new = Lease {
+            ttl: Duration::ZERO,
+            granted: Instant::now(),
+            renewed: None,
+            locked: None,
+            held_by: None,
+        };
         (self.0.len() < LEASES_MAX || self.0.contains_key(&id))
             .then(|| self.0.entry(id).or_insert(new))
     }
@@ -63,11 +74,12 @@ impl Leases {
         self.0.iter().filter(move |(_, lease)| lease.granted <= time).map(|(id, _)| *id)
     }
 
-    /// What `one` means, and its TTL: the oldest of the leases with the shortest TTL, if possible one that is
-    /// renewed. It often belongs to the holder of a lock.
+    /// What `one` means, and its TTL: one of the leases with the shortest TTL, if possible one that is renewed. Of
+    /// those it is that of a lock's holder, or else the oldest.
     pub(crate) fn one(&self) -> Option<(i64, Duration)> {
-        let first =
-            self.0.iter().min_by_key(|(_, one)| (one.renewed.is_none(), one.ttl, one.granted));
+        let first = self.0.iter().min_by_key(|(_, one)| {
+            (one.renewed.is_none(), one.ttl, one.locked.unwrap_or(i64::MAX), one.granted)
+        });
         first.map(|(id, lease)| (*id, lease.ttl))
     }
 

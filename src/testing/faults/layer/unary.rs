@@ -177,10 +177,12 @@ async fn note_effect(
             _ => Some((None, true)),
         }
         .unwrap_or_default();
+        let revision = header.map_or(0, |header| header.revision);
         if let Some(lease) = call.lock_lease.filter(|_| succeeded) {
+            quietly(&passing.layer.leases, |leases| leases.note_lock(lease, revision));
             passing.record(&Seen::Locked { key: &first.key, lease });
         }
-        let revision = header.map_or(0, |header| header.revision);
+
         passing.record(&Seen::Wrote { request: &call.described, revision, succeeded, is_lost });
     } else if method == "authenticate" {
         let login = decode::<AuthenticateResponse>(&frame).unwrap_or_default();
