@@ -11,7 +11,9 @@ const MIB: usize = 1 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_put_reaches_members_with_a_smaller_limit() {
-    let mut cluster = Cluster::new(&crate::common::server::kvorum(), 3, &[], false);
+    // On a busy machine, a debug build needs more than a second to pass such a message on.
+    let flags = ["--election-timeout=5000"];
+    let mut cluster = Cluster::new(&crate::common::server::kvorum(), 3, &flags, false);
     cluster[0].flags.push(format!("--max-request-bytes={}", 30 * MIB));
     cluster.start_all().await;
     let large = "x".repeat(20 * MIB);

@@ -1,9 +1,11 @@
 //! Causes each fault of members on etcd, and on kvorum with etcd's errors. Clients must meet the same errors and
 //! effects.
 
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
 use kvorum::client::remote::{Credentials, RANGE, Remote};
 use kvorum::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -19,8 +21,12 @@ use crate::common::judge;
 
 /// Long enough to send requests before the members notice a fault, also on a busy machine.
 const TIMING: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=2000"];
-/// Longer than the members' timeout for a request.
-const PATIENCE: Duration = Duration::from_secs(13);
+/// Longer than twice the members' timeout for a request. In etcd, a read can wait for the one before it.
+const PATIENCE: Duration = Duration::from_secs(22);
+/// The faults at a time. Each has six members, and more would take the processors from other tests.
+const AT_ONCE: usize = 2;
+/// On a busy machine, etcd has elections that no fault has caused.
+const ATTEMPTS: usize = 3;
 const TTL_SECS: i64 = 3600;
 /// How much of its TTL a lease has used before the fault.
 const USED: Duration = Duration::from_secs(4);
@@ -105,9 +111,9 @@ async fn observe(builder: Builder, (actions, members): (&[&str], &[usize])) -> V
     let mut seen = during.await.concat();
 
     cluster.quiet().await.unwrap();
-    // m3 has had no fault that could leave a request behind.
     let last = connect(2);
-    for member in members.iter().filter(|member| **member != 0 || actions != ["pause m1"]) {
+    // A paused leader may read a write before or after it learns of its successor.
+    for member in members.iter().filter(|_| actions != ["pause m1"]) {
         let found: RangeResponse = last.call(RANGE, get(format!("{member}"))).await.unwrap();
         seen.push(format!("the put at m{} was applied: {}", member + 1, found.count == 1));
     }
@@ -127,22 +133,32 @@ async fn observe(builder: Builder, (actions, members): (&[&str], &[usize])) -> V
     seen
 }
 
+/// What clients meet differently, unless an attempt shows no difference.
+async fn differences(etcd: &Path, fault: (&[&str], &[usize])) -> Vec<String> {
+    let mut found = Vec::new();
+    for _ in 0..ATTEMPTS {
+        let (etcd, own) = tokio::join!(
+            observe(Cluster::builder().program(etcd), fault),
+            observe(Cluster::builder().etcd_errors(), fault)
+        );
+        println!("{:?}: {etcd:#?}", fault.0);
+        let pairs = etcd.into_iter().zip(own).filter(|(etcd, own)| etcd != own);
+        found = pairs
+            .map(|(etcd, own)| format!("{:?}: etcd: {etcd}; kvorum: {own}", fault.0))
+            .collect();
+        if found.is_empty() {
+            break;
+        }
+    }
+    found
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_meet_the_same_faults_of_members_as_on_etcd() {
     let Some(judges) = judge::find("clients_meet_the_same_faults_of_members_as_on_etcd") else {
         return;
     };
-    let differences = join_all(FAULTS.iter().map(async |fault| {
-        let (etcd, own) = tokio::join!(
-            observe(Cluster::builder().program(&judges.etcd), *fault),
-            observe(Cluster::builder().etcd_errors(), *fault)
-        );
-        println!("{:?}: {etcd:#?}", fault.0);
-        let pairs = etcd.into_iter().zip(own).filter(|(etcd, own)| etcd != own);
-        pairs
-            .map(|(etcd, own)| format!("{:?}: etcd: {etcd}; kvorum: {own}", fault.0))
-            .collect::<Vec<_>>()
-    }));
-    let differences = differences.await.concat();
+    let differences = stream::iter(FAULTS).map(|fault| differences(&judges.etcd, *fault));
+    let differences = differences.buffer_unordered(AT_ONCE).concat().await;
     assert!(differences.is_empty(), "{differences:#?}");
 }

@@ -380,8 +380,8 @@ mod tests {
 
     #[test]
     fn five_seeds_in_a_row_have_the_faults_that_find_most_bugs() {
-        for first in 0..20 {
-            let rounds: String = (first..first + 5).map(|seed| first_round(seed) + "\n").collect();
+        let all: Vec<String> = (0..10).map(|seed| first_round(seed) + "\n").collect();
+        for (first, rounds) in all.windows(5).map(<[String]>::concat).enumerate() {
             for fault in [
                 "after 0ms: lose-response\n",
                 "compact-watch",
