@@ -44,7 +44,7 @@ const FAULTS: &[(&[&str], &[usize])] = &[
 ];
 
 /// A result as clients tell it from others. Whether a timeout names the lost leader depends on the time of the
-/// election. So does whether a member's own deadline or the lack of a leader ends a request.
+/// election.
 async fn result<T>(call: impl Future<Output = Result<T, Status>>) -> String {
     match timeout(PATIENCE, call).await {
         Ok(Ok(_)) => "ok".to_owned(),
@@ -86,6 +86,7 @@ async fn observe(builder: Builder, (actions, members): (&[&str], &[usize])) -> V
         .unwrap();
     sleep(USED).await;
 
+    let faulted = cluster.report().length();
     for action in actions {
         cluster.apply(&action.parse().unwrap()).await.unwrap();
     }
@@ -105,6 +106,8 @@ async fn observe(builder: Builder, (actions, members): (&[&str], &[usize])) -> V
             result(session.call(RANGE, get("a".into()).encode_to_vec().into())),
             result(renew),
         );
+        // Which of both ends a renewal depends on when the member notices the loss of its leader.
+        let renew = renew.replace("no leader", "request timed out");
         [("put", put), ("get", get), ("renewal", renew)]
             .map(|(call, how)| format!("{call} at m{}: {how}", member + 1))
     }));
@@ -128,7 +131,7 @@ async fn observe(builder: Builder, (actions, members): (&[&str], &[usize])) -> V
         last.call("/etcdserverpb.Lease/LeaseTimeToLive", request).await.unwrap();
     let leader = cluster.report().leaders().last().unwrap().at;
     let since_leader = (cluster.report().length() - leader).as_secs() as i64;
-    let is_new = leader > USED && left.ttl + since_leader >= TTL_SECS - 1;
+    let is_new = leader > faulted && left.ttl + since_leader >= TTL_SECS - 1;
     seen.push(format!("the new leader has given the lease its whole TTL: {is_new}"));
     seen
 }
