@@ -213,6 +213,18 @@ func (c *Cluster) DelayRequest(t T, duration time.Duration, selector Selector) {
 	check(t, c.Do(selector.after("delay-request", duration.String())...))
 }
 
+// LateWrite answers that a write timed out, and applies it after the next one to its key.
+func (c *Cluster) LateWrite(t T, selector Selector) {
+	t.Helper()
+	check(t, c.Do(selector.after("late-write")...))
+}
+
+// AdvanceRevision puts and deletes a key, as another client could.
+func (c *Cluster) AdvanceRevision(t T) {
+	t.Helper()
+	check(t, c.Do("advance-revision"))
+}
+
 // HoldWatch holds back the events of watchers until the faults are healed.
 func (c *Cluster) HoldWatch(t T, selector Selector) {
 	t.Helper()

@@ -113,6 +113,8 @@ func TestEachActionOfTheBinaryHasAMethod(t *testing.T) {
 	c.LoseResponse(t, kvorum.Selector{Prefix: "/A b&/", Client: "db", Method: "txn", Count: 2, Probability: 0.5})
 	c.FailRequest(t, "no-leader", kvorum.Selector{Count: 3})
 	c.DelayRequest(t, 3*time.Millisecond, kvorum.Selector{Method: "put"})
+	c.LateWrite(t, kvorum.Selector{Count: 2})
+	c.AdvanceRevision(t)
 	c.HoldWatch(t, kvorum.Selector{Prefix: "a"})
 	c.DelayWatch(t, 4*time.Millisecond, kvorum.Selector{Prefix: "b"})
 	c.CancelWatch(t, kvorum.Selector{Prefix: "c"})
@@ -134,7 +136,7 @@ func TestEachActionOfTheBinaryHasAMethod(t *testing.T) {
 	c.FailDisk(t, "m2")
 	var report struct{ Actions []struct{ Action string } }
 	equal(t, json.Unmarshal([]byte(c.Report(t, "json")), &report), nil)
-	applied, known := "", []string{"members", "leader", "report", "start"}
+	applied, known := "", []string{"members", "leader", "report", "start", "restart-command"}
 	for _, action := range report.Actions {
 		applied += action.Action + "\n"
 		known = append(known, strings.Fields(action.Action)[0])

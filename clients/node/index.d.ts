@@ -175,6 +175,10 @@ export interface Cluster {
   failRequest(error: string, selector?: Selector): Promise<void>;
   /** Applies a request late, even if its client has given up. */
   delayRequest(duration: string, selector?: Selector): Promise<void>;
+  /** Answers that a write timed out, and applies it after the next one to its key. */
+  lateWrite(selector?: Selector): Promise<void>;
+  /** Puts and deletes a key, as another client could. */
+  advanceRevision(): Promise<void>;
   /** Holds back the events of watchers until the faults are healed. */
   holdWatch(selector?: Selector): Promise<void>;
   /** Delays the events of watchers. */

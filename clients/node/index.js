@@ -38,6 +38,8 @@ const ACTIONS = [
   'lose-response',
   'fail-request',
   'delay-request',
+  'late-write',
+  'advance-revision',
   'hold-watch',
   'delay-watch',
   'cancel-watch',

@@ -2,7 +2,8 @@
 """Measures whether `kvorum test-cluster run` finds the bugs in this directory, and passes the correct programs.
 
 The targets: each bug is found and shrunk to at most 4 actions, which repeat it in at least 9 of 10 runs,
-and no correct program fails. The exit code is 1 if one is missed, and 2 after other trouble.
+and no correct program fails. With --explore, `kvorum test-cluster explore` must report the bugs that its faults can
+show, and no correct program. The exit code is 1 if one is missed, and 2 after other trouble.
 """
 
 import argparse
@@ -124,6 +125,31 @@ CORRECT: dict[str, Callable[[], list[str]]] = {
     "mutex": partial(go, "mutex"),
 }
 PROGRAMS = BUGS | CORRECT
+# The programs of --explore, with arguments that keep them short. jetcd's bug is a wrong answer, which only its check sees.
+EXPLORED = {
+    "repeated-increment": "--no-check --steps 5",
+    "lock-without-fencing": "--no-check --seconds 8",
+    "lost-session": "--no-check --seconds 20",
+    "watch-from-now": "--no-check --seconds 2",
+    "watch-compacted": "--no-check --seconds 2",
+    "leader-changed": "--no-check --seconds 2",
+    "etcd3-stm": "--no-check --seconds 2",
+    "jetcd": "--seconds 2",
+    "mutex": "--seconds 8",
+}
+
+
+def explore(name: str, program: list[str]) -> list[str]:
+    """Returns the program's row of the table."""
+    arguments, began = EXPLORED[name.removesuffix("-fixed")].split(), time.monotonic()
+    command = [options.kvorum, "test-cluster", "explore", "--", *program, *arguments]
+    result = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+    (logs / f"{name}.log").write_text(result.stdout)
+    reports = ", ".join(re.findall(r"^report \d+: (.*)", result.stdout, re.MULTILINE))
+    tried = re.search(r"\d+ tried", result.stdout)
+    is_met = result.returncode == (1 if name in BUGS else 0)
+    seconds = f"{time.monotonic() - began:.0f} s"
+    return [name, "met" if is_met else "MISSED", reports or "-", seconds, tried[0] if tried else "-"]
 
 
 def measure(name: str, program: list[str]) -> list[str]:
@@ -159,13 +185,15 @@ def campaign() -> bool:
     """Prints the table. Returns whether all targets are met."""
     kind = {"bugs": BUGS, "correct": CORRECT, None: PROGRAMS}[options.only]
     names = [name for name in kind if {name, name.removesuffix("-fixed")} & set(options.programs or PROGRAMS)]
+    names = [name for name in names if not options.explore or name.removesuffix("-fixed") in EXPLORED]
     if not names:
-        parser.error("--only leaves none of these programs")
+        parser.error("--only or --explore leaves none of these programs")
     commands = [PROGRAMS[name]() for name in names]
     print(f"The output for each program is in {logs}", file=sys.stderr)
     with ThreadPoolExecutor(options.jobs) as pool:
-        rows = [["program", "targets", "result", "time", "actions", "repeated", "schedule"]]
-        rows += pool.map(measure, names, commands)
+        more = ["plans"] if options.explore else ["actions", "repeated", "schedule"]
+        rows = [["program", "targets", "result", "time", *more]]
+        rows += pool.map(explore if options.explore else measure, names, commands)
     widths = [max(map(len, column)) for column in zip(*rows)]
     for row in rows:
         print("  ".join(cell.ljust(width) for cell, width in zip(row, widths)).rstrip())
@@ -182,6 +210,7 @@ add("--runs", type=int, help="seeds for each program; default: 5 for a bug, 20 f
 add("--first-seed", type=int, default=1, help="the lowest seed; default: 1")
 add("--parallel", type=int, default=5, help="runs of one program at a time; default: 5")
 add("--jobs", type=int, default=1, help="programs at a time; default: 1")
+add("--explore", action="store_true", help="measure explore with its default settings, instead of run")
 add("--no-shrink", action="store_true", help="only find the bugs")
 add("--logs", type=Path, metavar="DIR", help="where to write kvorum's output; default: a new directory in --work")
 add("--print-command", choices=PROGRAMS, metavar="NAME", help="only install this program, and print its command line")

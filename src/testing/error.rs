@@ -134,6 +134,9 @@ pub enum Error {
     /// A name, a selector or a setting is wrong.
     #[error("{0}")]
     Invalid(String),
+    /// An [exploration](crate::testing::Explorer) has no clean run to compare with.
+    #[error("{0}")]
+    Untested(String),
     /// There is no such named client.
     #[error(
         "there is no client {name:?} (named clients: {known}); use add-client, and give the program its endpoints"

@@ -37,7 +37,7 @@
 //! | Time passes | [`advance_clock`](Cluster::advance_clock) |
 //! | There is no leader | [`no_leader`](Cluster::no_leader) |
 //! | A client of [`add_client`](Cluster::add_client) loses the cluster | [`isolate_client`](Cluster::isolate_client), [`delay_client`](Cluster::delay_client), [`drop_connections`](Cluster::drop_connections) |
-//! | A request fails | [`lose_response`](Cluster::lose_response), [`fail_request`](Cluster::fail_request), [`delay_request`](Cluster::delay_request) |
+//! | A request fails | [`lose_response`](Cluster::lose_response), [`fail_request`](Cluster::fail_request), [`delay_request`](Cluster::delay_request), [`late_write`](Cluster::late_write) |
 //! | A watcher falls behind | [`hold_watch`](Cluster::hold_watch), [`delay_watch`](Cluster::delay_watch), [`cancel_watch`](Cluster::cancel_watch), [`compact`](Cluster::compact), [`compact_watch`](Cluster::compact_watch) |
 //! | A session ends | [`hold_renewals`](Cluster::hold_renewals), [`expire_tokens`](Cluster::expire_tokens) |
 //! | An operator acts | [`expire_lease`](Cluster::expire_lease), [`save_snapshot`](Cluster::save_snapshot), [`restore_snapshot`](Cluster::restore_snapshot), [`quiet`](Cluster::quiet) |
@@ -46,12 +46,14 @@
 //! test a program that will run with etcd.
 //!
 //! [`Action`] describes an operation as text. [`Cluster::run`] carries out a [`schedule`] and reports what
-//! clients noticed.
+//! clients noticed. An [`Explorer`] tries one fault at each request of a test, and needs no assertions.
 //!
 //! All methods need a tokio runtime with I/O and time enabled. They take `&self`, so several tasks can
 //! use one cluster. The members have a runtime of their own.
 
 // From the top down: a module uses only those after it.
+pub mod explore;
+
 pub mod schedule;
 
 mod actions;
@@ -76,6 +78,7 @@ pub use self::cluster::builder::{Builder, MEMBERS_MAX};
 pub use self::cluster::settings::Certificates;
 pub use self::cluster::status::MemberStatus;
 pub use self::error::Error;
+pub use self::explore::{Exploration, Explorer};
 pub use self::faults::selector::Selector;
 pub use self::schedule::Schedule;
 pub use self::schedule::run::{HeldRequests, Run};

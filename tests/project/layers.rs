@@ -30,8 +30,8 @@ const LEVELS: &[&[&str]] = &[
 
 /// The modules of `testing`, from the top down.
 const TESTING: &[&str] = &[
-    "schedule", "actions", "cluster", "members", "faults", "report", "timeline", "error", "state",
-    "wait",
+    "explore", "schedule", "actions", "cluster", "members", "faults", "report", "timeline",
+    "error", "state", "wait",
 ];
 
 /// A module, modules it never names though they lie below it, and why.

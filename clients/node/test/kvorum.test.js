@@ -86,6 +86,8 @@ test('each action of the binary has a method', async (t) => {
   await c.loseResponse({ prefix: '/A b&/', client: 'db', method: 'txn', count: 2, probability: 0.5 });
   await c.failRequest('no-leader', { count: 3 });
   await c.delayRequest('3ms', { method: 'put' });
+  await c.lateWrite({ count: 2 });
+  await c.advanceRevision();
   await c.holdWatch({ prefix: 'a' });
   await c.delayWatch('4ms', { prefix: 'b' });
   await c.cancelWatch({ prefix: 'c' });
@@ -112,7 +114,8 @@ test('each action of the binary has a method', async (t) => {
 
   const usage = execFileSync(findBinary(), ['test-cluster', '--help']).toString();
   const names = usage.split('\nActions')[1].match(/(?<=^ {2})[a-z-]+/gm);
-  const known = [...applied.map((action) => action.split(' ')[0]), 'members', 'leader', 'report', 'start'];
+  const others = ['members', 'leader', 'report', 'start', 'restart-command'];
+  const known = [...applied.map((action) => action.split(' ')[0]), ...others];
   assert.deepEqual(new Set(names), new Set(known));
 });
 

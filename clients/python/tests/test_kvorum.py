@@ -60,6 +60,8 @@ def test_each_action_of_the_binary_has_a_method(kvorum_cluster: Cluster) -> None
     c.lose_response(prefix="/A b&/", client="db", method="txn", count=2, probability=0.5)
     c.fail_request("no-leader", count=3)
     c.delay_request("3ms", method="put")
+    c.late_write(count=2)
+    c.advance_revision()
     c.hold_watch(prefix="a")
     c.delay_watch("4ms", prefix="b")
     c.cancel_watch(prefix="c")
@@ -84,7 +86,8 @@ def test_each_action_of_the_binary_has_a_method(kvorum_cluster: Cluster) -> None
 
     usage = subprocess.check_output([kvorum.find_binary(), "test-cluster", "--help"], text=True)
     names = set(re.findall(r"^  ([a-z-]+)", usage.partition("\nActions")[2], re.MULTILINE))
-    assert names == {action.split()[0] for action in applied} | {"members", "leader", "report", "start"}
+    others = {"members", "leader", "report", "start", "restart-command"}
+    assert names == {action.split()[0] for action in applied} | others
 
 
 def test_keys_go_to_the_leader_that_has_a_majority(kvorum_cluster: Cluster) -> None:

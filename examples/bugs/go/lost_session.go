@@ -24,7 +24,7 @@ func lostSession(end time.Time) {
 	client := connect(endpoints...)
 	session := register(client) // BUG: nothing looks at the session again.
 	var missingSince time.Time
-	for misses := 0; time.Now().Before(end) || !missingSince.IsZero(); time.Sleep(pause) {
+	for misses := 0; time.Now().Before(end) || !missingSince.IsZero() && !*noCheck; time.Sleep(pause) {
 		if *fixed && session.Ctx().Err() != nil { // FIX: register again when it has ended.
 			session, missingSince, misses = register(client), time.Time{}, 0
 		}

@@ -32,6 +32,7 @@ var programs = map[string]func(end time.Time){
 
 var (
 	fixed     = flag.Bool("fixed", false, "run without the bug")
+	noCheck   = flag.Bool("no-check", false, "do not check the invariant")
 	seconds   = flag.Int("seconds", 35, "how long to run")
 	endpoints = strings.Split(os.Getenv("ETCDCTL_ENDPOINTS"), ",")
 	checks    atomic.Int64 // How often the invariant has held.
@@ -44,7 +45,7 @@ func main() {
 	log.SetFlags(0)
 	if len(os.Args) < 2 || programs[os.Args[1]] == nil || endpoints[0] == "" {
 		names := strings.Join(slices.Sorted(maps.Keys(programs)), "|")
-		log.Printf("usage: ETCDCTL_ENDPOINTS=URL,... bugs %s [--fixed] [--seconds N]", names)
+		log.Printf("usage: ETCDCTL_ENDPOINTS=URL,... bugs %s [--fixed] [--no-check] [--seconds N]", names)
 		os.Exit(2)
 	}
 	_ = flag.CommandLine.Parse(os.Args[2:]) // It exits after an error.
@@ -54,7 +55,7 @@ func main() {
 
 // check exits with the message unless the invariant holds.
 func check(holds bool, format string, values ...any) {
-	if !holds {
+	if !holds && !*noCheck {
 		log.Fatalf("violated: "+format, values...)
 	}
 	checks.Add(1)

@@ -20,9 +20,12 @@ process.on('uncaughtException', (error) => exit(2, error.stack));
 
 const { Etcd3 } = require('etcd3');
 
-const seconds = Number(parseArgs({ options: { seconds: { type: 'string', default: '35' } } }).values.seconds);
+const { values } = parseArgs({
+  options: { seconds: { type: 'string', default: '35' }, 'no-check': { type: 'boolean' } },
+});
+const seconds = Number(values.seconds);
 if (!process.env.ETCDCTL_ENDPOINTS || !(seconds >= 0)) {
-  exit(2, `usage: ETCDCTL_ENDPOINTS=URL,... node ${process.argv[1]} [--seconds N]`);
+  exit(2, `usage: ETCDCTL_ENDPOINTS=URL,... node ${process.argv[1]} [--no-check] [--seconds N]`);
 }
 
 const etcd = new Etcd3({
@@ -34,7 +37,7 @@ let checks = 0;
 
 /** Exits with the message unless the invariant holds. */
 function check(holds, message) {
-  if (!holds) exit(1, `violated: ${message}`);
+  if (!holds && !values['no-check']) exit(1, `violated: ${message}`);
   checks++;
 }
 

@@ -7,7 +7,7 @@ import time
 from functools import partial
 
 import grpc
-from common import ENDPOINTS, ERRORS, FIXED, PAUSE, check, connect, run
+from common import ENDPOINTS, ERRORS, FIXED, PAUSE, STEPS, check, connect, run
 
 TEMPORARY = ["request timed out", "no leader", "server stopped"]  # BUG: one is missing.
 if FIXED:
@@ -22,17 +22,22 @@ def refusal(error: BaseException) -> str | None:
     return message if is_permanent else None
 
 
-def agent(endpoint: str) -> None:
-    """Each member has an agent next to it, which polls its settings."""
-    etcd = connect([endpoint], timeout=5)
-    while True:
+def agent(number: int, endpoint: str) -> None:
+    """Each member has an agent next to it, which polls its settings, and says once that it has them."""
+    etcd, is_ready = connect([endpoint], timeout=5), False
+    for _ in STEPS:
         refused = None
         try:
             etcd.get("settings")
+            if not is_ready:
+                etcd.put(f"agents/{number}", "ready")
+                is_ready = True
         except ERRORS as error:
             refused = refusal(error)
         check(refused is None, f'an agent has given up after "{refused}"')
+        if refused:
+            return
         time.sleep(1.5 * PAUSE)
 
 
-run(*(partial(agent, endpoint) for endpoint in ENDPOINTS))
+run(*(partial(agent, *one) for one in enumerate(ENDPOINTS, 1)))

@@ -3,10 +3,9 @@
 Invariant: the counter is the number of increments.
 """
 
-import itertools
 import time
 
-from common import ENDPOINTS, ERRORS, FIXED, PAUSE, Client, check, connect, run
+from common import ENDPOINTS, ERRORS, FIXED, PAUSE, STEPS, Client, check, connect, run
 
 
 def increment(etcd: Client, request: str) -> int:
@@ -29,7 +28,7 @@ def increment(etcd: Client, request: str) -> int:
 
 def count_up() -> None:
     etcd = connect(ENDPOINTS, timeout=5)
-    for number in itertools.count(1):
+    for number in STEPS:
         counter = increment(etcd, request=str(number))
         check(counter == number, f"the counter is {counter} after {number} increments")
         time.sleep(1.5 * PAUSE)

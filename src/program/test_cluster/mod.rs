@@ -6,7 +6,7 @@
 //! ```
 //!
 //! With `--program`, each member is a process too, which ends with this one (`kvorum::testing`).
-//! `run` runs a program on the cluster, below `supervisor`. `single` gives an ordinary server the HTTP API.
+//! `run` runs a program on the cluster, also for `explore`, below `supervisor`. `single` gives an ordinary server the HTTP API.
 //!
 //! The cluster is for one run of a test. It ends when the process that started it ends, and leaves no
 //! process and no file.
@@ -28,7 +28,7 @@ use serde_json::{Value, json};
 
 use self::api::Control;
 pub(crate) use self::report::Report;
-pub(crate) use self::run::Runs;
+pub(crate) use self::run::{Explore, Runs};
 use super::failure::Failure;
 use super::ready_file::ReadyFile;
 use super::signals::Signals;

@@ -5,12 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kvorum::testing::{READS, Timeline, WRITES};
+use kvorum::testing::{Exploration, READS, Timeline, WRITES};
 
 use super::write_line;
 
 /// Writes a report as text.
-pub(super) type Render = fn(&Timeline) -> String;
+pub(super) type Render<T = Timeline> = fn(&T) -> String;
 
 /// The names of the formats, which are also the extensions of files, with their media types.
 const FORMATS: [(&str, &str, Render); 5] = [
@@ -19,6 +19,15 @@ const FORMATS: [(&str, &str, Render); 5] = [
     ("htm", "text/html; charset=utf-8", Timeline::to_html),
     ("svg", "image/svg+xml", Timeline::to_svg),
     ("text", "text/plain; charset=utf-8", Timeline::to_string),
+];
+
+/// The formats of an exploration.
+const OF_EXPLORATION: [(&str, Render<Exploration>); 5] = [
+    ("json", Exploration::to_json),
+    ("html", Exploration::to_html),
+    ("htm", Exploration::to_html),
+    ("xml", Exploration::to_junit),
+    ("txt", Exploration::to_string),
 ];
 
 /// The format with this name.
@@ -41,10 +50,26 @@ pub(super) fn check_limit(timeline: &mut Timeline, limit: Option<Duration>) {
 }
 
 /// A file for a report, and its format.
-pub(crate) struct Report {
+pub(crate) struct Report<T = Timeline> {
     path: PathBuf,
     pub(super) format: &'static str,
-    render: Render,
+    pub(super) render: Render<T>,
+}
+
+impl Report<Exploration> {
+    /// See [`Report::new`].
+    pub(crate) fn of_exploration(path: PathBuf) -> Result<Self, String> {
+        let is_it = |(known, _): &(&str, _)| {
+            path.extension().is_some_and(|end| end.eq_ignore_ascii_case(known))
+        };
+        match OF_EXPLORATION.into_iter().find(is_it) {
+            Some((format, render)) => Ok(Report { path, format, render }),
+            None => Err(format!(
+                "--report={}: give file names that end with .html, .json, .xml or .txt",
+                path.display()
+            )),
+        }
+    }
 }
 
 impl Report {
@@ -63,6 +88,17 @@ impl Report {
         Ok(Report { path, format, render })
     }
 
+    /// Writes the report. If that fails, the table goes to standard output, so that the run was not
+    /// in vain.
+    pub(super) fn write(&self, timeline: &Timeline) -> Result<(), String> {
+        fs::write(&self.path, (self.render)(timeline)).map_err(|error| {
+            write_line(timeline.to_string().trim_end());
+            format!("{}; standard output has its table", self.cannot(&error))
+        })
+    }
+}
+
+impl<T> Report<T> {
     /// Checks before a run that its report can be written. An earlier report stays as it is.
     ///
     /// # Errors
@@ -76,16 +112,7 @@ impl Report {
         })
     }
 
-    /// Writes the report. If that fails, the table goes to standard output, so that the run was not
-    /// in vain.
-    pub(super) fn write(&self, timeline: &Timeline) -> Result<(), String> {
-        fs::write(&self.path, (self.render)(timeline)).map_err(|error| {
-            write_line(timeline.to_string().trim_end());
-            format!("{}; standard output has its table", self.cannot(&error))
-        })
-    }
-
-    /// Writes a report that a running cluster has sent.
+    /// Writes a report that is text already.
     pub(super) fn write_text(&self, text: &str) -> Result<(), String> {
         fs::write(&self.path, text).map_err(|error| self.cannot(&error))
     }

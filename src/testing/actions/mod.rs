@@ -8,7 +8,7 @@
 //! Case and extra spaces do not matter. Words may be separated by spaces, dashes or slashes, so
 //! `delay disk m1 200ms` and `delay-disk/m1/200ms` are the same.
 //!
-//! The options of a [`Selector`](super::Selector) follow as `prefix=/jobs/` or `--prefix /jobs/`. Keys keep their case. Write
+//! The options of a [`Selector`] follow as `prefix=/jobs/` or `--prefix /jobs/`. Keys keep their case. Write
 //! spaces, `%`, `,`, `;` and `#` in them as in a URL: `%20`.
 
 mod apply;
@@ -28,6 +28,7 @@ pub use self::arguments::{InvalidAction, Target};
 pub use self::table::Action;
 use self::table::{ENTRIES, Entry, Until};
 use crate::config::closest;
+use crate::testing::faults::selector::Selector;
 
 impl Action {
     /// How each action is written, for help texts: `kill MEMBER`, `cut FROM TO`, …
@@ -64,6 +65,17 @@ impl Action {
     #[doc(hidden)]
     pub fn targets(&self) -> Vec<Target> {
         self.parts().1.iter().flat_map(|argument| argument.targets()).collect()
+    }
+
+    /// The requests that it selects, if it is a fault of requests.
+    pub(super) fn requests(&mut self) -> Option<&mut Selector> {
+        match self {
+            Action::LoseResponse(requests)
+            | Action::FailRequest(_, requests)
+            | Action::DelayRequest(_, requests)
+            | Action::LateWrite(requests) => Some(requests),
+            _ => None,
+        }
     }
 
     /// What ends its fault, if something does.

@@ -3,10 +3,11 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::table::Action;
-use crate::pb::etcdserverpb::RangeRequest;
+use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use crate::pb::mvccpb::KeyValue;
 use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
@@ -52,6 +53,15 @@ impl Cluster {
     pub async fn delay_request(&self, delay: Duration, requests: Selector) -> Result<(), Error> {
         let action = Action::DelayRequest(delay, requests.clone());
         self.add_fault(Fault::DelayRequest(delay), &action, requests)
+    }
+
+    /// Lets puts, deletes and transactions fail with `etcdserver: request timed out`, and applies them later: after
+    /// the next other write to one of their keys, after 5 seconds, or with [`Cluster::quiet`].
+    ///
+    /// # Errors
+    /// Those of [`Cluster::lose_response`].
+    pub async fn late_write(&self, requests: Selector) -> Result<(), Error> {
+        self.add_fault(Fault::LateWrite, &Action::LateWrite(requests.clone()), requests)
     }
 
     /// Lets watchers get no events until [`Cluster::heal`], also those that are created meanwhile.
@@ -136,6 +146,50 @@ impl Cluster {
         let compact = async { admin.compact(admin.revision().await?).await };
         self.layer.compacted(compact.await.map_err(|status| Error::request("compact", &status))?);
         Ok(())
+    }
+
+    /// Puts and deletes the key `kvorum-test-cluster/revision`. A compaction can then pass the last event of a watcher.
+    ///
+    /// # Errors
+    /// Those of [`Cluster::compact`].
+    pub async fn advance_revision(&self) -> Result<(), Error> {
+        let (admin, key) =
+            (self.admin().await?, Bytes::from_static(b"kvorum-test-cluster/revision"));
+        let written = async {
+            admin
+                .call::<()>(
+                    "/etcdserverpb.KV/Put",
+                    PutRequest { key: key.clone(), ..Default::default() },
+                )
+                .await?;
+            admin
+                .call(
+                    "/etcdserverpb.KV/DeleteRange",
+                    DeleteRangeRequest { key, ..Default::default() },
+                )
+                .await
+        };
+        written.await.map_err(|status| Error::request("advance the revision", &status))
+    }
+
+    /// Lets whoever waits in [`Cluster::restart_request`] restart the program under test.
+    pub(super) async fn restart_command(&self) -> Result<(), Error> {
+        let (held, done) = oneshot::channel();
+        let asked = self.command.lock().take().and_then(|command| command.send(held).ok());
+        asked.ok_or(Error::Nobody(
+            "there is no command to restart; use `kvorum test-cluster run`",
+        ))?;
+        self.layer.met(&Action::RestartCommand.to_string(), || "the command".to_owned(), None);
+        let _ = done.await;
+        Ok(())
+    }
+
+    /// Waits for the action `restart-command`. It ends when the result is dropped.
+    #[doc(hidden)]
+    pub async fn restart_request(&self) -> impl Sized + use<> {
+        let (sender, request) = oneshot::channel();
+        *self.command.lock() = Some(sender);
+        request.await
     }
 
     /// Revokes a lease that has time left. With etcd, only an operator can cause that, and programs may rely on

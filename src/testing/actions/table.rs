@@ -157,6 +157,9 @@ actions! { |cluster|
     DelayRequest(by: Duration, requests: Selector) = "delay-request DURATION [OPTIONS]",
         "applies a write late, even if its client has given up", Heal, Selected
         => cluster.delay_request(by, requests).await;
+        LateWrite(requests: Selector) = "late-write [OPTIONS]",
+        "answers that a write timed out, and applies it after the next one to its key", Heal, Selected
+        => cluster.late_write(requests).await;
     HoldWatch(watchers: Selector) = "hold-watch [OPTIONS]", "lets watchers get no events until heal", Heal, Selected
         => cluster.hold_watch(watchers).await;
     DelayWatch(by: Duration, watchers: Selector) = "delay-watch DURATION [OPTIONS]",
@@ -167,6 +170,8 @@ actions! { |cluster|
         => cluster.cancel_watch(watchers).await;
     Compact = "compact", "compacts up to now; held watchers lose their place", Done, Selected
         => cluster.compact().await;
+        AdvanceRevision = "advance-revision", "puts and deletes a key, as another client could", Done, Nothing
+        => cluster.advance_revision().await;
     CompactWatch(watchers: Selector) = "compact-watch [OPTIONS]",
         "holds watchers until they lack events, compacts, and ends all holds", Done, Selected
         => cluster.compact_watch(watchers).await;
@@ -182,6 +187,8 @@ actions! { |cluster|
         => cluster.save_snapshot().await;
     RestoreSnapshot = "restore-snapshot", "restores it on all members, so that the revision goes back", Done, Connections
         => cluster.restore_snapshot().await;
+        RestartCommand = "restart-command", "kills the command of run or explore, and starts it again", Done, Selected
+        => cluster.restart_command().await;
     Quiet = "quiet", "ends all faults and schedules, and restarts the members that are down", Done, Nothing
         => cluster.quiet().await;
 }

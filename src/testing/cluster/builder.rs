@@ -247,6 +247,7 @@ impl Builder {
             settings,
             changes: Arc::default(),
             acting: Default::default(),
+            command: Default::default(),
 
             names,
             endpoints: Default::default(),

@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Mutex as AsyncMutex;
+use tokio::sync::{Mutex as AsyncMutex, oneshot};
 use tonic::transport::Channel;
 
 use self::builder::Builder;
@@ -24,7 +24,7 @@ use self::settings::{Certificates, Settings};
 use self::status::Disks;
 use crate::client::Client;
 use crate::testing::error::Error;
-use crate::testing::faults::layer::Layer;
+use crate::testing::faults::layer::{Held, Layer};
 use crate::testing::faults::named_clients::Names;
 use crate::testing::faults::network::Network;
 use crate::testing::members::Member;
@@ -53,6 +53,8 @@ pub struct Cluster {
     changes: Arc<AsyncMutex<()>>,
     /// Locked for reading during each action of a schedule.
     pub(super) acting: tokio::sync::RwLock<()>,
+    /// Restarts the program under test.
+    pub(super) command: Mutex<Option<oneshot::Sender<Held>>>,
     pub(super) names: Names,
     endpoints: Mutex<Vec<Weak<endpoints::Endpoint>>>,
     pub(super) layer: Arc<Layer>,
@@ -120,6 +122,15 @@ impl Cluster {
     /// If there is no member with this index.
     pub fn client(&self, member: usize) -> Client {
         self.expect(member).client()
+    }
+
+    /// A client that uses [`Cluster::channel`]. Unlike [`Cluster::client`], it meets faults of requests and watchers,
+    /// and reaches the member again after a restart.
+    ///
+    /// # Panics
+    /// If there is no member with this index.
+    pub fn connect(&self, member: usize) -> Client {
+        Client::remote(self.channel(member))
     }
 
     /// The program that the members run, with its version: `etcd 3.7.4`.

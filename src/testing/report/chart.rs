@@ -33,13 +33,15 @@ const CHARACTER: f64 = 6.0;
 const SMALL_CHARACTER: f64 = 4.8;
 
 /// Colours for light and dark. They stay distinct for people who are colour-blind.
-const STYLE: &str = "<style>\
+pub(super) const COLOURS: &str = "<style>\
 :root{color-scheme:light dark;--page:#fff;--text:#1d2126;--quiet:#5d6670;--line:#ccd2d8;--calm:#eef1f4;\
 --leader:#0067b0;--on-leader:#fff;--follower:#bcd9ee;--paused:#e8d36a;--down:#878e96;--on-down:#fff;\
 --failed:#d03a0a;--ambiguous:#8e2fb8;--fault:#d9cfc0;--held:#5aa88a;--slow:#eb9a1c}\
 @media(prefers-color-scheme:dark){:root{--page:#15181c;--text:#e4e7ea;--quiet:#9aa3ac;--line:#3a4149;\
 --calm:#22272d;--leader:#58aef0;--on-leader:#0b1520;--follower:#29485f;--paused:#8f7c1e;--down:#59616a;\
 --failed:#ff6a3d;--ambiguous:#d58cf5;--fault:#5a4f40;--held:#3f8a6e;--slow:#d99a2b}}\
+</style>";
+const STYLE: &str = "<style>\
 .chart text{font:11px system-ui,sans-serif;fill:var(--text)}.chart .quiet{fill:var(--quiet)}\
 .chart .name{font-weight:600}.chart .small{font-size:9px}\
 .page{fill:var(--page)}.calm{fill:var(--calm)}.leader{fill:var(--leader)}.follower{fill:var(--follower)}\
@@ -79,7 +81,7 @@ pub(super) fn svg(timeline: &Timeline) -> String {
     let height = chart.y;
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" class=\"chart\" viewBox=\"0 0 {WIDTH} {height:.0}\" role=\"img\" \
-         aria-label=\"Timeline of the run: actions, outages, members and requests\">{STYLE}\
+         aria-label=\"Timeline of the run: actions, outages, members and requests\">{COLOURS}{STYLE}\
          <rect class=\"page\" width=\"{WIDTH}\" height=\"{height:.0}\"/>\n{axis}\n{rows}{lines}\n{}\n{legend}</svg>\n",
         actions.labels
     )

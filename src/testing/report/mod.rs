@@ -12,6 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Map, Value, json};
 
+pub(super) use self::page::document;
 use crate::testing::timeline::{ActionRecord, Disturbance, Lane, SLOW, Timeline};
 
 /// The version of the JSON. It changes when a program that reads it must change.
@@ -204,7 +205,7 @@ fn clock(timeline: &Timeline, time: Duration) -> String {
 }
 
 /// A table in HTML, or nothing without rows. The cells are HTML. `#` marks the title of a column of numbers.
-fn table(titles: &[&str], rows: Vec<Vec<String>>) -> String {
+pub(super) fn table(titles: &[&str], rows: Vec<Vec<String>>) -> String {
     let row = |tag: &str, cells: &[String]| {
         let cells = cells.iter().zip(titles).map(|(cell, title)| {
             let class = if title.starts_with('#') { " class=\"number\"" } else { "" };
@@ -252,7 +253,7 @@ fn new_leader(timeline: &Timeline, action: usize) -> String {
 }
 
 /// Text for HTML and SVG. Characters that XML does not allow are replaced.
-fn escaped(text: &str) -> String {
+pub(super) fn escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for char in text.chars() {
         match char {

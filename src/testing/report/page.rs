@@ -8,7 +8,6 @@ use super::{
 };
 use crate::testing::timeline::{SLOW, Timeline, Unavailable};
 
-/// The colours are in the style of the chart.
 const STYLE: &str = "<style>\
 body{margin:2rem auto;max-width:75rem;padding:0 1rem;font:15px/1.45 system-ui,sans-serif;\
 background:var(--page);color:var(--text)}\
@@ -21,16 +20,25 @@ th{font-weight:600}td.number,th.number{text-align:right;white-space:nowrap}\
 .verdict{font-size:1.15rem;font-weight:600;border-left:.3rem solid;padding:.4rem .8rem;background:var(--calm)}\
 .good{color:var(--leader)}.bad{color:var(--failed);font-weight:600}\
 pre{background:var(--calm);padding:.8rem;overflow:auto;max-height:24rem}\
+dl{display:grid;grid-template-columns:max-content minmax(0,1fr);gap:.5rem 1.2rem}dt{color:var(--quiet)}\
+dd{margin:0;white-space:pre-wrap;overflow-wrap:anywhere}dd code{font-size:13px}\
 @media(max-width:40rem){body{margin:1rem auto;padding:0 .6rem}table{font-size:11px}small{font-size:10px}\
 th,td{padding:.25rem .45rem .25rem 0}}\
 </style>";
 
-pub(super) fn html(timeline: &Timeline) -> String {
+/// A page with this title.
+pub(crate) fn document(title: &str, body: &str) -> String {
     format!(
         "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
-         <meta name=\"viewport\" content=\"width=device-width\">\n<title>Test cluster: report</title>\n{STYLE}\n\
-         </head>\n<body>\n<h1>Test cluster: report</h1>\n{}<div class=\"wide\">{}</div>\n{}{}{}{}{}\
-         </body>\n</html>\n",
+         <meta name=\"viewport\" content=\"width=device-width\">\n<title>{title}</title>\n{}{STYLE}\n\
+         </head>\n<body>\n<h1>{title}</h1>\n{body}</body>\n</html>\n",
+        chart::COLOURS
+    )
+}
+
+pub(super) fn html(timeline: &Timeline) -> String {
+    let body = format!(
+        "{}<div class=\"wide\">{}</div>\n{}{}{}{}{}",
         summary(timeline),
         chart::svg(timeline),
         actions(timeline),
@@ -38,7 +46,8 @@ pub(super) fn html(timeline: &Timeline) -> String {
         probes(timeline),
         leaders(timeline),
         method(timeline),
-    )
+    );
+    document("Test cluster: report", &body)
 }
 
 fn summary(timeline: &Timeline) -> String {

@@ -174,32 +174,37 @@ impl FromStr for Faults {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Faults, Error> {
-        let text = text.to_lowercase();
-        let words = text.split(|char: char| char.is_whitespace() || ",\"'\u{feff}".contains(char));
-        let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
-        let mut faults = Faults::default();
-        if words.is_empty() || words.iter().any(|word| !word.starts_with(['+', '-'])) {
-            faults.0.clear();
+        let table: Vec<_> = FAULTS.iter().map(|fault| (fault.1, fault.2)).collect();
+        select(text, &table, Faults::default().0).map(Faults)
+    }
+}
+
+/// The kinds that the text of [`Faults`] selects from a table of kinds and their groups.
+pub(crate) fn select(
+    text: &str,
+    table: &[(&'static str, &'static str)],
+    mut selected: BTreeSet<&'static str>,
+) -> Result<BTreeSet<&'static str>, Error> {
+    let text = text.to_lowercase();
+    let words = text.split(|char: char| char.is_whitespace() || ",\"'\u{feff}".contains(char));
+    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    if words.is_empty() || words.iter().any(|word| !word.starts_with(['+', '-'])) {
+        selected.clear();
+    }
+    for word in words {
+        let name = word.trim_start_matches(['+', '-']);
+        let named = table.iter().filter(|(kind, group)| [*kind, *group, "all"].contains(&name));
+        let kinds: BTreeSet<_> = named.map(|(kind, _)| *kind).collect();
+        if kinds.is_empty() {
+            let known: BTreeSet<_> =
+                table.iter().flat_map(|(kind, group)| [*kind, *group]).collect();
+            return Err(Error::Invalid(unknown("kind of faults", name, &Vec::from_iter(known))));
         }
-        for word in words {
-            let name = word.trim_start_matches(['+', '-']);
-            let named = FAULTS.iter().filter(|fault| [fault.1, fault.2, "all"].contains(&name));
-            let kinds: BTreeSet<_> = named.map(|fault| fault.1).collect();
-            if kinds.is_empty() {
-                let known: BTreeSet<_> =
-                    FAULTS.iter().flat_map(|fault| [fault.1, fault.2]).collect();
-                return Err(Error::Invalid(unknown(
-                    "kind of faults",
-                    name,
-                    &Vec::from_iter(known),
-                )));
-            }
-            faults.0 = if word.starts_with('-') { &faults.0 - &kinds } else { &faults.0 | &kinds };
-        }
-        match faults.0.is_empty() {
-            true => Err(Error::Invalid("no kind of faults is left; name one".to_owned())),
-            false => Ok(faults),
-        }
+        selected = if word.starts_with('-') { &selected - &kinds } else { &selected | &kinds };
+    }
+    match selected.is_empty() {
+        true => Err(Error::Invalid("no kind of faults is left; name one".to_owned())),
+        false => Ok(selected),
     }
 }
 
@@ -375,7 +380,19 @@ mod tests {
     use super::*;
 
     fn first_round(seed: u64) -> String {
-        Schedule::mix(seed, 3).first_rounds(1).to_string()
+        let (mut mix, mut text) = (Mix::new(seed, &Faults::default()), String::new());
+        let mut now = mix.first_calm();
+        while mix.rounds == 0 {
+            let (actions, _, calm) = mix.next(now, |_| true).unwrap();
+            text.push_str(&format!("at {now:?}: {actions}\n"));
+            let pauses =
+                actions.split("after ").skip(1).map(|rest| rest.split(' ').next().unwrap());
+            now += calm
+                + pauses
+                    .map(|pause| crate::config::parse_duration(pause).unwrap())
+                    .sum::<Duration>();
+        }
+        text
     }
 
     #[test]
@@ -383,7 +400,7 @@ mod tests {
         let all: Vec<String> = (0..10).map(|seed| first_round(seed) + "\n").collect();
         for (first, rounds) in all.windows(5).map(<[String]>::concat).enumerate() {
             for fault in [
-                "after 0ms: lose-response\n",
+                "at 0ns: lose-response WRITE\n",
                 "compact-watch",
                 "cancel-watch count=2",
                 "hold-renewals",

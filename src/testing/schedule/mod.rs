@@ -18,6 +18,7 @@
 //! | `kill leader, after 2s heal` | Two actions, the second one 2 seconds after the end of the first |
 //! | `random every 5s for 1m: kill, pause` | One of these on a random member. It ends before the next one |
 //! | `at the third write below /orders/:` | When this request arrives. It waits for the first action, so that a fault of requests meets it |
+//! | `during the third write:` | When this request has had its effect. Its response is lost, and all requests wait for the actions |
 //! | `seed 7` | Other random faults. The same seed gives the same faults |
 //! | `end at 3m` | The run lasts at least so long |
 //!
@@ -32,6 +33,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 pub use self::mix::Faults;
+pub(super) use self::mix::select;
 use crate::config::{closest, parse_duration};
 use crate::random::Rng;
 use crate::testing::actions::{Action, InvalidAction, Target};
@@ -62,8 +64,27 @@ pub struct Schedule {
 struct Awaiting {
     text: String,
     point: Point,
+    /// Whether its actions follow the effect of the request.
+    is_during: bool,
+
     /// Each with its time after the first.
     actions: Vec<(Duration, Action)>,
+}
+
+/// The step with those that follow it.
+impl fmt::Display for Awaiting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}:", if self.is_during { "during" } else { "at" }, self.point)?;
+        let mut before = Duration::ZERO;
+        for (index, (time, action)) in self.actions.iter().enumerate() {
+            f.write_str(if index > 0 { ", " } else { " " })?;
+            match time.saturating_sub(std::mem::replace(&mut before, *time)).as_millis() {
+                0 => write!(f, "{action}")?,
+                pause => write!(f, "after {pause}ms {action}")?,
+            }
+        }
+        Ok(())
+    }
 }
 
 /// An action of a [`Schedule`] and its time.
@@ -186,6 +207,12 @@ impl Schedule {
             })
     }
 
+    /// The request and the first action of its first step that waits for a request.
+    pub(super) fn first_request(&self) -> Option<(&Point, &Action)> {
+        let step = self.awaiting.first()?;
+        Some((&step.point, &step.actions.first()?.1))
+    }
+
     /// All actions at times, in their order, for a cluster with so many members. In a run, those that
     /// follow the end of others are later by the time that the others take.
     ///
@@ -295,7 +322,9 @@ impl Schedule {
     fn add_awaiting(&mut self, text: &str, follows_request: &mut bool) -> Result<bool, String> {
         let (when, what) = text.split_once(':').unwrap_or_default();
         let words: Vec<&str> = when.split_whitespace().collect();
-        let point = words.split_first().filter(|(at, _)| at.eq_ignore_ascii_case("at"));
+        let is_during = words.first().is_some_and(|word| word.eq_ignore_ascii_case("during"));
+        let point =
+            words.split_first().filter(|(at, _)| is_during || at.eq_ignore_ascii_case("at"));
         if let Some(point) = point.and_then(|(_, words)| Point::read(words)) {
             if self.awaiting.len() as u128 >= MAX_EVENTS {
                 return Err(format!(
@@ -303,8 +332,11 @@ impl Schedule {
                 ));
             }
             let (point, mut actions) = (point?, list(what)?);
-            actions.first_mut().map_or(Ok(()), |(_, action)| aim(action, &point))?;
-            self.awaiting.push(Awaiting { text: text.to_owned(), point, actions });
+            actions
+                .first_mut()
+                .filter(|_| !is_during)
+                .map_or(Ok(()), |(_, action)| aim(action, &point))?;
+            self.awaiting.push(Awaiting { text: text.to_owned(), point, is_during, actions });
             *follows_request = true;
             return Ok(true);
         }
@@ -340,9 +372,7 @@ fn aim(action: &mut Action, point: &Point) -> Result<(), String> {
         check_error(error, Some(&method))
             .map_err(|reason| reason.replace("leave out the method", "name another request"))?;
     }
-    if let Action::LoseResponse(requests)
-    | Action::FailRequest(_, requests)
-    | Action::DelayRequest(_, requests) = action
+    if let Some(requests) = action.requests()
         && requests.methods.is_empty()
         && (["read", "any"].contains(&&*method) || READ_METHODS.contains(&&*method))
     {

@@ -27,13 +27,17 @@ impl Timeline {
     pub fn steps(&self) -> Vec<String> {
         let (mut steps, mut current): (Vec<(Duration, String)>, Option<Step>) = Default::default();
         let origin = self.origin.unwrap_or_default();
+        let mut reached = self.reached.clone();
         for record in self.actions().iter().filter(|record| record.is_scheduled) {
-            let Ok(action) = record.action.parse::<Action>() else { continue };
-            if let Action::LoseResponse(requests)
-            | Action::FailRequest(_, requests)
-            | Action::DelayRequest(_, requests) = &action
-                && requests.parts.is_none()
+            let Ok(mut action) = record.action.parse::<Action>() else { continue };
+            let mut begun = reached.iter_mut().filter(|(at, ..)| *at <= record.at);
+            if let Some((.., actions)) =
+                begun.find(|(.., actions)| actions.first() == Some(&record.action))
             {
+                actions.remove(0);
+                continue;
+            }
+            if action.requests().is_some_and(|requests| requests.parts.is_none()) {
                 let point = record.met.as_ref().and_then(|met| met.point.as_ref());
                 steps.extend(point.map(|point| (record.at, format!("at {point}: {action}"))));
                 continue;
@@ -52,6 +56,7 @@ impl Timeline {
             current = Some(step);
         }
         steps.extend(current.map(|step| (step.at, step.completed(self.length()))));
+        steps.extend(reached.into_iter().map(|(at, text, _)| (at, text)));
         steps.sort_by_key(|(at, _)| *at);
         steps.into_iter().map(|(_, text)| text).collect()
     }

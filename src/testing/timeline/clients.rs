@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::findings::{Finding, Findings};
-pub(crate) use super::seen::{Interruption, Put, Request, Seen, quoted, stem};
+pub(crate) use super::seen::{Interruption, Put, Request, Seen, overlap, quoted, stem};
 use super::{MERGE_WITHIN, SLOW};
 
 /// The most entries in each list of a client. Later ones are only counted, or are left out.

@@ -69,6 +69,11 @@ impl fmt::Display for Met {
     }
 }
 
+/// Says that an action of a schedule has failed.
+pub(crate) fn failed(action: &impl fmt::Display, error: &impl fmt::Display) -> String {
+    format!("the action `{action}` of the schedule failed: {error}")
+}
+
 impl Timeline {
     /// Whether a fault has met a request, a watcher, a lease or a connection of a client.
     pub fn has_met_clients(&self) -> bool {
@@ -79,13 +84,7 @@ impl Timeline {
     #[doc(hidden)]
     pub fn failed_step(&self) -> Option<String> {
         let mut ended = self.actions.iter().filter(|one| one.is_scheduled && one.has_ended);
-        ended.find_map(|one| {
-            Some(format!(
-                "the action `{}` of the schedule failed: {}",
-                one.action,
-                one.error.as_ref()?
-            ))
-        })
+        ended.find_map(|one| Some(failed(&one.action, one.error.as_ref()?)))
     }
 
     /// Completes the record of an action that begins.
@@ -143,6 +142,7 @@ impl Timeline {
     /// Records what a client has done.
     pub(crate) fn record_seen(&mut self, client: &str, now: Duration, seen: &Seen<'_>) {
         self.clients.record(client, now, seen);
+        self.trace.iter_mut().for_each(|trace| trace.record(client, now, seen));
         let what = || match seen {
             Seen::Call { request, .. } => request.to_string(),
             Seen::Renewed { .. } => "a renewal".to_owned(),

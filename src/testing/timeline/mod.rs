@@ -16,6 +16,7 @@ mod findings;
 pub(super) mod journal;
 pub(super) mod met;
 mod seen;
+pub(super) mod trace;
 
 use std::collections::BTreeMap;
 use std::iter::once;
@@ -24,6 +25,7 @@ use std::time::{Duration, SystemTime};
 use self::clients::{Client, Clients};
 pub use self::findings::Finding;
 pub use self::met::Met;
+use self::trace::Trace;
 use crate::testing::state::State;
 
 /// The kind of requests that write a key.
@@ -69,6 +71,10 @@ pub struct Timeline {
     pub(crate) origin: Option<Duration>,
     /// The steps whose requests never came.
     pub(crate) unreached: Vec<String>,
+    /// The other such steps, unless they have only a fault of requests: their times, texts and actions.
+    pub(crate) reached: Vec<(Duration, String, Vec<String>)>,
+    /// Each request, if somebody needs that.
+    pub(crate) trace: Option<Trace>,
     /// The command under test, and the end of its output.
     pub(super) command: Option<(String, String)>,
     verdict: Option<Verdict>,

@@ -19,6 +19,12 @@ pub(crate) struct Request {
     pub(crate) method: &'static str,
     pub(crate) is_write: bool,
     pub(crate) has_comparison: bool,
+    /// Whether it reads without asking the leader.
+    pub(crate) is_serializable: bool,
+    /// That of the whole request.
+    pub(crate) checksum: u32,
+    /// All keys and ends of ranges in it.
+    pub(crate) ranges: Vec<Range>,
     /// The checksum of a transaction that compares a key that it puts, and does nothing if that fails.
     pub(crate) swap: Option<u32>,
     pub(crate) read: Vec<Range>,
@@ -30,8 +36,7 @@ pub(crate) struct Request {
 #[derive(Debug, Default)]
 pub(crate) struct Put {
     pub(crate) key: Bytes,
-    /// The checksum of the value, unless that is empty.
-    pub(crate) value: Option<u32>,
+    pub(crate) value: Bytes,
     pub(crate) lease: i64,
     /// Whether it happens if the comparisons succeed, or if they fail. `None` in a nested transaction.
     pub(crate) branch: Option<bool>,
@@ -45,7 +50,7 @@ pub(crate) enum Seen<'a> {
         took: Duration,
         error: Option<(&'a str, bool)>,
     },
-    /// A request with a put was applied. `is_lost`: the client gets an error nevertheless.
+    /// A put or a transaction that can write was applied. `is_lost`: the client gets an error nevertheless.
     Wrote {
         request: &'a Request,
         revision: i64,
@@ -121,6 +126,17 @@ impl fmt::Display for Request {
             None => f.write_str(self.method),
         }
     }
+}
+
+/// Whether a range has this key.
+pub(crate) fn contains((first, end): &Range, key: &Bytes) -> bool {
+    key == first || key > first && (end[..] == [0] || key < end)
+}
+
+/// Whether a range of one list has a key of a range of the other.
+pub(crate) fn overlap(some: &[Range], others: &[Range]) -> bool {
+    some.iter()
+        .any(|one| others.iter().any(|other| contains(one, &other.0) || contains(other, &one.0)))
 }
 
 /// A key in quotes, with escapes for what cannot be printed.

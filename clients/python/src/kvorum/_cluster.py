@@ -353,6 +353,14 @@ class Cluster:
         """Applies a request late, even if its client has given up."""
         self.do("delay-request", duration, *_options(selector))
 
+    def late_write(self, **selector: Unpack[Selector]) -> None:
+        """Answers that a write timed out, and applies it after the next one to its key."""
+        self.do("late-write", *_options(selector))
+
+    def advance_revision(self) -> None:
+        """Puts and deletes a key, as another client could."""
+        self.do("advance-revision")
+
     def hold_watch(self, **selector: Unpack[Selector]) -> None:
         """Holds back the events of watchers until the faults are healed."""
         self.do("hold-watch", *_options(selector))

@@ -2,6 +2,7 @@
 
 mod runs;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use kvorum::config::{Config, LogLevel, decode_text, parse_duration};
 use kvorum::testing::schedule::Faults;
-use kvorum::testing::{Action, Builder, Cluster, Error, MEMBERS_MAX, Schedule, Selector};
+use kvorum::testing::{Action, Builder, Cluster, Error, Explorer, MEMBERS_MAX, Schedule, Selector};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::Failure;
@@ -17,13 +18,14 @@ use super::arguments::{
     self, Arguments, Flag, did_you_mean, duration, items, list, string, switch, uint,
 };
 use super::help::{Rows, columns};
+use crate::program::failure::EXIT_ERROR;
 use crate::program::test_cluster::{self, Options, Report, request, supervisor};
 
 const LOG_LEVELS: [LogLevel; 4] =
     [LogLevel::Debug, LogLevel::Info, LogLevel::Warn, LogLevel::Error];
 
 pub(crate) const FLAGS: &[Flag] = &[
-    uint("members", "3", "number of members"),
+    uint("members", "3", "number of members; default of explore: 1"),
     string(
         "program",
         "",
@@ -67,7 +69,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     string(
         "report",
         "",
-        "write the report to this file, as .html, .json or .svg, instead of a table to standard output",
+        "write the report to this file, as .html, .json or .svg, instead of a table to standard output; for explore: files with commas, as .html, .json or .xml (JUnit)",
     ),
     string(
         "control",
@@ -93,19 +95,19 @@ pub(crate) const FLAGS: &[Flag] = &[
     list(
         "faults",
         "",
-        "for run: the kinds of faults in the mix, such as requests,kill, or changes of the default, such as -pause,+expire-lease",
+        "for run and explore: the kinds of faults, such as requests,kill, or changes of the default, such as -pause,+expire-lease",
     ),
     switch("strict", "for run: fail if there is a finding"),
     switch("shrink", "for run: after a failure, find the few actions that repeat it"),
     uint(
         "parallel",
         "1",
-        "for run: so many runs at a time; only the end of a failed run's output is shown then",
+        "for run and explore: so many runs at a time; only the end of a failed run's output is shown then; default of explore: two for each processor",
     ),
     duration(
         "timeout",
         "",
-        "for run: after this time, end the faults, and fail if the command still runs after --quiet-time",
+        "for run: after this time, end the faults, and fail if the command still runs after --quiet-time; for explore: a run hangs after this time",
     ),
     duration(
         "duration",
@@ -126,12 +128,18 @@ pub(crate) const FLAGS: &[Flag] = &[
     list(
         "clients",
         "command",
-        "for run: start the command once for each of these names, each as a client of its own",
+        "for run and explore: start the command once for each of these names, each as a client of its own",
     ),
     string(
         "endpoints-variable",
         "ETCDCTL_ENDPOINTS",
-        "for run: the variable in which the command gets its endpoints; empty for none",
+        "for run and explore: the variable in which the command gets its endpoints; empty for none",
+    ),
+    duration("budget", "5m", "for explore: begin no plan after this time"),
+    string(
+        "known",
+        "",
+        "for explore: the file with accepted symptoms and earlier failures; default: kvorum-explore.txt, if it exists",
     ),
     list(Selector::OPTIONS[0].0, "", Selector::OPTIONS[0].1),
     list(Selector::OPTIONS[1].0, "", Selector::OPTIONS[1].1),
@@ -169,6 +177,17 @@ const OF_RUN: [&str; 14] = [
     "endpoints-variable",
 ];
 
+const OF_EXPLORE: [&str; 8] =
+    ["faults", "parallel", "timeout", "clients", "endpoints-variable", "report", "budget", "known"];
+
+/// What follows the start of a cluster.
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    Serve,
+    Run,
+    Explore,
+}
+
 /// The members of `run` keep a short log and a small cache, because their files are in memory too.
 const RUN_LOG_ENTRIES: u64 = 1000;
 const RUN_CACHE_BYTES: u64 = 16 << 20;
@@ -178,12 +197,17 @@ const SCHEDULE_BYTES_MAX: u64 = 4 << 20;
 
 /// The flags of the program to run look like unknown flags without `--`.
 pub(crate) fn explain(arguments: &[OsString], failure: Failure) -> Failure {
-    let is_run = arguments.first().is_some_and(|word| word == "run");
+    let is = |name: &str| arguments.first().is_some_and(|word| word == name);
+    let is_run = is("run") || is("explore");
     let parse =
         || arguments::parse(&[(FLAGS, "")], &String::new, arguments.iter().cloned(), &|_| None);
     match failure.message.lines().next() {
         Some(first) if is_run && !arguments.contains(&"--".into()) && parse().is_err() => {
             Failure::usage(format!("{first}; write -- before the command"))
+        }
+        // 1 means that `explore` has found something.
+        Some(_) if is("explore") && failure.exit_code == EXIT_ERROR => {
+            Failure::usage(failure.message)
         }
         _ => failure,
     }
@@ -191,15 +215,24 @@ pub(crate) fn explain(arguments: &[OsString], failure: Failure) -> Failure {
 
 /// The end of the help text, with all actions.
 pub(crate) fn more_help() -> String {
+    let mut explored = BTreeMap::<_, Vec<_>>::new();
+    Explorer::FAULTS
+        .into_iter()
+        .for_each(|(kind, group)| explored.entry(group).or_default().push(kind));
     format!(
         "A cluster ends with the process that started it.\n\n\
          run gives COMMAND the variables ETCDCTL_ENDPOINTS and KVORUM_TEST_CLUSTER,\n\
          causes faults while it runs, and exits with its exit code. It exits with 124\n\
          after --timeout, and with 125 if no fault met COMMAND or kvorum had trouble.\n\n\
-         Groups and kinds of --faults (the default has all but operator):\n{}\n\
+         explore runs COMMAND without faults, and then once for each fault at each of\n\
+         its requests. It exits with 1 if a run leaves other data, hangs, fails after\n\
+         it has recovered, or has a finding, and with 125 if it could test nothing.\n\n\
+         Groups and kinds of --faults for run (the default has all but operator):\n{}\n\
+         For explore (the default has all but command):\n{}\n\
          Actions (MEMBER is leader, follower, m1, m2, … or all; OPTIONS are the flags\n\
          from --prefix to --probability):\n{}",
         columns(Faults::groups().into_iter().map(|(group, kinds)| (group, kinds.join(", ")))),
+        columns(explored.iter().map(|(group, kinds)| (*group, kinds.join(", ")))),
         columns(request::QUESTIONS.iter().copied().chain(Action::explanations()))
     )
 }
@@ -209,7 +242,8 @@ pub(crate) fn words() -> Rows {
     let actions = Action::explanations()
         .map(|(syntax, what)| (syntax.split(' ').next().unwrap_or_default(), what));
     let run = ("run", "runs a command on a cluster with faults");
-    request::QUESTIONS.into_iter().chain([run]).chain(actions).collect()
+    let explore = ("explore", "tries one fault at each request of a command");
+    request::QUESTIONS.into_iter().chain([run, explore]).chain(actions).collect()
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
@@ -229,12 +263,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         supervisor::run(arguments.positional.get(1..).unwrap_or_default())?;
     } else if is("run") {
         only(arguments, &[&OF_START, &OF_SCHEDULE, &OF_RUN], "`run`")?;
-        start(arguments, true)?;
+        start(arguments, Mode::Run)?;
+    } else if is("explore") {
+        only(arguments, &[&OF_START, &OF_EXPLORE], "`explore`")?;
+        start(arguments, Mode::Explore)?;
     } else if arguments.before_dashes == Some(0)
-        && OF_RUN.iter().any(|flag| arguments.given.contains(flag))
+        && OF_RUN.iter().chain(&OF_EXPLORE[6..]).any(|flag| arguments.given.contains(flag))
     {
         return Err(Failure::usage(
-            "`run` is missing; write `kvorum test-cluster run [flags] -- COMMAND`",
+            "`run` or `explore` is missing; write `kvorum test-cluster run [flags] -- COMMAND`",
         ));
     } else if is("report") && words.len() == 1 {
         only(arguments, &[&["control", "report"]], "a report")?;
@@ -281,7 +318,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         {
             return Err(Failure::usage(format!("--{flag} needs a --schedule")));
         }
-        start(arguments, false)?;
+        start(arguments, Mode::Serve)?;
     }
     Ok(String::new())
 }
@@ -298,8 +335,14 @@ fn only(arguments: &Arguments, groups: &[&[&str]], purpose: &str) -> Result<(), 
 }
 
 /// Starts a cluster, and waits for its end.
-fn start(arguments: &Arguments, has_command: bool) -> Result<(), Failure> {
-    let members = arguments.get("members").trim();
+fn start(arguments: &Arguments, mode: Mode) -> Result<(), Failure> {
+    let (has_command, is_explored) = (mode != Mode::Serve, mode == Mode::Explore);
+    let members = if is_explored {
+        arguments.given("members").unwrap_or("1")
+    } else {
+        arguments.get("members")
+    }
+    .trim();
     let members = members.parse().map_err(|_| {
         Failure::usage(format!("--members={members}: give the number of members, such as 1 or 3"))
     })?;
@@ -314,19 +357,21 @@ fn start(arguments: &Arguments, has_command: bool) -> Result<(), Failure> {
     let ports = ports(arguments, members)?;
     test_cluster::run(&Options {
         // The command of `run` reaches the members through the endpoints of its client.
-        builder: builder(arguments, members, has_command)?
+        builder: builder(arguments, members, mode)?
             .client_ports(ports.clone().into_iter().filter(|_| !has_command)),
         root_password,
         output: path(arguments, "output"),
-        runs: has_command.then(|| runs::read(arguments, schedule.as_ref(), ports)).transpose()?,
+        runs: has_command
+            .then(|| runs::read(arguments, schedule.as_ref(), ports, is_explored))
+            .transpose()?,
         schedule,
-        report: report(arguments)?,
+        report: if is_explored { None } else { report(arguments)? },
         max_unavailable: time(arguments, "max-unavailable")?,
         log_level: log_level.unwrap_or(LogLevel::Error),
     })
 }
 
-fn builder(arguments: &Arguments, members: usize, has_command: bool) -> Result<Builder, Failure> {
+fn builder(arguments: &Arguments, members: usize, mode: Mode) -> Result<Builder, Failure> {
     // A second --member-flags follows a comma.
     let flags = member_flags(&arguments.get("member-flags").replace(",--", " --"));
     let mut builder = Cluster::builder().members(members).fail_without_majority();
@@ -339,7 +384,7 @@ fn builder(arguments: &Arguments, members: usize, has_command: bool) -> Result<B
         }
         builder = builder.program(program);
     }
-    if has_command {
+    if mode != Mode::Serve {
         let is_timing = |flag: &String| {
             flag.contains("-heartbeat-interval") || flag.contains("-election-timeout")
         };
@@ -358,7 +403,8 @@ fn builder(arguments: &Arguments, members: usize, has_command: bool) -> Result<B
         });
     }
     builder = builder.flags(flags);
-    if choice(arguments, "errors", &["etcd", "kvorum"])?.map_or(has_command, |name| name == "etcd")
+    if choice(arguments, "errors", &["etcd", "kvorum"])?
+        .map_or(mode == Mode::Run, |name| name == "etcd")
     {
         builder = builder.etcd_errors();
     }
@@ -400,8 +446,7 @@ fn ports(arguments: &Arguments, members: usize) -> Result<Vec<u16>, Failure> {
         .map(|port| port.parse().ok().filter(|port| *port != 0))
         .collect::<Option<Vec<u16>>>();
     let are_fit = |ports: &Vec<u16>| {
-        ports.len() <= members
-            && ports.iter().collect::<std::collections::BTreeSet<_>>().len() == ports.len()
+        ports.len() <= members && ports.iter().collect::<BTreeSet<_>>().len() == ports.len()
     };
     ports.filter(are_fit).ok_or_else(|| {
         Failure::usage(format!(

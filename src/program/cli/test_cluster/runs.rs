@@ -1,17 +1,22 @@
-//! Reads the flags of `kvorum test-cluster run`.
+//! Reads the flags of `kvorum test-cluster run` and `explore`.
 
-use kvorum::testing::Schedule;
+use std::path::Path;
+
 use kvorum::testing::schedule::Faults;
+use kvorum::testing::{Explorer, Schedule};
 
 use super::super::Failure;
 use super::super::arguments::{Arguments, items};
-use super::{choice, time};
-use crate::program::test_cluster::Runs;
+use super::{OF_START, choice, time};
+use crate::program::test_cluster::{Explore, Report, Runs};
 
 /// A random seed is below this, so that it is short.
 const SEEDS: u32 = 1_000_000;
 /// The most runs at a time. Each has a cluster.
 const PARALLEL_MAX: u64 = 256;
+
+/// The default of `--known`.
+const KNOWN: &str = "kvorum-explore.txt";
 
 /// Flags that exclude each other, and why.
 const EXCLUSIVE: [(&str, &str, &str); 2] = [
@@ -23,10 +28,14 @@ pub(super) fn read(
     arguments: &Arguments,
     schedule: Option<&Schedule>,
     ports: Vec<u16>,
+    is_explored: bool,
 ) -> Result<Runs, Failure> {
     let command = arguments.positional.get(1..).filter(|words| !words.is_empty());
     let command = command.ok_or_else(|| {
-        Failure::usage("the command is missing; write `kvorum test-cluster run -- go test ./...`")
+        let word = if is_explored { "explore" } else { "run" };
+        Failure::usage(format!(
+            "the command is missing; write `kvorum test-cluster {word} -- go test ./...`"
+        ))
     })?;
     let first = command.first().map(|word| word.to_string_lossy()).unwrap_or_default();
     if arguments.before_dashes.is_some_and(|before| before > 1)
@@ -78,7 +87,8 @@ pub(super) fn read(
             "--endpoints-variable: give a name such as ETCD_ENDPOINTS, or nothing",
         ));
     }
-    let faults = arguments.given("faults").map(str::parse).transpose();
+    let faults = arguments.given("faults").filter(|_| !is_explored).map(str::parse).transpose();
+    let fixed = (is_given("parallel") || !ports.is_empty()).then_some(parallel);
     Ok(Runs {
         command: command.to_vec(),
         clients: clients(arguments.get("clients"))?,
@@ -99,7 +109,50 @@ pub(super) fn read(
         timeout: time(arguments, "timeout")?,
         is_strict: arguments.is_set("strict"),
         shrinks: arguments.is_set("shrink"),
+        explore: is_explored.then(|| explore(arguments, fixed)).transpose()?,
     })
+}
+
+fn explore(arguments: &Arguments, parallel: Option<usize>) -> Result<Explore, Failure> {
+    let mut explorer = Explorer::default().budget(time(arguments, "budget")?.unwrap_or_default());
+    if let Some(list) = arguments.given("faults") {
+        explorer =
+            explorer.faults(list).map_err(|error| Failure::usage(format!("--faults: {error}")))?;
+    }
+    if let Some(runs) = parallel {
+        explorer = explorer.parallel(runs);
+    }
+    if let Some(timeout) = time(arguments, "timeout")? {
+        explorer = explorer.timeout(timeout);
+    }
+    let known = arguments.given("known").or(Path::new(KNOWN).exists().then_some(KNOWN));
+    if let Some(file) = known.filter(|file| !file.is_empty()) {
+        explorer = explorer.known(file);
+    }
+    let report = |path: &str| {
+        Report::of_exploration(path.into()).and_then(|report| report.check().map(|()| report))
+    };
+    let reports = items(arguments.get("report"))
+        .map(report)
+        .collect::<Result<_, _>>()
+        .map_err(Failure::usage)?;
+    let members = (!arguments.given.contains("members")).then(|| "--members=1".to_owned());
+    let flags = OF_START.iter().chain(&["clients", "endpoints-variable"]).filter_map(|name| {
+        // Reports are often public.
+        let value = if *name == "root-password" {
+            arguments.given(name).and(Some("PASSWORD"))
+        } else {
+            arguments.given(name)
+        };
+        Some(format!("--{name}={}", value?))
+    });
+    let repeat = ["kvorum", "test-cluster", "run"]
+        .map(str::to_owned)
+        .into_iter()
+        .chain(members)
+        .chain(flags)
+        .collect();
+    Ok(Explore { explorer, reports, repeat })
 }
 
 fn clients(text: &str) -> Result<Vec<String>, Failure> {

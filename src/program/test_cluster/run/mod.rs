@@ -6,15 +6,18 @@
 //! |---|---|
 //! | `trial` | one run on a new cluster, and its verdict |
 //! | `running` | the phases of a run while its command runs |
+//! | `environment` | the endpoints and variables of the command |
 //! | `process` | the processes of a run, and their output |
 //! | `shrink` | finds the steps that a failure needs |
+//! | `explore` | the same command with one fault in each run |
 
+mod environment;
+mod explore;
 mod process;
 mod running;
 mod shrink;
 mod trial;
 
-use std::cell::RefCell;
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::time::Duration;
@@ -25,6 +28,8 @@ use kvorum::testing::schedule::Faults;
 use rustix::process::Signal;
 use tokio::sync::watch;
 
+use self::environment::Slots;
+pub(crate) use self::explore::Explore;
 use self::process::Output;
 use self::trial::{Outcome, Verdict};
 use super::Options;
@@ -60,6 +65,8 @@ pub(crate) struct Runs {
     /// Whether a finding fails the run.
     pub(crate) is_strict: bool,
     pub(crate) shrinks: bool,
+    /// Only the command, its clients and its variable count then.
+    pub(crate) explore: Option<Explore>,
 }
 
 /// What all runs share.
@@ -68,8 +75,7 @@ struct Runner<'a> {
     runs: &'a Runs,
     /// The last signal that has arrived. No further run begins after one.
     signal: watch::Sender<Option<Signal>>,
-    /// Whether a run has each slot. Runs at the same time have different ones.
-    slots: RefCell<Vec<bool>>,
+    slots: Slots,
 }
 
 /// One run.
@@ -87,12 +93,11 @@ struct Trial<'a> {
 pub(super) async fn run(options: &Options, runs: &Runs) -> Result<(), Failure> {
     let mut signals =
         Signals::listen(&[]).map_err(|error| trouble(format!("cannot get signals: {error}")))?;
-    let runner = Runner {
-        options,
-        runs,
-        signal: watch::Sender::new(None),
-        slots: vec![false; runs.parallel].into(),
-    };
+    if let Some(explore) = &runs.explore {
+        return explore::run(options, runs, explore, signals).await;
+    }
+    let runner =
+        Runner { options, runs, signal: watch::Sender::new(None), slots: Slots::default() };
     let mut all = std::pin::pin!(runner.all());
     loop {
         tokio::select! {

@@ -15,13 +15,15 @@ use tokio::time::sleep;
 use super::super::supervisor;
 use super::EXIT_TROUBLE;
 
-/// How much of the output is kept, and how many lines of it are shown.
-const KEPT_BYTES_MAX: usize = 16 << 10;
+/// How much of the output is kept, and how much of it is shown.
+const KEPT_BYTES_MAX: usize = 1 << 20;
+const SHOWN_BYTES_MAX: usize = 16 << 10;
 const SHOWN_LINES_MAX: usize = 30;
 /// Time for the rest of the output after the end of the processes.
 const REST_MAX: Duration = Duration::from_secs(1);
-/// The time between two looks at a process.
+/// The time between two looks at a process. It is shorter for one that has just begun.
 pub(super) const INTERVAL: Duration = Duration::from_millis(10);
+const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// Where the output of a run's processes goes. Clones are the same.
 #[derive(Clone)]
@@ -39,15 +41,23 @@ impl Output {
 
     /// The last lines. Call this after the end of the processes.
     pub(super) async fn end(&self) -> String {
+        let all = self.all().await;
+        let text = String::from_utf8_lossy(
+            all.as_bytes().split_at(all.len().saturating_sub(SHOWN_BYTES_MAX)).1,
+        );
+        let lines: Vec<&str> = text.lines().collect();
+        lines.split_at(lines.len().saturating_sub(SHOWN_LINES_MAX)).1.join("\n")
+    }
+
+    /// All that is kept. Call this after the end of the processes.
+    pub(super) async fn all(&self) -> String {
         let Some(kept) = &self.kept else { return String::new() };
         let began = Instant::now();
         // Each thread that reads has a reference.
         while Arc::strong_count(kept) > 1 && began.elapsed() < REST_MAX {
-            sleep(INTERVAL).await;
+            sleep(INTERVAL_MIN).await;
         }
-        let text = String::from_utf8_lossy(kept.lock().make_contiguous()).into_owned();
-        let lines: Vec<&str> = text.lines().collect();
-        lines.split_at(lines.len().saturating_sub(SHOWN_LINES_MAX)).1.join("\n")
+        String::from_utf8_lossy(kept.lock().make_contiguous()).into_owned()
     }
 
     fn read(
@@ -55,7 +65,7 @@ impl Output {
         mut from: impl Read + Send + 'static,
         mut to: impl Write + Send + 'static,
     ) -> io::Result<()> {
-        let (Output { is_shown, kept }, mut buffer) = (self.clone(), vec![0; KEPT_BYTES_MAX]);
+        let (Output { is_shown, kept }, mut buffer) = (self.clone(), vec![0; SHOWN_BYTES_MAX]);
         let reader = move || {
             while let (Ok(len @ 1..), Some(kept)) = (from.read(&mut buffer), &kept) {
                 let data = buffer.split_at(len).0;
@@ -124,10 +134,11 @@ impl Process {
     }
 
     pub(super) async fn ended(&mut self) -> u8 {
+        let began = Instant::now();
         loop {
             match self.code() {
                 Some(code) => return code,
-                None => sleep(INTERVAL).await,
+                None => sleep((began.elapsed() / 20).clamp(INTERVAL_MIN, INTERVAL)).await,
             }
         }
     }
@@ -145,4 +156,17 @@ impl Drop for Process {
         self.signal(supervisor::KILL);
         let _ = self.0.wait();
     }
+}
+
+/// The words as a shell reads them.
+pub(super) fn command_line(words: &[OsString]) -> String {
+    let word = |word: &OsString| match word.to_string_lossy() {
+        word if !word.is_empty()
+            && word.chars().all(|char| char.is_alphanumeric() || "-_./=:,+@".contains(char)) =>
+        {
+            word.into_owned()
+        }
+        word => format!("'{}'", word.replace('\'', r"'\''")),
+    };
+    words.iter().map(word).collect::<Vec<_>>().join(" ")
 }

@@ -18,9 +18,9 @@ use rustix::process::Signal;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::super::api::Control;
 use super::super::supervisor;
-use super::process::{INTERVAL, Output, Process, Variables};
+use super::environment::Environment;
+use super::process::{INTERVAL, Output, Process};
 use super::{EXIT_TROUBLE, Runner, Runs, Trial, say, schedule_of, trouble};
 use crate::program::failure::Failure;
 
@@ -51,44 +51,37 @@ struct Running<'a> {
     trial: &'a Trial<'a>,
     cluster: &'a Cluster,
     processes: RefCell<Vec<Process>>,
-    /// Those of `--ready` and `--check`. Their requests meet no faults of clients.
-    variables: Variables,
+    environment: &'a Environment<'a>,
     has_begun: watch::Sender<bool>,
     is_quiet: watch::Sender<bool>,
     is_over: watch::Sender<bool>,
 }
 
-/// Starts the command once with each of `clients`, and waits for the end of the run. `variables` are those of
-/// `--ready` and `--check`.
+/// Starts the command once for each client, and waits for the end of the run.
 pub(super) async fn run(
     trial: &Trial<'_>,
     cluster: &Cluster,
-    control: &Control,
-    clients: &[Variables],
-    variables: Variables,
+    environment: &Environment<'_>,
 ) -> Result<(Timeline, End), Failure> {
     let runs = trial.runner.runs;
     let waits_for_request = !runs.waits_for_start && runs.ready.is_none();
     let held = if waits_for_request { Some(cluster.hold_requests().await) } else { None };
-    let has_input = clients.len() == 1 && trial.output.is_shown;
-    let start = |variables| Process::start(&runs.command, variables, &trial.output, has_input);
-    let processes =
-        clients.iter().map(start).collect::<Result<Vec<_>, _>>().map_err(cannot_start)?;
     let running = Running {
         trial,
         cluster,
-        processes: processes.into(),
-        variables,
+        processes: RefCell::default(),
+        environment,
         has_begun: watch::Sender::new(false),
         is_quiet: watch::Sender::new(false),
         is_over: watch::Sender::new(false),
     };
 
+    running.start().map_err(cannot_start)?;
     let faults = async {
         tokio::select! {
             biased;
             () = set(&running.is_quiet) => return,
-            () = control.started() => {}
+            () = environment.control.started() => {}
             () = cluster.first_request(), if waits_for_request => {}
             () = set(&running.has_begun) => {}
             () = set(&running.is_over) => return,
@@ -110,6 +103,26 @@ pub(super) async fn run(
 }
 
 impl Running<'_> {
+    /// Starts the processes of the command, instead of those that run.
+    fn start(&self) -> std::io::Result<()> {
+        let (Trial { runner, output, .. }, clients) = (self.trial, &self.environment.clients);
+        self.processes.take();
+        let has_input = clients.len() == 1 && output.is_shown;
+        let start = |variables| Process::start(&runner.runs.command, variables, output, has_input);
+        self.processes.replace(clients.iter().map(start).collect::<Result<_, _>>()?);
+        Ok(())
+    }
+
+    /// Carries out `restart-command`, until that fails.
+    async fn restart(&self) -> End {
+        loop {
+            let _request = self.cluster.restart_request().await;
+            if let Err(error) = self.start() {
+                return (EXIT_TROUBLE, cannot_start(error).message);
+            }
+        }
+    }
+
     /// Runs the schedule or the mix, and then only the probes, until the trial is over.
     async fn cause_faults(&self, mut held: Option<HeldRequests>) {
         let Trial { runner: Runner { options, runs, .. }, schedule, seed, .. } = self.trial;
@@ -137,10 +150,11 @@ impl Running<'_> {
     async fn end(&self) -> End {
         let runs = self.trial.runner.runs;
         let (end, has_exited) = tokio::select! {
-            end = self.exited() => (end, true),
-            end = self.served() => (end, false),
-            end = self.hung() => return end,
-        };
+                   end = self.exited() => (end, true),
+                   end = self.served() => (end, false),
+                   end = self.hung() => return end,
+        end = self.restart() => return end,
+               };
         let Some(check) = runs.check.as_ref().filter(|_| end.0 == 0 && !self.is_interrupted())
         else {
             return end;
@@ -265,7 +279,7 @@ impl Running<'_> {
     fn shell(&self, script: &str, output: &Output) -> Result<Process, End> {
         let started = Process::start(
             &["/bin/sh", "-c", script].map(OsString::from),
-            &self.variables,
+            &self.environment.scripts,
             output,
             false,
         );

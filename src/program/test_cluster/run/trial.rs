@@ -1,30 +1,19 @@
 //! One run of the command on a new cluster, and its verdict.
 
-use std::cell::RefCell;
-use std::ffi::OsString;
 use std::sync::Arc;
 
 use kvorum::testing::{Cluster, Timeline};
 use rustix::process::Signal;
 
-use super::super::api::Control;
 use super::super::report::check_limit;
-use super::super::request;
-use super::process::Variables;
+use super::environment::{ENDPOINTS, Environment};
+use super::process::command_line;
 use super::running::{self, End};
 use super::{EXIT_TROUBLE, Runner, Trial, interrupted, schedule_of, trouble};
 use crate::program::failure::Failure;
 
-/// How often the first member is asked to lead. A transfer can time out on a busy machine.
-const TRANSFERS_MAX: usize = 5;
-
 /// Why a mix can cause no fault.
 const NEEDS: &str = "some kinds need watchers, leases, tokens or several members";
-
-/// The variable that always has the endpoints.
-const ENDPOINTS: &str = "KVORUM_TEST_ENDPOINTS";
-/// The variable that other tools read.
-const ETCDCTL_ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Verdict {
@@ -42,68 +31,17 @@ pub(super) struct Outcome {
     pub(super) hidden: String,
 }
 
-/// Lets a trial have a slot until it is dropped.
-struct Slot<'a>(&'a RefCell<Vec<bool>>, usize);
-
-impl Drop for Slot<'_> {
-    fn drop(&mut self) {
-        self.0.borrow_mut().get_mut(self.1).into_iter().for_each(|is_taken| *is_taken = false);
-    }
-}
-
 impl Trial<'_> {
     /// The error is trouble of kvorum, or a signal before the command has started.
     pub(super) async fn run(self) -> Result<Outcome, Failure> {
         let Runner { options, runs, slots, signal } = self.runner;
-        let slot =
-            Slot(slots, slots.borrow().iter().position(|is_taken| !is_taken).unwrap_or_default());
-        slots.borrow_mut().get_mut(slot.1).into_iter().for_each(|is_taken| *is_taken = true);
         let mut signals = signal.subscribe();
         let cluster = tokio::select! {
             cluster = options.builder.clone().start() => Arc::new(cluster.map_err(trouble)?),
             Ok(signal) = signals.wait_for(Option::is_some) => return Err(interrupted(signal.unwrap_or(Signal::TERM))),
         };
-        // Each endpoint has the same role in each run.
-        for _ in 0..TRANSFERS_MAX {
-            if cluster.leader().await.map_err(trouble)? == 0 || cluster.move_leader(0).await.is_ok()
-            {
-                break;
-            }
-        }
-        let control = Control::open(Arc::clone(&cluster), 0, false).await.map_err(trouble)?;
-        let directory = cluster.scratch_directory().map_err(trouble)?;
-        let mut common = vec![
-            (request::VARIABLE, control.url.clone().into()),
-            ("KVORUM_TEST_DIRECTORY", directory.into_os_string()),
-            ("KVORUM_TEST_SLOT", slot.1.to_string().into()),
-        ];
-        common.extend(
-            options
-                .root_password
-                .iter()
-                .map(|password| ("ETCDCTL_USER", format!("root:{password}").into())),
-        );
-        if let Some(files) = cluster.certificates().cloned() {
-            let paths = [files.ca, files.cert, files.key].map(OsString::from);
-            common.extend(["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"].into_iter().zip(paths));
-        }
-        let variables = |client: &str, endpoints: Vec<String>| -> Variables {
-            let names = [ENDPOINTS, &runs.variable].into_iter().filter(|name| !name.is_empty());
-            let own = names
-                .map(|name| (name, endpoints.join(",").into()))
-                .chain([("KVORUM_TEST_CLIENT", client.into())]);
-            let all = own.chain(common.clone()).map(|(name, value)| (name.to_owned(), Some(value)));
-            [(ETCDCTL_ENDPOINTS.to_owned(), None)].into_iter().chain(all).collect()
-        };
-        let mut clients = Vec::new();
-        for name in &runs.clients {
-            let ports = if clients.is_empty() { &runs.ports[..] } else { &[] };
-            clients
-                .push(variables(name, cluster.add_client_on(name, ports).await.map_err(trouble)?));
-        }
-        let (mut timeline, end) =
-            running::run(&self, &cluster, &control, &clients, variables("", cluster.endpoints()))
-                .await?;
+        let environment = Environment::new(options, runs, &cluster, slots).await?;
+        let (mut timeline, end) = running::run(&self, &cluster, &environment).await?;
         let verdict = self.judge(&cluster, &mut timeline, end);
         let output = self.output.end().await;
         let check =
@@ -114,6 +52,7 @@ impl Trial<'_> {
             .into_iter()
             .for_each(|schedule| timeline.set_schedule(&schedule.with_seed(self.seed)));
         // Its end takes time, in which other runs must go on.
+        let control = environment.control;
         let _ = tokio::task::spawn_blocking(move || drop((control, cluster))).await;
         Ok(Outcome {
             timeline,
@@ -180,17 +119,4 @@ impl Trial<'_> {
         timeline.set_verdict(false, reason);
         verdict
     }
-}
-
-/// The words as a shell reads them.
-fn command_line(words: &[OsString]) -> String {
-    let word = |word: &OsString| match word.to_string_lossy() {
-        word if !word.is_empty()
-            && word.chars().all(|char| char.is_alphanumeric() || "-_./=:,+@".contains(char)) =>
-        {
-            word.into_owned()
-        }
-        word => format!("'{}'", word.replace('\'', r"'\''")),
-    };
-    words.iter().map(word).collect::<Vec<_>>().join(" ")
 }

@@ -20,10 +20,7 @@ use crate::testing::timeline::clients::{Put, Request as Described};
 pub(super) struct Call {
     /// What the report needs.
     pub(super) described: Described,
-    /// All keys and ends of ranges in it.
-    pub(super) ranges: Vec<(Bytes, Bytes)>,
-    /// Whether it reads without asking the leader.
-    pub(super) is_serializable: bool,
+
     /// Whether it reads or compacts at a revision that it names.
     pub(super) has_revision: bool,
     /// Whether it has the header that demands a leader, and whether it has a token.
@@ -41,10 +38,11 @@ impl Call {
         let mut call = Call::default();
         (call.described.method, call.described.is_write) =
             (method, !READ_METHODS.contains(&method));
+        call.described.checksum = crc32c(frame);
         match method {
             "range" => {
                 let range: RangeRequest = decode(frame)?;
-                call.is_serializable = range.serializable;
+                call.described.is_serializable = range.serializable;
                 call.add(Request::RequestRange(range), None);
             }
             "put" => call.add(Request::RequestPut(decode::<PutRequest>(frame)?), Some(true)),
@@ -54,16 +52,16 @@ impl Call {
             "txn" => {
                 let txn: TxnRequest = decode(frame)?;
                 call.described.is_write = false;
-                call.is_serializable = true;
+                call.described.is_serializable = true;
                 call.described.has_comparison = !txn.compare.is_empty();
                 call.lock_lease = lock_lease(&txn);
-                call.described.swap = is_swap(&txn).then(|| crc32c(frame));
+                call.described.swap = is_swap(&txn).then_some(call.described.checksum);
                 call.add_txn(txn, [Some(true), Some(false)]);
             }
             "compact" => call.number = decode::<CompactionRequest>(frame)?.revision,
             "lease-revoke" => call.number = decode::<LeaseRevokeRequest>(frame)?.id,
             "member-list" => {
-                call.is_serializable = !decode::<MemberListRequest>(frame)?.linearizable
+                call.described.is_serializable = !decode::<MemberListRequest>(frame)?.linearizable
             }
             "lock" => {
                 let LockRequest { name, lease } = decode(frame)?;
@@ -76,7 +74,9 @@ impl Call {
             "unlock" => call.release(decode::<UnlockRequest>(frame)?.key),
             "resign" => call.release(decode::<ResignRequest>(frame)?.leader?.key),
             "proclaim" => {
-                call.ranges.push((decode::<ProclaimRequest>(frame)?.leader?.key, Bytes::new()));
+                call.described
+                    .ranges
+                    .push((decode::<ProclaimRequest>(frame)?.leader?.key, Bytes::new()));
             }
             _ => {}
         }
@@ -96,7 +96,7 @@ impl Call {
 
     /// `branches` has [`Put::branch`] of its two lists.
     fn add_txn(&mut self, txn: TxnRequest, branches: [Option<bool>; 2]) {
-        self.ranges.extend(txn.compare.into_iter().map(|one| (one.key, one.range_end)));
+        self.described.ranges.extend(txn.compare.into_iter().map(|one| (one.key, one.range_end)));
         for (operations, branch) in [txn.success, txn.failure].into_iter().zip(branches) {
             operations
                 .into_iter()
@@ -108,17 +108,17 @@ impl Call {
     fn add(&mut self, request: Request, branch: Option<bool>) {
         let range = match request {
             Request::RequestRange(range) => {
-                self.is_serializable &= range.serializable;
+                self.described.is_serializable &= range.serializable;
                 self.has_revision |= range.revision > 0;
                 self.described.read.push((range.key.clone(), range.range_end.clone()));
                 (range.key, range.range_end)
             }
             Request::RequestPut(put) => {
                 self.described.is_write = true;
-                let value = (!put.value.is_empty()).then(|| crc32c(&put.value));
+
                 self.described.put.push(Put {
                     key: put.key.clone(),
-                    value,
+                    value: put.value,
                     lease: put.lease,
                     branch,
                 });
@@ -132,20 +132,25 @@ impl Call {
             // The decoder limits the depth.
             Request::RequestTxn(txn) => return self.add_txn(txn, [None; 2]),
         };
-        self.ranges.push(range);
+        self.described.ranges.push(range);
     }
 
     fn ask_for_lock(&mut self, name: &[u8], lease: i64) {
         let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
         self.described.has_comparison = true;
-        self.described.put.push(Put { key: key.clone(), value: None, lease, branch: Some(true) });
-        self.ranges.push((key, Bytes::new()));
+        self.described.put.push(Put {
+            key: key.clone(),
+            value: Bytes::new(),
+            lease,
+            branch: Some(true),
+        });
+        self.described.ranges.push((key, Bytes::new()));
         self.lock_lease = Some(lease);
     }
 
     fn release(&mut self, key: Bytes) {
         self.described.deleted.push(key.clone());
-        self.ranges.push((key, Bytes::new()));
+        self.described.ranges.push((key, Bytes::new()));
     }
 }
 

@@ -83,7 +83,7 @@ pub(crate) fn check(error: &Error, method: Option<&str>) -> Result<(), String> {
 pub(super) fn is_possible(error: &Error, call: &Call, has_auth: bool) -> bool {
     let request = &call.described;
     let is = |method| request.method == method;
-    let is_local = !request.is_write && call.is_serializable;
+    let is_local = !request.is_write && call.described.is_serializable;
     let needs_user = has_auth && !is("authenticate");
     match error {
         Error::NoLeader => call.requires_leader || is("lease-time-to-live"),
@@ -92,7 +92,7 @@ pub(super) fn is_possible(error: &Error, call: &Call, has_auth: bool) -> bool {
         Error::TimeoutWaitAppliedIndex => is("lease-time-to-live"),
         Error::Compacted | Error::FutureRevision => call.has_revision,
         Error::NoSpace => !request.put.is_empty() || is("lease-grant"),
-        Error::Corrupt => request.is_write || !call.ranges.is_empty(),
+        Error::Corrupt => request.is_write || !call.described.ranges.is_empty(),
         Error::LeaseNotFound => is("lease-revoke") || request.put.iter().any(|put| put.lease != 0),
         Error::PermissionDenied => needs_user,
         Error::UserEmpty => needs_user && !call.has_token,

@@ -13,11 +13,12 @@
 //! | `rules`, `errors` | decide which fault a request meets |
 //! | `call` | reads what a request asks for |
 //! | `points` | counts requests, for schedules that wait for one |
-//! | `unary`, `watch`, `leases`, `tokens` | carry out the faults |
+//! | `unary`, `late`, `watch`, `leases`, `tokens` | carry out the faults |
 //! | `wire` | splits bodies into messages |
 
 mod call;
 mod errors;
+mod late;
 mod leases;
 mod points;
 mod rules;
@@ -37,12 +38,14 @@ use tokio::sync::watch::Sender;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, broadcast};
 
 pub(crate) use self::errors::{check as check_error, needs_method};
+use self::late::Late;
 use self::leases::Leases;
 use self::points::Points;
 pub(crate) use self::points::{Held, Point};
 pub(crate) use self::rules::Fault;
 use self::rules::Rules;
 use self::tokens::Tokens;
+pub(crate) use self::unary::GAVE_UP;
 pub(crate) use self::wire::failure;
 use super::named_clients::Names;
 use super::selector::{METHODS, Selector};
@@ -81,6 +84,7 @@ pub(crate) struct Layer {
     pub(crate) quiets: Sender<()>,
     /// Locked for reading by each delayed request, until it has had its effect.
     pub(crate) delayed: Arc<RwLock<()>>,
+    late: Mutex<Vec<Late>>,
     names: Names,
     journal: Journal,
 }
@@ -106,6 +110,7 @@ impl Layer {
             turn: Arc::default(),
             quiets: Sender::default(),
             delayed: Arc::default(),
+            late: Mutex::default(),
             names,
             journal,
         })

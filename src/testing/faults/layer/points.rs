@@ -31,6 +31,22 @@ pub(crate) struct Point {
 /// The request at a point waits until this is dropped.
 pub(crate) type Held = oneshot::Sender<()>;
 
+/// A schedule that waits for a request.
+pub(super) struct Waiting {
+    sender: oneshot::Sender<Held>,
+    /// Whether it acts after the request has had its effect.
+    pub(super) is_during: bool,
+}
+
+impl Waiting {
+    /// Returns when the schedule lets the request go on.
+    pub(super) async fn act(self) {
+        let (held, released) = oneshot::channel();
+        drop(self.sender.send(held));
+        let _ = released.await;
+    }
+}
+
 /// A client, a method, and the [stems](stem) of the keys.
 type Kind = (Arc<str>, &'static str, Vec<Bytes>);
 
@@ -40,7 +56,7 @@ pub(crate) struct Points {
     /// How many requests of each kind there were, and when the last one came if it was a write.
     counts: BTreeMap<Kind, (u64, Option<Instant>)>,
     /// Their numbers count down.
-    awaited: Vec<(Point, oneshot::Sender<Held>)>,
+    awaited: Vec<(Point, Waiting)>,
 }
 
 impl Point {
@@ -71,7 +87,7 @@ impl Point {
             };
             if read.is_none() {
                 return Some(Err(format!(
-                    "`{word}` does not fit here; name a request as in `at the third write below /orders/ of worker:`"
+                    "`{word}` is no number, method, `below` or `of`; name a request as in `at the third write below /orders/ of worker:`"
                 )));
             }
         }
@@ -107,34 +123,38 @@ impl Points {
         self.counts.clear();
     }
 
-    /// The receiver gets the request at this point, counted from now.
-    pub(crate) fn expect(&mut self, point: Point) -> oneshot::Receiver<Held> {
+    /// The receiver gets the request at this point, counted from now. See [`Waiting::is_during`].
+    pub(crate) fn expect(&mut self, point: Point, is_during: bool) -> oneshot::Receiver<Held> {
         let (sender, receiver) = oneshot::channel();
-        self.awaited.push((point, sender));
+        self.awaited.push((point, Waiting { sender, is_during }));
         receiver
     }
 
     /// Counts a request, and returns who waits for it.
-    pub(super) fn count(&mut self, client: &Arc<str>, call: &Call) -> Vec<oneshot::Sender<Held>> {
-        let stems =
-            call.ranges.iter().take(KEYS_MAX).map(|(key, _)| Bytes::copy_from_slice(stem(key)));
+    pub(super) fn count(&mut self, client: &Arc<str>, call: &Call) -> Vec<Waiting> {
+        let stems = call
+            .described
+            .ranges
+            .iter()
+            .take(KEYS_MAX)
+            .map(|(key, _)| Bytes::copy_from_slice(stem(key)));
         let mut kind = (Arc::clone(client), call.described.method, stems.collect::<Vec<_>>());
         if self.counts.len() >= KINDS_MAX && !self.counts.contains_key(&kind) {
             kind.2.clear();
         }
         let (count, written) = self.counts.entry(kind).or_default();
         (*count, *written) = (*count + 1, call.described.is_write.then(Instant::now).or(*written));
-        let reached = self.awaited.extract_if(.., |(Point { requests, number }, sender)| {
+        let reached = self.awaited.extract_if(.., |(Point { requests, number }, waiting)| {
             let is_it = requests.methods.iter().any(|method| call.is(method));
-            *number -= u64::from(is_it && requests.concerns(client, &call.ranges));
-            *number == 0 || sender.is_closed()
+            *number -= u64::from(is_it && requests.concerns(client, &call.described.ranges));
+            *number == 0 || waiting.sender.is_closed()
         });
-        reached.map(|(_, sender)| sender).filter(|sender| !sender.is_closed()).collect()
+        reached.map(|(_, waiting)| waiting).filter(|waiting| !waiting.sender.is_closed()).collect()
     }
 
     /// The point of the request that was counted last. It names the client only if `names_client`.
     pub(super) fn of(&self, client: &str, call: &Call, names_client: bool) -> Point {
-        let key = call.ranges.first().filter(|_| self.counts.len() < KINDS_MAX);
+        let key = call.described.ranges.first().filter(|_| self.counts.len() < KINDS_MAX);
         let prefix = key.map_or(&[][..], |(key, _)| stem(key));
         let same = self.counts.iter().filter(|((of, method, stems), _)| {
             (!names_client || **of == *client)
@@ -185,7 +205,7 @@ mod tests {
             assert_eq!(read(text), Some(Ok(point.clone())), "{text}");
         }
         assert!(read("10s").is_none() && read("write 0").unwrap().is_err());
-        let _receiver = points.expect(point);
+        let _receiver = points.expect(point, false);
         assert_eq!(calls.map(|call| points.count(&client, &call).len()), [0, 0, 0, 1]);
     }
 }

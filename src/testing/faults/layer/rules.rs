@@ -20,6 +20,7 @@ pub(crate) enum Fault {
     LoseResponse,
     FailRequest(Error),
     DelayRequest(Duration),
+    LateWrite,
     HoldWatch,
     DelayWatch(Duration),
 }
@@ -162,11 +163,18 @@ impl Rule {
             }
             Fault::LoseResponse if is_possible(&Error::Timeout, call, has_auth) => call.is("write"),
             Fault::DelayRequest(_) => call.is("write"),
+            // A late lock could wait for ever.
+            Fault::LateWrite
+                if call.is("write")
+                    && ["put", "delete-range", "txn"].contains(&call.described.method) =>
+            {
+                true
+            }
             _ => return false,
         };
         let Selector { methods, parts, .. } = &self.selector;
         (methods.iter().any(|method| call.is(method)) || methods.is_empty() && usual)
-            && self.selector.concerns(client, &call.ranges)
+            && self.selector.concerns(client, &call.described.ranges)
             && parts.is_none_or(|parts| self.random.below(PARTS as usize) < parts as usize)
     }
 }

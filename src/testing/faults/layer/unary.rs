@@ -1,6 +1,5 @@
 //! Passes a call with one request and one response on, with its fault, and records its result.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -11,22 +10,26 @@ use futures_util::StreamExt as _;
 use futures_util::stream::iter;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
-use tokio::sync::oneshot;
+
 use tonic::{Code, Status};
 
 use super::call::Call;
+use super::points::Waiting;
 use super::rules::Fault;
 use super::wire::{MESSAGE_BYTES_MAX, decode, encode, error_in, failure, trailers};
-use super::{Passing, quietly, requires_leader};
+use super::{Passing, late, quietly, requires_leader};
 use crate::api::status::{lock_status, status};
 use crate::client::remote::error_of;
 use crate::error::Error;
-use crate::os::task;
+
 use crate::pb::etcdserverpb::{
     AuthenticateResponse, LeaseGrantResponse, MemberListResponse, PutResponse, TxnResponse,
 };
 use crate::testing::faults::named_clients::UNNAMED;
 use crate::testing::timeline::clients::Seen;
+
+/// What a timeline has as the error of a call that got no response.
+pub(crate) const GAVE_UP: &str = "the client gave up, or its connection ended";
 
 /// A call that has not ended. If it is dropped so, its client has given up or is disconnected.
 struct Open<'a> {
@@ -62,7 +65,7 @@ pub(super) async fn pass(
     let request = Request::from_parts(head, frame.into());
     let Some(call) = call else { return passing.send(request).await };
     let call = Call { requires_leader: requires_leader(request.headers()), has_token, ..call };
-    let error = Some(Status::cancelled("the client gave up, or its connection ended"));
+    let error = Some(Status::cancelled(GAVE_UP));
     let mut open = Open { passing: &passing, call: &call, began: Instant::now(), error };
     let answered = answer(&passing, &call, request).await;
     open.error = match &answered {
@@ -87,18 +90,19 @@ async fn read(mut body: Body) -> Result<Bytes, Body> {
     Err(Body::from_stream(read.chain(body.into_data_stream())))
 }
 
-/// Counts a request, lets a schedule that waits for it act, and returns its fault.
-async fn fault_of(Passing { layer, client, .. }: &Passing, call: &Call) -> Option<Fault> {
-    let waiting = layer.points.lock().count(client, call);
+/// Lets the schedules that wait for a request act, and returns its fault.
+async fn fault_of(
+    Passing { layer, client, .. }: &Passing,
+    call: &Call,
+    waiting: Vec<Waiting>,
+) -> Option<Fault> {
     // No other request may take the fault that is meant for this one.
     let _turn = match waiting.is_empty() {
         true => Ok(layer.turn.read().await),
         false => Err(layer.turn.write().await),
     };
     for schedule in waiting {
-        let (held, released) = oneshot::channel();
-        drop(schedule.send(held));
-        let _ = released.await;
+        schedule.act().await;
     }
     let (fault, action) = quietly(&layer.rules, |rules| rules.take(client, call))?;
     let names_client = layer.names.all().len() > 1 && **client != *UNNAMED;
@@ -107,8 +111,26 @@ async fn fault_of(Passing { layer, client, .. }: &Passing, call: &Call) -> Optio
     Some(fault)
 }
 
-async fn answer(passing: &Passing, call: &Call, mut request: Request) -> Result<Response, Status> {
-    let fault = fault_of(passing, call).await;
+async fn answer(passing: &Passing, call: &Call, request: Request) -> Result<Response, Status> {
+    let waiting = passing.layer.points.lock().count(&passing.client, call);
+    let (during, before): (Vec<_>, _) = waiting.into_iter().partition(|one| one.is_during);
+    let fault = fault_of(passing, call, before).await;
+    if during.is_empty() {
+        return apply(passing, call, request, fault).await;
+    }
+    let response = apply(passing, call, request, fault.or(Some(Fault::LoseResponse))).await;
+    for schedule in during {
+        schedule.act().await;
+    }
+    response
+}
+
+async fn apply(
+    passing: &Passing,
+    call: &Call,
+    request: Request,
+    fault: Option<Fault>,
+) -> Result<Response, Status> {
     if call.is("lease-revoke") {
         // Its client has given the lease up, even if this request fails.
         passing.layer.leases.send_modify(|leases| leases.remove(call.number));
@@ -118,17 +140,11 @@ async fn answer(passing: &Passing, call: &Call, mut request: Request) -> Result<
     let response = match &fault {
         Some(Fault::FailRequest(error)) => return Err(of(error.clone())),
         Some(Fault::DelayRequest(by)) => {
-            // A task of its own, without the deadline: the write happens even if its client gives up.
-            request.headers_mut().remove("grpc-timeout");
-            let (by, services) = (*by, passing.services.clone());
-            let mut quiet = passing.layer.quiets.subscribe();
-            let delayed = Arc::clone(&passing.layer.delayed).read_owned().await;
-            let late = task::spawn(async move {
-                let (_delayed, _) = (delayed, tokio::time::timeout(by, quiet.changed()).await);
-                services(request).await
-            });
-            let Ok(response) = late.await.map_err(|_| of(Error::Stopped))?;
-            response
+            late::delay(passing, request, *by).await.ok_or_else(|| of(Error::Stopped))?
+        }
+        Some(Fault::LateWrite) => {
+            late::postpone(passing, call, request).await;
+            return Err(of(Error::Timeout));
         }
         _ => passing.send(request).await,
     };
@@ -145,6 +161,7 @@ async fn answer(passing: &Passing, call: &Call, mut request: Request) -> Result<
     let response = Response::from_parts(head, Body::new(StreamBody::new(frames)));
     let is_lost = fault == Some(Fault::LoseResponse);
     let response = note_effect(passing, call, response, is_lost).await?;
+    late::follow(passing, call).await;
     if is_lost { Err(of(Error::Timeout)) } else { Ok(response) }
 }
 
@@ -159,9 +176,8 @@ async fn note_effect(
     if method == "compact" {
         passing.layer.compacted(call.number);
     }
-    if call.described.put.is_empty()
-        && !["lease-grant", "member-list", "authenticate"].contains(&method)
-    {
+    let can_write = !call.described.put.is_empty() || method == "txn" && call.described.is_write;
+    if !can_write && !["lease-grant", "member-list", "authenticate"].contains(&method) {
         return Ok(response);
     }
     let (head, body) = response.into_parts();
@@ -170,7 +186,7 @@ async fn note_effect(
         return Err(error);
     }
     let mut frame = body.to_bytes();
-    if let Some(first) = call.described.put.first() {
+    if can_write {
         let (header, succeeded) = match method {
             "txn" => decode(&frame).map(|txn: TxnResponse| (txn.header, txn.succeeded)),
             "put" => decode(&frame).map(|put: PutResponse| (put.header, true)),
@@ -178,11 +194,12 @@ async fn note_effect(
         }
         .unwrap_or_default();
         let revision = header.map_or(0, |header| header.revision);
-        if let Some(lease) = call.lock_lease.filter(|_| succeeded) {
+        if let Some((lease, first)) =
+            call.lock_lease.zip(call.described.put.first()).filter(|_| succeeded)
+        {
             quietly(&passing.layer.leases, |leases| leases.note_lock(lease, revision));
             passing.record(&Seen::Locked { key: &first.key, lease });
         }
-
         passing.record(&Seen::Wrote { request: &call.described, revision, succeeded, is_lost });
     } else if method == "authenticate" {
         let login = decode::<AuthenticateResponse>(&frame).unwrap_or_default();

@@ -22,11 +22,12 @@ use self::pending::Pending;
 use super::mix::{Faults, Mix};
 use super::{InvalidSchedule, Schedule};
 use crate::pb::etcdserverpb::{PutRequest, RangeRequest};
-use crate::testing::actions::Action;
+
 use crate::testing::cluster::Cluster;
 use crate::testing::cluster::status::MemberStatus;
-use crate::testing::error::Error;
+
 use crate::testing::state::State;
+use crate::testing::timeline::met::failed;
 use crate::testing::timeline::{MAX_REQUESTS, READS, SLOW, Timeline, WRITES};
 
 /// The time between two requests of a kind to a member. Longer runs have a longer one, so that their
@@ -198,7 +199,7 @@ impl<'a> Run<'a> {
         });
         let mut awaiting: FuturesUnordered<Work<'_, Option<String>>> = FuturesUnordered::new();
         for step in &schedule.awaiting {
-            let request = cluster.layer.points.lock().expect(step.point.clone());
+            let request = cluster.layer.points.lock().expect(step.point.clone(), step.is_during);
             awaiting.push(Box::pin(steps::awaiting(cluster, step, request, quiet.clone())));
         }
         let waits = !schedule.has_end || mix.is_some();
@@ -279,10 +280,6 @@ impl<'a> IntoFuture for Run<'a> {
 fn interval_of(length: Duration, series: usize) -> Duration {
     let per_series = MAX_REQUESTS / 2 / series.max(1);
     INTERVAL.max((length + RECOVER) / u32::try_from(per_series).unwrap_or(u32::MAX).max(1))
-}
-
-fn failed(action: &Action, error: &Error) -> String {
-    format!("the action `{action}` of the schedule failed: {error}")
 }
 
 /// The message of a failed call, or its code if it has none.

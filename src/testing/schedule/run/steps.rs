@@ -6,15 +6,18 @@ use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
-use super::{HOLD_MAX, failed};
+use super::HOLD_MAX;
 use crate::testing::actions::Action;
 use crate::testing::cluster::Cluster;
 use crate::testing::faults::layer::Held;
 use crate::testing::schedule::mix::{Mix, Need};
 use crate::testing::schedule::{Awaiting, list};
 use crate::testing::state::State;
+use crate::testing::timeline::met::failed;
 use crate::testing::wait::until;
 
+/// Requests wait at most so long for the actions of a step with `during`, and for the next leader.
+const DURING_MAX: Duration = Duration::from_secs(10);
 /// The mix goes on after this time if a fault of requests has met none. The fault stays.
 const REQUEST_MAX: Duration = Duration::from_secs(2);
 /// Such a fault gives way to another one after this time.
@@ -40,10 +43,37 @@ pub(super) async fn awaiting(
         held = request => held.ok()?,
         _ = quiet.changed() => return None,
     };
-    cluster.journal.each(|timeline, _| {
-        drop(timeline.unreached.extract_if(.., |text| *text == step.text).next())
+    let is_plain = matches!(&step.actions[..], [(_, one)] if !step.is_during && one.clone().requests().is_some());
+    cluster.journal.each(|timeline, now| {
+        drop(timeline.unreached.extract_if(.., |text| *text == step.text).next());
+        let actions = step.actions.iter().map(|(_, action)| action.to_string());
+        timeline.reached.extend((!is_plain).then(|| (now, step.to_string(), actions.collect())));
     });
-    play(cluster, &step.actions, Some(held), &mut quiet).await.err().flatten()
+    if !step.is_during {
+        return play(cluster, &step.actions, Some(held), &mut quiet).await.err().flatten();
+    }
+    let (first, later) =
+        step.actions.split_at(step.actions.partition_point(|(time, _)| time.is_zero()));
+    let held = (held, cluster.layer.hold().await);
+    let first = async {
+        let played = play(cluster, first, None, &mut quiet).await;
+        // The actions may have left no majority.
+        let _ = cluster.possible_leader().await;
+        played
+    };
+    let first = holding(held, DURING_MAX, first).await;
+    first.and(play(cluster, later, None, &mut quiet).await).err().flatten()
+}
+
+/// Drops `held` when the work is done, or after this time.
+async fn holding<T>(held: impl Sized, time: Duration, work: impl Future<Output = T>) -> T {
+    let mut work = Box::pin(work);
+    let early = timeout(time, &mut work).await;
+    drop(held);
+    match early {
+        Ok(result) => result,
+        Err(_) => work.await,
+    }
 }
 
 /// Applies actions, each at its time after the first. A held request goes on after the first one. The error is that
@@ -60,13 +90,8 @@ async fn play(
         calm(time.saturating_sub(std::mem::replace(&mut before, *time)), quiet)
             .await
             .ok_or(None)?;
-        let mut applied = Box::pin(cluster.apply_scheduled(action));
-        let early = timeout(HOLD_MAX, &mut applied).await;
-        drop(held.take());
-        let applied = match early {
-            Ok(applied) => applied,
-            Err(_) => applied.await,
-        };
+        let applied = holding(held.take(), HOLD_MAX, cluster.apply_scheduled(action)).await;
+
         failure = failure.or(applied.err().map(|error| failed(action, &error)));
     }
     failure.map_or(Ok(()), |failure| Err(Some(failure)))

@@ -17,8 +17,12 @@ fn found(steps: &str) -> String {
         let key = Bytes::from(words.get(1).map_or("", |key| key).to_owned());
         let mut record = |seen: Seen<'_>| findings.record("a", now, &seen);
         let put = |value: i64, lease| {
-            let put =
-                Put { key: key.clone(), value: Some(value as u32), lease, branch: Some(true) };
+            let put = Put {
+                key: key.clone(),
+                value: value.to_string().into(),
+                lease,
+                branch: Some(true),
+            };
             Request { put: vec![put], ..Request::default() }
         };
         let mut write = |request: Request, succeeded, is_lost| {

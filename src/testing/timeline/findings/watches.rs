@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Cause, Context, FOLLOWED_MAX, Kind, REPAIR_TIME, Repeats};
-use crate::testing::timeline::seen::{Interruption, Range, Seen};
+use crate::testing::timeline::seen::{Interruption, Range, Seen, contains};
 
 const ABANDONED: Kind = (
     "watch-abandoned",
@@ -160,9 +160,6 @@ impl Watches {
 
 /// The ranges of a map that have a key of this one.
 fn overlapping<T>(map: &BTreeMap<Range, T>, range: &Range) -> Vec<Range> {
-    let contains = |(first, end): &Range, key: &Bytes| {
-        key == first || key > first && (end[..] == [0] || key < end)
-    };
     let start = (range.0.clone(), Bytes::new());
     let before = map
         .range(..&start)

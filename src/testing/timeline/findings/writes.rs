@@ -19,7 +19,7 @@ const SERIES_MIN: usize = 3;
 #[derive(Debug, Clone, Default)]
 pub(super) struct Writes {
     lost: Option<Lost>,
-    /// The key and the value of the last write.
+    /// The key and the checksum of the value of the last write.
     last: Option<(Bytes, Option<u32>)>,
     /// How many writes in a row had similar keys.
     similar: usize,
@@ -54,9 +54,10 @@ impl Writes {
         else {
             return;
         };
+        let value = (!put.value.is_empty()).then(|| crc32c::crc32c(&put.value));
         let is_similar = |key: &Bytes| stem(key) == stem(&put.key);
         if let Some(lost) = self.lost.take_if(|lost| is_similar(&lost.key)) {
-            let (has_key, has_value) = (put.key == lost.key, put.value == Some(lost.value));
+            let (has_key, has_value) = (put.key == lost.key, value == Some(lost.value));
             if lost.is_repeated && has_key && !has_value && request.swap.is_some() {
                 let text = "sent a transaction on KEY again after its response was lost, took the failed comparison \
                             for a conflict, and changed the key once more";
@@ -72,12 +73,12 @@ impl Writes {
         let key = Bytes::copy_from_slice(&put.key);
         let last = self.last.as_ref().filter(|(key, _)| is_similar(key));
         self.similar = last.map_or(0, |_| self.similar + 1);
-        self.has_copies |= last.is_some_and(|(key, value)| *key != put.key && *value == put.value);
-        if let Some(value) = put.value.filter(|_| is_lost) {
+        self.has_copies |= last.is_some_and(|(key, last)| *key != put.key && *last == value);
+        if let Some(value) = value.filter(|_| is_lost) {
             let is_unique = self.similar >= SERIES_MIN && !self.has_copies;
             let (cause, key, swap) = (context.cause(), key.clone(), request.swap);
             self.lost = Some(Lost { cause, key, value, swap, is_unique, is_repeated: false });
         }
-        self.last = Some((key, put.value));
+        self.last = Some((key, value));
     }
 }

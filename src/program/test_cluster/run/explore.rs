@@ -1,0 +1,85 @@
+//! `kvorum test-cluster explore -- COMMAND`: lets an [`Explorer`] run the command, and writes the result.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use kvorum::testing::explore::End;
+use kvorum::testing::{Cluster, Error, Exploration, Explorer};
+
+use super::super::supervisor::Signals;
+use super::super::{Options, Report, write_line};
+use super::environment::{Environment, Slots};
+use super::process::{Output, Process, command_line};
+use super::{EXIT_TROUBLE, Runs, interrupted, say, trouble};
+use crate::program::failure::{EXIT_ERROR, Failure};
+
+/// What `explore` needs beyond the command.
+pub(crate) struct Explore {
+    pub(crate) explorer: Explorer,
+    pub(crate) reports: Vec<Report<Exploration>>,
+    /// The words of `run` with the same cluster and clients.
+    pub(crate) repeat: Vec<String>,
+}
+
+pub(super) async fn run(
+    options: &Options,
+    runs: &Runs,
+    explore: &Explore,
+    mut signals: Signals,
+) -> Result<(), Failure> {
+    let (slots, signal) = (Slots::default(), Cell::new(None));
+    let subject = async |cluster: &Arc<Cluster>, limit| {
+        let environment = Environment::new(options, runs, cluster, &slots)
+            .await
+            .map_err(|failure| Error::Untested(failure.message))?;
+        command(runs, cluster, &environment, limit).await
+    };
+    let explorer = explore.explorer.clone().cluster(options.builder.clone()).progress(say);
+    let explored =
+        explorer.run_command(subject, async { signal.set(Some(signals.next().await)) }).await;
+    let mut exploration =
+        explored.map_err(|error| trouble(format!("nothing was tested: {error}")))?;
+    exploration.command = command_line(&runs.command);
+    exploration.repeat = command_line(&Vec::from_iter(explore.repeat.iter().map(Into::into)));
+    write_line(exploration.to_string().trim_end());
+    for report in &explore.reports {
+        // The exit code is that of the test.
+        report.write_text(&(report.render)(&exploration)).unwrap_or_else(|error| say(&error));
+    }
+    match signal.get() {
+        _ if !exploration.reports.is_empty() => Err(Failure::with_code("", EXIT_ERROR)),
+        Some(signal) => Err(interrupted(signal)),
+        None if exploration.has_passed() => Ok(()),
+        None => Err(Failure::with_code(
+            "no fault met the command; check --faults and --budget",
+            EXIT_TROUBLE,
+        )),
+    }
+}
+
+/// Runs the command until all of its processes have succeeded, or one has failed.
+async fn command(
+    runs: &Runs,
+    cluster: &Cluster,
+    environment: &Environment<'_>,
+    limit: Duration,
+) -> Result<End, Error> {
+    let (output, mut restart) = (Output::new(false, true), None);
+    let code = loop {
+        let start = |variables| Process::start(&runs.command, variables, &output, false);
+        let processes = environment.clients.iter().map(start).collect::<Result<Vec<_>, _>>();
+        let (what, next) = ("start a process", "check the limits on processes and open files");
+        let mut processes = processes.map_err(|error| Error::Io { what, error, next })?;
+        drop(restart.take());
+        let codes: FuturesUnordered<_> = processes.iter_mut().map(Process::ended).collect();
+        let mut failures = codes.filter(|code| std::future::ready(*code != 0));
+        tokio::select! {
+            biased;
+            request = cluster.restart_request() => restart = Some(request),
+            failure = tokio::time::timeout(limit, failures.next()) => break failure.ok().map(Option::unwrap_or_default),
+        }
+    };
+    Ok(End { code, output: output.all().await })
+}
