@@ -81,6 +81,10 @@ test-clusters *flags: contestants
     tests/judge/build.sh target/judge clusters
     target/release/examples/kvorum-bench test-clusters {{flags}}
 
+# Measure the time of a plan of `kvorum test-cluster explore`, on kvorum and on etcd.
+explore: contestants
+    bench/explore.sh target/release/kvorum target/judge/etcd
+
 # Measure `kvorum state reset`, on etcd and on kvorum.
 state-reset *flags: contestants
     bench/state-reset.sh target/release/kvorum target/judge/etcd {{flags}}

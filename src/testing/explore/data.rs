@@ -163,24 +163,28 @@ impl Expected {
             };
             let mut keys = extra.iter().chain(&missing).flat_map(|(_, keys)| *keys);
             let Some(key) = keys.next() else { continue };
-            let named = |values: &[(&String, &Vec<Bytes>)], others: &Values| -> String {
-                let mut all: Vec<String> = match (field, values) {
-                    (None, [(_, keys)]) => match others.values().map(Vec::len).sum() {
-                        0 => keys.iter().map(|key| shown(key)).collect(),
-                        fewer => vec![format!(
-                            "{} of {} keys like {group}",
-                            keys.len() - fewer,
-                            keys.len()
-                        )],
-                    },
-                    _ => values.iter().map(|(value, _)| (*value).clone()).collect(),
+            let named =
+                |values: &[(&String, &Vec<Bytes>)], others: &Values, is_extra: bool| -> String {
+                    let mut all: Vec<String> = match (field, values) {
+                        (None, [(_, keys)]) => match others.values().map(Vec::len).sum() {
+                            0 => keys.iter().map(|key| shown(key)).collect(),
+                            fewer if is_extra => {
+                                vec![format!("{} keys like {group}, not {fewer}", keys.len())]
+                            }
+                            fewer => vec![format!(
+                                "{} of {} keys like {group}",
+                                keys.len() - fewer,
+                                keys.len()
+                            )],
+                        },
+                        _ => values.iter().map(|(value, _)| (*value).clone()).collect(),
+                    };
+                    if all.len() > NAMED_MAX {
+                        let more = all.drain(NAMED_MAX..).count();
+                        all.push(format!("and {more} more"));
+                    }
+                    all.join(", ")
                 };
-                if all.len() > NAMED_MAX {
-                    let more = all.drain(NAMED_MAX..).count();
-                    all.push(format!("and {more} more"));
-                }
-                all.join(", ")
-            };
             let path = field
                 .iter()
                 .filter(|path| !path.is_empty())
@@ -191,8 +195,8 @@ impl Expected {
                 subject: mask.family(key) + &path,
                 name: shown(key) + &path,
                 is_of_keys: field.is_none(),
-                missing: named(&missing, found),
-                extra: named(&extra, first),
+                missing: named(&missing, found, false),
+                extra: named(&extra, first, true),
             });
         }
         differences

@@ -4,6 +4,7 @@
 //! recovered first. After a compaction or the loss of a lease, even a correct program can fail.
 
 use std::collections::BTreeSet;
+use std::iter::zip;
 
 use super::data::{Difference, Expected, Facts};
 use super::mask::Mask;
@@ -13,7 +14,7 @@ use super::trial::Trial;
 use crate::error::Error;
 use crate::testing::faults::layer::GAVE_UP;
 use crate::testing::timeline::Finding;
-use crate::testing::timeline::clients::Held;
+use crate::testing::timeline::clients::{Held, overlap};
 use crate::testing::timeline::trace::{Call, WATCH};
 
 pub(super) const OTHER_DATA: &str = "other-data";
@@ -169,24 +170,29 @@ impl Baseline {
             .filter_map(|one| Some(one.error.as_ref()?.rsplit(": ").next()?.to_lowercase()));
         let words: BTreeSet<String> = errors.chain(ERROR_WORDS.map(str::to_owned)).collect();
         let mentions = |trial: &Trial| {
-            let lines = trial
-                .end
-                .output
-                .lines()
-                .filter(|line| !line.contains(LOGGED))
-                .map(str::to_lowercase);
-            lines.filter(|line| words.iter().any(|word| line.contains(word))).count()
+            let lines = trial.end.output.lines().filter(|line| !line.contains(LOGGED));
+            let output = lines.collect::<Vec<_>>().join("\n").to_lowercase();
+            words.iter().map(|word| output.matches(word).count()).collect::<Vec<_>>()
         };
-        let is_printed = self.runs.iter().all(|run| mentions(run) < mentions(trial));
+        let usual = self
+            .runs
+            .iter()
+            .map(mentions)
+            .reduce(|most, more| zip(most, more).map(|(a, b)| a.max(b)).collect());
+        let is_printed =
+            zip(mentions(trial), usual.unwrap_or_default()).any(|(now, usual)| now > usual);
+        // Other keys may be those of the next test.
+        let goes_on = |one: &Call| {
+            let is_related = overlap(&one.ranges, &call.ranges)
+                || call.ranges.is_empty() && one.method == call.method;
+            is_related && one.error.is_none() && !one.is_removal()
+        };
         match fault {
             Fault::Compact | Fault::Expire => false,
             Fault::Cancel => {
                 !is_printed && later.iter().any(|one| one.method == WATCH && one.error.is_none())
             }
-            _ => {
-                is_repeated
-                    || !is_printed && own().any(|one| one.error.is_none() && !one.is_removal())
-            }
+            _ => is_repeated || !is_printed && own().any(goes_on),
         }
     }
 
@@ -211,7 +217,7 @@ impl Baseline {
                     subject,
                     match (is_of_keys, &*missing, &*extra) {
                         (true, _, "") => format!("Missing at the end: {missing}."),
-                        (true, ..) => format!("Only this run leaves {extra}."),
+                        (true, ..) => format!("Unlike the clean runs, it leaves {extra}."),
                         (_, "", _) => {
                             format!("At the end, {name} has {extra}. No clean run has that.")
                         }
@@ -235,12 +241,14 @@ impl Baseline {
             self.written.differences(&self.mask, &trial.written).into_iter().chain(leased)
         {
             match (is_of_keys, extra.is_empty(), must_repeat && !missing.is_empty()) {
-                (true, false, _) => add(subject, format!("Only this run wrote {extra}.")),
-                (false, false, _) => add(subject, format!("Only this run set {name} to {extra}.")),
-                (true, _, true) => add(subject, format!("This run never wrote {missing}.")),
-                (false, _, true) => {
-                    add(subject, format!("This run never set {name} to {missing}."))
+                (true, false, _) => {
+                    add(subject, format!("Unlike the clean runs, it wrote {extra}."))
                 }
+                (false, false, _) => {
+                    add(subject, format!("Unlike the clean runs, it set {name} to {extra}."))
+                }
+                (true, _, true) => add(subject, format!("It never wrote {missing}.")),
+                (false, _, true) => add(subject, format!("It never set {name} to {missing}.")),
                 _ => {}
             }
         }

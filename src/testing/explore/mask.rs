@@ -15,9 +15,17 @@ fn is_separator(byte: &u8) -> bool {
     byte.is_ascii_punctuation() || *byte == b' '
 }
 
-/// Words and separators in turn.
+/// Words and separators. `job17` has two words, but a hexadecimal number is one.
 fn parts(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    text.chunk_by(|one, next| is_separator(one) == is_separator(next))
+    let parts =
+        text.chunk_by(|one, next| is_separator(one) == is_separator(next)).flat_map(|part| {
+            let (name, number) =
+                part.split_at(part.iter().take_while(|byte| byte.is_ascii_alphabetic()).count());
+            let is_numbered =
+                digits(number) == number.len() && !name.iter().all(u8::is_ascii_hexdigit);
+            if is_numbered { [name, number] } else { [part, &[]] }
+        });
+    parts.filter(|part| !part.is_empty())
 }
 
 fn digits(word: &[u8]) -> usize {

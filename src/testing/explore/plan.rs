@@ -110,7 +110,7 @@ impl Plan {
 /// The plans for the calls of a clean run, in the order in which to try them.
 pub(super) fn plans(calls: &[Call], mask: &Mask) -> Vec<Plan> {
     // The calls that each fault can meet, by their kind and that of the call before them.
-    let mut groups = BTreeMap::<_, (usize, usize)>::new();
+    let mut groups = BTreeMap::<_, Vec<usize>>::new();
     // The last kind of each client, and that of a put with a lease until the client's next write.
     let (mut before, mut leased) = (BTreeMap::new(), BTreeMap::new());
     for (index, call) in calls.iter().enumerate().filter(|(_, call)| call.method != WATCH) {
@@ -124,7 +124,7 @@ pub(super) fn plans(calls: &[Call], mask: &Mask) -> Vec<Plan> {
         let previous = before.insert(&call.client, kind.clone());
         let mut add = |fault, previous| {
             if groups.len() < GROUPS_MAX * KINDS.len() {
-                groups.entry((fault, kind.clone(), previous)).or_insert((index, index)).1 = index;
+                groups.entry((fault, kind.clone(), previous)).or_default().push(index);
             }
         };
         if call.error.is_some() || call.is_local {
@@ -154,12 +154,17 @@ pub(super) fn plans(calls: &[Call], mask: &Mask) -> Vec<Plan> {
         }
     }
     let mut chosen = BTreeSet::new();
-    for ((fault, (_, _, is_write, ..), _), (first, last)) in groups {
-        chosen.insert((false, !is_write, fault, first));
-        // An expiry takes long.
-        chosen.extend(
-            (last > first && fault != Fault::Expire).then_some((true, !is_write, fault, last)),
-        );
+    for ((fault, (_, _, is_write, ..), _), all) in groups {
+        let others = match fault {
+            // It takes long.
+            Fault::Expire => [None, None],
+            // The first write may come before the watcher, and the test may end before it resumes after the last one.
+            Fault::Cancel | Fault::Compact => [all.get(all.len() / 2), all.last()],
+            _ => [None, all.last()],
+        };
+        for index in all.first().into_iter().chain(others.into_iter().flatten()) {
+            chosen.insert((Some(index) != all.first(), !is_write, fault, *index));
+        }
     }
     let has_names = calls.iter().map(|call| &call.client).collect::<BTreeSet<_>>().len() > 1;
     let mut points = BTreeMap::new();

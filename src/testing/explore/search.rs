@@ -153,6 +153,13 @@ impl<S: Subject> Search<'_, S> {
             result.requests,
             plans.len()
         ));
+        let ttl = plans.iter().map(Plan::ttl).max().unwrap_or_default().as_secs();
+        let needed = ttl.saturating_mul(TTLS_IN_BUDGET.into());
+        if needed > self.explorer.budget.as_secs() {
+            self.say(&format!(
+                "a lease with a TTL of {ttl} s expires only with a budget of {needed}s"
+            ));
+        }
         plans
     }
 

@@ -1,1 +1,144 @@
 //! Tests of the parts that need no cluster.
+
+use bytes::Bytes;
+
+use super::data::{Expected, Facts};
+use super::known::Known;
+use super::mask::Mask;
+use super::outcome::{Exploration, Report, Symptom, Verdict};
+use super::plan::{Fault, Plan, plans};
+use crate::testing::timeline::trace::{Call, Entry};
+
+/// Reads `key=value key=value`.
+fn facts(text: &str) -> Facts {
+    let entry = |pair: &str| {
+        let (key, value) = pair.split_once('=').unwrap();
+        Entry { key: key.to_owned().into(), value: value.to_owned().into(), has_lease: false }
+    };
+    Facts::new(text.split_whitespace().map(entry).collect::<Vec<_>>().iter())
+}
+
+fn differences(clean: &[&str], other: &str) -> Vec<String> {
+    let clean: Vec<Facts> = clean.iter().map(|run| facts(run)).collect();
+    let mask = Mask::new(clean.iter().map(Facts::names));
+    let found = Expected::new(&mask, &Vec::from_iter(&clean)).differences(&mask, &facts(other));
+    found
+        .into_iter()
+        .map(|one| format!("{}: -{} +{}", one.subject, one.missing, one.extra))
+        .collect()
+}
+
+#[test]
+fn only_what_is_the_same_in_the_clean_runs_is_compared() {
+    let random = [r#"j/9f-3a={"n":1,"at":5}"#, r#"j/c0-77={"n":1,"at":6}"#];
+    let series = ["j/1=a j/2=a j/3=a", "j/1=a j/2=a"];
+    let raced = ["w1/j1=a w2/j2=a", "w2/j1=a w1/j2=a"];
+    let map = [r#"m={"x9":{"n":1}}"#, r#"m={"y4":{"n":1}}"#];
+    for (clean, other, expected) in [
+        (&["n=5", "n=5"], "n=6", &[r#"n: -"5" +"6""#][..]),
+        (&["n=5", "n=4"], "n=6", &[]),
+        (&["a=1 b=1"; 2], "b=1 c=1", &["*: - +c", "a: -a +"]),
+        (&random, r#"j/11-e2={"at":7,"n":1}"#, &[]),
+        (&random, r#"j/11-e2={"n":2,"at":7}"#, &["j/* .n: -1 +2"]),
+        (
+            &random,
+            r#"j/11-e2={"n":1,"at":7} j/12={"n":1,"at":8}"#,
+            &["j/*: - +2 keys like j/*, not 1"],
+        ),
+        (&series, "j/1=a", &[]),
+        (&series, "j/1=a j/2=b", &[r#"j/*: - +"b""#]),
+        (&raced, "w1/j1=a w1/j2=a", &[]),
+        (&raced, "w1/j1=a", &["w*/j*: -1 of 2 keys like w*/j* +"]),
+        (&map, r#"m={"z0":{"n":1}}"#, &[]),
+        (&["l=[1,2]", "l=[2,1]"], "l=[1,2,2]", &["l [].length: -2 +3"]),
+    ] {
+        assert_eq!(differences(clean, other), expected, "{clean:?} and {other}");
+    }
+}
+
+#[test]
+fn the_first_and_the_last_of_similar_requests_get_faults() {
+    let call = |method, key: String| {
+        let (key, is_write) = (Bytes::from(key), method == "put");
+        let (ranges, value) = (vec![(key.clone(), Bytes::new())], is_write.then(Bytes::new));
+        Call { method, key, ranges, is_write, value, ..Call::default() }
+    };
+    let calls = |id: &str| -> Vec<Call> {
+        (0..100)
+            .flat_map(|n| [call("range", "a b".into()), call("put", format!("jobs/{id}{n}x"))])
+            .collect()
+    };
+    let runs = [calls("7"), calls("8")];
+    let plans =
+        plans(&runs[0], &Mask::new(runs.iter().map(|run| run.iter().map(|call| &call.key[..]))));
+    let of = |fault| {
+        plans
+            .iter()
+            .filter(|plan| plan.fault == fault)
+            .map(|plan| plan.schedule.to_string())
+            .collect::<Vec<_>>()
+    };
+    let lost = [
+        "at the 1st put below jobs/: lose-response",
+        "at the 100th put below jobs/: lose-response",
+    ];
+    assert!(of(Fault::Lose) == lost && plans[0].fault == Fault::Lose, "{:?}", of(Fault::Lose));
+    assert!(
+        of(Fault::Fail)
+            .contains(&"at the 100th range below a%20b: fail-request leader-changed".into())
+    );
+    assert!(of(Fault::Cancel).is_empty() && of(Fault::Expire).is_empty());
+    assert!(Plan::read("at 3s: lose-response").is_none());
+}
+
+fn report(subject: &str) -> Report {
+    Report {
+        symptoms: vec![Symptom {
+            kind: "other-data",
+            subject: subject.into(),
+            text: subject.into(),
+        }],
+        request: subject.into(),
+        fault: "",
+        next: vec![subject.into()],
+        output: subject.into(),
+        schedule: "at the 1st put: lose-response".into(),
+    }
+}
+
+#[test]
+fn the_known_file_is_read_as_people_save_it_and_only_grows() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("known");
+    let text = "\u{feff}# Why\r\n\r\n Accept  OTHER-DATA \"jobs/* .at*\"\r\naccept hang a";
+    std::fs::write(&path, text).unwrap();
+    for _ in 0..2 {
+        let known = Known::read(&path).unwrap();
+        let accepts = |subject| known.accepts(&report(subject).symptoms[0]);
+        assert!(accepts("jobs/a/* .attempts") && !accepts("jobs/* .n") && !accepts("a"));
+        known.add(&path, &[report("a")]).unwrap();
+    }
+    assert_eq!(
+        std::fs::read_to_string(&path).unwrap(),
+        format!("{text}\r\nfailed at the 1st put: lose-response\r\n")
+    );
+    assert_eq!(Known::read(&path).unwrap().failed.len(), 1);
+    for line in ["accept hang", "failed at 1s: heal", "acept hang a"] {
+        assert!(Known::parse(format!("\n{line}")).err().unwrap().starts_with("line 2"), "{line}");
+    }
+}
+
+#[test]
+fn the_text_of_a_test_stays_text() {
+    let text = "<script>\u{1b}]]>&";
+    let (reports, plans) = (vec![report(text)], vec![(text.into(), Verdict::Reported(0))]);
+    let found = Exploration { reports, plans, command: text.into(), ..Exploration::default() };
+    for page in [found.to_html(), found.to_junit()] {
+        assert!(
+            page.contains("&lt;script&gt;")
+                && !page.contains("<script")
+                && !page.contains('\u{1b}'),
+            "{page}"
+        );
+    }
+}

@@ -755,7 +755,7 @@ mod tests {
         let aimed: Schedule = "at get 1: lose-response".parse().unwrap();
         assert_eq!(aimed.awaiting[0].actions[0].1.to_string(), "lose-response method=range");
         assert!(error("at put 1: fail-request leader-changed").contains("only to reads"));
-        assert!(error("at the write soon: heal").contains("`soon` does not fit"));
+        assert!(error("at the write soon: heal").contains("`soon` is no number"));
         assert!(
             error("at read 1: heal; then every 1s for 1s: heal")
                 .contains("cannot follow a request")

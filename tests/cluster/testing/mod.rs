@@ -1,5 +1,6 @@
 //! The test cluster: each fault has its effect, and nothing remains of a cluster that has ended.
 
+mod explore;
 mod leader;
 mod requests;
 mod runs;

@@ -44,16 +44,24 @@ fn run_exposes_the_bugs_in_go_and_their_twins_pass() {
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("bugs-example");
     printed(go::go().args(["build", "-o"]).arg(&program).current_dir(sources("go")));
     check(IN_GO, |name| vec![program.clone().into(), name.into()]);
+    explore(
+        &[program.into(), "watch-compacted".into()],
+        "compact",
+        "--seconds=2",
+        "report 1: watch-gap jobs/",
+    );
 }
 
 #[test]
 fn run_exposes_the_bugs_in_python_and_their_twins_pass() {
     let Some(environment) = python::environment("the bugs in Python") else { return };
-    check(IN_PYTHON, |name| {
+    let program = |name: &str| {
         let script = sources("python").join(format!("{name}.py"));
         // With -B, Python leaves nothing in the source.
         vec![environment.join("bin/python").into(), "-B".into(), script.into()]
-    });
+    };
+    check(IN_PYTHON, program);
+    explore(&program("repeated_increment"), "lose-response", "--steps=2", "counter is \"3\"");
 }
 
 fn sources(language: &str) -> PathBuf {
@@ -74,23 +82,37 @@ fn check(bugs: &[Bug], program: impl Fn(&str) -> Vec<OsString>) {
             let program = program(name);
             scope.spawn(move || {
                 let flags = ["--members", members, "--faults", faults, "--seed=1", "--strict"];
-                let (code, output) = run(&flags, &program, &["--seconds", BUG_SECONDS]);
+                let (code, output) = run("run", &flags, &program, &["--seconds", BUG_SECONDS]);
                 assert!(
                     code == Some(1) && output.contains(message),
                     "{name} must fail with {message:?} (exit code {code:?}):\n{output}"
                 );
-                let (code, output) = run(&flags, &program, &["--fixed", "--seconds", TWIN_SECONDS]);
+                let (code, output) =
+                    run("run", &flags, &program, &["--fixed", "--seconds", TWIN_SECONDS]);
                 assert_eq!(code, Some(0), "the twin of {name} fails:\n{output}");
             });
         }
     });
 }
 
+/// Checks that `explore` reports a bug without the program's own check, and not its twin.
+fn explore(program: &[OsString], faults: &str, length: &str, message: &str) {
+    let (code, output) = run("explore", &["--faults", faults], program, &["--no-check", length]);
+    assert!(code == Some(1) && output.contains(message), "{program:?}: {output}");
+    let (code, output) = run("explore", &["--faults", faults], program, &["--fixed", length]);
+    assert_eq!(code, Some(0), "the twin of {program:?} is reported:\n{output}");
+}
+
 /// Runs a program on a cluster with these flags. Returns the exit code, and what both printed.
-fn run(flags: &[&str], program: &[OsString], arguments: &[&str]) -> (Option<i32>, String) {
+fn run(
+    word: &str,
+    flags: &[&str],
+    program: &[OsString],
+    arguments: &[&str],
+) -> (Option<i32>, String) {
     let mut command = Command::new("timeout");
     command.args(["--kill-after=10s", "5m"]).arg(common::server::kvorum());
-    command.args(["test-cluster", "run"]).args(flags).arg("--").args(program).args(arguments);
+    command.args(["test-cluster", word]).args(flags).arg("--").args(program).args(arguments);
     let output = command.output().unwrap();
     let printed = [output.stdout, output.stderr].concat();
     (output.status.code(), String::from_utf8_lossy(&printed).into_owned())

@@ -2,6 +2,7 @@
 //! the server that etcd does not have.
 
 mod command;
+mod explore;
 mod flags;
 mod processes;
 mod run;

@@ -20,13 +20,18 @@ fn test_cluster(directory: &Path, arguments: &[&str]) -> Output {
 
 /// Runs a shell script on a cluster. It has the functions `ctl` and `act`.
 fn run(directory: &Path, flags: &[&str], script: &str) -> Output {
+    with_script("run", directory, flags, script)
+}
+
+/// [`run`] for this word of `kvorum test-cluster`.
+pub(super) fn with_script(word: &str, directory: &Path, flags: &[&str], script: &str) -> Output {
     let script = format!(
         r#"set -e; ctl() {{ "$KVORUM" etcdctl "$@"; }}; act() {{ "$KVORUM" test-cluster "$@" >/dev/null; }}; {script}"#
     );
-    test_cluster(directory, &[&["run"], flags, &["--", "sh", "-c", &script]].concat())
+    test_cluster(directory, &[&[word], flags, &["--", "sh", "-c", &script]].concat())
 }
 
-fn text(bytes: &[u8]) -> String {
+pub(super) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 

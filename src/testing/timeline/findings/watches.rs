@@ -66,7 +66,10 @@ impl Watches {
                 self.end(context, range, seen, lacks, interruption);
             }
             Seen::Call { request, error: None, .. } => {
-                request.read.iter().for_each(|range| self.note_read(range))
+                // A client knows the keys that it has deleted too.
+                let known =
+                    if request.method == "delete-range" { &request.ranges } else { &request.read };
+                known.iter().for_each(|range| self.note_read(range));
             }
             _ => {}
         }

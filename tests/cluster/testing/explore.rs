@@ -1,0 +1,116 @@
+//! `Explorer`: each kind of faults shows a bug without an assertion, and the corrected twin gets no report.
+
+use std::time::{Duration, SystemTime};
+
+use kvorum::testing::explore::Verdict;
+use kvorum::testing::{Cluster, Exploration, Explorer};
+use kvorum::{Client, Error};
+
+async fn explore(faults: &str, test: impl AsyncFn(Client) -> Result<(), Error>) -> Exploration {
+    let explorer = Explorer::default().faults(faults).unwrap().parallel(2);
+    explorer.run(async |cluster: &Cluster| test(cluster.connect(0)).await).await.unwrap()
+}
+
+/// Puts until that succeeds.
+async fn put(etcd: &Client, key: &str, value: &str) {
+    while etcd.put(key.to_owned(), value.to_owned()).await.is_err() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+fn now() -> u128 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap().as_nanos()
+}
+
+#[track_caller]
+fn assert_reports(found: &Exploration, schedule: &str, text: &str) {
+    let [report] = &found.reports[..] else { panic!("{found}") };
+    assert!(report.schedule == schedule && report.symptoms[0].text.contains(text), "{found}");
+}
+
+#[tokio::test]
+async fn an_order_that_is_created_twice_is_one_report_even_if_the_test_cleans_up() {
+    let found = explore("lose-response,kill", async |etcd| {
+        while etcd.put(format!("orders/{}", now()), "book").await.is_err() {}
+        etcd.delete_prefix("orders/").await.map(drop)
+    });
+    let found = found.await;
+    assert_reports(
+        &found,
+        "at the 1st put below orders/: lose-response",
+        "wrote 2 keys like orders/*, not 1",
+    );
+    let killed = (
+        "during the 1st put below orders/: kill leader, restart all".to_owned(),
+        Verdict::Reported(0),
+    );
+    assert!(found.plans.contains(&killed), "{:?}", found.plans);
+}
+
+#[tokio::test]
+async fn random_keys_times_revisions_and_races_get_no_report() {
+    let found = explore("requests,kill", async |etcd| {
+        let work = async |name: &str| {
+            let value = format!(r#"{{"name":"{name}","second":{}}}"#, now() / 1_000_000_000);
+            put(&etcd, &format!("jobs/{}", now()), &value).await;
+        };
+        tokio::join!(work("a"), work("b"));
+        let last = etcd.get_prefix("jobs/").await?.kvs.iter().map(|kv| kv.mod_revision).max();
+        etcd.put("revision", format!("{last:?}")).await.map(drop)
+    });
+    let found = found.await;
+    assert!(
+        found.has_passed() && found.plans.iter().any(|(_, one)| *one == Verdict::PassedOn),
+        "{found}"
+    );
+}
+
+#[tokio::test]
+async fn an_ignored_error_and_a_late_write_leave_other_data() {
+    let ignored = explore("fail-request", async |etcd| Ok(drop(etcd.put("a", "1").await))).await;
+    assert_reports(
+        &ignored,
+        "at the 1st put below a: fail-request request-timed-out",
+        "Missing at the end: a.",
+    );
+    let late = explore("late-write", async |etcd| {
+        put(&etcd, "job", r#"{"state":"begun"}"#).await;
+        put(&etcd, "job", r#"{"state":"done"}"#).await;
+        Ok(())
+    });
+    assert_reports(&late.await, "at the 1st put below job: late-write", r#"job .state is "begun""#);
+}
+
+#[tokio::test]
+async fn a_panic_counts_only_after_the_test_has_recovered() {
+    let recovers = explore("lose-response", async |etcd| {
+        put(&etcd, "a", "1").await;
+        assert_eq!(etcd.get("a").await?.unwrap().version, 1);
+        Ok(())
+    });
+    assert_reports(&recovers.await, "at the 1st put below a: lose-response", "failed later");
+    let gives_up = explore("lose-response", async |etcd| {
+        let is_stored = etcd.put("a", "1").await.is_ok();
+        put(&etcd, "next-test", "1").await;
+        assert!(is_stored);
+        Ok(())
+    });
+    let gives_up = gives_up.await;
+    assert!(gives_up.has_passed(), "{gives_up}");
+}
+
+#[tokio::test]
+async fn a_test_that_is_killed_runs_again_on_its_data() {
+    let found = explore("restart-command", async |etcd| {
+        if etcd.get("first").await?.is_none() {
+            etcd.put("first", "1").await?;
+            etcd.put("second", "1").await?;
+        }
+        Ok(())
+    });
+    assert_reports(
+        &found.await,
+        "during the 1st put below first: restart-command",
+        "Missing at the end: second.",
+    );
+}
