@@ -46,6 +46,8 @@ pub(super) struct Difference {
     /// One of the keys, and the field.
     pub(super) name: String,
     pub(super) is_of_keys: bool,
+    /// Whether the clean runs have nothing like it.
+    pub(super) is_new: bool,
     /// The values, or else the keys, that only the clean runs have, and only the other one.
     pub(super) missing: String,
     pub(super) extra: String,
@@ -195,6 +197,7 @@ impl Expected {
                 subject: mask.family(key) + &path,
                 name: shown(key) + &path,
                 is_of_keys: field.is_none(),
+                is_new: first.is_empty(),
                 missing: named(&missing, found, false),
                 extra: named(&extra, first, true),
             });

@@ -25,16 +25,20 @@ pub(super) const LATE_FAILURE: &str = "late-failure";
 const DIFFERENCES_MAX: usize = 1000;
 
 /// What libraries print for the errors of faults, in lower case.
-const ERROR_WORDS: [&str; 9] = [
+const ERROR_WORDS: [&str; 13] = [
     "request timed out",
     "leader changed",
     "no leader",
     "server stopped",
     "unavailable",
-    "connect",
-    "transport",
-    "socket",
-    "eof",
+    "connection ",
+    "connectionerror",
+    "connectionfailed",
+    "to connect",
+    "econn",
+    "transport error",
+    "socket ",
+    " eof",
 ];
 /// etcd's Go client logs this for each error, also if the program handles it.
 const LOGGED: &str = "retrying of unary invoker failed";
@@ -47,6 +51,7 @@ pub(super) struct Baseline {
     data: Option<Expected>,
     written: Expected,
     leased: Expected,
+    deleted: Expected,
 }
 
 /// Where a fault has met a run.
@@ -107,7 +112,8 @@ impl Baseline {
         let data = runs.iter().map(|run| run.data.as_ref()).collect::<Option<Vec<_>>>();
         let data = data.map(|data| Expected::new(&mask, &data));
         let (written, leased) = (expected(|run| &run.written), expected(|run| &run.leased));
-        Baseline { runs, mask, data, written, leased }
+        let deleted = expected(|run| &run.deleted);
+        Baseline { runs, mask, data, written, leased, deleted }
     }
 
     pub(super) fn symptoms(&self, fault: Fault, trial: &Trial, met: Met<'_>) -> Vec<Symptom> {
@@ -125,7 +131,7 @@ impl Baseline {
         match trial.end.code {
             None => add(HANG, format!("The test still ran after {} s.", trial.length.as_secs())),
             Some(0) if fault == Fault::Expire || trial.is_too_long => {}
-            Some(0) => symptoms.extend(self.differences(fault, trial, met.call)),
+            Some(0) => symptoms.extend(self.differences(fault, trial, met)),
             Some(code) if fault == Fault::Restart => {
                 add(LATE_FAILURE, format!("The second run failed with the exit code {code}."));
             }
@@ -181,11 +187,16 @@ impl Baseline {
             .reduce(|most, more| zip(most, more).map(|(a, b)| a.max(b)).collect());
         let is_printed =
             zip(mentions(trial), usual.unwrap_or_default()).any(|(now, usual)| now > usual);
-        // Other keys may be those of the next test.
+        // Other keys may be those of the next test, and an unusual request may only handle the error.
         let goes_on = |one: &Call| {
             let is_related = overlap(&one.ranges, &call.ranges)
                 || call.ranges.is_empty() && one.method == call.method;
-            is_related && one.error.is_none() && !one.is_removal()
+            let is_missing = call.is_write && [Fault::Fail, Fault::Late].contains(&fault);
+            is_related
+                && one.error.is_none()
+                && !one.is_removal()
+                && (one.is_write || !is_missing)
+                && self.is_usual(one)
         };
         match fault {
             Fault::Compact | Fault::Expire => false,
@@ -196,7 +207,23 @@ impl Baseline {
         }
     }
 
-    fn differences(&self, fault: Fault, trial: &Trial, call: &Call) -> Vec<Symptom> {
+    /// Whether a clean run has this request, apart from what varies.
+    fn is_usual(&self, call: &Call) -> bool {
+        let pattern = self.mask.pattern(&call.key);
+        let is_like = |one: &Call| {
+            let is_same = one.key == call.key && one.value == call.value;
+            one.method == call.method
+                && (is_same || pattern.contains('*') && self.mask.pattern(&one.key) == pattern)
+        };
+        self.runs.iter().take(1).flat_map(|run| &run.calls).any(is_like)
+    }
+
+    fn differences(
+        &self,
+        fault: Fault,
+        trial: &Trial,
+        Met { call, later }: Met<'_>,
+    ) -> Vec<Symptom> {
         let mut symptoms: Vec<Symptom> = Vec::new();
         let mut add = |subject: String, text| {
             if symptoms.len() < DIFFERENCES_MAX && symptoms.iter().all(|one| one.subject != subject)
@@ -210,9 +237,12 @@ impl Baseline {
         if let Some((expected, data)) =
             self.data.as_ref().zip(trial.data.as_ref()).filter(|_| !cleans_up)
         {
-            for Difference { subject, name, is_of_keys, missing, extra } in
-                expected.differences(&self.mask, data)
-            {
+            let is_left_over = |one: &Difference| {
+                one.is_of_keys && one.is_new && call.is_removal() && fault != Fault::Restart
+            };
+            let differences =
+                expected.differences(&self.mask, data).into_iter().filter(|one| !is_left_over(one));
+            for Difference { subject, name, is_of_keys, missing, extra, .. } in differences {
                 add(
                     subject,
                     match (is_of_keys, &*missing, &*extra) {
@@ -229,15 +259,18 @@ impl Baseline {
                 );
             }
         }
-        // A second run writes everything again, and only the lasting effect of a late write counts.
-        if [Fault::Restart, Fault::Late].contains(&fault) {
+        // A second run writes everything again, and only the lasting effect of a late or undone write counts.
+        let next = later.iter().find(|one| one.client == call.client && one.is_write);
+        let is_undone = !call.is_removal()
+            && next.is_some_and(|next| next.is_removal() && overlap(&next.ranges, &call.ranges));
+        if [Fault::Restart, Fault::Late].contains(&fault) || is_undone && fault != Fault::Fail {
             return symptoms;
         }
         // A program may skip states that it has not seen, and take more than one lease.
         let must_repeat = fault == Fault::Fail && call.value.is_some();
         let leased = self.leased.differences(&self.mask, &trial.leased).into_iter();
         let leased = leased.map(|difference| Difference { extra: String::new(), ..difference });
-        for Difference { subject, name, is_of_keys, missing, extra } in
+        for Difference { subject, name, is_of_keys, missing, extra, .. } in
             self.written.differences(&self.mask, &trial.written).into_iter().chain(leased)
         {
             match (is_of_keys, extra.is_empty(), must_repeat && !missing.is_empty()) {
@@ -250,6 +283,13 @@ impl Baseline {
                 (true, _, true) => add(subject, format!("It never wrote {missing}.")),
                 (false, _, true) => add(subject, format!("It never set {name} to {missing}.")),
                 _ => {}
+            }
+        }
+        for Difference { subject, extra, .. } in
+            self.deleted.differences(&self.mask, &trial.deleted)
+        {
+            if !extra.is_empty() && call.is_removal() {
+                add(subject, format!("Unlike the clean runs, it deleted {extra}."));
             }
         }
         symptoms

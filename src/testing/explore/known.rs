@@ -10,10 +10,13 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::path::Path;
 
+use super::judge::{HANG, LATE_FAILURE, OTHER_DATA};
 use super::outcome::{Report, Symptom};
 use super::plan::Plan;
 use crate::config::decode_text;
 use crate::testing::error::Error;
+use crate::testing::faults::selector::unknown;
+use crate::testing::timeline::Finding;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -28,7 +31,7 @@ pub(super) struct Known {
 }
 
 impl Known {
-    /// A file that is missing is empty.
+    /// A file that is missing is empty, but its directory must exist.
     pub(super) fn read(path: &Path) -> Result<Known, Error> {
         let invalid =
             |reason: String| Error::Invalid(format!("cannot read {}: {reason}", path.display()));
@@ -41,7 +44,10 @@ impl Known {
                     "it has more than {FILE_BYTES_MAX} bytes; check the path"
                 )));
             }
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(error)
+                if error.kind() != io::ErrorKind::NotFound
+                    || !path.with_file_name(".").exists() =>
+            {
                 return Err(invalid(format!("{error}; check the path")));
             }
             _ => {}
@@ -59,7 +65,17 @@ impl Known {
             match (&*word.to_lowercase(), first_word(rest)) {
                 _ if line.is_empty() || line.starts_with('#') => {}
                 ("accept", (kind, subject)) if !subject.is_empty() => {
-                    known.accepted.push((kind.to_lowercase(), unquoted(subject).to_owned()));
+                    let (kind, kinds) = (
+                        kind.to_lowercase(),
+                        [&[OTHER_DATA, HANG, LATE_FAILURE][..], &Finding::KINDS].concat(),
+                    );
+                    if !kinds.iter().any(|known| matches(&kind, known)) {
+                        return Err(format!(
+                            "line {number}: {}",
+                            unknown("kind of symptoms", &kind, &kinds)
+                        ));
+                    }
+                    known.accepted.push((kind, unquoted(subject).to_owned()));
                 }
                 ("accept", _) => {
                     return Err(wrong("a kind and a subject, as in `accept other-data jobs/*`"));

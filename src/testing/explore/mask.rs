@@ -92,5 +92,10 @@ fn masked(key: &[u8], is_kept: impl Fn(&[u8]) -> bool) -> String {
             star.take_if(|_| is_word || part.contains(&b'/'));
         }
     }
-    shown(&text)
+    // A random name can begin or end with a separator.
+    let is_random = |name: &&[u8]| name.contains(&b'*') && name.iter().all(is_separator);
+    let names = text
+        .split(|byte| *byte == b'/')
+        .map(|name| if is_random(&name) { &b"*"[..] } else { name });
+    shown(&names.collect::<Vec<_>>().join(&b'/'))
 }

@@ -41,7 +41,9 @@ pub enum Verdict {
     Reported(usize),
     /// Its fault met nothing, so it does not count as tried.
     MetNothing,
-    /// The budget was too small for it.
+    /// Its cluster or its command could not run.
+    Trouble,
+    /// The budget was too small for it, or the exploration was stopped.
     Left,
 }
 
@@ -61,6 +63,8 @@ pub struct Report {
     pub output: String,
     /// The [schedule](crate::testing::schedule) that repeats it.
     pub schedule: String,
+    /// How long the run took.
+    pub length: Duration,
 }
 
 /// What a run with a fault shows, and the clean runs do not.
@@ -83,7 +87,7 @@ impl Symptom {
 
 impl Verdict {
     pub(super) fn is_tried(self) -> bool {
-        !matches!(self, Verdict::MetNothing | Verdict::Left)
+        !matches!(self, Verdict::MetNothing | Verdict::Trouble | Verdict::Left)
     }
 }
 
@@ -93,9 +97,11 @@ impl Exploration {
         self.count(Verdict::is_tried)
     }
 
-    /// Whether a plan was tried, and nothing was found.
+    /// Whether a plan was tried, all could run, and nothing was found.
     pub fn has_passed(&self) -> bool {
-        self.reports.is_empty() && self.tried() > 0
+        self.reports.is_empty()
+            && self.tried() > 0
+            && self.count(|verdict| verdict == Verdict::Trouble) == 0
     }
 
     pub(super) fn count(&self, counts: impl Fn(Verdict) -> bool) -> usize {

@@ -72,7 +72,7 @@ impl Fault {
                 "a compaction removed the event of this write before a watcher got it"
             }
             Fault::Late => {
-                "the write timed out, and was applied after the next write to its key, or else at the end"
+                "the write timed out, and was applied after the next write to its key, or else at the end. A comparison of the revision prevents that"
             }
             Fault::Expire => "a lease expired while this request and its renewals were held up",
             Fault::Restart => {

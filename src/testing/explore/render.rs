@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
+use super::judge::{HANG, OTHER_DATA};
 use super::outcome::{Exploration, Report, Symptom, Verdict};
 use crate::testing::report::{document, escaped, table};
 
@@ -22,13 +23,14 @@ impl Verdict {
             Verdict::NotRepeated => ("not-repeated", "not repeated"),
             Verdict::Reported(_) => ("reported", "reported"),
             Verdict::MetNothing => ("met-nothing", "met nothing"),
+            Verdict::Trouble => ("trouble", "could not run"),
             Verdict::Left => ("left", "left"),
         }
     }
 }
 
 impl Symptom {
-    fn title(&self) -> String {
+    pub(super) fn title(&self) -> String {
         format!("{} {}", self.kind, self.subject)
     }
 }
@@ -58,7 +60,14 @@ impl Exploration {
 
     /// The parts of a report that have lines, with their labels.
     fn parts(&self, index: usize, report: &Report) -> Vec<(&'static str, Vec<String>)> {
-        let repeat = format!("{} --schedule '{}'", self.repeat, report.schedule);
+        let hangs = report.symptoms.iter().any(|symptom| symptom.kind == HANG);
+        let timeout = hangs.then(|| format!(" --timeout={}s", report.length.as_secs().max(1)));
+        let repeat = format!(
+            "{}{} --schedule '{}'",
+            self.repeat,
+            timeout.unwrap_or_default(),
+            report.schedule
+        );
         let repeat = if self.command.is_empty() {
             report.schedule.clone()
         } else {
@@ -69,17 +78,26 @@ impl Exploration {
         } else {
             report.next.clone()
         };
+        let is_silent = !self.command.is_empty()
+            && report.symptoms.iter().all(|symptom| symptom.kind == OTHER_DATA);
+        let unchecked = is_silent.then(|| {
+            "# This compares no data. It fails only if the test checks its result.".to_owned()
+        });
         let mut parts = vec![
             ("request", vec![report.request.clone()]),
             ("fault", vec![report.fault.to_owned()]),
             ("then", next),
             ("result", some(report.symptoms.iter().map(|symptom| symptom.text.clone()))),
             ("output", report.output.lines().map(str::to_owned).collect()),
-            ("repeat", vec![repeat]),
+            ("repeat", [repeat].into_iter().chain(unchecked).collect()),
             ("also with", some(self.others(index, report))),
             (
                 "to accept",
-                some(report.symptoms.iter().map(|symptom| format!("accept {}", symptom.title()))),
+                report
+                    .symptoms
+                    .iter()
+                    .map(|symptom| format!("accept {}", symptom.title()))
+                    .collect(),
             ),
         ];
         parts.retain(|(_, lines)| !lines.is_empty());
@@ -115,12 +133,15 @@ impl Exploration {
             .map(|kind| format!("{} {}", count(kind), kind.names().1));
         let kinds = kinds.collect::<Vec<_>>().join(", ");
         format!(
-            "{found}. Plans: {} tried{}, {} met nothing, {} left{}. Runs: {} in {:.1} s",
+            "{found}. Plans: {} tried{}, {} met nothing, {}{} left. Runs: {} in {:.1} s",
             self.tried(),
             if kinds.is_empty() { kinds } else { format!(" ({kinds})") },
             count(Verdict::MetNothing),
+            match count(Verdict::Trouble) {
+                0 => String::new(),
+                count => format!("{count} could not run, "),
+            },
             count(Verdict::Left),
-            if count(Verdict::Left) > 0 { " for a larger budget" } else { "" },
             self.runs,
             self.length.as_secs_f64()
         )
@@ -215,7 +236,7 @@ impl Exploration {
                 Verdict::Reported(index) => {
                     format!("<a class=\"bad\" href=\"#report-{0}\">report {0}</a>", index + 1)
                 }
-                Verdict::MetNothing | Verdict::Left => {
+                _ if !verdict.is_tried() => {
                     format!("<span class=\"quiet\">{}</span>", verdict.names().1)
                 }
                 _ => verdict.names().1.to_owned(),

@@ -91,9 +91,13 @@ impl<S: Subject> Search<'_, S> {
             async |(index, plan)| {
                 let Explorer { budget, .. } = self.explorer;
                 if self.began.elapsed() < *budget && plan.ttl() <= *budget / TTLS_IN_BUDGET {
-                    let verdict = self.verdict(index, plan).await.unwrap_or_else(|error| {
+                    let verdict = match self.verdict(index, plan).await {
+                        Err(_) => self.verdict(index, plan).await,
+                        verdict => verdict,
+                    };
+                    let verdict = verdict.unwrap_or_else(|error| {
                         self.say(&format!("`{}` could not be tried: {error}", plan.schedule));
-                        Verdict::MetNothing
+                        Verdict::Trouble
                     });
                     self.result
                         .borrow_mut()
@@ -115,7 +119,8 @@ impl<S: Subject> Search<'_, S> {
         let more = [slow.as_ref()].into_iter().chain([None; CLEAN_RUNS - 1]);
         let more = stream::iter(more).map(|slow| self.run(slow, slow.is_some(), limit));
         let mut more = more.buffered(self.parallel.get()).collect::<Vec<_>>().await.into_iter();
-        let slow = more.next().transpose()?.filter(is_clean);
+        let slow =
+            more.next().transpose()?.filter(|run| run.end.code == Some(0) && !run.is_too_long);
         for run in more {
             match clean(run?, runs.len()) {
                 Err(_) if self.parallel.get() > 1 || self.explorer.parallel > 1 => {
@@ -127,7 +132,8 @@ impl<S: Subject> Search<'_, S> {
                 run => runs.push(run?),
             }
         }
-        runs.extend(slow);
+        let usual = runs.iter().map(given_up).max();
+        runs.extend(slow.filter(|run| Some(given_up(run)) <= usual));
         self.baseline.replace(Baseline::new(runs));
         Ok(())
     }
@@ -175,8 +181,19 @@ impl<S: Subject> Search<'_, S> {
             return Ok(Verdict::Accepted);
         }
         // The report of a cause shows its first plan, whichever ends first.
-        if let Some((report, _)) = self.report_of(&symptoms).filter(|(_, shown)| *shown < index) {
+        if let Some((report, _)) = self.report_of(&symptoms).filter(|(_, shown)| *shown < index)
+            && symptoms.iter().all(|one| self.report_of(std::slice::from_ref(one)).is_some())
+        {
             return Ok(Verdict::Reported(report));
+        }
+        if let Some(hang) = symptoms.iter().find(|symptom| symptom.kind == HANG) {
+            let (seconds, again) =
+                (first.length.as_secs(), self.limit(plan, HANG_AGAIN_AFTER).as_secs());
+            self.say(&format!(
+                "suspect {} after {seconds} s with `{}`; repeating it for {again} s",
+                hang.title(),
+                plan.schedule
+            ));
         }
         if symptoms.iter().any(|symptom| [OTHER_DATA, HANG, LATE_FAILURE].contains(&symptom.kind)) {
             let without_fault = self.control(plan, met).await?;
@@ -202,6 +219,7 @@ impl<S: Subject> Search<'_, S> {
             next: met.later.iter().take(NEXT_MAX).map(ToString::to_string).collect(),
             output: last_lines(&first.end.output),
             schedule: plan.schedule.to_string(),
+            length: first.length,
         };
         Ok(Verdict::Reported(self.add(index, report)))
     }
@@ -217,7 +235,7 @@ impl<S: Subject> Search<'_, S> {
     }
 
     /// Returns the index of the report with this cause.
-    fn add(&self, plan: usize, report: Report) -> usize {
+    fn add(&self, plan: usize, mut report: Report) -> usize {
         let same = self.report_of(&report.symptoms);
         let reports = &mut self.result.borrow_mut().reports;
         let Some((index, shown)) = same else {
@@ -225,8 +243,16 @@ impl<S: Subject> Search<'_, S> {
             reports.push(report);
             return reports.len() - 1;
         };
-        if let Some(old) = reports.get_mut(index).filter(|_| plan < shown) {
-            *old = report;
+        if let Some(kept) = reports.get_mut(index) {
+            if plan < shown {
+                std::mem::swap(kept, &mut report);
+            }
+            report.symptoms.retain(|one| !kept.symptoms.iter().any(|known| known.is_like(one)));
+            let elsewhere = |one: Symptom| Symptom {
+                text: format!("With `{}`: {}", report.schedule, one.text),
+                ..one
+            };
+            kept.symptoms.extend(report.symptoms.iter().cloned().map(elsewhere));
         }
         index
     }
@@ -296,6 +322,9 @@ impl<S: Subject> Search<'_, S> {
             self.say(
                 &match (result.count(|verdict| verdict != Verdict::Left), result.plans.len()) {
                     (_, 0) => format!("{seconds} s: recording clean runs"),
+                    _ if self.began.elapsed() > self.explorer.budget => {
+                        format!("{seconds} s: the budget is over; plans that have begun go on")
+                    }
                     (done, all) => format!(
                         "{seconds} s: {done} of {all} plans, reports: {}",
                         result.reports.len()
@@ -314,17 +343,14 @@ fn given_up(run: &Trial) -> usize {
     run.calls.iter().filter(|call| has_given_up(call)).count()
 }
 
-fn is_clean(run: &Trial) -> bool {
-    run.end.code == Some(0) && !run.is_too_long && given_up(run) == 0
-}
-
 /// Checks that a run without faults can be compared with others. So many have passed before it.
 fn clean(run: Trial, passed: usize) -> Result<Trial, Error> {
     let why = match run.end.code {
         None => format!(
-            "the test did not end within {} s without faults; it must exit, or needs a longer --timeout",
-            run.length.as_secs()
+            "the test did not end within {:.1?} without faults; it must exit, or needs a longer --timeout",
+            run.length
         ),
+        Some(127) => "the command, or one that it calls, was not found".to_owned(),
         Some(code @ 1..) if passed > 0 => format!(
             "the test sometimes fails without faults, with the exit code {code}; fix that first"
         ),
@@ -332,8 +358,8 @@ fn clean(run: Trial, passed: usize) -> Result<Trial, Error> {
             format!("the test fails without faults, with the exit code {code}; fix that first")
         }
         Some(0) if run.calls.is_empty() => {
-            "the test sent no request; let it use $ETCDCTL_ENDPOINTS or give --client-ports, \
-            or in Rust use `Cluster::connect`"
+            "the test sent no request; let it use $ETCDCTL_ENDPOINTS or give --client-ports. \
+            A closure in Rust can use `Cluster::connect`"
                 .to_owned()
         }
         Some(0) if run.is_too_long => {

@@ -38,7 +38,7 @@ fn only_what_is_the_same_in_the_clean_runs_is_compared() {
         (&["n=5", "n=5"], "n=6", &[r#"n: -"5" +"6""#][..]),
         (&["n=5", "n=4"], "n=6", &[]),
         (&["a=1 b=1"; 2], "b=1 c=1", &["*: - +c", "a: -a +"]),
-        (&random, r#"j/11-e2={"at":7,"n":1}"#, &[]),
+        (&random, r#"j/-11-e2_={"at":7,"n":1}"#, &[]),
         (&random, r#"j/11-e2={"n":2,"at":7}"#, &["j/* .n: -1 +2"]),
         (
             &random,
@@ -103,6 +103,7 @@ fn report(subject: &str) -> Report {
         next: vec![subject.into()],
         output: subject.into(),
         schedule: "at the 1st put: lose-response".into(),
+        length: Default::default(),
     }
 }
 
@@ -123,7 +124,7 @@ fn the_known_file_is_read_as_people_save_it_and_only_grows() {
         format!("{text}\r\nfailed at the 1st put: lose-response\r\n")
     );
     assert_eq!(Known::read(&path).unwrap().failed.len(), 1);
-    for line in ["accept hang", "failed at 1s: heal", "acept hang a"] {
+    for line in ["accept hang", "failed at 1s: heal", "acept hang a", "accept otherdata a"] {
         assert!(Known::parse(format!("\n{line}")).err().unwrap().starts_with("line 2"), "{line}");
     }
 }

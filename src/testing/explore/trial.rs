@@ -1,5 +1,6 @@
 //! One run of the test on a new cluster, and what it leaves.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -56,6 +57,8 @@ pub(super) struct Trial {
     /// All that it has put without a lease, and with one.
     pub(super) written: Facts,
     pub(super) leased: Facts,
+    /// The keys without leases that it has deleted one by one.
+    pub(super) deleted: Facts,
 }
 
 /// `advances`: the test begins at a later revision than usual.
@@ -102,8 +105,31 @@ pub(super) async fn run(
     let written =
         |has_lease| Facts::new(trace.written.iter().filter(|entry| entry.has_lease == has_lease));
     let (is_too_long, written, leased) = (trace.is_full(), written(false), written(true));
+    let keys: BTreeSet<&Bytes> =
+        trace.written.iter().filter(|one| !one.has_lease).map(|one| &one.key).collect();
+    let is_single = |call: &&Call| {
+        call.ranges.iter().all(|(_, end)| end.is_empty()) && keys.contains(&call.key)
+    };
+    let deleted = trace
+        .calls
+        .iter()
+        .filter(|call| call.is_removal() && !call.has_failed_comparison)
+        .filter(is_single);
+    let deleted =
+        deleted.map(|call| Entry { key: call.key.clone(), value: Bytes::new(), has_lease: false });
+    let deleted = Facts::new(deleted.collect::<Vec<_>>().iter());
     trace.calls.sort_by_key(|call| call.sent);
-    Ok(Trial { end, length, timeline, calls: trace.calls, is_too_long, data, written, leased })
+    Ok(Trial {
+        end,
+        length,
+        timeline,
+        calls: trace.calls,
+        is_too_long,
+        data,
+        written,
+        leased,
+        deleted,
+    })
 }
 
 /// The keys without leases, after late writes have had their effect.

@@ -19,6 +19,8 @@ pub(crate) struct Request {
     pub(crate) method: &'static str,
     pub(crate) is_write: bool,
     pub(crate) has_comparison: bool,
+    /// Whether it can write if its comparisons fail.
+    pub(crate) writes_otherwise: bool,
     /// Whether it reads without asking the leader.
     pub(crate) is_serializable: bool,
     /// That of the whole request.

@@ -57,6 +57,7 @@ pub(crate) struct Call {
     pub(crate) is_local: bool,
     /// Whether it puts a key with a lease.
     pub(crate) has_lease: bool,
+    /// Whether a comparison has kept it from writing.
     pub(crate) has_failed_comparison: bool,
     pub(crate) error: Option<String>,
     /// The first key of a watcher for the keys that it writes.
@@ -104,7 +105,8 @@ impl Trace {
                 });
             }
             Seen::Wrote { request, succeeded, .. } => {
-                self.compared.extend((!succeeded).then_some(request.checksum));
+                self.compared
+                    .extend((!succeeded && !request.writes_otherwise).then_some(request.checksum));
                 for put in request.put.iter().filter(|put| put.branch == Some(succeeded)) {
                     self.written.push(Entry {
                         key: put.key.clone(),

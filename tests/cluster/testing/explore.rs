@@ -100,6 +100,26 @@ async fn a_panic_counts_only_after_the_test_has_recovered() {
 }
 
 #[tokio::test]
+async fn a_check_an_undo_and_a_cleanup_that_fails_get_no_report() {
+    let found = explore("lose-response,fail-request", async |etcd| {
+        if etcd.put("job", "done").await.is_err() {
+            assert!(etcd.get("job").await?.is_some(), "it is not saved");
+        }
+        loop {
+            let key = format!("orders/{}", now());
+            match etcd.put(key.clone(), "book").await {
+                Ok(_) => break,
+                Err(_) => drop(etcd.delete(key).await?),
+            }
+        }
+        etcd.put("temporary", "1").await?;
+        Ok(drop(etcd.delete("temporary").await))
+    });
+    let found = found.await;
+    assert!(found.has_passed(), "{found}");
+}
+
+#[tokio::test]
 async fn a_test_that_is_killed_runs_again_on_its_data() {
     let found = explore("restart-command", async |etcd| {
         if etcd.get("first").await?.is_none() {

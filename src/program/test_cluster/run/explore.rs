@@ -52,6 +52,12 @@ pub(super) async fn run(
         _ if !exploration.reports.is_empty() => Err(Failure::with_code("", EXIT_ERROR)),
         Some(signal) => Err(interrupted(signal)),
         None if exploration.has_passed() => Ok(()),
+        None if exploration.plans.is_empty() => {
+            Err(trouble("the command has no request for these --faults"))
+        }
+        None if exploration.tried() > 0 => {
+            Err(trouble("some plans could not run; try a smaller --parallel"))
+        }
         None => Err(Failure::with_code(
             "no fault met the command; check --faults and --budget",
             EXIT_TROUBLE,

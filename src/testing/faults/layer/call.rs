@@ -54,6 +54,10 @@ impl Call {
                 call.described.is_write = false;
                 call.described.is_serializable = true;
                 call.described.has_comparison = !txn.compare.is_empty();
+                call.described.writes_otherwise = txn
+                    .failure
+                    .iter()
+                    .any(|one| !matches!(one.request, Some(Request::RequestRange(_))));
                 call.lock_lease = lock_lease(&txn);
                 call.described.swap = is_swap(&txn).then_some(call.described.checksum);
                 call.add_txn(txn, [Some(true), Some(false)]);

@@ -55,6 +55,20 @@ pub struct Finding {
     stem: Vec<u8>,
 }
 
+impl Finding {
+    /// The names of the rules.
+    pub(crate) const KINDS: [&str; 8] = [
+        sessions::USED.0,
+        sessions::NOT_REPLACED.0,
+        sessions::FORMER_HOLDER.0,
+        sessions::TOKEN.0,
+        watches::ABANDONED.0,
+        watches::GAP.0,
+        watches::COMPACTED.0,
+        writes::TWICE.0,
+    ];
+}
+
 /// See the module documentation.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Findings {

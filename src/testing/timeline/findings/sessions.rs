@@ -10,13 +10,13 @@ use crate::error::Error;
 use crate::testing::timeline::seen::{Request, Seen, quoted, stem};
 
 const NEW_LEASE: &str = "When a lease is not found or a renewal has the TTL 0, grant a new lease and write its keys again";
-const USED: Kind = ("dead-lease-used", NEW_LEASE);
+pub(super) const USED: Kind = ("dead-lease-used", NEW_LEASE);
 const USED_TEXT: &str =
     "kept using the lease of KEY, although it was told that the lease had ended";
-const NOT_REPLACED: Kind = ("dead-lease-not-replaced", NEW_LEASE);
-const FORMER_HOLDER: Kind =
+pub(super) const NOT_REPLACED: Kind = ("dead-lease-not-replaced", NEW_LEASE);
+pub(super) const FORMER_HOLDER: Kind =
     ("former-lock-holder", "Compare the lock's key in the transaction of each write");
-const TOKEN: Kind =
+pub(super) const TOKEN: Kind =
     ("refused-token-used", "After \"invalid auth token\", log in again and repeat the request");
 
 /// The most dead leases that are followed. The lowest IDs go first.

@@ -8,15 +8,15 @@ use bytes::Bytes;
 use super::{Cause, Context, FOLLOWED_MAX, Kind, REPAIR_TIME, Repeats};
 use crate::testing::timeline::seen::{Interruption, Range, Seen, contains};
 
-const ABANDONED: Kind = (
+pub(super) const ABANDONED: Kind = (
     "watch-abandoned",
     "When a watch ends, create it again after its last event. If it was compacted, read the keys again first",
 );
-const GAP: Kind = (
+pub(super) const GAP: Kind = (
     "watch-gap",
     "Resume after the revision of the last event, not after that of a header. After a compaction, read the keys again",
 );
-const COMPACTED: Kind = (
+pub(super) const COMPACTED: Kind = (
     "compacted-watch-repeated",
     "After a compaction, read the keys again, and watch from the revision of that read",
 );

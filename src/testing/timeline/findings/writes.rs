@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{Cause, Context, Kind};
 use crate::testing::timeline::seen::{Seen, quoted, stem};
 
-const TWICE: Kind = (
+pub(super) const TWICE: Kind = (
     "applied-twice",
     "A write that timed out may have been applied. Store a unique ID with it, and look for that before you repeat it",
 );
