@@ -26,6 +26,3 @@ require (
 )
 
 replace kvorum => ../../clients/go
-
-// Only kvorum/controlplane needs this version. The example stays on the release that etcd's client uses.
-exclude google.golang.org/protobuf v1.36.12-0.20260120151049-f2248ac996af

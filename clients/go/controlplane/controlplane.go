@@ -1,25 +1,23 @@
-// Package controlplane gives each test of an envtest suite the same Kubernetes objects, without a restart.
+// Package controlplane gives each test of an envtest suite the same Kubernetes objects, without a restart,
+// and finds the bugs of controllers with faults.
 //
-//	plane := controlplane.New(environment)         // before environment.Start
-//	options.Cache.NewInformer = plane.NewInformer  // in the options of a manager
-//	err := plane.Save()                            // after the CRDs and fixtures exist
-//	plane.Reset(t)                                 // at the beginning of each test
+//	plane := controlplane.New(environment)  // directly before environment.Start
+//	err := plane.StartManager(newManager)   // after it
+//	err = plane.Save()                      // after the CRDs and fixtures exist
+//	plane.Reset(t)                          // at the beginning of each test
+//	plane.Explore(t, create, change)        // a test without assertions
 //
 // It runs the program in $KVORUM, or else the kvorum in $PATH. Tests that share a Plane must not run in
-// parallel. docs/kubernetes.md says what a reset does not change.
+// parallel. docs/envtest.md is the manual. The package works with controller-runtime 0.22 to 0.25.
 package controlplane
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/url"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -35,6 +33,14 @@ const (
 	timeout = 30 * time.Second
 	// Save waits until nothing has changed for this time.
 	quiet = 200 * time.Millisecond
+	// `kvorum state` is tried so often, because an election can interrupt it.
+	stateAttemptsMax = 3
+)
+
+var (
+	errNotStarted = errors.New("the API server does not run: call environment.Start first")
+	errNotKvorum  = errors.New("the store is not a kvorum; unset TEST_ASSET_ETCD, Etcd.Path and DownloadBinaryAssets")
+	errNoManager  = errors.New("no manager uses this plane; start it with StartManager, or create it with ManagerConfig")
 )
 
 // T is the part of testing.TB that this package needs. GinkgoT() has it too.
@@ -53,6 +59,15 @@ type Plane struct {
 	// ReconcileTimeout is how long Reset waits for running reconciles. The default is 2 seconds. Reset then
 	// logs that one still runs, and continues, because a controller can be busy all the time.
 	ReconcileTimeout time.Duration
+	// Settle makes Reset continue until nothing has differed for this time. Set it, to 2 seconds for example,
+	// if controllers run in other processes, such as a kube-controller-manager.
+	Settle time.Duration
+	// RepairTimeout is how long Explore waits for the state of the clean runs before it reports a difference.
+	// The default is 5 seconds, or 65 seconds if a reconcile has returned RequeueAfter.
+	RepairTimeout time.Duration
+	// Ignore has what Explore does not compare: a kind, such as "Pod", or a field with all below it, such as
+	// "Widget.status.attempts".
+	Ignore []string
 
 	environment *envtest.Environment
 	program     string
@@ -61,31 +76,13 @@ type Plane struct {
 	// The file of the saved state. It is empty before Save.
 	stateFile string
 	hasFaults atomic.Bool
+	// The requests of managers pass it.
+	traffic traffic
+	// It is nil before StartManager.
+	manager *runningManager
 
 	mutex     sync.Mutex
 	informers []informer
-}
-
-// New makes kvorum the store of an environment that has not started yet. If Etcd.Path or $TEST_ASSET_ETCD
-// names an etcd, or with DownloadBinaryAssets, etcd is the store, and everything works except for Fault.
-func New(environment *envtest.Environment) *Plane {
-	plane := &Plane{environment: environment, program: command.Binary()}
-	if environment.DownloadBinaryAssets {
-		// envtest replaces Etcd.Path.
-		return plane
-	}
-	if environment.ControlPlane.Etcd == nil {
-		environment.ControlPlane.Etcd = &envtest.Etcd{}
-	}
-	store := environment.ControlPlane.Etcd
-	store.Path = cmp.Or(store.Path, os.Getenv("TEST_ASSET_ETCD"), plane.program)
-	// If the store cannot run, environment.Start says so.
-	if help, _ := exec.Command(store.Path, "--help").Output(); bytes.Contains(help, []byte("--listen-control-url")) {
-		plane.program = store.Path
-		plane.urlsFile = filepath.Join(os.TempDir(), "kvorum-"+rand.Text()+".json")
-		store.Configure().Set("listen-control-url", "http://127.0.0.1:0").Set("listen-urls-file", plane.urlsFile)
-	}
-	return plane
 }
 
 // Save records the state with which each test begins. It first waits until nothing is written for 200 ms.
@@ -150,11 +147,15 @@ func (p *Plane) Reset(t T) {
 func (p *Plane) reset(t T) error {
 	t.Helper()
 	patience := cmp.Or(p.ReconcileTimeout, 2*time.Second)
-	ctx, cancel := context.WithTimeout(context.Background(), timeout+2*patience)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout+2*patience+2*p.Settle)
 	defer cancel()
+	flags := []string{"--write-out=json"}
+	if p.Settle > 0 {
+		flags = append(flags, "--settle="+p.Settle.String())
+	}
 	var lists []list
 	for began, first := time.Now(), true; ; first = false {
-		output, err := p.state(ctx, "reset", "--write-out=json")
+		output, err := p.state(ctx, "reset", flags...)
 		if err != nil {
 			return err
 		}
@@ -166,7 +167,9 @@ func (p *Plane) reset(t T) error {
 		if !first && len(keys) == 0 && behind(lists) == nil {
 			return nil
 		}
-		if len(keys) > 0 && time.Since(began) > timeout/2+patience {
+		// The next pass only confirms this one.
+		flags = flags[:1]
+		if len(keys) > 0 && time.Since(began) > timeout/2+patience+p.Settle {
 			return fmt.Errorf("a controller keeps changing %v; call Save after it has started, or use Exclude", keys)
 		}
 		if lists, err = p.catchUp(ctx); err != nil {
@@ -185,11 +188,16 @@ func (p *Plane) Diff() (string, error) {
 	return p.state(ctx, "diff", "--write-out=simple")
 }
 
-func (p *Plane) state(ctx context.Context, name, flag string) (string, error) {
+func (p *Plane) state(ctx context.Context, name string, flags ...string) (output string, err error) {
 	if p.stateFile == "" {
 		return "", errors.New("no state is saved: call Save after environment.Start")
 	}
-	return p.run(ctx, "state", name, p.stateFile, flag)
+	for range stateAttemptsMax {
+		if output, err = p.run(ctx, append([]string{"state", name, p.stateFile}, flags...)...); err == nil || ctx.Err() != nil {
+			break
+		}
+	}
+	return output, err
 }
 
 // store returns the URL of the store, or nil if it has not started.

@@ -4,8 +4,11 @@ package controlplane
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
+	"slices"
 	"strings"
 
 	"k8s.io/apimachinery/pkg/runtime"
@@ -24,65 +27,118 @@ var otherKeys = map[string]string{
 	"ingresses":              "ingress",
 }
 
-// Fault causes a fault of requests for one resource, until Heal or the end of the test.
+var (
+	// After these actions, Heal cannot give the API server the store that it had.
+	lasting = []string{"add-member", "remove-member", "restore-snapshot", "restart-command"}
+	// These need other members.
+	ofClusters = []string{"kill", "stop", "restart", "cut", "isolate", "partition", "delay-network", "no-leader", "move-leader", "fail-disk"}
+)
+
+// Fault causes a fault of the store, until Heal or the end of the test. It meets the test and the controller.
 //
 // The action is one of `kvorum test-cluster`, with its flags: "hold-watch", "delay-watch 1s",
-// "lose-response --count 3", "fail-request too-many-requests". The resource is written as for kubectl:
-// "configmaps", "widgets.example.com". An empty one means all, which "compact" needs.
+// "lose-response --count 3", "fail-request too-many-requests", and after UseMembers also "kill leader". The
+// resource is written as for kubectl: "configmaps", "widgets.example.com". An empty one means all, which
+// "compact" and the faults of members need.
 func (p *Plane) Fault(t T, action, resource string) {
 	t.Helper()
-	words := strings.Fields(action)
-	if resource != "" {
-		prefix, err := p.prefix(resource)
-		if err != nil {
-			t.Fatalf("cannot find the resource %q: %v", resource, err)
-		}
-		words = append(words, "--prefix="+prefix)
-	}
-	if err := p.control(words...); err != nil {
+	if err := p.fault(strings.Fields(action), resource); err != nil {
 		t.Fatalf("cannot cause %q: %v", action, err)
 	}
-	p.hasFaults.Store(true)
 	t.Cleanup(func() { p.Heal(t) })
 }
 
-// Heal ends all faults. Held watches then get their events, in order.
+func (p *Plane) fault(words []string, resource string) error {
+	if len(words) == 0 {
+		return errors.New(`the action is empty; give one such as "lose-response"`)
+	}
+	if slices.Contains(lasting, words[0]) {
+		return errors.New(`Heal cannot undo it; use a fault such as "kill leader"`)
+	}
+	// "kill-leader" is "kill leader".
+	name := strings.TrimSuffix(strings.TrimSuffix(words[0], "-leader"), "-follower")
+	if slices.Contains(ofClusters, words[0]) || slices.Contains(ofClusters, name) {
+		if resource != "" {
+			return errors.New(`a fault of members meets all resources; give "" as the resource`)
+		}
+		output, err := p.control("members")
+		if err != nil {
+			return err
+		}
+		var cluster struct{ Members []any }
+		if json.Unmarshal([]byte(output), &cluster) == nil && len(cluster.Members) == 1 {
+			return errors.New("the store has one member; call UseMembers(3) before environment.Start, or set ETCD_TEST_MEMBERS=3")
+		}
+	}
+	if resource != "" {
+		prefix, err := p.prefix(resource)
+		if err != nil {
+			return err
+		}
+		words = append(words, "--prefix="+prefix)
+	}
+	_, err := p.control(words...)
+	if err == nil {
+		p.hasFaults.Store(true)
+	}
+	return err
+}
+
+// Heal ends all faults, restarts the members that are down, and waits for a leader. Held watches then get
+// their events, in order.
 func (p *Plane) Heal(t T) {
 	t.Helper()
-	if p.hasFaults.Swap(false) {
-		if err := p.control("heal"); err != nil {
+	p.traffic.heal()
+	if !p.hasFaults.Swap(false) {
+		return
+	}
+	actions := []string{"quiet"}
+	if os.Getenv("KVORUM_TEST_CLUSTER") != "" {
+		// "quiet" would also end the faults of `kvorum test-cluster run` for the rest of the suite.
+		actions = []string{"heal", "restart all"}
+	}
+	for _, action := range actions {
+		if _, err := p.control(strings.Fields(action)...); err != nil {
 			t.Fatalf("cannot end the faults: %v", err)
 		}
 	}
 }
 
-func (p *Plane) control(action ...string) error {
+func (p *Plane) control(action ...string) (string, error) {
 	if p.urlsFile == "" {
-		return errors.New("the store is not a kvorum; unset TEST_ASSET_ETCD, Etcd.Path and DownloadBinaryAssets")
+		return "", errNotKvorum
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	_, err := p.run(ctx, append([]string{"test-cluster", "--control=" + p.urlsFile}, action...)...)
-	return err
+	return p.run(ctx, append([]string{"test-cluster", "--control=" + p.urlsFile}, action...)...)
+}
+
+// resource finds a resource that is written as for kubectl.
+func (p *Plane) resource(name string) (schema.GroupResource, error) {
+	if p.environment.Config == nil {
+		return schema.GroupResource{}, errNotStarted
+	}
+	server, err := discovery.NewDiscoveryClientForConfig(p.environment.Config)
+	if err != nil {
+		return schema.GroupResource{}, err
+	}
+	groups, err := restmapper.GetAPIGroupResources(server)
+	if err != nil {
+		return schema.GroupResource{}, err
+	}
+	mapper := restmapper.NewShortcutExpander(restmapper.NewDiscoveryRESTMapper(groups), server, nil)
+	found, err := mapper.ResourceFor(schema.ParseGroupResource(name).WithVersion(""))
+	if err != nil {
+		err = fmt.Errorf("cannot find the resource %q: %w; use a name of `kubectl api-resources`", name, err)
+	}
+	return found.GroupResource(), err
 }
 
 // prefix returns the prefix of a resource's keys.
 func (p *Plane) prefix(resource string) (string, error) {
-	if p.environment.Config == nil {
-		return "", errors.New("the API server does not run: call environment.Start first")
-	}
-	server, err := discovery.NewDiscoveryClientForConfig(p.environment.Config)
+	found, err := p.resource(resource)
 	if err != nil {
 		return "", err
-	}
-	groups, err := restmapper.GetAPIGroupResources(server)
-	if err != nil {
-		return "", err
-	}
-	mapper := restmapper.NewShortcutExpander(restmapper.NewDiscoveryRESTMapper(groups), server, nil)
-	found, err := mapper.ResourceFor(schema.ParseGroupResource(resource).WithVersion(""))
-	if err != nil {
-		return "", fmt.Errorf("%w; use a name of `kubectl api-resources`", err)
 	}
 	// Tests often add their own types to scheme.Scheme, so this is a new one.
 	builtIn := runtime.NewScheme()

@@ -61,7 +61,11 @@ func (p *Plane) catchUp(ctx context.Context) ([]list, error) {
 	lists, errs := make([]list, len(informers)), make([]error, len(informers))
 	var group sync.WaitGroup
 	for at, one := range informers {
-		group.Go(func() { lists[at], errs[at] = one.catchUp(ctx) })
+		group.Add(1)
+		go func() {
+			defer group.Done()
+			lists[at], errs[at] = one.catchUp(ctx)
+		}()
 	}
 	group.Wait()
 	return lists, errors.Join(errs...)
@@ -129,19 +133,35 @@ func behind(lists []list) error {
 // It returns false if one still runs after the timeout.
 func waitForWorkers(timeout time.Duration) bool {
 	for end := time.Now().Add(timeout); time.Now().Before(end); time.Sleep(poll) {
-		// After an error, the other metrics are returned.
-		families, _ := metrics.Registry.Gather()
-		workers := 0.0
-		for _, family := range families {
-			if family.GetName() == "controller_runtime_active_workers" {
-				for _, metric := range family.GetMetric() {
-					workers += metric.GetGauge().GetValue()
-				}
-			}
-		}
-		if workers == 0 {
+		if activeWorkers() == 0 {
 			return true
 		}
 	}
 	return false
+}
+
+func activeWorkers() float64 { return metric("controller_runtime_active_workers", "") }
+
+// laterReconciles counts the reconciles of this process that have returned RequeueAfter.
+func laterReconciles() float64 { return metric("controller_runtime_reconcile_total", "requeue_after") }
+
+// metric returns the sum of a gauge or counter for all controllers, with this value of the label "result".
+func metric(name, result string) (sum float64) {
+	// After an error, the other metrics are returned.
+	families, _ := metrics.Registry.Gather()
+	for _, family := range families {
+		if family.GetName() != name {
+			continue
+		}
+		for _, one := range family.GetMetric() {
+			isSelected := result == ""
+			for _, label := range one.GetLabel() {
+				isSelected = isSelected || label.GetName() == "result" && label.GetValue() == result
+			}
+			if isSelected {
+				sum += one.GetGauge().GetValue() + one.GetCounter().GetValue()
+			}
+		}
+	}
+	return sum
 }

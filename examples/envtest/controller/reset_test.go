@@ -136,7 +136,11 @@ func informers(t *testing.T) func(*testing.T) {
 		must(t, err)
 	}
 	var running sync.WaitGroup
-	running.Go(func() { _ = own.Start(t.Context()) })
+	running.Add(1)
+	go func() {
+		defer running.Done()
+		_ = own.Start(t.Context())
+	}()
 	t.Cleanup(running.Wait)
 	own.WaitForCacheSync(t.Context())
 

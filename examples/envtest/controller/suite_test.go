@@ -1,13 +1,12 @@
 package controller
 
 import (
-	"context"
 	"errors"
 	"log"
 	"testing"
 
 	"github.com/go-logr/logr"
-	corev1 "k8s.io/api/core/v1"
+	"k8s.io/client-go/rest"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/envtest"
 	ctrllog "sigs.k8s.io/controller-runtime/pkg/log"
@@ -43,42 +42,28 @@ func TestMain(m *testing.M) {
 }
 
 // start starts a suite. Call its stop after an error too.
-func start(environment *envtest.Environment) (*suite, error) {
+func start(environment *envtest.Environment, settings ...func(*controlplane.Plane) error) (*suite, error) {
 	environment.CRDDirectoryPaths = []string{"widget.yaml"}
-	s := &suite{Plane: controlplane.New(environment), environment: environment, stop: environment.Stop}
-	config, err := environment.Start()
-	if err != nil {
-		s.stop = func() error { return nil }
-		return s, err
-	}
-	if s.api, err = client.New(config, client.Options{FieldOwner: "test"}); err != nil {
-		return s, err
-	}
-
-	var options manager.Options
-	options.Cache.NewInformer = s.NewInformer
-	options.Client.FieldOwner = "widget-controller"
-	options.Metrics.BindAddress = "0"
-	options.Controller.SkipNameValidation = new(true)
-	if s.manager, err = manager.New(config, options); err != nil {
-		return s, err
-	}
-	if err := Add(s.manager); err != nil {
-		return s, err
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error)
-	go func() { ended <- s.manager.Start(ctx) }()
-	s.stop = func() error {
-		cancel()
-		return errors.Join(<-ended, environment.Stop())
-	}
-	// A fault must not meet the first lists of the informers.
-	for _, kind := range []client.Object{NewWidget("", ""), &corev1.ConfigMap{}} {
-		if _, err := s.manager.GetCache().GetInformer(ctx, kind); err != nil {
+	s := &suite{Plane: controlplane.New(environment), environment: environment, stop: func() error { return nil }}
+	for _, set := range settings {
+		if err := set(s.Plane); err != nil {
 			return s, err
 		}
 	}
-	s.manager.GetCache().WaitForCacheSync(ctx)
-	return s, nil
+	config, err := environment.Start()
+	if err != nil {
+		return s, err
+	}
+	s.stop = func() error { return errors.Join(s.StopManager(), environment.Stop()) }
+	if s.api, err = client.New(config, client.Options{}); err != nil {
+		return s, err
+	}
+	s.api = client.WithFieldOwner(s.api, "test")
+	return s, s.StartManager(func(config *rest.Config, options manager.Options) (_ manager.Manager, err error) {
+		config.UserAgent = "widget-controller"
+		if s.manager, err = manager.New(config, options); err != nil {
+			return nil, err
+		}
+		return s.manager, Add(s.manager)
+	})
 }

@@ -44,7 +44,8 @@ func Run(ctx context.Context, binary string, variables []string, stdin string, a
 	command.Stdin = strings.NewReader(stdin)
 	command.WaitDelay = outputMax
 	output, err := command.Output()
-	exit, hasRun := errors.AsType[*exec.ExitError](err)
+	var exit *exec.ExitError
+	hasRun := errors.As(err, &exit)
 	switch {
 	case err == nil || hasRun && name == "kvorum state diff" && exit.ExitCode() == 1 && len(output) > 0:
 		return string(output), nil

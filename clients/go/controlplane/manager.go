@@ -1,0 +1,93 @@
+package controlplane
+
+// This file starts and stops the user's manager.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"k8s.io/client-go/rest"
+	"sigs.k8s.io/controller-runtime/pkg/manager"
+)
+
+// NewManager creates a manager from this config and these options, and adds its controllers. It can add to
+// the options. It must create each reconciler anew, so that a restart loses what is in memory.
+type NewManager func(*rest.Config, manager.Options) (manager.Manager, error)
+
+type runningManager struct {
+	create NewManager
+	// It returns when the manager has ended.
+	stop func() error
+}
+
+// ManagerConfig returns the config for a manager that you start yourself. ManagerFault and Explore meet only
+// its requests, so give the test's client the config of envtest. Call it after environment.Start.
+func (p *Plane) ManagerConfig() *rest.Config {
+	if p.environment.Config == nil {
+		panic(errNotStarted)
+	}
+	config := rest.CopyConfig(p.environment.Config)
+	life := p.traffic.newLife()
+	config.Wrap(func(next http.RoundTripper) http.RoundTripper { return &transport{next, &p.traffic, life} })
+	return config
+}
+
+// StartManager starts a manager with ManagerConfig and NewInformer, instead of the one that it has started
+// before. Explore can restart it. Call StopManager before environment.Stop.
+func (p *Plane) StartManager(create NewManager) error {
+	if p.environment.Config == nil {
+		return errNotStarted
+	}
+	if err := p.StopManager(); err != nil {
+		return err
+	}
+	var options manager.Options
+	options.Cache.NewInformer = p.NewInformer
+	options.Metrics.BindAddress = "0"
+	// The controllers of the next manager have the same names.
+	yes := true
+	options.Controller.SkipNameValidation = &yes
+	created, err := create(p.ManagerConfig(), options)
+	if err != nil {
+		return fmt.Errorf("cannot create the manager: %w", err)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	ended := make(chan error, 1)
+	go func() { ended <- created.Start(ctx) }()
+	p.manager = &runningManager{create, func() error {
+		cancel()
+		select {
+		case err := <-ended:
+			return err
+		case <-time.After(timeout):
+			return fmt.Errorf("it still runs after %v; let its reconciles end with their context", timeout)
+		}
+	}}
+	select {
+	case err := <-ended:
+		p.manager = nil
+		cancel()
+		return fmt.Errorf("the manager has ended at its start: %w", err)
+	case <-time.After(timeout):
+		return errors.Join(fmt.Errorf("the manager has not started after %v; see its log", timeout), p.StopManager())
+	case <-created.Elected():
+	}
+	// The controllers now create their informers.
+	return p.waitForQuiet(shortQuiet)
+}
+
+// StopManager stops the manager of StartManager, if there is one.
+func (p *Plane) StopManager() error {
+	running := p.manager
+	if running == nil {
+		return nil
+	}
+	p.manager = nil
+	if err := running.stop(); err != nil {
+		return fmt.Errorf("cannot stop the manager: %w", err)
+	}
+	return nil
+}

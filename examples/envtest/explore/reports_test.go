@@ -1,0 +1,121 @@
+package explore
+
+// These tests check Explore itself. A suite of your own needs none of them.
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"flag"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/manager"
+	"sigs.k8s.io/controller-runtime/pkg/reconcile"
+
+	"example.com/envtest/controller"
+	"kvorum/controlplane"
+)
+
+var allPlans = flag.Bool("all-plans", false, "run all plans in the tests that need only one")
+
+// failure turns a failure of the test into a panic with its text.
+type failure struct{ *testing.T }
+
+func (failure) Fatalf(format string, arguments ...any) { panic(fmt.Sprintf(format, arguments...)) }
+
+func failsWith(t *testing.T, test func(controlplane.T), texts ...string) {
+	t.Helper()
+	plane.RepairTimeout = 500 * time.Millisecond
+	defer func() {
+		plane.RepairTimeout = 0
+		output := fmt.Sprint(recover())
+		for _, text := range texts {
+			if !strings.Contains(output, text) {
+				t.Errorf("%q is missing in:\n%s", text, output)
+			}
+		}
+	}()
+	test(failure{t})
+}
+
+func only(t *testing.T, plan string) {
+	if !*allPlans {
+		t.Setenv("KVORUM_PLAN", plan)
+	}
+}
+
+func TestAChildThatIsCreatedTwiceIsReported(t *testing.T) {
+	only(t, "1/create/configmaps/1/stale-cache")
+	failsWith(t, func(t controlplane.T) { exploreChild(t, true) },
+		"reports: 1,", "ConfigMap default/lamp-* was created twice", "1/create/configmaps/1/stale-cache")
+}
+
+func TestPlansWithOneCauseAreOneReport(t *testing.T) {
+	failsWith(t, func(t controlplane.T) { exploreRollout(t, true) },
+		"reports: 1,", `"create configmaps default/lamp"`, "1/patch/deployments.apps/1/fail-request",
+		`Deployment default/lamp .spec.template.metadata.annotations.size is missing, and "large" after a clean run`,
+		"KVORUM_PLAN=1/create/configmaps/1/lose-response go test -run '^"+t.Name()+"$'")
+}
+
+func TestASkippedCleanupIsReported(t *testing.T) {
+	only(t, "1/create/configmaps/1/restart")
+	failsWith(t, func(t controlplane.T) { exploreCleanup(t, true) },
+		"reports: 1,", "after step 2", "ConfigMap kube-public/lamp exists, but not after a clean run")
+}
+
+func TestAnIgnoredFieldIsNotReported(t *testing.T) {
+	only(t, "1/create/configmaps/1/lose-response")
+	plane.Ignore = []string{"Deployment.spec.template.metadata"}
+	defer func() { plane.Ignore = nil }()
+	exploreRollout(t, true)
+}
+
+// This controller is correct. It chooses names and values at random, and repeats a failed write only after a second.
+func TestRandomValuesAndALateRepairAreNotReported(t *testing.T) {
+	only(t, "1/create/secrets/1/fail-request")
+	plane.RepairTimeout = 2 * time.Second
+	defer func() { plane.RepairTimeout = 0 }()
+	startManager(t, func(m manager.Manager) error {
+		return forWidgets(m, reconcile.Func(func(ctx context.Context, request reconcile.Request) (reconcile.Result, error) {
+			var secrets corev1.SecretList
+			err := errors.Join(m.GetAPIReader().Get(ctx, request.NamespacedName, controller.NewWidget("", "")),
+				m.GetAPIReader().List(ctx, &secrets, client.InNamespace(request.Namespace)))
+			if err != nil || len(secrets.Items) > 0 {
+				return reconcile.Result{}, client.IgnoreNotFound(err)
+			}
+			secret := &corev1.Secret{
+				ObjectMeta: metav1.ObjectMeta{Namespace: request.Namespace, Name: strings.ToLower(rand.Text())},
+				StringData: map[string]string{"password": rand.Text(), rand.Text(): "key"},
+			}
+			if m.GetClient().Create(ctx, secret) != nil {
+				return reconcile.Result{RequeueAfter: time.Second}, nil
+			}
+			return reconcile.Result{}, nil
+		}))
+	})
+	plane.Explore(t, createWidget)
+}
+
+func TestAScenarioThatTestsNothingFails(t *testing.T) {
+	startManager(t, controller.Add)
+	failsWith(t, func(t controlplane.T) { plane.Explore(t, createDeployment) }, "the manager writes nothing")
+	failsWith(t, func(t controlplane.T) { plane.Explore(t, deleteWidget) }, "without a fault, step 1 fails")
+
+	// Only the two clean runs have a write.
+	t.Setenv("KVORUM_PLAN", "1/create/configmaps/1/fail-request")
+	runs := 0
+	failsWith(t, func(t controlplane.T) {
+		plane.Explore(t, func(ctx context.Context) error {
+			if runs++; runs > 2 {
+				return nil
+			}
+			return createWidget(ctx)
+		})
+	}, "plans tried: 0, plans that met nothing: 1")
+}
