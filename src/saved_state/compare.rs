@@ -1,8 +1,8 @@
 //! Finds the keys that differ from a saved state.
 //!
 //! A key whose revision is the saved one is unchanged, so only keys and revisions are listed. Of the other
-//! keys the values are read, because an earlier reset has written saved values at new revisions. Only the
-//! current revision is needed, so compactions do not matter.
+//! keys the values are read, because an earlier reset has written saved values at new revisions, unless the
+//! [mark](super::mark) covers them. Only the current revision is needed, so compactions do not matter.
 //!
 //! Revisions prove nothing in another cluster. Its ID can be the same, because the ID depends only on the
 //! peer URLs and the token. So the keys that are older than the saved state must also agree with it, and
@@ -10,8 +10,9 @@
 
 use bytes::Bytes;
 
+use super::selection::ranges;
 use super::store::{self, Store};
-use super::{SavedState, StateError};
+use super::{SavedState, StateError, kubernetes};
 use crate::client::remote;
 use crate::error::Error;
 use crate::pb::etcdserverpb::RangeRequest;
@@ -20,6 +21,9 @@ use crate::pb::mvccpb::KeyValue;
 /// Of some keys with the saved revisions, the values are compared too: of the first so many, and of up to so
 /// many at equal distances.
 const SAMPLES: usize = 8;
+/// The most values that are in memory at a time, and in one response.
+const VALUES_MAX: usize = 1000;
+const RUN_KEYS_MAX: usize = 100;
 
 /// A key in the saved state, in the store, or in both.
 pub(super) struct Pair<'a> {
@@ -64,52 +68,80 @@ impl Pair<'_> {
     }
 }
 
-/// Returns the current revision, and the keys that differ at it, in order.
-pub(super) async fn differences<'a>(
-    state: &'a SavedState,
-    store: &impl Store,
-    purpose: Purpose,
-) -> Result<(i64, Vec<Pair<'a>>), StateError> {
-    store::despite_compaction(|| once(state, store, purpose)).await
+/// The result of a comparison.
+pub(super) struct Differences<T> {
+    pub(super) revision: i64,
+    /// Something for each key that differs at that revision, in order.
+    pub(super) kept: Vec<T>,
+    /// The number of values that were read.
+    pub(super) read: usize,
 }
 
-async fn once<'a>(
+pub(super) async fn differences<'a, T>(
     state: &'a SavedState,
     store: &impl Store,
     purpose: Purpose,
-) -> Result<(i64, Vec<Pair<'a>>), StateError> {
+    keep: impl Fn(Pair<'a>) -> T,
+) -> Result<Differences<T>, StateError> {
+    store::despite_compaction(|| once(state, store, purpose, &keep)).await
+}
+
+async fn once<'a, T>(
+    state: &'a SavedState,
+    store: &impl Store,
+    purpose: Purpose,
+    keep: impl Fn(Pair<'a>) -> T,
+) -> Result<Differences<T>, StateError> {
     let saved = &state.contents;
-    let (mut header, keys) = store::list(store, &saved.selections, true).await?;
-    // Most keys are unchanged, and collecting them would take as long as listing them.
-    let (step, mut unchanged) = (saved.kvs.len().div_ceil(SAMPLES).max(1), 0);
-    let (mut samples, mut pairs) = (Vec::new(), Vec::new());
-    for pair in join(&saved.kvs, keys) {
-        if !pair.has_saved_revisions() {
-            pairs.push(pair);
-            continue;
-        }
-        if unchanged < SAMPLES || unchanged % step == 0 {
-            samples.push(pair);
-        }
-        unchanged += 1;
-    }
-    read_values(store, &mut samples, header.revision, purpose).await?;
+    let (header, keys) = store::list(store, &saved.selections, true).await?;
+    let (revision, ranges) = (header.revision, ranges(&saved.selections));
+    let resets_leases =
+        saved.selections.iter().any(|selection| selection.names(kubernetes::LEASES));
+    let is_renewed = |pair: &Pair| {
+        !resets_leases && pair.both().is_some_and(|(kv, _)| kv.key.starts_with(kubernetes::LEASES))
+    };
+    // The pairs are built anew for each step. Most keys are unchanged, and collecting them would take as long as listing them.
+    let pairs = || join(&saved.kvs, &keys).enumerate().filter(|(_, pair)| !is_renewed(pair));
+    let samples = |is_chosen: &dyn Fn(&Pair) -> bool| -> Vec<_> {
+        let step = saved.kvs.len().div_ceil(SAMPLES).max(1);
+        let chosen = pairs().filter(|(_, pair)| is_chosen(pair)).enumerate();
+        chosen.filter(|(at, _)| *at < SAMPLES || at % step == 0).map(|(_, pair)| pair).collect()
+    };
+    let mark = state.mark.revision();
+    let is_marked = |pair: &Pair| {
+        pair.both().is_some_and(|(_, kv)| (saved.revision + 1..=mark).contains(&kv.mod_revision))
+    };
+    let (mut unchanged, mut marked) =
+        (samples(&|pair| pair.has_saved_revisions()), samples(&is_marked));
+    read_values(store, &mut unchanged, &ranges, revision, purpose).await?;
+    read_values(store, &mut marked, &ranges, revision, purpose).await?;
+    let are_intact = |samples: &[(usize, Pair)]| !samples.iter().any(|(_, pair)| pair.differs());
     let is_same_cluster = header.cluster_id == saved.cluster_id
-        && header.revision >= saved.revision
-        && !pairs.iter().any(|pair| pair.contradicts(saved.revision))
-        && !samples.iter().any(Pair::differs)
-        && (!samples.is_empty() || history_agrees(state, store).await?);
-    if is_same_cluster {
-        read_values(store, &mut pairs, header.revision, purpose).await?;
-    } else if purpose == Purpose::Diff || state.allows_other_cluster {
-        let kvs;
-        (header, kvs) = store::list(store, &saved.selections, false).await?;
-        pairs = join(&saved.kvs, kvs).collect();
-    } else {
+        && revision >= saved.revision
+        && !pairs()
+            .any(|(_, pair)| !pair.has_saved_revisions() && pair.contradicts(saved.revision))
+        && are_intact(&unchanged)
+        && (!unchanged.is_empty() || history_agrees(state, store).await?);
+    if !is_same_cluster && purpose == Purpose::Reset && !state.allows_other_cluster {
         return Err(StateError::OtherCluster { saved: saved.cluster_id, found: header.cluster_id });
     }
-    pairs.retain(Pair::differs);
-    Ok((header.revision, pairs))
+    let has_mark =
+        is_same_cluster && !state.allows_other_cluster && mark <= revision && are_intact(&marked);
+    let is_changed = |pair: &Pair| {
+        !(is_renewed(pair)
+            || is_same_cluster && pair.has_saved_revisions()
+            || has_mark && is_marked(pair))
+    };
+    let (mut all, mut kept, mut read) = (join(&saved.kvs, &keys).enumerate(), Vec::new(), 0);
+    loop {
+        let mut some: Vec<_> =
+            all.by_ref().filter(|(_, pair)| is_changed(pair)).take(VALUES_MAX).collect();
+        if some.is_empty() {
+            return Ok(Differences { revision, kept, read });
+        }
+        read += read_values(store, &mut some, &ranges, revision, purpose).await?;
+        kept.extend(some.into_iter().map(|(_, pair)| pair).filter(Pair::differs).map(&keep));
+    }
 }
 
 /// Whether the store had the first saved key at the saved revision, as far as it still knows.
@@ -126,31 +158,53 @@ async fn history_agrees(state: &SavedState, store: &impl Store) -> Result<bool, 
 }
 
 /// Joins two lists that are in the order of their keys.
-fn join(saved: &[KeyValue], current: Vec<KeyValue>) -> impl Iterator<Item = Pair<'_>> {
-    let (mut saved, mut current) = (saved.iter().peekable(), current.into_iter().peekable());
+fn join<'a>(saved: &'a [KeyValue], current: &[KeyValue]) -> impl Iterator<Item = Pair<'a>> {
+    let (mut saved, mut current) = (saved.iter().peekable(), current.iter().peekable());
     std::iter::from_fn(move || {
         let old = saved.next_if(|old| current.peek().is_none_or(|new| old.key <= new.key));
         let new = current.next_if(|new| old.is_none_or(|old| old.key == new.key));
-        (old.is_some() || new.is_some()).then_some(Pair { saved: old, current: new })
+        (old.is_some() || new.is_some()).then_some(Pair { saved: old, current: new.cloned() })
     })
 }
 
-/// Adds the values and leases to the current keys.
+/// Adds the values and leases to the current keys, and returns their number. Each pair has its place in the order of
+/// all keys. Neighbours in one of the selected ranges share a request.
 async fn read_values(
     store: &impl Store,
-    pairs: &mut [Pair<'_>],
+    pairs: &mut [(usize, Pair<'_>)],
+    ranges: &[(Bytes, Bytes)],
     revision: i64,
     purpose: Purpose,
+) -> Result<usize, Error> {
+    let needed =
+        pairs.iter_mut().filter(|(_, pair)| pair.saved.is_some() || purpose == Purpose::Diff);
+    let mut kvs: Vec<(usize, &mut KeyValue)> =
+        needed.filter_map(|(at, pair)| Some((*at, pair.current.as_mut()?))).collect();
+    let range_of = |kv: &KeyValue| ranges.partition_point(|(start, _)| *start <= kv.key);
+    let runs = kvs.chunk_by_mut(|(at, kv), (next_at, next)| {
+        at + 1 == *next_at && range_of(kv) == range_of(next)
+    });
+    let runs: Vec<_> = runs.flat_map(|run| run.chunks_mut(RUN_KEYS_MAX)).collect();
+    let reads: Vec<_> = runs.into_iter().map(|run| read_run(store, run, revision)).collect();
+    store::pipelined(reads.into_iter()).await?;
+    Ok(kvs.len())
+}
+
+async fn read_run(
+    store: &impl Store,
+    run: &mut [(usize, &mut KeyValue)],
+    revision: i64,
 ) -> Result<(), Error> {
-    let needed = pairs.iter_mut().filter(|pair| pair.saved.is_some() || purpose == Purpose::Diff);
-    let kvs: Vec<&mut KeyValue> = needed.filter_map(|pair| pair.current.as_mut()).collect();
-    let keys: Vec<Bytes> = kvs.iter().map(|kv| kv.key.clone()).collect();
-    let get = |key| store.range(RangeRequest { key, revision, ..RangeRequest::default() });
-    for (kv, mut response) in
-        kvs.into_iter().zip(store::pipelined(keys.into_iter().map(get)).await?)
-    {
+    let Some(((_, first), (_, last))) = run.first().zip(run.last()) else { return Ok(()) };
+    let range_end =
+        if run.len() > 1 { [&last.key[..], b"\0"].concat().into() } else { Bytes::new() };
+    let request =
+        RangeRequest { key: first.key.clone(), range_end, revision, ..RangeRequest::default() };
+    let found = store.range(request).await?.kvs.into_iter().map(remote::decode);
+    let mut found = found.collect::<Result<Vec<_>, _>>()?.into_iter();
+    for (_, kv) in run {
         // The key was listed at this revision. A compaction that runs may have removed it.
-        *kv = remote::decode(response.kvs.pop().ok_or(Error::Compacted)?)?;
+        **kv = found.find(|one| one.key == kv.key).ok_or(Error::Compacted)?;
     }
     Ok(())
 }

@@ -73,10 +73,20 @@ impl SavedState {
     /// # Errors
     /// [`StateError::Store`].
     pub async fn diff(&self, store: &impl Store) -> Result<Diff, StateError> {
-        let (_, pairs) = differences(self, store, Purpose::Diff).await?;
-        Ok(Diff {
-            changes: pairs.iter().map(|pair| Change::of(pair, self.shows_secrets)).collect(),
-        })
+        Ok(Diff { changes: self.diff_with(store, |change| change).await? })
+    }
+
+    /// [`diff`](SavedState::diff), but keeps only what `keep` returns for each change. That takes less memory.
+    ///
+    /// # Errors
+    /// [`StateError::Store`].
+    pub async fn diff_with<T>(
+        &self,
+        store: &impl Store,
+        keep: impl Fn(Change) -> T,
+    ) -> Result<Vec<T>, StateError> {
+        let keep = |pair: Pair| keep(Change::of(&pair, self.shows_secrets));
+        Ok(differences(self, store, Purpose::Diff, keep).await?.kept)
     }
 }
 

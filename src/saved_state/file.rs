@@ -71,7 +71,7 @@ impl SavedState {
         }
         file.take(BYTES_MAX as u64).read_to_end(&mut bytes).map_err(failed)?;
         let contents = decode(&bytes.into()).ok_or_else(|| refused(DAMAGED))?;
-        Ok(SavedState { contents, allows_other_cluster: false, shows_secrets: false })
+        Ok(SavedState::new(contents))
     }
 }
 

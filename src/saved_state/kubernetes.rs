@@ -16,6 +16,10 @@ const REGISTRY: &[u8] = b"/registry/";
 /// A value in protobuf begins with this.
 const ENVELOPE: &[u8] = b"k8s\0";
 
+/// Lease objects are heartbeats and elections. A reset would give one back to a holder that has ended, or let a healthy
+/// node look silent.
+pub(super) const LEASES: &[u8] = b"/registry/leases/";
+
 /// Keys below [`REGISTRY`] with which running API servers announce themselves.
 const OF_API_SERVERS: [&[u8]; 3] =
     [b"masterleases/", b"peerserverleases/", b"leases/kube-system/apiserver-"];

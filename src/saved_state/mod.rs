@@ -28,6 +28,7 @@ mod compare;
 mod diff;
 mod file;
 mod kubernetes;
+mod mark;
 mod reset;
 mod selection;
 mod store;
@@ -38,6 +39,7 @@ use std::{fmt, io};
 
 pub use self::diff::{Change, ChangeKind, Diff, Field};
 pub use self::kubernetes::Object;
+use self::mark::Mark;
 pub use self::reset::Reset;
 pub use self::selection::Selection;
 pub use self::store::Store;
@@ -53,6 +55,7 @@ pub struct SavedState {
     contents: Contents,
     allows_other_cluster: bool,
     shows_secrets: bool,
+    mark: Mark,
 }
 
 /// What a file contains.
@@ -158,7 +161,16 @@ impl SavedState {
         kvs.retain(|kv| kv.lease == 0 || has(kv.lease));
         let (cluster_id, revision) = (header.cluster_id, header.revision);
         let contents = Contents { cluster_id, revision, selections, kvs, leases };
-        Ok(SavedState { contents, allows_other_cluster: false, shows_secrets: false })
+        Ok(SavedState::new(contents))
+    }
+
+    fn new(contents: Contents) -> SavedState {
+        SavedState {
+            contents,
+            allows_other_cluster: false,
+            shows_secrets: false,
+            mark: Mark::default(),
+        }
     }
 
     /// Limits [`diff`](SavedState::diff) and [`reset`](SavedState::reset) to a part of what was selected.
@@ -184,6 +196,11 @@ impl SavedState {
     /// The number of saved keys.
     pub fn key_count(&self) -> usize {
         self.contents.kvs.len()
+    }
+
+    /// Whether a saved key begins so.
+    pub fn has_prefix(&self, prefix: &[u8]) -> bool {
+        self.contents.kvs.iter().any(|kv| kv.key.starts_with(prefix))
     }
 
     /// The revision at which the keys were read.

@@ -1,6 +1,6 @@
 //! Writes a saved state back.
 //!
-//! A reset keeps no state of its own: each pass compares, and writes what differs. So the next reset
+//! Each pass compares, and writes what differs. So the next reset
 //! completes one that was interrupted.
 //!
 //! Each key gets a revision of its own. The watch cache of Kubernetes counts a revision as reached at its
@@ -8,11 +8,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::compare::{Pair, Purpose, differences};
+use super::compare::{Differences, Pair, Purpose, differences};
 use super::store::{Store, pipelined};
 use super::{SavedState, StateError, kubernetes, text};
 use crate::error::Error;
@@ -22,6 +23,10 @@ use crate::pb::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
+use crate::pb::mvccpb::KeyValue;
+
+/// The time between two looks at a store that should stay as it is.
+const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
 /// Passes that write. The controllers of Kubernetes usually cause a second one.
 const PASSES_MAX: usize = 20;
 /// An error names so many keys.
@@ -50,10 +55,16 @@ impl SavedState {
     pub async fn reset(&self, store: &impl Store) -> Result<Reset, StateError> {
         let mut reset = Reset::default();
         loop {
-            let (mut revision, pairs) = differences(self, store, Purpose::Reset).await?;
-            let Some(key) = pairs.first().map(Pair::key) else { return Ok(reset) };
+            let Differences { mut revision, kept: pairs, read } =
+                differences(self, store, Purpose::Reset, Write::of).await?;
+            let Some(key) = pairs.first().map(|first| first.key.clone()) else {
+                self.mark.set(revision, read + reset.restored.len());
+                return Ok(reset);
+            };
             if reset.passes == PASSES_MAX {
-                return Err(StateError::KeepsChanging(pairs.iter().map(Pair::key).collect()));
+                return Err(StateError::KeepsChanging(
+                    pairs.into_iter().map(|one| one.key).collect(),
+                ));
             }
             reset.passes += 1;
             pipelined(self.leases_of(&pairs).into_iter().map(|lease| grant(store, lease))).await?;
@@ -67,33 +78,85 @@ impl SavedState {
             for pair in pairs {
                 let keys =
                     if pair.saved.is_some() { &mut reset.restored } else { &mut reset.deleted };
-                // A copy, because the key shares its memory with the whole state.
-                keys.insert(Bytes::copy_from_slice(&pair.key()));
+                keys.insert(pair.key);
             }
             // Each write has added one revision. If there is no other, nothing differs.
             let now =
                 store.range(RangeRequest { key, count_only: true, ..Default::default() }).await?;
             if is_complete && now.header.is_some_and(|header| header.revision == revision) {
+                self.mark.set(revision, read + reset.restored.len());
                 return Ok(reset);
             }
         }
     }
 
-    fn leases_of(&self, pairs: &[Pair]) -> Vec<LeaseGrantRequest> {
+    /// Repeats [`reset`](SavedState::reset) until nothing has differed for this time. Controllers can write seconds
+    /// after what has caused it.
+    ///
+    /// # Errors
+    /// Those of [`reset`](SavedState::reset).
+    pub async fn reset_until_settled(
+        &self,
+        store: &impl Store,
+        time: Duration,
+    ) -> Result<Reset, StateError> {
+        let (mut all, mut since, mut repeated) = (self.reset(store).await?, Instant::now(), 0);
+        while since.elapsed() < time {
+            tokio::time::sleep(SETTLE_INTERVAL.min(time)).await;
+            let Reset { deleted, restored, passes } = self.reset(store).await?;
+            if passes > 0 {
+                (since, repeated) = (Instant::now(), repeated + 1);
+            }
+            if repeated > PASSES_MAX {
+                return Err(StateError::KeepsChanging(
+                    deleted.into_iter().chain(restored).collect(),
+                ));
+            }
+            all.deleted.extend(deleted);
+            all.restored.extend(restored);
+            all.passes += passes;
+        }
+        Ok(all)
+    }
+
+    fn leases_of(&self, pairs: &[Write]) -> Vec<LeaseGrantRequest> {
         let ids: BTreeSet<i64> = pairs.iter().filter_map(|pair| Some(pair.saved?.lease)).collect();
         self.contents.leases.iter().filter(|lease| ids.contains(&lease.id)).copied().collect()
     }
 }
 
+/// What a pass needs to know of a key that differs.
+struct Write<'a> {
+    key: Bytes,
+    saved: Option<&'a KeyValue>,
+    /// 0 if it does not exist.
+    mod_revision: i64,
+    needs_delete: bool,
+}
+
+impl<'a> Write<'a> {
+    fn of(pair: Pair<'a>) -> Write<'a> {
+        // A copy, because the key shares its memory with a response or with the whole state.
+        let (key, Pair { saved, current }) = (Bytes::copy_from_slice(&pair.key()), pair);
+        let is_other = |current: &KeyValue| {
+            saved.is_none_or(|saved| kubernetes::is_other_object(saved, current))
+        };
+        let needs_delete = current.as_ref().is_some_and(is_other);
+        Write {
+            key,
+            saved,
+            mod_revision: current.map_or(0, |current| current.mod_revision),
+            needs_delete,
+        }
+    }
+}
+
 /// The writes of a pass, in groups that follow each other: first the deletes, then the puts.
-fn phases(pairs: &[Pair]) -> Vec<Vec<TxnRequest>> {
+fn phases(pairs: &[Write]) -> Vec<Vec<TxnRequest>> {
     let mut phases: BTreeMap<i8, Vec<TxnRequest>> = BTreeMap::new();
-    for pair @ Pair { saved, current } in pairs {
-        let (key, rank) = (pair.key(), kubernetes::rank(&pair.key()));
-        let mut revision = current.as_ref().map_or(0, |current| current.mod_revision);
-        if let Some(current) = current
-            && saved.is_none_or(|saved| kubernetes::is_other_object(saved, current))
-        {
+    for Write { key, saved, mod_revision, needs_delete } in pairs {
+        let (key, rank, mut revision) = (key.clone(), kubernetes::rank(key), *mod_revision);
+        if *needs_delete {
             let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
             let delete = if_unchanged(key.clone(), revision, Request::RequestDeleteRange(delete));
             phases.entry(-rank).or_default().push(delete);

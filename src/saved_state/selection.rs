@@ -33,6 +33,11 @@ impl Selection {
         self
     }
 
+    /// Whether one of its prefixes begins so.
+    pub(super) fn names(&self, beginning: &[u8]) -> bool {
+        self.prefixes.iter().any(|prefix| prefix.starts_with(beginning))
+    }
+
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         let begins = |prefix: &Bytes| key.starts_with(prefix);
         (self.prefixes.is_empty() || self.prefixes.iter().any(begins))

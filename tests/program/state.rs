@@ -200,6 +200,114 @@ fn the_commands_print_what_differs_and_what_they_did() {
 }
 
 #[test]
+fn an_exclusion_that_cannot_be_meant_deletes_nothing() {
+    let server = TestServer::start(&kvorum(), &[]);
+    ok(&server, "etcdctl put saved 1");
+    ok(&server, "state save s");
+    ok(&server, "etcdctl put /registry/events/1 kept");
+    ok(&server, "etcdctl put odd*/1 kept");
+    for prefix in [
+        "/registry/events/*",
+        "^/registry/ev",
+        "'/registry/'",
+        "registry/",
+        "/Registry/",
+        "events/",
+        "/new/?",
+    ] {
+        refused(&server, &format!("state reset s --exclude {prefix}"), "no key begins with");
+    }
+    refused(&server, "state save t --exclude /new/*", "no key begins with");
+    assert_eq!(
+        ok(&server, "state reset s --exclude /registry/events/,odd*,/new/"),
+        "Nothing had changed\n"
+    );
+}
+
+#[test]
+fn a_saved_lease_object_stays_with_its_holder_unless_it_is_selected() {
+    let server = TestServer::start(&kvorum(), &[]);
+    for words in [
+        "etcdctl put /registry/leases/a/b old",
+        "state save s",
+        "etcdctl put /registry/leases/a/b new",
+    ] {
+        ok(&server, words);
+    }
+    assert_eq!(
+        ok(&server, "state diff s") + &ok(&server, "state reset s"),
+        "Nothing had changed\n"
+    );
+    assert!(ok(&server, "state reset s --prefix /registry/leases/").contains("1 restored"));
+    ok(&server, "etcdctl del /registry/leases/a/b");
+    assert!(ok(&server, "state reset s").contains("1 restored"));
+}
+
+/// Counts the values that are read. It writes the key `late` once, after so many lists.
+struct Counting(Client, Cell<usize>, Cell<usize>);
+
+impl Store for Counting {
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        let (is_list, response) = (request.keys_only, self.0.range(request).await?);
+        self.1.set(self.1.get() + if is_list { 0 } else { response.kvs.len() });
+        if is_list && self.2.replace(self.2.get().saturating_sub(1)) == 1 {
+            self.0.put("late", "1").await?;
+        }
+        Ok(response)
+    }
+
+    async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
+        Store::txn(&self.0, request).await
+    }
+
+    async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Error> {
+        Store::lease_grant(&self.0, request).await
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: LeaseTimeToLiveRequest,
+    ) -> Result<LeaseTimeToLiveResponse, Error> {
+        Store::lease_time_to_live(&self.0, request).await
+    }
+}
+
+#[tokio::test]
+async fn a_reset_reads_what_has_changed_since_the_last_one_and_can_wait_for_late_writes() {
+    let ((_server, client), directory) = (embedded().await, tempfile::tempdir().unwrap());
+    let (store, file) =
+        (Counting(client.clone(), Cell::new(0), Cell::new(0)), directory.path().join("s"));
+    for number in 0..300 {
+        client.put(format!("k{number}"), "saved").await.unwrap();
+    }
+    let saved = SavedState::save(&store, Selection::default()).await.unwrap();
+    saved.write(&file).unwrap();
+    client.delete_prefix("k").await.unwrap();
+    saved.reset(&store).await.unwrap();
+    saved.write_mark(&file);
+
+    let reset = async |selection: Option<Selection>| {
+        client.put("k150", "changed").await.unwrap();
+        let saved =
+            selection.into_iter().fold(SavedState::read(&file).unwrap(), SavedState::select);
+        saved.read_mark(&file);
+        store.1.set(0);
+        assert_eq!(Vec::from_iter(saved.reset(&store).await.unwrap().restored), ["k150"]);
+        store.1.get()
+    };
+    assert!(reset(None).await < 30);
+    assert!(
+        reset(Some(Selection::default().prefix("k"))).await >= 300,
+        "the mark is for another selection"
+    );
+
+    store.2.set(1);
+    let settled =
+        saved.reset_until_settled(&store, std::time::Duration::from_millis(300)).await.unwrap();
+    assert_eq!(Vec::from_iter(settled.deleted), ["late"]);
+}
+
+#[test]
 fn a_user_needs_permission_only_for_the_selected_keys() {
     let server = TestServer::start(&kvorum(), &["--bcrypt-cost=4"]);
     for words in [

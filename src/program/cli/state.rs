@@ -5,16 +5,17 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use kvorum::Error;
+use kvorum::client::prefix_range;
 use kvorum::client::remote::RANGE;
 use kvorum::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
-use kvorum::saved_state::{SavedState, Selection, Store};
+use kvorum::saved_state::{Change, SavedState, Selection, Store};
 use serde_json::{Value, json};
 
 use super::Failure;
-use super::arguments::{Arguments, Flag, TEXT_OR_JSON, list, switch};
+use super::arguments::{Arguments, Flag, TEXT_OR_JSON, duration, list, switch};
 use super::client::Client;
 
 /// The flags of all three commands. They have no variables.
@@ -30,11 +31,22 @@ pub(crate) const RESET_FLAGS: &[Flag] = &[switch(
     "Replace the keys although the file was saved from another cluster",
 )];
 
+/// A flag of `reset`, which `kvorum kubernetes --controllers` sets with its variable.
+pub(crate) const SETTLE: Flag = duration(
+    "settle",
+    "0s",
+    "Repeat the reset until nothing has differed for this time, because controllers write late",
+);
+
 /// A flag of `diff` and of `kvorum history`.
 pub(crate) const SHOW_SECRETS: Flag = switch(
     "show-secrets",
     "Show the values of Kubernetes Secrets, and of keys whose names have secret, password or token",
 );
+
+/// The characters of patterns, variables, quotes and line ends.
+const NOT_IN_PREFIXES: [char; 12] =
+    ['*', '?', '[', '{', '^', '$', '|', '"', '\'', '\r', '\n', '\u{feff}'];
 
 /// The exit codes of `diff`, as in diff(1).
 const EXIT_DIFFERS: u8 = 1;
@@ -44,6 +56,7 @@ const EXIT_TROUBLE: u8 = 2;
 struct Call<'a> {
     file: &'a Path,
     selection: Selection,
+    excluded: Vec<String>,
     is_json: bool,
     client: Client,
 }
@@ -63,13 +76,67 @@ impl Call<'_> {
             }
         };
         let selection = prefixes("prefix")?.fold(Selection::default(), Selection::prefix);
-        let selection = prefixes("exclude")?.fold(selection, Selection::exclude);
+        let excluded: Vec<String> = prefixes("exclude")?.collect();
+        let selection = excluded.iter().cloned().fold(selection, Selection::exclude);
         let is_json = arguments.wants_json()?;
-        Ok(Call { file, selection, is_json, client: Client::new(arguments)? })
+        Ok(Call { file, selection, excluded, is_json, client: Client::new(arguments)? })
     }
 
     fn read(&self) -> Result<SavedState, Failure> {
-        Ok(SavedState::read(self.file).map_err(Failure::new)?.select(self.selection.clone()))
+        let saved = SavedState::read(self.file).map_err(Failure::new)?;
+        self.check_excluded(Some(&saved))?;
+        Ok(saved.select(self.selection.clone()))
+    }
+
+    /// Refuses a prefix that no key has, if it looks like a pattern or like a slip for one that keys have.
+    fn check_excluded(&self, saved: Option<&SavedState>) -> Result<(), Failure> {
+        // `None` if the user may not read these keys.
+        let exists = |prefix: &str| {
+            let (key, range_end) = prefix_range(prefix.to_owned().into());
+            let request =
+                RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+            let is_saved = saved.is_some_and(|saved| saved.has_prefix(prefix.as_bytes()));
+            self.client
+                .call(RANGE, request)
+                .ok()
+                .map(|found: RangeResponse| is_saved || found.count > 0)
+        };
+        for prefix in &self.excluded {
+            let is_pattern =
+                prefix.contains(NOT_IN_PREFIXES) || prefix.contains(" /") || prefix.ends_with(' ');
+            let plain = prefix
+                .trim_start_matches(['^', '"', '\''])
+                .split(NOT_IN_PREFIXES)
+                .next()
+                .unwrap_or_default();
+            let (plain, lower) = (plain.trim_end(), plain.to_lowercase());
+            let name = lower.trim_start_matches(['.', '/']);
+            let meant = [
+                plain.to_owned(),
+                lower.clone(),
+                name.to_owned(),
+                format!("/{name}"),
+                format!("/registry/{name}"),
+            ];
+            let found = exists(prefix);
+            let mut meant = meant.iter().filter(|meant| *meant != prefix && !name.is_empty());
+            match (
+                found,
+                found
+                    .filter(|found| !found)
+                    .and_then(|_| meant.find(|meant| exists(meant) == Some(true))),
+            ) {
+                (Some(true), _) => {}
+                (_, None) if !is_pattern => {}
+                (_, meant) => {
+                    return Err(Failure::usage(format!(
+                        "--exclude: no key begins with {prefix:?}. Give the beginning of keys, without a pattern or quotes, such as {:?}",
+                        meant.map_or("/registry/events/", String::as_str)
+                    )));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// A prefix with a typing error would look like a state without changes.
@@ -87,6 +154,7 @@ impl Call<'_> {
 
 pub(crate) fn save(arguments: &Arguments) -> Result<String, Failure> {
     let call = Call::new(arguments)?;
+    call.check_excluded(None)?;
     let saved = call.client.block_on(SavedState::save(&call.client, call.selection.clone()));
     let saved = saved.map_err(Failure::new)?;
     saved.write(call.file).map_err(Failure::new)?;
@@ -104,7 +172,10 @@ pub(crate) fn reset(arguments: &Arguments) -> Result<String, Failure> {
     if arguments.is_set("allow-other-cluster") {
         saved = saved.allow_other_cluster();
     }
-    let reset = call.client.block_on(saved.reset(&call.client)).map_err(Failure::new)?;
+    saved.read_mark(call.file);
+    let reset = saved.reset_until_settled(&call.client, arguments.duration("settle")?);
+    let reset = call.client.block_on(reset).map_err(Failure::new)?;
+    saved.write_mark(call.file);
     call.warn_if(saved.key_count() == 0 && reset.passes == 0);
     Ok(call.output(&reset, || reset.to_json()))
 }
@@ -116,11 +187,19 @@ pub(crate) fn diff(arguments: &Arguments) -> Result<String, Failure> {
     if arguments.is_set("show-secrets") {
         saved = saved.show_secrets();
     }
-    let diff = call.client.block_on(saved.diff(&call.client)).map_err(Failure::new)?;
-    call.warn_if(saved.key_count() == 0 && diff.changes.is_empty());
-    let output = call.output(&diff, || diff.to_json());
+    let text = |change: Change| {
+        if call.is_json { change.to_json().to_string() } else { change.to_string() }
+    };
+    let changes =
+        call.client.block_on(saved.diff_with(&call.client, text)).map_err(Failure::new)?;
+    call.warn_if(saved.key_count() == 0 && changes.is_empty());
+    let output = if call.is_json {
+        format!("{{\"changes\":[{}]}}\n", changes.join(","))
+    } else {
+        changes.concat()
+    };
     crate::program::stdout::write(output)?;
-    if diff.changes.is_empty() {
+    if changes.is_empty() {
         return Ok(String::new());
     }
     Err(Failure::with_code("", EXIT_DIFFERS))
