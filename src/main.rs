@@ -141,7 +141,7 @@ async fn serve(
     }
     let urls_file = config.listen_urls_file.as_deref().map(ReadyFile::prepare).transpose();
     let mut urls_file = urls_file.map_err(|error| format!("--listen-urls-file: {error}"))?;
-    if !config.listen_control_url.is_empty() {
+    if !config.listen_control_url.is_empty() || config.test_members > 0 {
         return Ok(single::serve(config, &sockets, &mut signals, urls_file.as_mut()).await?);
     }
     let server = tokio::select! {

@@ -25,7 +25,8 @@ use super::cli::arguments::{self, Arguments, Flag, WRITE_OUT, did_you_mean, flag
 use super::cli::completion::{self, Context};
 use super::cli::help::{self, Rows, columns};
 use super::cli::{
-    connection, history, offline, rescue, restore, save, state, status, test_cluster, top,
+    connection, history, kubernetes, offline, rescue, restore, save, state, status, test_cluster,
+    top,
 };
 use super::etcdctl;
 use super::failure::Failure;
@@ -82,6 +83,15 @@ const COMMANDS: &[Command] = &[
         explain: test_cluster::explain,
     },
     Command {
+        path: "kubernetes",
+        arguments: "[flags] [-- COMMAND]",
+        help: "Starts a Kubernetes control plane for tests",
+        more: kubernetes::more_help,
+        flags: &[(kubernetes::FLAGS, "")],
+        run: kubernetes::run,
+        ..PLAIN
+    },
+    Command {
         path: "top",
         arguments: "[options]",
         help: "Shows the members, the largest keys and the busiest clients",
@@ -121,7 +131,12 @@ const COMMANDS: &[Command] = &[
     Command {
         path: "state reset",
         help: "Deletes added keys, and restores changed and deleted ones",
-        flags: &[(state::FLAGS, ""), (state::RESET_FLAGS, ""), CONNECTION],
+        flags: &[
+            (state::FLAGS, ""),
+            (state::RESET_FLAGS, ""),
+            (&[state::SETTLE], "KVORUM_STATE_"),
+            CONNECTION,
+        ],
         run: state::reset,
         explain: state::with_code_of_diff,
         ..PLAIN

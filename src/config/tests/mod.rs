@@ -108,12 +108,13 @@ socket-reuse-port strict-reconfig-check tls-max-version tls-min-version trusted-
 version wal-dir warning-apply-duration warning-unary-request-duration watch-progress-notify-interval";
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 7] = [
+const OWN_FLAGS: [&str; 8] = [
     "in-memory",
     "value-cache-bytes",
     "listen-urls-file",
     "exit-with-parent",
     "listen-control-url",
+    "test-members",
     "initial-snapshot",
     "import-etcd-data",
 ];

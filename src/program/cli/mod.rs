@@ -8,6 +8,7 @@ mod endpoint;
 pub(crate) mod help;
 pub(crate) mod history;
 pub(crate) mod keys;
+pub(crate) mod kubernetes;
 pub(crate) mod offline;
 pub(crate) mod password;
 pub(crate) mod progress;

@@ -10,6 +10,8 @@
 //! POST /schedule                  runs the schedule in the body, and answers with its report
 //! GET  /report                    what has happened since the start
 //! POST /start                     begins the faults of `kvorum test-cluster run`
+//! POST /starting, POST /ready     lets them begin with the second, and not with the command's first request
+
 //! ```
 //!
 //! Answers are JSON, unless a report has another `format`. One that is not 200 has an `error`. Browsers tell which site a request comes from, so
@@ -45,8 +47,16 @@ pub(super) const FAILED: &str = "kvorum-failed";
 /// The API while it listens. Dropping it closes the port.
 pub(super) struct Control {
     pub(super) url: String,
-    start: Arc<Notify>,
+    pub(super) told: Arc<Told>,
     _task: JoinSet<()>,
+}
+
+/// What the command of `run` has sent.
+#[derive(Default)]
+pub(super) struct Told {
+    pub(super) start: Notify,
+    pub(super) starting: Notify,
+    pub(super) ready: Notify,
 }
 
 /// What requests need.
@@ -54,7 +64,7 @@ struct Context {
     /// Open connections must not keep a cluster that has ended.
     cluster: Weak<Cluster>,
     control: String,
-    start: Arc<Notify>,
+    told: Arc<Told>,
     /// Whether the probes of a schedule write keys.
     writes_keys: bool,
 }
@@ -70,19 +80,14 @@ impl Control {
             |error| format!("cannot listen on 127.0.0.1:{port}: {error}; choose another port");
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(listen)?;
         let url = format!("http://{}", listener.local_addr().map_err(listen)?);
-        let (cluster, start) = (Arc::downgrade(&cluster), Arc::new(Notify::new()));
+        let (cluster, told) = (Arc::downgrade(&cluster), Arc::default());
         let context =
-            Context { cluster, control: url.clone(), start: Arc::clone(&start), writes_keys };
+            Context { cluster, control: url.clone(), told: Arc::clone(&told), writes_keys };
         let router = Router::new().fallback(answer).with_state(Arc::new(context));
         let mut task = JoinSet::new();
         // This never ends: it tries again after an error.
         task.spawn(async { drop(axum::serve(listener, router).await) });
-        Ok(Control { url, start, _task: task })
-    }
-
-    /// Waits for `POST /start`.
-    pub(super) async fn started(&self) {
-        self.start.notified().await;
+        Ok(Control { url, told, _task: task })
     }
 }
 
@@ -230,8 +235,13 @@ async fn respond(
             }
             Err(error) => Err(error),
         },
-        (&Method::POST, "start") => {
-            context.start.notify_one();
+        (&Method::POST, path @ ("start" | "starting" | "ready")) => {
+            let Told { start, starting, ready } = &*context.told;
+            match path {
+                "start" => start.notify_one(),
+                "starting" => starting.notify_one(),
+                _ => ready.notify_one(),
+            }
             Ok(())
         }
         (_, path @ ("members" | "leader" | "report")) => {

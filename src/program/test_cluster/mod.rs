@@ -6,16 +6,22 @@
 //! ```
 //!
 //! With `--program`, each member is a process too, which ends with this one (`kvorum::testing`).
-//! `run` runs a program on the cluster, also for `explore`, below `supervisor`. `single` gives an ordinary server the HTTP API.
+//! `run` runs a program on the cluster, also for `explore`, below `supervisor`. `single` gives an ordinary
+//! server the HTTP API, and `balanced` several members. `kubernetes` runs a control plane on a `store`.
 //!
 //! The cluster is for one run of a test. It ends when the process that started it ends, and leaves no
 //! process and no file.
 
 mod api;
+mod balanced;
+pub(crate) mod kubernetes;
+mod process;
+
 mod report;
 pub(crate) mod request;
 mod run;
 pub(crate) mod single;
+mod store;
 pub(crate) mod supervisor;
 
 use std::path::PathBuf;
@@ -62,8 +68,28 @@ pub(crate) struct Options {
 /// # Errors
 /// The text says what to change.
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    let ended = block_on(options.log_level, async |signals| match &options.runs {
+        Some(runs) => run::run(options, runs).await.map(|()| None),
+        None => serve(options, signals).await.map_err(Failure::new),
+    });
+    let Some(mut timeline) = ended? else { return Ok(()) };
+    report::check_limit(&mut timeline, options.max_unavailable);
+    match &options.report {
+        None => write_line(timeline.to_string().trim_end()),
+        Some(report) => report.write(&timeline).map_err(Failure::new)?,
+    }
+    // Otherwise a test would pass although its fault never happened.
+    let verdict = timeline.verdict();
+    if verdict.has_passed { Ok(()) } else { Err(Failure::new(verdict.reason)) }
+}
+
+/// Prepares the process for members with this level of their log, and does the work.
+fn block_on<T>(
+    log_level: LogLevel,
+    work: impl AsyncFnOnce(&mut Signals) -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let parent = parent::find();
-    let config = Config { log_level: options.log_level, ..Config::default() };
+    let config = Config { log_level, ..Config::default() };
     // Must be dropped last: the members write to it.
     let _log = logging::install(&config).map_err(Failure::new)?;
     open_files::allow_all()
@@ -75,21 +101,10 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         let mut signals = Signals::listen()
             .map_err(|error| Failure::new(format!("cannot get signals: {error}")))?;
         parent::exit_with(parent).map_err(no_thread)?;
-        match &options.runs {
-            Some(runs) => run::run(options, runs).await.map(|()| None),
-            None => serve(options, &mut signals).await.map_err(Failure::new),
-        }
+        work(&mut signals).await
     });
     runtime.shutdown_background();
-    let Some(mut timeline) = ended? else { return Ok(()) };
-    report::check_limit(&mut timeline, options.max_unavailable);
-    match &options.report {
-        None => write_line(timeline.to_string().trim_end()),
-        Some(report) => report.write(&timeline).map_err(Failure::new)?,
-    }
-    // Otherwise a test would pass although its fault never happened.
-    let verdict = timeline.verdict();
-    if verdict.has_passed { Ok(()) } else { Err(Failure::new(verdict.reason)) }
+    ended
 }
 
 fn no_thread(error: std::io::Error) -> Failure {

@@ -1,9 +1,9 @@
-//! A process of a run, below its [supervisor](super::super::supervisor), and the end of the run's output.
+//! A process of a run, below its [supervisor](super::supervisor), and the end of the run's output.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _, Read, Write};
-use std::os::unix::process::CommandExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,8 +12,7 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
-use super::super::supervisor;
-use super::EXIT_TROUBLE;
+use super::supervisor::{self, EXIT_SIGNAL, EXIT_TROUBLE};
 
 /// How much of the output is kept, and how much of it is shown.
 const KEPT_BYTES_MAX: usize = 1 << 20;
@@ -81,8 +80,8 @@ impl Output {
     }
 }
 
-/// Dropping it kills the process and all that it has started.
-pub(super) struct Process(Child);
+/// Dropping it sends the signal, which kills the process. Its supervisor also kills all that it has started.
+pub(super) struct Process(Child, Signal);
 
 /// Variables to set, and without a value to remove.
 pub(super) type Variables = Vec<(String, Option<OsString>)>;
@@ -108,12 +107,8 @@ impl Process {
             &std::process::id().to_string(),
             "--",
         ]);
-        for (name, value) in variables {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
-        }
+        set(&mut command, variables);
+
         // The terminal would stop a process of another group that reads.
         if !has_input || io::stdin().is_terminal() {
             command.stdin(Stdio::null());
@@ -121,15 +116,28 @@ impl Process {
         if output.kept.is_some() {
             command.stdout(Stdio::piped()).stderr(Stdio::piped());
         }
-        let mut process = Process(command.args(words).process_group(0).spawn()?);
+        let mut process = Process(command.args(words).process_group(0).spawn()?, supervisor::KILL);
         process.0.stdout.take().map(|from| output.read(from, io::stdout())).transpose()?;
         process.0.stderr.take().map(|from| output.read(from, io::stderr())).transpose()?;
         Ok(process)
     }
 
+    /// Starts a process without a supervisor, so that it can use the terminal.
+    pub(super) fn start_on_terminal(
+        words: &[OsString],
+        variables: &Variables,
+    ) -> io::Result<Process> {
+        let (program, arguments) = words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+        let mut command = Command::new(program);
+        set(&mut command, variables);
+        Ok(Process(command.args(arguments).spawn()?, Signal::KILL))
+    }
+
     /// Its exit code, if it has ended.
     pub(super) fn code(&mut self) -> Option<u8> {
-        let code = self.0.try_wait().transpose()?.ok().and_then(|status| status.code());
+        let code = self.0.try_wait().transpose()?.ok().and_then(|status| {
+            status.code().or(Some(EXIT_SIGNAL + status.signal().unwrap_or_default()))
+        });
         Some(code.and_then(|code| code.try_into().ok()).unwrap_or(EXIT_TROUBLE))
     }
 
@@ -153,8 +161,17 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.signal(supervisor::KILL);
+        self.signal(self.1);
         let _ = self.0.wait();
+    }
+}
+
+fn set(command: &mut Command, variables: &Variables) {
+    for (name, value) in variables {
+        match value {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
     }
 }
 

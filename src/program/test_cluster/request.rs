@@ -70,6 +70,11 @@ pub(crate) fn report(
     failed.map_or(Ok(()), |reason| Err(percent_decode_str(reason).decode_utf8_lossy().into_owned()))
 }
 
+/// Sends a `POST` to this path.
+pub(super) fn post(control: &str, path: &str) -> Result<(), String> {
+    ask(control, &format!("POST /{path}"), "", Some(ANSWER_MAX)).map(drop)
+}
+
 /// Whether a cluster answers at this address.
 pub(crate) fn is_running(control: &str) -> bool {
     ask(control, "GET /members", "", Some(ANSWER_MAX)).is_ok()

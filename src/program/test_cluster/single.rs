@@ -8,6 +8,7 @@ use kvorum::server::OpenSockets;
 use kvorum::testing::{Cluster, State};
 
 use super::api::{Control, HOSTS, overview};
+use super::balanced;
 use crate::program::ready_file::ReadyFile;
 use crate::program::signals::Signals;
 use crate::program::systemd;
@@ -26,17 +27,28 @@ pub(crate) async fn serve(
     let is_local = |url: &Url| {
         url.scheme() == Scheme::Http && url.host().is_some_and(|host| HOSTS.contains(&host))
     };
-    let port = url.parse().ok().filter(is_local).and_then(|url| url.port()).ok_or(
+    let port = if url.is_empty() {
+        Some(0)
+    } else {
+        url.parse().ok().filter(is_local).and_then(|url| url.port())
+    };
+    let port = port.ok_or(
         "--listen-control-url: give a URL such as http://127.0.0.1:2381. The API has no authentication, so it \
          listens only on 127.0.0.1",
     )?;
     if config.initial_cluster.len() > 1 || !sockets.clients.is_empty() || !sockets.peers.is_empty()
     {
         return Err(
-            "--listen-control-url is for a single server that opens its own sockets; use `kvorum \
+            "--listen-control-url and --test-members are for a single server that opens its own sockets; use `kvorum \
                     test-cluster` for several members"
                 .to_owned(),
         );
+    }
+    if config.test_members > 0 {
+        return tokio::select! {
+            ended = balanced::serve(config, port, urls_file) => ended,
+            _ = signals.next() => Ok(()),
+        };
     }
     let cluster = tokio::select! {
         cluster = Cluster::builder().server(config).fail_without_majority().start() => cluster,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::RwLock;
 
 use super::Cluster;
-use super::settings::{Change, Prepared, Settings, certificates};
+use super::settings::{Certificates, Change, Prepared, Settings};
 use crate::config::{Config, Url};
 use crate::os::task;
 use crate::testing::error::Error;
@@ -196,7 +196,10 @@ impl Builder {
             flags: self.flags,
             client_ports: self.client_ports,
             server: self.server,
-            certificates: self.has_tls.then(|| certificates(&directory)).transpose()?,
+            certificates: self
+                .has_tls
+                .then(|| Certificates::generate(&directory.member("")))
+                .transpose()?,
             syncs,
             processes,
             common: Common {

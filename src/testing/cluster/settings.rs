@@ -2,7 +2,7 @@
 //! of their own.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
@@ -40,7 +40,7 @@ const OWN_FLAGS: [&str; 11] = [
 ];
 
 /// The flags that have no effect on a member in this process.
-const PROCESS_FLAGS: [&str; 11] = [
+const PROCESS_FLAGS: [&str; 12] = [
     "logger",
     "log-level",
     "log-format",
@@ -51,6 +51,7 @@ const PROCESS_FLAGS: [&str; 11] = [
     "experimental-memory-mlock",
     "listen-urls-file",
     "listen-control-url",
+    "test-members",
     "exit-with-parent",
 ];
 
@@ -241,17 +242,26 @@ impl Settings {
     }
 }
 
-/// Generates the files of [`Builder::tls`](super::Builder::tls) in the directory of the cluster.
-pub(super) fn certificates(directory: &Directory) -> Result<Certificates, Error> {
-    let paths = ["ca.pem", "cert.pem", "key.pem"].map(|name| directory.member(name));
-    let write = || {
-        paths.iter().zip(test_certificates()?).try_for_each(|(path, pem)| std::fs::write(path, pem))
-    };
-    let (what, next) =
-        ("generate certificates", "check the directory of the cluster, or use no TLS");
-    write().map_err(|error| Error::Io { what, error, next })?;
-    let [ca, cert, key] = paths;
-    Ok(Certificates { ca, cert, key })
+impl Certificates {
+    /// Generates the files in this directory.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    #[doc(hidden)]
+    pub fn generate(directory: &Path) -> Result<Certificates, Error> {
+        let paths = ["ca.pem", "cert.pem", "key.pem"].map(|name| directory.join(name));
+        let write = || {
+            paths
+                .iter()
+                .zip(test_certificates()?)
+                .try_for_each(|(path, pem)| std::fs::write(path, pem))
+        };
+        let (what, next) =
+            ("generate certificates", "check the directory of the cluster, or use no TLS");
+        write().map_err(|error| Error::Io { what, error, next })?;
+        let [ca, cert, key] = paths;
+        Ok(Certificates { ca, cert, key })
+    }
 }
 
 /// The URL of a port of this machine, as a list.

@@ -87,3 +87,33 @@ fn the_script_starts_a_control_plane_that_can_be_reset() {
     let added = "+ /registry/namespaces/shop (Namespace shop, last written by kubectl-create)";
     assert!(passed && output.contains(added), "{output}");
 }
+
+#[test]
+fn a_control_plane_loses_its_leader_and_collects_garbage() {
+    let Some(assets) = assets("kvorum kubernetes") else { return };
+    let script = r#"set -e; kubectl get widgets; kubectl create namespace shop
+        kubectl -n shop create deployment web --image=none --replicas=2
+        until [ "$(kubectl -n shop get pods -o name | wc -l)" = 2 ]; do sleep 0.2; done
+        kvorum test-cluster kill leader
+        until kubectl delete namespace shop --ignore-not-found --timeout=3m; do sleep 0.2; done
+        echo "left: <$(kubectl get pods -A -o name)>, settle: $KVORUM_STATE_SETTLE"; exit 7"#;
+    let (_, output) = run_in("envtest/controller", || {
+        let mut command = Command::new("sh");
+        command
+            .args(["-c", r#"timeout 10m "$@"; echo "exit code $?""#, "sh"])
+            .arg(common::server::kvorum());
+        command.args([
+            "kubernetes",
+            "--controllers",
+            "--members=3",
+            "--apply=widget.yaml",
+            "--",
+            "sh",
+            "-c",
+            script,
+        ]);
+        command.env("KUBEBUILDER_ASSETS", &assets);
+        command
+    });
+    assert!(output.contains("left: <>, settle: 2s") && output.contains("exit code 7"), "{output}");
+}

@@ -332,3 +332,57 @@ fn a_single_server_offers_faults_only_on_request_and_only_on_loopback() {
     }
     assert!(server.terminate().success() && directory.path().join("data/member").exists());
 }
+
+#[test]
+fn a_server_with_test_members_loses_its_leader_behind_one_url() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = r#"ETCD_TEST_MEMBERS=3 "$KVORUM" --listen-client-urls=http://127.0.0.1:0 --listen-urls-file=urls.json --exit-with-parent &
+        until [ -e urls.json ] || ! kill -0 $!; do sleep 0.05; done
+        export ETCDCTL_ENDPOINTS=$(sed 's/.*"client_urls":\["\([^"]*\)".*/\1/' urls.json) KVORUM_TEST_CLUSTER=urls.json
+        "$KVORUM" etcdctl put a kept; "$KVORUM" test-cluster kill leader; "$KVORUM" test-cluster leader
+        for _ in 1 2 3; do until "$KVORUM" etcdctl get a; do :; done; done; kill $!; wait"#;
+    let mut alone = Command::new("sh");
+    let alone = alone
+        .args(["-ec", script])
+        .env("KVORUM", kvorum())
+        .current_dir(directory.path())
+        .output()
+        .unwrap();
+    // No API server gets ready, so the schedule does not begin, and only the script causes a fault.
+    let below_run = run(directory.path(), &["--schedule=at 0s: kill all"], script);
+    assert!(text(&below_run.stderr).contains("fault `kill leader` met"), "{below_run:?}");
+    for output in [alone, below_run] {
+        assert!(
+            output.status.success() && text(&output.stdout).matches("kept").count() == 3,
+            "{output:?}"
+        );
+    }
+}
+
+#[test]
+fn kubernetes_says_what_is_missing() {
+    let directory = tempfile::tempdir().unwrap();
+    for (flags, variable, code, part) in [
+        (&[][..], "", 125, "micromamba create"),
+        (&[], "/bin/false", 125, "kube-apiserver has ended with the exit code 1"),
+        (&[], "/nowhere", 125, "$TEST_ASSET_KUBE_APISERVER is /nowhere"),
+        (&["--apply=crds"], "", 2, "no file \"crds\""),
+        (&["kubectl"], "", 2, "write -- before"),
+    ] {
+        let mut command = Command::new(kvorum());
+        command
+            .arg("kubernetes")
+            .args(flags)
+            .env("PATH", directory.path())
+            .env("KUBEBUILDER_ASSETS", directory.path());
+        let output = command
+            .env("TEST_ASSET_KUBE_APISERVER", variable)
+            .env("TEST_ASSET_KUBECTL", "/bin/false")
+            .output()
+            .unwrap();
+        assert!(
+            output.status.code() == Some(code) && text(&output.stderr).contains(part),
+            "{output:?}"
+        );
+    }
+}

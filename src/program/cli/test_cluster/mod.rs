@@ -337,18 +337,11 @@ fn only(arguments: &Arguments, groups: &[&[&str]], purpose: &str) -> Result<(), 
 /// Starts a cluster, and waits for its end.
 fn start(arguments: &Arguments, mode: Mode) -> Result<(), Failure> {
     let (has_command, is_explored) = (mode != Mode::Serve, mode == Mode::Explore);
-    let members = if is_explored {
+    let members = members(if is_explored {
         arguments.given("members").unwrap_or("1")
     } else {
         arguments.get("members")
-    }
-    .trim();
-    let members = members.parse().map_err(|_| {
-        Failure::usage(format!("--members={members}: give the number of members, such as 1 or 3"))
     })?;
-    if !(1..=MEMBERS_MAX).contains(&members) {
-        return Err(Failure::usage(Error::Members { members, most: MEMBERS_MAX }));
-    }
     let level = choice(arguments, "log-level", &LOG_LEVELS.map(LogLevel::as_str))?;
     let log_level = LOG_LEVELS.into_iter().find(|known| Some(known.as_str()) == level);
     let schedule =
@@ -371,9 +364,20 @@ fn start(arguments: &Arguments, mode: Mode) -> Result<(), Failure> {
     })
 }
 
+/// Reads `--members`.
+pub(super) fn members(text: &str) -> Result<usize, Failure> {
+    let members = text.trim();
+    let members = members.parse().map_err(|_| {
+        Failure::usage(format!("--members={members}: give the number of members, such as 1 or 3"))
+    })?;
+    if !(1..=MEMBERS_MAX).contains(&members) {
+        return Err(Failure::usage(Error::Members { members, most: MEMBERS_MAX }));
+    }
+    Ok(members)
+}
+
 fn builder(arguments: &Arguments, members: usize, mode: Mode) -> Result<Builder, Failure> {
-    // A second --member-flags follows a comma.
-    let flags = member_flags(&arguments.get("member-flags").replace(",--", " --"));
+    let flags = flag_words(arguments.get("member-flags"));
     let mut builder = Cluster::builder().members(members).fail_without_majority();
     let program = arguments.get("program").trim().trim_matches(['"', '\'']);
     if !program.is_empty() {
@@ -421,7 +425,9 @@ fn builder(arguments: &Arguments, members: usize, mode: Mode) -> Result<Builder,
 }
 
 /// The words of `--member-flags`. Quotes keep the spaces of a value, but not those around all flags.
-fn member_flags(text: &str) -> Vec<String> {
+pub(super) fn flag_words(text: &str) -> Vec<String> {
+    // A second --member-flags follows a comma.
+    let text = text.replace(",--", " --");
     let (mut words, mut quote) = (vec![String::new()], None);
     let mut chars = text.chars().peekable();
     while let Some(char) = chars.next() {
@@ -538,7 +544,7 @@ mod tests {
             ("\"--a=1  --b 2\"", &["--a=1", "--b", "2"][..]),
             ("--a='x y' '--b=1' --c \"it's\"", &["--a=x y", "--b=1", "--c", "it's"]),
         ] {
-            assert_eq!(super::member_flags(text), words);
+            assert_eq!(super::flag_words(text), words);
         }
     }
 }

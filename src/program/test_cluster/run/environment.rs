@@ -8,16 +8,15 @@ use std::sync::Arc;
 use kvorum::testing::Cluster;
 
 use super::super::api::Control;
+use super::super::process::Variables;
+use super::super::store::{DIRECTORY, ENDPOINTS};
 use super::super::{Options, request};
-use super::process::Variables;
 use super::{Runs, trouble};
 use crate::program::failure::Failure;
 
 /// How often the first member is asked to lead. A transfer can time out on a busy machine.
 const TRANSFERS_MAX: usize = 5;
 
-/// The variable that always has the endpoints.
-pub(super) const ENDPOINTS: &str = "KVORUM_TEST_ENDPOINTS";
 /// The variable that other tools read.
 const ETCDCTL_ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
 
@@ -64,7 +63,7 @@ impl Environment<'_> {
         let directory = cluster.scratch_directory().map_err(trouble)?;
         let mut common = vec![
             (request::VARIABLE, control.url.clone().into()),
-            ("KVORUM_TEST_DIRECTORY", directory.into_os_string()),
+            (DIRECTORY, directory.into_os_string()),
             ("KVORUM_TEST_SLOT", slot.1.to_string().into()),
         ];
         common.extend(

@@ -8,10 +8,10 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use kvorum::testing::explore::End;
 use kvorum::testing::{Cluster, Error, Exploration, Explorer};
 
+use super::super::process::{Output, Process, command_line};
 use super::super::supervisor::Signals;
 use super::super::{Options, Report, write_line};
 use super::environment::{Environment, Slots};
-use super::process::{Output, Process, command_line};
 use super::{EXIT_TROUBLE, Runs, interrupted, say, trouble};
 use crate::program::failure::{EXIT_ERROR, Failure};
 

@@ -7,13 +7,11 @@
 //! | `trial` | one run on a new cluster, and its verdict |
 //! | `running` | the phases of a run while its command runs |
 //! | `environment` | the endpoints and variables of the command |
-//! | `process` | the processes of a run, and their output |
 //! | `shrink` | finds the steps that a failure needs |
 //! | `explore` | the same command with one fault in each run |
 
 mod environment;
 mod explore;
-mod process;
 mod running;
 mod shrink;
 mod trial;
@@ -30,9 +28,9 @@ use tokio::sync::watch;
 
 use self::environment::Slots;
 pub(crate) use self::explore::Explore;
-use self::process::Output;
 use self::trial::{Outcome, Verdict};
 use super::Options;
+use super::process::Output;
 use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
 use crate::program::failure::Failure;
 

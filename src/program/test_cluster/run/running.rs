@@ -18,9 +18,9 @@ use rustix::process::Signal;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::super::process::{INTERVAL, Output, Process};
 use super::super::supervisor;
 use super::environment::Environment;
-use super::process::{INTERVAL, Output, Process};
 use super::{EXIT_TROUBLE, Runner, Runs, Trial, say, schedule_of, trouble};
 use crate::program::failure::Failure;
 
@@ -65,7 +65,7 @@ pub(super) async fn run(
 ) -> Result<(Timeline, End), Failure> {
     let runs = trial.runner.runs;
     let waits_for_request = !runs.waits_for_start && runs.ready.is_none();
-    let held = if waits_for_request { Some(cluster.hold_requests().await) } else { None };
+    let mut held = if waits_for_request { Some(cluster.hold_requests().await) } else { None };
     let running = Running {
         trial,
         cluster,
@@ -77,12 +77,21 @@ pub(super) async fn run(
     };
 
     running.start().map_err(cannot_start)?;
+    let told = &environment.control.told;
     let faults = async {
+        let first_request = async {
+            tokio::select! {
+                biased;
+                () = told.starting.notified() => held = None,
+                () = cluster.first_request() => return,
+            }
+            told.ready.notified().await;
+        };
         tokio::select! {
             biased;
             () = set(&running.is_quiet) => return,
-            () = environment.control.started() => {}
-            () = cluster.first_request(), if waits_for_request => {}
+            () = told.start.notified() => {}
+            () = first_request, if waits_for_request => {}
             () = set(&running.has_begun) => {}
             () = set(&running.is_over) => return,
         }

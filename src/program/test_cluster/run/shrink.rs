@@ -7,7 +7,7 @@ use std::cell::Cell;
 
 use futures_util::{StreamExt as _, stream};
 
-use super::process::Output;
+use super::super::process::Output;
 use super::trial::Verdict;
 use super::{Runner, Trial, say, schedule_of};
 

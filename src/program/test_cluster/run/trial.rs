@@ -5,9 +5,10 @@ use std::sync::Arc;
 use kvorum::testing::{Cluster, Timeline};
 use rustix::process::Signal;
 
+use super::super::process::command_line;
 use super::super::report::check_limit;
-use super::environment::{ENDPOINTS, Environment};
-use super::process::command_line;
+use super::super::store::ENDPOINTS;
+use super::environment::Environment;
 use super::running::{self, End};
 use super::{EXIT_TROUBLE, Runner, Trial, interrupted, schedule_of, trouble};
 use crate::program::failure::Failure;

@@ -1,0 +1,114 @@
+//! `--test-members`: a test cluster behind one client URL, for tools such as envtest that know only one server.
+//!
+//! ```text
+//! API server ──▶ --listen-client-urls ──▶ the next member that accepts the connection
+//! ```
+
+use std::time::Duration;
+
+use kvorum::config::{Config, Scheme};
+use kvorum::pb::etcdserverpb::RangeRequest;
+use kvorum::saved_state::Store as _;
+use kvorum::testing::Cluster;
+use serde_json::json;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::sleep;
+use tonic::transport::Endpoint;
+
+use super::api::overview;
+use super::store::Store;
+use crate::program::ready_file::ReadyFile;
+
+/// An API server writes this key when it is ready. envtest then installs CRDs, for which it gets this time.
+const READY_KEY: &str = "/registry/services/specs/default/kubernetes";
+const SETUP_TIME: Duration = Duration::from_secs(3);
+/// The pause between two looks at that key, and after a connection that cannot be accepted.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Serves until the future is dropped. `port` is that of the HTTP API.
+pub(super) async fn serve(
+    config: Config,
+    port: u16,
+    urls_file: Option<&mut ReadyFile>,
+) -> Result<(), String> {
+    let url = match &config.listen_client_urls[..] {
+        [url] if url.scheme() == Scheme::Http => url.clone(),
+        _ => return Err("--test-members needs one http:// URL in --listen-client-urls".to_owned()),
+    };
+    let listener =
+        TcpListener::bind((url.host().unwrap_or_default(), url.port().unwrap_or_default())).await;
+    let listener = listener.map_err(|error| {
+        format!("cannot listen on {}: {error}; choose another port", url.as_str())
+    })?;
+    let url = url.with_port(listener.local_addr().map_err(|error| error.to_string())?.port());
+    let members = usize::try_from(config.test_members).unwrap_or(usize::MAX);
+    let builder = Cluster::builder().members(members).config(move |member| {
+        let Config {
+            heartbeat_interval,
+            election_timeout,
+            unsafe_no_fsync,
+            strict_reconfig_check,
+            ..
+        } = *member;
+        *member = Config {
+            heartbeat_interval,
+            election_timeout,
+            unsafe_no_fsync,
+            strict_reconfig_check,
+            ..config.clone()
+        };
+    });
+    let store = Store::start(builder, port).await?;
+    tracing::warn!(
+        control = store.control,
+        "this is a test cluster: its data ends with it, and every program on this machine can cause faults in it"
+    );
+    if let Some(file) = urls_file {
+        let attached = || json!({ "control": store.control, "endpoints": store.endpoints });
+        let mut urls = store
+            .own
+            .as_ref()
+            .map_or_else(attached, |(_, cluster)| overview(cluster, &store.control));
+        urls.as_object_mut()
+            .map(|urls| urls.insert("client_urls".to_owned(), json!([url.as_str()])));
+        file.write(&urls.to_string())?;
+    }
+    tokio::try_join!(forward(listener, &store.endpoints), wait_for_api_server(&store)).map(drop)
+}
+
+async fn forward(listener: TcpListener, endpoints: &[String]) -> Result<(), String> {
+    let addresses = endpoints.iter().map(|url| url.strip_prefix("http://").map(str::to_owned));
+    let mut addresses: Vec<String> =
+        addresses.collect::<Option<_>>().ok_or("--test-members cannot use a cluster with --tls")?;
+    loop {
+        let Ok((mut client, _)) = listener.accept().await else {
+            sleep(PAUSE).await;
+            continue;
+        };
+        addresses.rotate_left(1);
+        let addresses = addresses.clone();
+        tokio::spawn(async move {
+            for address in addresses {
+                if let Ok(mut member) = TcpStream::connect(address).await {
+                    let _ = (client.set_nodelay(true), member.set_nodelay(true));
+                    // Both ends learn of an error when their connections close.
+                    return drop(tokio::io::copy_bidirectional(&mut client, &mut member).await);
+                }
+            }
+        });
+    }
+}
+
+/// Lets the faults of `run` begin when the control plane works.
+async fn wait_for_api_server(store: &Store) -> Result<(), String> {
+    let Some(url) = store.endpoints.first().filter(|_| store.own.is_none()) else { return Ok(()) };
+    let channel =
+        Endpoint::from_shared(url.clone()).map_err(|error| error.to_string())?.connect_lazy();
+    let request =
+        RangeRequest { key: READY_KEY.into(), count_only: true, ..RangeRequest::default() };
+    while !channel.range(request.clone()).await.is_ok_and(|found| found.count > 0) {
+        sleep(PAUSE).await;
+    }
+    sleep(SETUP_TIME).await;
+    store.ready()
+}

@@ -1,0 +1,60 @@
+//! Finds the programs of Kubernetes: where envtest looks, then beside the API server, and in `PATH`.
+
+use std::env::{split_paths, var_os};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Access, access};
+
+/// The default of `KUBEBUILDER_ASSETS`.
+const ASSETS: &str = "/usr/local/kubebuilder/bin";
+
+pub(super) struct Programs {
+    pub(super) api_server: PathBuf,
+    pub(super) kubectl: PathBuf,
+    pub(super) controller_manager: Option<PathBuf>,
+}
+
+impl Programs {
+    /// The error says how to install what is missing.
+    pub(super) fn find(has_controllers: bool) -> Result<Programs, String> {
+        let api_server = find("kube-apiserver", None)?;
+        Ok(Programs {
+            kubectl: find("kubectl", api_server.parent())?,
+            controller_manager: has_controllers
+                .then(|| find("kube-controller-manager", api_server.parent()))
+                .transpose()?,
+            api_server,
+        })
+    }
+}
+
+fn find(name: &str, beside: Option<&Path>) -> Result<PathBuf, String> {
+    let given = |variable: &str| var_os(variable).filter(|value| !value.is_empty());
+    let runs = |path: &PathBuf| path.is_file() && access(path, Access::EXEC_OK).is_ok();
+    let variable = format!("TEST_ASSET_{}", name.to_uppercase().replace('-', "_"));
+    let found = match given(&variable).map(PathBuf::from) {
+        Some(path) if runs(&path) => Some(path),
+        Some(path) => {
+            return Err(format!(
+                "${variable} is {}, which is no program; correct it",
+                path.display()
+            ));
+        }
+        None => {
+            let assets = given("KUBEBUILDER_ASSETS").unwrap_or_else(|| ASSETS.into());
+            let path = given("PATH").unwrap_or_default();
+            let directories = [assets.into()]
+                .into_iter()
+                .chain(beside.map(Path::to_owned))
+                .chain(split_paths(&path));
+            directories.map(|directory| directory.join(name)).find(runs)
+        }
+    };
+    found.and_then(|path| std::path::absolute(path).ok()).ok_or_else(|| {
+        format!(
+            "{name} is neither in $KUBEBUILDER_ASSETS nor in $PATH. Install it in one of these ways:\n  \
+             micromamba create -y -p ~/kubernetes -c conda-forge kubernetes-server kubernetes-client && export KUBEBUILDER_ASSETS=~/kubernetes/bin\n  \
+             export KUBEBUILDER_ASSETS=$(setup-envtest use -p path)  # lacks kube-controller-manager"
+        )
+    })
+}
