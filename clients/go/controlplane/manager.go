@@ -75,8 +75,11 @@ func (p *Plane) StartManager(create NewManager) error {
 		return errors.Join(fmt.Errorf("the manager has not started after %v; see its log", timeout), p.StopManager())
 	case <-created.Elected():
 	}
-	// The controllers now create their informers.
-	return p.waitForQuiet(shortQuiet)
+	// The controllers now create their informers. One that is busy all the time has started too.
+	if err := p.waitForQuiet(shortQuiet); !errors.Is(err, errBusy) {
+		return err
+	}
+	return nil
 }
 
 // StopManager stops the manager of StartManager, if there is one.

@@ -27,7 +27,7 @@ type snapshot map[identity]fields
 
 var (
 	uids  = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
-	times = regexp.MustCompile(`\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?`)
+	times = regexp.MustCompile(`\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?Z?`)
 	// These record how an object has reached its state.
 	history = []string{".metadata.resourceVersion", ".metadata.generation", ".metadata.managedFields"}
 )

@@ -12,7 +12,7 @@ const (
 	// Longer than the first retries of a work queue, and than the 100 ms after which a new controller looks
 	// at its informers again.
 	shortQuiet = 150 * time.Millisecond
-	quietPoll  = 10 * time.Millisecond
+	quietPoll  = 25 * time.Millisecond
 	// A manager must become quiet within this time.
 	busyMax = 15 * time.Second
 )

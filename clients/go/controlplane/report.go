@@ -36,10 +36,13 @@ type outcome struct {
 	waited   time.Duration
 }
 
-// report has the plans that share a symptom.
+// report has the plans that probably have one cause.
 type report struct {
+	// That of the first plan.
 	outcome
 	others []string
+	// Those of all its plans.
+	all symptoms
 }
 
 type results struct {
@@ -52,7 +55,7 @@ type results struct {
 // addIfKnown adds a plan to a report that has all its symptoms.
 func (r *results) addIfKnown(found outcome) bool {
 	for _, known := range r.reports {
-		if len(keysOf(known.symptoms, found.symptoms)) == len(known.symptoms) {
+		if len(keysOf(known.all, found.symptoms)) == len(known.all) {
 			known.others = append(known.others, found.plan.String())
 			return true
 		}
@@ -60,18 +63,16 @@ func (r *results) addIfKnown(found outcome) bool {
 	return false
 }
 
+// add adds a plan to a report with one of its symptoms, or with its fault at a similar write, or to a new one.
 func (r *results) add(found outcome) {
 	for _, known := range r.reports {
-		if known.symptoms.sharesOneWith(found.symptoms) {
+		if known.all.sharesOneWith(found.symptoms) || known.plan.call == found.plan.call && known.plan.fault == found.plan.fault {
 			known.others = append(known.others, found.plan.String())
-			// The plan with the most differences describes the report.
-			if len(found.symptoms) > len(known.symptoms) {
-				known.others[len(known.others)-1], known.outcome = known.plan.String(), found
-			}
+			maps.Copy(known.all, found.symptoms)
 			return
 		}
 	}
-	r.reports = append(r.reports, &report{outcome: found})
+	r.reports = append(r.reports, &report{outcome: found, all: maps.Clone(found.symptoms)})
 }
 
 func (r *results) summary() string {
@@ -90,7 +91,7 @@ func (r *results) render(t T) string {
 	for at, one := range r.reports {
 		write := strings.TrimSpace(strings.Replace(one.plan.call.String(), "/", " ", 1) + " " + one.object)
 		line("\nReport %d: %s", at+1, one.plan.fault)
-		line("  In step %d, the write %q (number %d of its sort) %s.", one.plan.step, write, one.plan.number, faultTexts[one.plan.fault])
+		line("  In step %d, the write %q (number %d of these) %s.", one.plan.step, write, one.plan.number, faultTexts[one.plan.fault])
 		if one.waited > 0 {
 			line("  %v after step %d:", one.waited, one.step)
 		}

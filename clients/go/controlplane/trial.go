@@ -181,10 +181,7 @@ func (r *trial) endFault(end func() error) {
 	r.ended = ended
 	go func() {
 		defer close(ended)
-		// A manager that is busy after its restart has still started.
-		if err := end(); !errors.Is(err, errBusy) {
-			r.err = err
-		}
+		r.err = end()
 	}()
 }
 

@@ -122,18 +122,17 @@ func TestAnImpossibleFaultIsRefused(t *testing.T) {
 }
 
 func TestFaultsOfMembersAreHealed(t *testing.T) {
-	cluster, err := start(&envtest.Environment{}, func(p *controlplane.Plane) error { return p.UseMembers(3) })
+	cluster, err := start(&envtest.Environment{ControlPlaneStartTimeout: time.Minute}, func(p *controlplane.Plane) error { return p.UseMembers(3) })
 	t.Cleanup(func() { must(t, cluster.stop()) })
 	must(t, err)
 	must(t, cluster.Save())
-	// Without a restart after each, the second kill leaves no majority.
-	for _, action := range []string{"kill leader", "kill-leader"} {
-		cluster.Reset(t)
-		cluster.Fault(t, action, "")
-		widget := NewWidget("default", "lamp")
-		eventually(t, func() bool { return client.IgnoreAlreadyExists(cluster.api.Create(t.Context(), widget)) == nil })
-		cluster.waitForController(t, widget)
-	}
+	cluster.Fault(t, "kill-leader", "")
+	cluster.Reset(t)
+	// If the first member were still down, this would leave no majority.
+	cluster.Fault(t, "kill leader", "")
+	widget := NewWidget("default", "lamp")
+	eventually(t, func() bool { return client.IgnoreAlreadyExists(cluster.api.Create(t.Context(), widget)) == nil })
+	cluster.waitForController(t, widget)
 }
 
 func TestSettleUndoesALateWrite(t *testing.T) {

@@ -1,6 +1,7 @@
 package explore
 
-// These tests check Explore itself. A suite of your own needs none of them.
+// These tests check Explore itself. A suite of your own needs none of them. `go test -run TestExplore` runs
+// only these.
 
 import (
 	"context"
@@ -14,6 +15,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/utils/ptr"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/manager"
 	"sigs.k8s.io/controller-runtime/pkg/reconcile"
@@ -50,26 +52,28 @@ func only(t *testing.T, plan string) {
 	}
 }
 
-func TestAChildThatIsCreatedTwiceIsReported(t *testing.T) {
+func TestExploreFindsAChildThatIsCreatedTwice(t *testing.T) {
 	only(t, "1/create/configmaps/1/stale-cache")
 	failsWith(t, func(t controlplane.T) { exploreChild(t, true) },
 		"reports: 1,", "ConfigMap default/lamp-* was created twice", "1/create/configmaps/1/stale-cache")
+	exploreChild(t, false)
 }
 
-func TestPlansWithOneCauseAreOneReport(t *testing.T) {
+func TestExploreGroupsPlansWithOneCause(t *testing.T) {
 	failsWith(t, func(t controlplane.T) { exploreRollout(t, true) },
 		"reports: 1,", `"create configmaps default/lamp"`, "1/patch/deployments.apps/1/fail-request",
 		`Deployment default/lamp .spec.template.metadata.annotations.size is missing, and "large" after a clean run`,
 		"KVORUM_PLAN=1/create/configmaps/1/lose-response go test -run '^"+t.Name()+"$'")
 }
 
-func TestASkippedCleanupIsReported(t *testing.T) {
+func TestExploreFindsASkippedCleanup(t *testing.T) {
 	only(t, "1/create/configmaps/1/restart")
 	failsWith(t, func(t controlplane.T) { exploreCleanup(t, true) },
 		"reports: 1,", "after step 2", "ConfigMap kube-public/lamp exists, but not after a clean run")
+	exploreCleanup(t, false)
 }
 
-func TestAnIgnoredFieldIsNotReported(t *testing.T) {
+func TestExploreAcceptsAnIgnoredField(t *testing.T) {
 	only(t, "1/create/configmaps/1/lose-response")
 	plane.Ignore = []string{"Deployment.spec.template.metadata"}
 	defer func() { plane.Ignore = nil }()
@@ -77,7 +81,7 @@ func TestAnIgnoredFieldIsNotReported(t *testing.T) {
 }
 
 // This controller is correct. It chooses names and values at random, and repeats a failed write only after a second.
-func TestRandomValuesAndALateRepairAreNotReported(t *testing.T) {
+func TestExploreAcceptsRandomValuesAndALateRepair(t *testing.T) {
 	only(t, "1/create/secrets/1/fail-request")
 	plane.RepairTimeout = 2 * time.Second
 	defer func() { plane.RepairTimeout = 0 }()
@@ -102,7 +106,27 @@ func TestRandomValuesAndALateRepairAreNotReported(t *testing.T) {
 	plane.Explore(t, createWidget)
 }
 
-func TestAScenarioThatTestsNothingFails(t *testing.T) {
+// This manager is not of StartManager, so it gets no restarts.
+func TestExploreTakesTheUsersManager(t *testing.T) {
+	var options manager.Options
+	options.Cache.NewInformer, options.Metrics.BindAddress = plane.NewInformer, "0"
+	options.Controller.SkipNameValidation = ptr.To(true)
+	m, err := manager.New(plane.ManagerConfig(), options)
+	if err == nil {
+		err = errors.Join(plane.StopManager(), forWidgets(m, &Rollout{m.GetClient(), false}))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	ended := make(chan error)
+	go func() { ended <- m.Start(t.Context()) }()
+	t.Cleanup(func() { <-ended })
+	<-m.Elected()
+	only(t, "1/create/configmaps/1/lose-response")
+	plane.Explore(t, func(ctx context.Context) error { return errors.Join(createDeployment(ctx), createWidget(ctx)) })
+}
+
+func TestExploreFailsIfItTestsNothing(t *testing.T) {
 	startManager(t, controller.Add)
 	failsWith(t, func(t controlplane.T) { plane.Explore(t, createDeployment) }, "the manager writes nothing")
 	failsWith(t, func(t controlplane.T) { plane.Explore(t, deleteWidget) }, "without a fault, step 1 fails")
