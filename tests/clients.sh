@@ -94,11 +94,15 @@ project go
 # The module must need no download.
 export GOPROXY=off GOWORK=off
 go mod init example.com/empty 2>/dev/null
+# The oldest Go that the manual names.
+go mod edit -go=1.24
 mkdir third_party
 tar -xzf "$files/kvorum-$version-any-go.tar.gz" -C third_party
 go mod edit -require=kvorum@v0.0.0 -replace=kvorum=./third_party/kvorum
 from_manual go manual_test.go '^func'
 sed 's/^package kvorum_test$/package service/' "$root/clients/go/kvorum_test.go" >kvorum_test.go
 go mod tidy
+grep -qx 'go 1.24' go.mod || fail "the module raises the version of Go: lower it in clients/go/go.mod"
+[ "$(go list -m all | wc -l)" -eq 2 ] || fail "the module raises the versions of other modules: remove the requirements of clients/go/go.mod"
 PATH=$work/python/.venv/bin:$PATH go test -vet=off -count=1 -timeout=5m .
 pass Go
