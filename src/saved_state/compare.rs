@@ -1,8 +1,8 @@
 //! Finds the keys that differ from a saved state.
 //!
 //! A key whose revision is the saved one is unchanged, so only keys and revisions are listed. Of the other
-//! keys the values are read, because an earlier reset has written saved values at new revisions, unless the
-//! [mark](super::mark) covers them. Only the current revision is needed, so compactions do not matter.
+//! keys the values are read, because an earlier reset has written saved values at new revisions, unless they
+//! have [marks](super::marks). Only the current revision is needed, so compactions do not matter.
 //!
 //! Revisions prove nothing in another cluster. Its ID can be the same, because the ID depends only on the
 //! peer URLs and the token. So the keys that are older than the saved state must also agree with it, and
@@ -68,21 +68,13 @@ impl Pair<'_> {
     }
 }
 
-/// The result of a comparison.
-pub(super) struct Differences<T> {
-    pub(super) revision: i64,
-    /// Something for each key that differs at that revision, in order.
-    pub(super) kept: Vec<T>,
-    /// The number of values that were read.
-    pub(super) read: usize,
-}
-
+/// Returns the current revision, and something for each key that differs at it, in order.
 pub(super) async fn differences<'a, T>(
     state: &'a SavedState,
     store: &impl Store,
     purpose: Purpose,
     keep: impl Fn(Pair<'a>) -> T,
-) -> Result<Differences<T>, StateError> {
+) -> Result<(i64, Vec<T>), StateError> {
     store::despite_compaction(|| once(state, store, purpose, &keep)).await
 }
 
@@ -91,7 +83,7 @@ async fn once<'a, T>(
     store: &impl Store,
     purpose: Purpose,
     keep: impl Fn(Pair<'a>) -> T,
-) -> Result<Differences<T>, StateError> {
+) -> Result<(i64, Vec<T>), StateError> {
     let saved = &state.contents;
     let (header, keys) = store::list(store, &saved.selections, true).await?;
     let (revision, ranges) = (header.revision, ranges(&saved.selections));
@@ -107,9 +99,9 @@ async fn once<'a, T>(
         let chosen = pairs().filter(|(_, pair)| is_chosen(pair)).enumerate();
         chosen.filter(|(at, _)| *at < SAMPLES || at % step == 0).map(|(_, pair)| pair).collect()
     };
-    let mark = state.mark.revision();
+
     let is_marked = |pair: &Pair| {
-        pair.both().is_some_and(|(_, kv)| (saved.revision + 1..=mark).contains(&kv.mod_revision))
+        pair.both().is_some_and(|(saved, kv)| state.marks.has(saved, kv.mod_revision))
     };
     let (mut unchanged, mut marked) =
         (samples(&|pair| pair.has_saved_revisions()), samples(&is_marked));
@@ -125,22 +117,26 @@ async fn once<'a, T>(
     if !is_same_cluster && purpose == Purpose::Reset && !state.allows_other_cluster {
         return Err(StateError::OtherCluster { saved: saved.cluster_id, found: header.cluster_id });
     }
-    let has_mark =
-        is_same_cluster && !state.allows_other_cluster && mark <= revision && are_intact(&marked);
+    if !is_same_cluster || !are_intact(&marked) {
+        state.marks.clear();
+    }
     let is_changed = |pair: &Pair| {
-        !(is_renewed(pair)
-            || is_same_cluster && pair.has_saved_revisions()
-            || has_mark && is_marked(pair))
+        !(is_renewed(pair) || is_same_cluster && pair.has_saved_revisions() || is_marked(pair))
     };
-    let (mut all, mut kept, mut read) = (join(&saved.kvs, &keys).enumerate(), Vec::new(), 0);
+    let (mut all, mut kept) = (join(&saved.kvs, &keys).enumerate(), Vec::new());
     loop {
         let mut some: Vec<_> =
             all.by_ref().filter(|(_, pair)| is_changed(pair)).take(VALUES_MAX).collect();
         if some.is_empty() {
-            return Ok(Differences { revision, kept, read });
+            return Ok((revision, kept));
         }
-        read += read_values(store, &mut some, &ranges, revision, purpose).await?;
-        kept.extend(some.into_iter().map(|(_, pair)| pair).filter(Pair::differs).map(&keep));
+        read_values(store, &mut some, &ranges, revision, purpose).await?;
+        for (_, pair) in some {
+            match pair.both().filter(|_| !pair.differs()) {
+                Some((saved, current)) => state.marks.add(saved, current.mod_revision),
+                None => kept.push(keep(pair)),
+            }
+        }
     }
 }
 
@@ -167,7 +163,7 @@ fn join<'a>(saved: &'a [KeyValue], current: &[KeyValue]) -> impl Iterator<Item =
     })
 }
 
-/// Adds the values and leases to the current keys, and returns their number. Each pair has its place in the order of
+/// Adds the values and leases to the current keys. Each pair has its place in the order of
 /// all keys. Neighbours in one of the selected ranges share a request.
 async fn read_values(
     store: &impl Store,
@@ -175,7 +171,7 @@ async fn read_values(
     ranges: &[(Bytes, Bytes)],
     revision: i64,
     purpose: Purpose,
-) -> Result<usize, Error> {
+) -> Result<(), Error> {
     let needed =
         pairs.iter_mut().filter(|(_, pair)| pair.saved.is_some() || purpose == Purpose::Diff);
     let mut kvs: Vec<(usize, &mut KeyValue)> =
@@ -186,8 +182,7 @@ async fn read_values(
     });
     let runs: Vec<_> = runs.flat_map(|run| run.chunks_mut(RUN_KEYS_MAX)).collect();
     let reads: Vec<_> = runs.into_iter().map(|run| read_run(store, run, revision)).collect();
-    store::pipelined(reads.into_iter()).await?;
-    Ok(kvs.len())
+    store::pipelined(reads.into_iter()).await.map(drop)
 }
 
 async fn read_run(

@@ -86,7 +86,7 @@ impl SavedState {
         keep: impl Fn(Change) -> T,
     ) -> Result<Vec<T>, StateError> {
         let keep = |pair: Pair| keep(Change::of(&pair, self.shows_secrets));
-        Ok(differences(self, store, Purpose::Diff, keep).await?.kept)
+        Ok(differences(self, store, Purpose::Diff, keep).await?.1)
     }
 }
 

@@ -36,6 +36,7 @@ impl SavedState {
         if bytes.len() > BYTES_MAX {
             return Err(StateError::TooLarge);
         }
+        super::marks::remove(path);
         replace(path, &bytes).map_err(|error| StateError::Io {
             action: "write",
             path: path.to_owned(),

@@ -28,7 +28,7 @@ mod compare;
 mod diff;
 mod file;
 mod kubernetes;
-mod mark;
+mod marks;
 mod reset;
 mod selection;
 mod store;
@@ -39,7 +39,7 @@ use std::{fmt, io};
 
 pub use self::diff::{Change, ChangeKind, Diff, Field};
 pub use self::kubernetes::Object;
-use self::mark::Mark;
+use self::marks::Marks;
 pub use self::reset::Reset;
 pub use self::selection::Selection;
 pub use self::store::Store;
@@ -55,7 +55,7 @@ pub struct SavedState {
     contents: Contents,
     allows_other_cluster: bool,
     shows_secrets: bool,
-    mark: Mark,
+    marks: Marks,
 }
 
 /// What a file contains.
@@ -169,7 +169,7 @@ impl SavedState {
             contents,
             allows_other_cluster: false,
             shows_secrets: false,
-            mark: Mark::default(),
+            marks: Marks::default(),
         }
     }
 

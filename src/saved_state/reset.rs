@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::compare::{Differences, Pair, Purpose, differences};
+use super::compare::{Pair, Purpose, differences};
 use super::store::{Store, pipelined};
 use super::{SavedState, StateError, kubernetes, text};
 use crate::error::Error;
@@ -55,10 +55,8 @@ impl SavedState {
     pub async fn reset(&self, store: &impl Store) -> Result<Reset, StateError> {
         let mut reset = Reset::default();
         loop {
-            let Differences { mut revision, kept: pairs, read } =
-                differences(self, store, Purpose::Reset, Write::of).await?;
+            let (mut revision, pairs) = differences(self, store, Purpose::Reset, Write::of).await?;
             let Some(key) = pairs.first().map(|first| first.key.clone()) else {
-                self.mark.set(revision, read + reset.restored.len());
                 return Ok(reset);
             };
             if reset.passes == PASSES_MAX {
@@ -70,8 +68,17 @@ impl SavedState {
             pipelined(self.leases_of(&pairs).into_iter().map(|lease| grant(store, lease))).await?;
             let mut is_complete = true;
             for phase in phases(&pairs) {
-                for is_written in pipelined(phase.into_iter().map(|txn| write(store, txn))).await? {
-                    is_complete &= is_written;
+                let (txns, saved): (Vec<_>, Vec<_>) = phase.into_iter().unzip();
+                for (written, saved) in pipelined(txns.into_iter().map(|txn| write(store, txn)))
+                    .await?
+                    .into_iter()
+                    .zip(saved)
+                {
+                    saved
+                        .zip(written)
+                        .into_iter()
+                        .for_each(|(saved, at)| self.marks.add(saved, at));
+                    is_complete &= written.is_some();
                     revision += 1;
                 }
             }
@@ -84,7 +91,6 @@ impl SavedState {
             let now =
                 store.range(RangeRequest { key, count_only: true, ..Default::default() }).await?;
             if is_complete && now.header.is_some_and(|header| header.revision == revision) {
-                self.mark.set(revision, read + reset.restored.len());
                 return Ok(reset);
             }
         }
@@ -151,25 +157,24 @@ impl<'a> Write<'a> {
     }
 }
 
-/// The writes of a pass, in groups that follow each other: first the deletes, then the puts.
-fn phases(pairs: &[Write]) -> Vec<Vec<TxnRequest>> {
-    let mut phases: BTreeMap<i8, Vec<TxnRequest>> = BTreeMap::new();
+/// The writes of a pass, in groups that follow each other: first the deletes, then the puts, with what they put.
+fn phases<'a>(pairs: &[Write<'a>]) -> Vec<Vec<(TxnRequest, Option<&'a KeyValue>)>> {
+    let mut phases: BTreeMap<i8, Vec<_>> = BTreeMap::new();
     for Write { key, saved, mod_revision, needs_delete } in pairs {
         let (key, rank, mut revision) = (key.clone(), kubernetes::rank(key), *mod_revision);
         if *needs_delete {
             let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
             let delete = if_unchanged(key.clone(), revision, Request::RequestDeleteRange(delete));
-            phases.entry(-rank).or_default().push(delete);
+            phases.entry(-rank).or_default().push((delete, None));
             revision = 0;
         }
         if let Some(saved) = saved {
             let (value, lease) = (saved.value.clone(), saved.lease);
             let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
-            phases.entry(rank).or_default().push(if_unchanged(
-                key,
-                revision,
-                Request::RequestPut(put),
-            ));
+            phases
+                .entry(rank)
+                .or_default()
+                .push((if_unchanged(key, revision, Request::RequestPut(put)), Some(*saved)));
         }
     }
     phases.into_values().collect()
@@ -195,13 +200,15 @@ async fn grant(store: &impl Store, lease: LeaseGrantRequest) -> Result<(), Error
     }
 }
 
-/// Returns whether the write had its effect.
-async fn write(store: &impl Store, txn: TxnRequest) -> Result<bool, StateError> {
+/// Returns the revision of the write, if it had its effect.
+async fn write(store: &impl Store, txn: TxnRequest) -> Result<Option<i64>, StateError> {
     let key = txn.compare.first().map(|compare| compare.key.clone()).unwrap_or_default();
     match store.txn(txn).await {
-        Ok(response) => Ok(response.succeeded),
+        Ok(response) => {
+            Ok(response.succeeded.then(|| response.header.unwrap_or_default().revision))
+        }
         // The lease has just ended. The next pass grants it.
-        Err(Error::LeaseNotFound) => Ok(false),
+        Err(Error::LeaseNotFound) => Ok(None),
         Err(error) => Err(StateError::Write { key, error }),
     }
 }

@@ -35,7 +35,10 @@ impl Selection {
 
     /// Whether one of its prefixes begins so.
     pub(super) fn names(&self, beginning: &[u8]) -> bool {
-        self.prefixes.iter().any(|prefix| prefix.starts_with(beginning))
+        self.prefixes.iter().any(|prefix| {
+            prefix.starts_with(beginning)
+                || *prefix == beginning.strip_suffix(b"/").unwrap_or(beginning)
+        })
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {

@@ -206,6 +206,7 @@ fn an_exclusion_that_cannot_be_meant_deletes_nothing() {
     ok(&server, "state save s");
     ok(&server, "etcdctl put /registry/events/1 kept");
     ok(&server, "etcdctl put odd*/1 kept");
+    ok(&server, "etcdctl put /Audit/1 kept");
     for prefix in [
         "/registry/events/*",
         "^/registry/ev",
@@ -214,12 +215,15 @@ fn an_exclusion_that_cannot_be_meant_deletes_nothing() {
         "/Registry/",
         "events/",
         "/new/?",
+        "Audit/",
+        "/Audit/...",
+        "/Audit/;/a/",
     ] {
         refused(&server, &format!("state reset s --exclude {prefix}"), "no key begins with");
     }
     refused(&server, "state save t --exclude /new/*", "no key begins with");
     assert_eq!(
-        ok(&server, "state reset s --exclude /registry/events/,odd*,/new/"),
+        ok(&server, "state reset s --exclude /registry/events/,odd*,/new/{a},/Audit"),
         "Nothing had changed\n"
     );
 }
@@ -238,7 +242,7 @@ fn a_saved_lease_object_stays_with_its_holder_unless_it_is_selected() {
         ok(&server, "state diff s") + &ok(&server, "state reset s"),
         "Nothing had changed\n"
     );
-    assert!(ok(&server, "state reset s --prefix /registry/leases/").contains("1 restored"));
+    assert!(ok(&server, "state reset s --prefix /registry/leases").contains("1 restored"));
     ok(&server, "etcdctl del /registry/leases/a/b");
     assert!(ok(&server, "state reset s").contains("1 restored"));
 }
@@ -284,22 +288,19 @@ async fn a_reset_reads_what_has_changed_since_the_last_one_and_can_wait_for_late
     saved.write(&file).unwrap();
     client.delete_prefix("k").await.unwrap();
     saved.reset(&store).await.unwrap();
-    saved.write_mark(&file);
+    saved.write_marks(&file);
 
-    let reset = async |selection: Option<Selection>| {
+    let reset = async || {
         client.put("k150", "changed").await.unwrap();
-        let saved =
-            selection.into_iter().fold(SavedState::read(&file).unwrap(), SavedState::select);
-        saved.read_mark(&file);
+        let saved = SavedState::read(&file).unwrap();
+        saved.read_marks(&file);
         store.1.set(0);
         assert_eq!(Vec::from_iter(saved.reset(&store).await.unwrap().restored), ["k150"]);
         store.1.get()
     };
-    assert!(reset(None).await < 30);
-    assert!(
-        reset(Some(Selection::default().prefix("k"))).await >= 300,
-        "the mark is for another selection"
-    );
+    assert!(reset().await < 30);
+    saved.write(&file).unwrap();
+    assert!(reset().await >= 300, "a new file has no marks");
 
     store.2.set(1);
     let settled =

@@ -45,6 +45,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
             "--apply: there is no file {missing:?}; check the path"
         )));
     }
+    if let Some(name) = ["--secure-port", "--bind-address", "--etcd-servers"]
+        .iter()
+        .find(|name| arguments.get("api-server-flags").contains(*name))
+    {
+        return Err(Failure::usage(format!("kvorum sets {name} of the API server; leave it out")));
+    }
     kubernetes::run(&Kubernetes {
         members: members(arguments.get("members"))?,
         has_controllers: arguments.is_set("controllers"),

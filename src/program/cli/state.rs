@@ -1,5 +1,6 @@
 //! `kvorum state save|diff|reset FILE`: the commands for [`kvorum::saved_state`].
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -45,8 +46,8 @@ pub(crate) const SHOW_SECRETS: Flag = switch(
 );
 
 /// The characters of patterns, variables, quotes and line ends.
-const NOT_IN_PREFIXES: [char; 12] =
-    ['*', '?', '[', '{', '^', '$', '|', '"', '\'', '\r', '\n', '\u{feff}'];
+const NOT_IN_PREFIXES: [char; 11] =
+    ['*', '?', '[', '^', '$', '|', '"', '\'', '\r', '\n', '\u{feff}'];
 
 /// The exit codes of `diff`, as in diff(1).
 const EXIT_DIFFERS: u8 = 1;
@@ -88,52 +89,37 @@ impl Call<'_> {
         Ok(saved.select(self.selection.clone()))
     }
 
-    /// Refuses a prefix that no key has, if it looks like a pattern or like a slip for one that keys have.
+    /// Refuses a prefix that no key has, if it looks like a pattern, or if keys have it in another spelling.
     fn check_excluded(&self, saved: Option<&SavedState>) -> Result<(), Failure> {
         // `None` if the user may not read these keys.
         let exists = |prefix: &str| {
             let (key, range_end) = prefix_range(prefix.to_owned().into());
-            let request =
-                RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-            let is_saved = saved.is_some_and(|saved| saved.has_prefix(prefix.as_bytes()));
-            self.client
-                .call(RANGE, request)
-                .ok()
-                .map(|found: RangeResponse| is_saved || found.count > 0)
+            match self.client.call::<_, RangeResponse>(
+                RANGE,
+                RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() },
+            ) {
+                Ok(found) => Ok(Some(
+                    found.count > 0
+                        || saved.is_some_and(|saved| saved.has_prefix(prefix.as_bytes())),
+                )),
+                Err(failure) if failure.is(&Error::PermissionDenied) => Ok(None),
+                Err(failure) => Err(failure),
+            }
         };
         for prefix in &self.excluded {
-            let is_pattern =
-                prefix.contains(NOT_IN_PREFIXES) || prefix.contains(" /") || prefix.ends_with(' ');
-            let plain = prefix
-                .trim_start_matches(['^', '"', '\''])
-                .split(NOT_IN_PREFIXES)
-                .next()
-                .unwrap_or_default();
-            let (plain, lower) = (plain.trim_end(), plain.to_lowercase());
-            let name = lower.trim_start_matches(['.', '/']);
-            let meant = [
-                plain.to_owned(),
-                lower.clone(),
-                name.to_owned(),
-                format!("/{name}"),
-                format!("/registry/{name}"),
-            ];
-            let found = exists(prefix);
-            let mut meant = meant.iter().filter(|meant| *meant != prefix && !name.is_empty());
-            match (
-                found,
-                found
-                    .filter(|found| !found)
-                    .and_then(|_| meant.find(|meant| exists(meant) == Some(true))),
-            ) {
-                (Some(true), _) => {}
-                (_, None) if !is_pattern => {}
-                (_, meant) => {
-                    return Err(Failure::usage(format!(
-                        "--exclude: no key begins with {prefix:?}. Give the beginning of keys, without a pattern or quotes, such as {:?}",
-                        meant.map_or("/registry/events/", String::as_str)
-                    )));
+            let (found, mut meant) = (exists(prefix)?, None);
+            for other in spellings(prefix).into_iter().filter(|_| found == Some(false)) {
+                if meant.is_none() && exists(&other)? == Some(true) {
+                    meant = Some(other);
                 }
+            }
+            let is_pattern =
+                prefix.contains(NOT_IN_PREFIXES) || prefix.contains('{') != prefix.contains('}');
+            if found != Some(true) && (is_pattern || meant.is_some()) {
+                return Err(Failure::usage(format!(
+                    "--exclude: no key begins with {prefix:?}. Give beginnings of keys with commas, and without patterns or quotes, such as {:?}",
+                    meant.as_deref().unwrap_or("/registry/events/")
+                )));
             }
         }
         Ok(())
@@ -150,6 +136,24 @@ impl Call<'_> {
     fn output(&self, text: impl ToString, json: impl FnOnce() -> Value) -> String {
         if self.is_json { format!("{}\n", json()) } else { text.to_string() }
     }
+}
+
+/// What a user may have meant by a prefix.
+fn spellings(prefix: &str) -> BTreeSet<String> {
+    let is_end = |char: char| NOT_IN_PREFIXES.contains(&char) || " ;".contains(char);
+    let plain = prefix
+        .trim_start_matches(['^', '"', '\''])
+        .split(is_end)
+        .next()
+        .unwrap_or_default()
+        .trim_end_matches("...");
+    let names = [plain.to_owned(), plain.to_lowercase()]
+        .map(|one| one.trim_start_matches(['.', '/']).to_owned());
+    let names = names.iter().filter(|name| !name.is_empty());
+    names
+        .flat_map(|name| [name.clone(), format!("/{name}"), format!("/registry/{name}")])
+        .filter(|one| one != prefix)
+        .collect()
 }
 
 pub(crate) fn save(arguments: &Arguments) -> Result<String, Failure> {
@@ -172,10 +176,10 @@ pub(crate) fn reset(arguments: &Arguments) -> Result<String, Failure> {
     if arguments.is_set("allow-other-cluster") {
         saved = saved.allow_other_cluster();
     }
-    saved.read_mark(call.file);
+    saved.read_marks(call.file);
     let reset = saved.reset_until_settled(&call.client, arguments.duration("settle")?);
     let reset = call.client.block_on(reset).map_err(Failure::new)?;
-    saved.write_mark(call.file);
+    saved.write_marks(call.file);
     call.warn_if(saved.key_count() == 0 && reset.passes == 0);
     Ok(call.output(&reset, || reset.to_json()))
 }

@@ -5,10 +5,12 @@ mod programs;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
+use std::time::Duration;
 
 use kvorum::config::LogLevel;
 use kvorum::testing::Cluster;
 use rustix::process::Signal;
+use tokio::time::sleep;
 
 use self::plane::Plane;
 use self::programs::Programs;
@@ -17,6 +19,9 @@ use super::store::Store;
 use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
 use super::{block_on, write_line};
 use crate::program::failure::Failure;
+
+/// Time for the command to end after a signal. A second signal kills it at once.
+const STOP_MAX: Duration = Duration::from_secs(10);
 
 /// What to start.
 pub(crate) struct Kubernetes {
@@ -39,7 +44,7 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
             Store::start(Cluster::builder().members(options.members), 0).await.map_err(trouble)?;
         let mut plane = tokio::select! {
             plane = Plane::start(options, programs, &store) => plane.map_err(trouble)?,
-            signal = signals.next() => return exit(u8::try_from(EXIT_SIGNAL + signal.as_raw()).unwrap_or(1)),
+            signal = signals.next() => return interrupted(signal),
         };
         store.ready().map_err(trouble)?;
         if options.command.is_empty() {
@@ -65,17 +70,30 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
         let mut command = command.map_err(|error| {
             trouble(format!("cannot start the command: {error}; check the words after --"))
         })?;
+        let mut stopped = None;
         loop {
-            tokio::select! {
+            let signal = tokio::select! {
                 code = command.ended() => return exit(code),
                 error = plane.failure() => return Err(trouble(error)),
-                // The terminal sends its own signals to the command too.
-                signal = signals.next() => if !is_interactive || ![Signal::INT, Signal::QUIT].contains(&signal) {
-                    command.signal(signal);
-                },
+                signal = signals.next() => signal,
+                () = sleep(STOP_MAX), if stopped.is_some() => return interrupted(stopped.unwrap_or(Signal::TERM)),
+            };
+            // The terminal sends its own signals to the command too. An interactive shell ignores SIGTERM, but not SIGHUP.
+            if !is_interactive || ![Signal::INT, Signal::QUIT].contains(&signal) {
+                command.signal(signal);
+                if is_interactive {
+                    command.signal(Signal::HUP);
+                }
+                if stopped.replace(signal).is_some() {
+                    return interrupted(signal);
+                }
             }
         }
     })
+}
+
+fn interrupted(signal: Signal) -> Result<(), Failure> {
+    exit(u8::try_from(EXIT_SIGNAL + signal.as_raw()).unwrap_or(1))
 }
 
 fn exit(code: u8) -> Result<(), Failure> {

@@ -127,7 +127,12 @@ impl Plane {
         self.spawn("kube-apiserver", self.programs.api_server.clone(), flags)?;
         // A kubectl takes more processor time than this.
         let began = Instant::now();
-        while TcpStream::connect(address).is_err() && began.elapsed() < START_MAX {
+        while TcpStream::connect(address).is_err() {
+            if began.elapsed() > START_MAX {
+                return Err(format!(
+                    "kube-apiserver does not listen on {address} after {START_MAX:?}; check its flags"
+                ));
+            }
             self.pause().await?;
         }
         self.wait_for(&["get", "--raw=/readyz"]).await?;
@@ -163,13 +168,15 @@ impl Plane {
         // Its objects may need its own CRDs or namespaces.
         for _ in 0..2 {
             applied = self.kubectl(&["apply", "--server-side", "--output=name", &source]).await;
-            if applied.as_ref().unwrap_or_else(|error| error).contains("customresourcedefinition") {
-                self.kubectl(&[
-                    "wait",
-                    "--for=condition=Established",
-                    "customresourcedefinitions",
-                    "--all",
-                ])
+            let (Ok(output) | Err(output)) = &applied;
+            let definitions: Vec<&str> = output
+                .lines()
+                .filter(|line| line.starts_with("customresourcedefinition.apiextensions.k8s.io/"))
+                .collect();
+            if !definitions.is_empty() {
+                self.kubectl(
+                    &[&["wait", "--for=condition=Established"], &definitions[..]].concat(),
+                )
                 .await?;
             }
             if applied.is_ok() {
