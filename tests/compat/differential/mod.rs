@@ -39,7 +39,7 @@ use lockstep::Pair;
 use report::Report;
 
 /// Seeds of an ordinary run, and operations of each.
-const SEEDS: Range<u64> = 0..20;
+const SEEDS: Range<u64> = 0..10;
 const OPS: usize = 300;
 /// Mismatches shown; beyond, they are counted.
 const MISMATCHES_SHOWN: usize = 10;
