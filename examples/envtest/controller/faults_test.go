@@ -3,6 +3,7 @@ package controller
 // These tests check the faults and the processes themselves. A suite of your own needs none of them.
 
 import (
+	"flag"
 	"fmt"
 	"net"
 	"os"
@@ -21,6 +22,8 @@ import (
 
 	"kvorum/controlplane"
 )
+
+var members = flag.Bool("members", false, "also test a store of three members, which starts another control plane")
 
 func settings(name string) *corev1.ConfigMap {
 	return &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Namespace: "default", Name: name}}
@@ -122,6 +125,9 @@ func TestAnImpossibleFaultIsRefused(t *testing.T) {
 }
 
 func TestFaultsOfMembersAreHealed(t *testing.T) {
+	if !*members {
+		t.Skip("it needs -members")
+	}
 	cluster, err := start(&envtest.Environment{ControlPlaneStartTimeout: time.Minute}, func(p *controlplane.Plane) error { return p.UseMembers(3) })
 	t.Cleanup(func() { must(t, cluster.stop()) })
 	must(t, err)
