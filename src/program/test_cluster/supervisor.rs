@@ -68,13 +68,15 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
     let code = runtime.block_on(async {
         let mut signals = Signals::listen(&[KILL, Signal::CHILD]).map_err(trouble)?;
 
-        let child =
-            Command::new(program).args(arguments).process_group(0).spawn().map_err(|error| {
-                Failure::with_code(
-                    format!("cannot start {program:?}: {error}; check the command after --"),
-                    EXIT_NOT_FOUND,
-                )
-            })?;
+        let mut child = Command::new(program);
+        #[cfg(target_os = "linux")]
+        end_with_this_process(&mut child);
+        let child = child.args(arguments).process_group(0).spawn().map_err(|error| {
+            Failure::with_code(
+                format!("cannot start {program:?}: {error}; check the command after --"),
+                EXIT_NOT_FOUND,
+            )
+        })?;
         let command = Pid::from_child(&child);
         let status = loop {
             match wait(WaitOptions::NOHANG) {
@@ -105,6 +107,19 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
             Err(Failure::with_code("", code.and_then(|code| code.try_into().ok()).unwrap_or(1)))
         }
     }
+}
+
+/// envtest kills this process if its API server does not stop in time.
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code, reason = "the standard library cannot set the parent-death signal")]
+fn end_with_this_process(command: &mut Command) {
+    let set = || {
+        // A restricted system lacks this.
+        let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
+        Ok(())
+    };
+    // SAFETY: this is one system call. It allocates nothing, and takes no lock.
+    unsafe { command.pre_exec(set) };
 }
 
 /// The children of this process, if the system has /proc.
