@@ -72,6 +72,28 @@ fn envtest_runs_on_kvorum_with_resets_and_faults() {
 }
 
 #[test]
+fn explore_finds_the_bugs_of_controllers_and_blames_no_twin() {
+    const WHAT: &str = "Explore for controllers";
+    if assets(WHAT).is_none() || !go::is_installed(WHAT) {
+        return;
+    }
+    let (passed, output) = run_in("envtest/explore", || {
+        let mut command = go::go();
+        command.args([
+            "test",
+            "-vet=off",
+            "-count=1",
+            "-timeout=10m",
+            "-v",
+            "-run=TestExplore",
+            ".",
+        ]);
+        command
+    });
+    assert!(passed && output.contains("--- PASS: TestExplore"), "{output}");
+}
+
+#[test]
 fn the_script_starts_a_control_plane_that_can_be_reset() {
     let Some(assets) = assets("the script for Kubernetes") else { return };
     let script = r#"set -e; state=$(dirname "$KUBECONFIG")/state; kvorum state save "$state"
