@@ -26,7 +26,8 @@ fn run_in(example: &str, command: impl Fn() -> Command) -> (bool, String) {
     let temporary = tempfile::tempdir().unwrap();
     let result = run(&Path::new(env!("CARGO_MANIFEST_DIR")).join("examples").join(example), |_| {
         let mut command = command();
-        command.env("TMPDIR", temporary.path());
+        // An API server can take longer than the default on a busy machine.
+        command.env("TMPDIR", temporary.path()).env("KUBEBUILDER_CONTROLPLANE_START_TIMEOUT", "2m");
         command
     });
     let left: Vec<_> = fs::read_dir(temporary.path()).unwrap().map(Result::unwrap).collect();
@@ -72,7 +73,7 @@ fn envtest_runs_on_kvorum_with_resets_and_faults() {
 }
 
 #[test]
-fn explore_finds_the_bugs_of_controllers_and_blames_no_twin() {
+fn explore_finds_the_bugs_of_controllers() {
     const WHAT: &str = "Explore for controllers";
     if assets(WHAT).is_none() || !go::is_installed(WHAT) {
         return;
