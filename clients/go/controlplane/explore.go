@@ -30,6 +30,8 @@ const (
 	cleanRunsMin = 2
 	// So many clean runs are tried. One that writes a new resource makes the earlier ones useless.
 	cleanRunsMax = 8
+	// Before a report, so many clean runs are added, up to this total. A value can vary among few choices.
+	cleanRunsMore, cleanRunsTotal = 4, 12
 	// Of similar writes in a step, so many of the first get faults, and the last.
 	similarMax = 2
 	plansMax   = 500
@@ -48,6 +50,8 @@ type Step = func(context.Context) error
 type plan struct {
 	point
 	fault string
+	// So many similar writes without an effect come directly before it.
+	futile int
 }
 
 // String returns a text such as "1/create/configmaps/2/restart".
@@ -66,6 +70,8 @@ type exploration struct {
 	clean [][]snapshot
 	// The writes of all clean runs.
 	points []point
+	// For each of them, the least trial.futile of these runs.
+	futile map[point]int
 	// It is true if one of the clean runs has waited for late writes.
 	hasSlowRun bool
 	results
@@ -77,12 +83,12 @@ type exploration struct {
 func (p *Plane) Explore(t T, steps ...Step) {
 	t.Helper()
 	p.Heal(t)
-	e := &exploration{t: t, plane: p, steps: steps}
+	e := &exploration{t: t, plane: p, steps: steps, futile: map[point]int{}}
 	if err := e.explore(); err != nil {
-		t.Fatalf("%scannot explore: %v", e.render(t), err)
+		t.Fatalf("%scannot explore: %v", e.render(t, 0), err)
 	}
 	if len(e.reports) > 0 {
-		t.Fatalf("%s%s", e.render(t), e.summary())
+		t.Fatalf("%s%s", e.render(t, 0), e.summary())
 	}
 	t.Logf("%s", e.summary())
 }
@@ -114,8 +120,13 @@ func (e *exploration) explore() (err error) {
 	}
 	began := time.Now()
 	for _, one := range plans {
+		known := len(e.reports)
 		if err := e.judge(one); err != nil {
 			return fmt.Errorf("plan %s: %w", one, err)
+		}
+		if len(e.reports) > known {
+			// The test may time out before its end.
+			e.t.Logf("%s", e.render(e.t, known))
 		}
 	}
 	if e.duration = time.Since(began); e.tried == 0 {
@@ -152,8 +163,11 @@ func (e *exploration) learn(isSlow bool) error {
 			return fmt.Errorf("without a fault, %w", err)
 		}
 		for _, write := range run.recorded() {
-			if write.step > 0 && !slices.Contains(e.points, write) {
-				e.points = append(e.points, write)
+			futile := run.futileBefore(write)
+			if least, isKnown := e.futile[write]; isKnown {
+				e.futile[write] = min(least, futile)
+			} else if write.step > 0 {
+				e.points, e.futile[write] = append(e.points, write), futile
 			}
 		}
 		if len(e.resources) == 0 {
@@ -203,7 +217,7 @@ func (e *exploration) plans() (plans []plan, err error) {
 	for _, at := range e.points {
 		isLast := !slices.Contains(e.points, point{at.step, at.call, at.number + 1})
 		for _, fault := range []string{loseResponse, failRequest, staleCache, restart} {
-			switch one := (plan{at, fault}); {
+			switch one := (plan{at, fault, e.futile[at]}); {
 			case fault == staleCache && !e.plane.traffic.isWatched(at.resource.GroupResource()):
 			case fault == restart && e.newManager == nil:
 			case only == one.String() || only == "" && (at.number <= similarMax || isLast):
@@ -242,6 +256,10 @@ func (e *exploration) judge(one plan) error {
 			return err
 		}
 		next, err := e.try(one, true)
+		if err == nil && next.hasMet && next.symptoms.sharesOneWith(last.symptoms) {
+			last = next
+			next, err = e.confirm(one)
+		}
 		if err != nil {
 			return err
 		}
@@ -257,6 +275,16 @@ func (e *exploration) judge(one plan) error {
 		e.unconfirmed = append(e.unconfirmed, one.String())
 	}
 	return nil
+}
+
+// confirm runs a plan once more, after more clean runs.
+func (e *exploration) confirm(one plan) (outcome, error) {
+	for range min(cleanRunsMore, cleanRunsTotal-len(e.clean[0])) {
+		if err := e.learn(false); err != nil {
+			return outcome{}, err
+		}
+	}
+	return e.try(one, true)
 }
 
 // try runs a plan once, up to the first step that leaves a difference.
@@ -278,7 +306,7 @@ func (e *exploration) try(one plan, isPatient bool) (result outcome, err error) 
 	})
 	result.hasMet, result.object = run.hasMet(), run.object
 	if failure := (stepError{}); errors.As(err, &failure) {
-		result.symptoms, result.waited, err = symptoms{"step": failure.Error()}, 0, nil
+		result.symptoms, result.waited, err = symptoms{fmt.Sprint("step ", failure.step): failure.Error()}, 0, nil
 	} else if errors.Is(err, errDisturbed) {
 		result.hasMet, err = false, nil
 	}

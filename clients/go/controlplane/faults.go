@@ -95,7 +95,7 @@ func (p *Plane) Heal(t T) {
 	actions := []string{"quiet"}
 	if os.Getenv("KVORUM_TEST_CLUSTER") != "" {
 		// "quiet" would also end the faults of `kvorum test-cluster run` for the rest of the suite.
-		actions = []string{"heal", "restart all"}
+		actions = []string{"heal", "restart all", "leader"}
 	}
 	for _, action := range actions {
 		if _, err := p.control(strings.Fields(action)...); err != nil {

@@ -29,6 +29,8 @@ type informer struct {
 	cache.SharedIndexInformer
 	lister cache.ListerWithContext
 	kind   string
+	// It is true if its manager is of StartManager.
+	isManaged bool
 }
 
 // list has what an informer must contain: the resourceVersion of each object.
@@ -41,6 +43,14 @@ type list struct {
 // NewInformer is client-go's NewSharedIndexInformer, for an informer that Reset waits for. Use it as
 // cache.Options.NewInformer of a manager.
 func (p *Plane) NewInformer(source cache.ListerWatcher, example runtime.Object, resync time.Duration, indexers cache.Indexers) cache.SharedIndexInformer {
+	return p.newInformer(false, source, example, resync, indexers)
+}
+
+func (p *Plane) newManagedInformer(source cache.ListerWatcher, example runtime.Object, resync time.Duration, indexers cache.Indexers) cache.SharedIndexInformer {
+	return p.newInformer(true, source, example, resync, indexers)
+}
+
+func (p *Plane) newInformer(isManaged bool, source cache.ListerWatcher, example runtime.Object, resync time.Duration, indexers cache.Indexers) cache.SharedIndexInformer {
 	created := cache.NewSharedIndexInformer(source, example, resync, indexers)
 	kind := example.GetObjectKind().GroupVersionKind().Kind
 	if kind == "" {
@@ -48,8 +58,15 @@ func (p *Plane) NewInformer(source cache.ListerWatcher, example runtime.Object, 
 	}
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
-	p.informers = append(p.informers, informer{created, cache.ToListerWithContext(source), kind})
+	p.informers = append(p.informers, informer{created, cache.ToListerWithContext(source), kind, isManaged})
 	return created
+}
+
+// dropManagedInformers is needed because an informer that has never run does not count as stopped.
+func (p *Plane) dropManagedInformers() {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	p.informers = slices.DeleteFunc(p.informers, func(one informer) bool { return one.isManaged })
 }
 
 // catchUp waits until each informer equals a new list, and returns the lists.

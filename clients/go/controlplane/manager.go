@@ -37,15 +37,20 @@ func (p *Plane) ManagerConfig() *rest.Config {
 
 // StartManager starts a manager with ManagerConfig and NewInformer, instead of the one that it has started
 // before. Explore can restart it. Call StopManager before environment.Stop.
-func (p *Plane) StartManager(create NewManager) error {
+func (p *Plane) StartManager(create NewManager) (err error) {
 	if p.environment.Config == nil {
 		return errNotStarted
 	}
 	if err := p.StopManager(); err != nil {
 		return err
 	}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, p.StopManager())
+		}
+	}()
 	var options manager.Options
-	options.Cache.NewInformer = p.NewInformer
+	options.Cache.NewInformer = p.newManagedInformer
 	options.Metrics.BindAddress = "0"
 	// The controllers of the next manager have the same names.
 	yes := true
@@ -72,7 +77,7 @@ func (p *Plane) StartManager(create NewManager) error {
 		cancel()
 		return fmt.Errorf("the manager has ended at its start: %w", err)
 	case <-time.After(timeout):
-		return errors.Join(fmt.Errorf("the manager has not started after %v; see its log", timeout), p.StopManager())
+		return fmt.Errorf("the manager has not started after %v; see its log", timeout)
 	case <-created.Elected():
 	}
 	// The controllers now create their informers. One that is busy all the time has started too.
@@ -84,6 +89,7 @@ func (p *Plane) StartManager(create NewManager) error {
 
 // StopManager stops the manager of StartManager, if there is one.
 func (p *Plane) StopManager() error {
+	defer p.dropManagedInformers()
 	running := p.manager
 	if running == nil {
 		return nil

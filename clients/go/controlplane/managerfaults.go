@@ -113,14 +113,5 @@ func hasSucceeded(response *http.Response, err error) bool {
 
 // canConflict is true for an update, and for a patch that names a resourceVersion.
 func canConflict(c call, request *http.Request) bool {
-	if c.verb != "patch" || request.GetBody == nil {
-		return c.verb == "update"
-	}
-	body, err := request.GetBody()
-	if err != nil {
-		return false
-	}
-	defer body.Close()
-	patch, _ := io.ReadAll(body)
-	return strings.Contains(string(patch), `resourceVersion"`)
+	return c.verb == "update" || c.verb == "patch" && strings.Contains(string(bodyOf(request)), `resourceVersion"`)
 }

@@ -24,6 +24,7 @@ import (
 // names an etcd, or with DownloadBinaryAssets, etcd is the store, and everything works except for Fault.
 //
 // The store and the API server end with this process, also after a panic, except with DownloadBinaryAssets.
+// If you set BinaryAssetsDirectory, that holds for the API server only if New comes after the assignment.
 func New(environment *envtest.Environment) *Plane {
 	plane := &Plane{environment: environment, program: command.Binary()}
 	if environment.DownloadBinaryAssets {
@@ -46,8 +47,14 @@ func New(environment *envtest.Environment) *Plane {
 	}
 	// This is the order in which envtest looks. Without a script, it starts the program itself.
 	server := environment.ControlPlane.GetAPIServer()
-	assets := cmp.Or(os.Getenv("KUBEBUILDER_ASSETS"), environment.BinaryAssetsDirectory, "/usr/local/kubebuilder/bin")
-	path := cmp.Or(server.Path, os.Getenv("TEST_ASSET_KUBE_APISERVER"), filepath.Join(assets, "kube-apiserver"))
+	path := cmp.Or(server.Path, os.Getenv("TEST_ASSET_KUBE_APISERVER"))
+	// envtest's default directory is left out, because BinaryAssetsDirectory may be set later.
+	if assets := cmp.Or(os.Getenv("KUBEBUILDER_ASSETS"), environment.BinaryAssetsDirectory); assets != "" {
+		path = cmp.Or(path, filepath.Join(assets, "kube-apiserver"))
+	}
+	if path == "" {
+		return plane
+	}
 	if script, err := plane.supervised(path); err == nil {
 		server.Path = script
 	}

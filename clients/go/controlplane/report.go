@@ -85,12 +85,13 @@ func (r *results) summary() string {
 	return text
 }
 
-func (r *results) render(t T) string {
+// render returns the reports without the first ones.
+func (r *results) render(t T, skipped int) string {
 	var text strings.Builder
 	line := func(format string, arguments ...any) { fmt.Fprintf(&text, format+"\n", arguments...) }
-	for at, one := range r.reports {
+	for at, one := range r.reports[skipped:] {
 		write := strings.TrimSpace(strings.Replace(one.plan.call.String(), "/", " ", 1) + " " + one.object)
-		line("\nReport %d: %s", at+1, one.plan.fault)
+		line("\nReport %d: %s", skipped+at+1, one.plan.fault)
 		line("  In step %d, the write %q (number %d of these) %s.", one.plan.step, write, one.plan.number, faultTexts[one.plan.fault])
 		if one.waited > 0 {
 			line("  %v after step %d:", one.waited, one.step)

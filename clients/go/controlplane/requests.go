@@ -52,10 +52,35 @@ func parse(request *http.Request) (c call) {
 	query := request.URL.Query()
 	if request.Method == "GET" && query.Get("watch") == "true" {
 		c.verb = "watch"
-	} else if !query.Has("dryRun") && request.Header.Get("Upgrade") == "" {
+	} else if !isDryRun(request) && request.Header.Get("Upgrade") == "" {
 		c.verb = verbs[request.Method]
 	}
 	return c
+}
+
+func isDryRun(request *http.Request) bool {
+	var options metav1.DeleteOptions
+	if request.Method == "DELETE" {
+		// Its options are in the body. For built-in objects, that is protobuf.
+		if body := bodyOf(request); json.Unmarshal(body, &options) != nil {
+			_, _, _ = scheme.Codecs.UniversalDeserializer().Decode(body, nil, &options)
+		}
+	}
+	return len(options.DryRun) > 0 || request.URL.Query().Has("dryRun")
+}
+
+// bodyOf returns a copy of the body, or nil.
+func bodyOf(request *http.Request) []byte {
+	if request.GetBody == nil {
+		return nil
+	}
+	body, err := request.GetBody()
+	if err != nil {
+		return nil
+	}
+	defer body.Close()
+	content, _ := io.ReadAll(body)
+	return content
 }
 
 // isBackground is true for what a manager writes beside its work: events, leases, and reviews of access.

@@ -44,6 +44,8 @@ type trial struct {
 	writes []point
 	// The number of writes with an effect, for points without a number.
 	counts map[point]int
+	// The number of similar writes without an effect directly before each point.
+	futile map[point]int
 	seen   map[object]bool
 	// It is true from the fault on. The name of its object is empty if the write was not sent.
 	hasFired bool
@@ -58,7 +60,10 @@ type trial struct {
 var errDisturbed = errors.New("the fault has disturbed the scenario")
 
 // stepError is an error of the scenario.
-type stepError struct{ error }
+type stepError struct {
+	error
+	step int
+}
 
 // run resets the control plane and runs the steps. It calls after when a step and its fault have ended, and
 // continues if that returns true.
@@ -66,7 +71,7 @@ func (r *trial) run(after func(step int) (bool, error)) (err error) {
 	if err := r.restore(); err != nil {
 		return err
 	}
-	r.counts, r.seen, r.laterBefore = map[point]int{}, map[object]bool{}, laterReconciles()
+	r.counts, r.futile, r.seen, r.laterBefore = map[point]int{}, map[point]int{}, map[object]bool{}, laterReconciles()
 	var record hook = r.write
 	r.plane.traffic.explorer.Store(&record)
 	defer func() {
@@ -81,10 +86,12 @@ func (r *trial) run(after func(step int) (bool, error)) (err error) {
 		err := step(ctx)
 		cancel()
 		// The webhooks of a manager are down during its restart, and a late repair can meet an update of the step.
-		if err != nil && r.hasMet() && (apierrors.IsConflict(err) || strings.Contains(err.Error(), "failed calling webhook")) {
+		// The errors of InterceptGomegaFailure are only text.
+		says := func(text string) bool { return strings.Contains(err.Error(), text) }
+		if err != nil && r.hasMet() && (apierrors.IsConflict(err) || says("the object has been modified") || says("failed calling webhook")) {
 			return errDisturbed
 		} else if err != nil {
-			return stepError{fmt.Errorf("step %d fails: %w", at+1, err)}
+			return stepError{fmt.Errorf("step %d fails: %w", at+1, err), at + 1}
 		}
 		if goesOn, err := after(at); err != nil || !goesOn {
 			return err
@@ -116,7 +123,10 @@ func (r *trial) write(c call, send func() (*http.Response, error)) (*http.Respon
 	r.mutex.Lock()
 	similar := point{step: r.step, call: c}
 	fault := ""
-	if !r.hasFired && r.plan.point == (point{r.step, c, r.counts[similar] + 1}) {
+	next := point{r.step, c, r.counts[similar] + 1}
+	// A request that fails cannot show whether it has an effect, so as many pass first as had none in the clean runs.
+	isDue := r.plan.fault != failRequest || r.futile[next] >= r.plan.futile
+	if !r.hasFired && r.plan.point == next && isDue {
 		// Until it is clear whether this write has an effect, no other one gets the fault.
 		fault, r.hasFired = r.plan.fault, true
 	}
@@ -145,6 +155,8 @@ func (r *trial) write(c call, send func() (*http.Response, error)) (*http.Respon
 		r.seen[written] = true
 		r.counts[similar]++
 		r.writes = append(r.writes, point{similar.step, c, r.counts[similar]})
+	} else if !hasEffect {
+		r.futile[next]++
 	}
 	if fault == "" {
 		return response, err
@@ -206,6 +218,12 @@ func (r *trial) recorded() []point {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	return slices.Clone(r.writes)
+}
+
+func (r *trial) futileBefore(write point) int {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	return r.futile[write]
 }
 
 // hasAskedForLater is true if a reconcile of this run has returned RequeueAfter.

@@ -70,6 +70,17 @@ func TestAConflictMeetsOnlyAWriteWithAVersion(t *testing.T) {
 	must(t, api.Update(t.Context(), written))
 }
 
+func TestNoFaultMeetsADryRun(t *testing.T) {
+	plane.Reset(t)
+	// The options are protobuf for a ConfigMap, and JSON for a Widget.
+	for resource, object := range map[string]client.Object{"configmaps": settings("dry"), "widgets": NewWidget("default", "lamp")} {
+		must(t, plane.api.Create(t.Context(), object))
+		plane.ManagerFault(t, "fail-request --count 100", resource)
+		must(t, plane.manager.GetClient().Delete(t.Context(), object, client.DryRunAll))
+		plane.Heal(t)
+	}
+}
+
 func TestTheClientWaitsAfterTooManyRequests(t *testing.T) {
 	plane.Reset(t)
 	plane.ManagerFault(t, "too-many-requests", "configmaps")
@@ -142,10 +153,19 @@ func TestFaultsOfMembersAreHealed(t *testing.T) {
 }
 
 func TestSettleUndoesALateWrite(t *testing.T) {
-	plane.Settle = time.Second
+	plane.Settle = 3 * time.Second
 	defer func() { plane.Settle = 0 }()
-	written := make(chan error)
-	time.AfterFunc(plane.Settle/3, func() { written <- plane.api.Create(t.Context(), settings("late")) })
+	marker := settings("marker")
+	must(t, plane.api.Create(t.Context(), marker))
+	written := make(chan error, 1)
+	go func() {
+		// The write comes after the reset has deleted the marker.
+		for plane.api.Get(t.Context(), client.ObjectKeyFromObject(marker), marker) == nil {
+			time.Sleep(10 * time.Millisecond)
+		}
+		time.Sleep(plane.Settle / 6)
+		written <- plane.api.Create(t.Context(), settings("late"))
+	}()
 	plane.Reset(t)
 	must(t, <-written)
 	if plane.exists(t, plane.api, "late") {

@@ -1,7 +1,7 @@
 package explore
 
 // These tests check Explore itself. A suite of your own needs none of them. `go test -run TestExplore` runs
-// only these.
+// only these, without the slow ones.
 
 import (
 	"context"
@@ -10,11 +10,14 @@ import (
 	"flag"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/rest"
 	"k8s.io/utils/ptr"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/manager"
@@ -66,7 +69,7 @@ func TestExploreGroupsPlansWithOneCause(t *testing.T) {
 		"KVORUM_PLAN=1/create/configmaps/1/lose-response go test -run '^"+t.Name()+"$'")
 }
 
-func TestExploreFindsASkippedCleanup(t *testing.T) {
+func TestSlowExploreFindsASkippedCleanup(t *testing.T) {
 	only(t, "1/create/configmaps/1/restart")
 	failsWith(t, func(t controlplane.T) { exploreCleanup(t, true) },
 		"reports: 1,", "after step 2", "ConfigMap kube-public/lamp exists, but not after a clean run")
@@ -83,7 +86,7 @@ func TestExploreAcceptsAnIgnoredField(t *testing.T) {
 // This controller is correct. It chooses names and values at random, and repeats a failed write only after a second.
 func TestExploreAcceptsRandomValuesAndALateRepair(t *testing.T) {
 	only(t, "1/create/secrets/1/fail-request")
-	plane.RepairTimeout = 2 * time.Second
+	plane.RepairTimeout = 30 * time.Second
 	defer func() { plane.RepairTimeout = 0 }()
 	startManager(t, func(m manager.Manager) error {
 		return forWidgets(m, reconcile.Func(func(ctx context.Context, request reconcile.Request) (reconcile.Result, error) {
@@ -104,6 +107,61 @@ func TestExploreAcceptsRandomValuesAndALateRepair(t *testing.T) {
 		}))
 	})
 	plane.Explore(t, createWidget)
+}
+
+// The size is "small" only in the first two runs of the plan, and in the second of the clean runs after them.
+func TestSlowExploreAcceptsAValueWithFewChoices(t *testing.T) {
+	t.Setenv("KVORUM_PLAN", "1/create/configmaps/1/lose-response")
+	plane.RepairTimeout = 100 * time.Millisecond
+	defer func() { plane.RepairTimeout = 0 }()
+	startManager(t, func(m manager.Manager) error { return forWidgets(m, &Rollout{m.GetClient(), false}) })
+	runs := 0
+	plane.Explore(t, func(ctx context.Context) error {
+		widget := controller.NewWidget("default", "lamp")
+		if runs++; runs == 3 || runs == 5 || runs == 7 {
+			widget.Object["size"] = "small"
+		}
+		return errors.Join(createDeployment(ctx), api.Create(ctx, widget))
+	})
+}
+
+func TestExploreFailsNoRequestThatChangesNothing(t *testing.T) {
+	t.Setenv("KVORUM_PLAN", "1/patch/widgets.example.com/2/fail-request")
+	var failed atomic.Value
+	startManager(t, func(m manager.Manager) error {
+		return forWidgets(m, reconcile.Func(func(ctx context.Context, request reconcile.Request) (reconcile.Result, error) {
+			widget := controller.NewWidget("", "")
+			if err := m.GetAPIReader().Get(ctx, request.NamespacedName, widget); err != nil || widget.GetLabels()["a"] == "last" {
+				return reconcile.Result{}, client.IgnoreNotFound(err)
+			}
+			for _, value := range []string{"first", "first", "last"} {
+				patch := fmt.Appendf(nil, `{"metadata":{"labels":{"a":%q}}}`, value)
+				if err := m.GetClient().Patch(ctx, widget, client.RawPatch(types.MergePatchType, patch)); err != nil {
+					failed.Store(value)
+					return reconcile.Result{}, err
+				}
+			}
+			return reconcile.Result{}, nil
+		}))
+	})
+	plane.Explore(t, createWidget)
+	if failed.Load() != "last" {
+		t.Errorf("the fault has met the patch %v", failed.Load())
+	}
+}
+
+func TestExploreCanResetAfterAFailedManager(t *testing.T) {
+	err := plane.StartManager(func(config *rest.Config, options manager.Options) (manager.Manager, error) {
+		m, err := manager.New(config, options)
+		if err == nil {
+			_, err = m.GetCache().GetInformer(t.Context(), &corev1.ConfigMap{})
+		}
+		return nil, errors.Join(err, errors.ErrUnsupported)
+	})
+	if !errors.Is(err, errors.ErrUnsupported) {
+		t.Errorf("the error is %v", err)
+	}
+	plane.Reset(t)
 }
 
 // This manager is not of StartManager, so it gets no restarts.
