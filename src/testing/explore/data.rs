@@ -60,11 +60,8 @@ impl Facts {
         for Entry { key, value, .. } in entries {
             facts.insert((key.clone(), None, String::new()));
             let mut fields = Vec::new();
-            match serde_json::from_slice(value) {
-                Ok(json @ (Value::Object(_) | Value::Array(_))) => {
-                    flatten(String::new(), &json, &mut fields)
-                }
-                _ => {}
+            if let Ok(json @ (Value::Object(_) | Value::Array(_))) = serde_json::from_slice(value) {
+                flatten(String::new(), &json, &mut fields);
             }
             if !(1..=FIELDS_MAX).contains(&fields.len()) {
                 fields = vec![(String::new(), format!("\"{}\"", shown(value)))];

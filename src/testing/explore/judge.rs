@@ -40,7 +40,7 @@ const ERROR_WORDS: [&str; 13] = [
     "socket ",
     " eof",
 ];
-/// etcd's Go client logs this for each error, also if the program handles it.
+/// etcd's Go client logs this with fields in JSON for each error, also if the program handles it.
 const LOGGED: &str = "retrying of unary invoker failed";
 
 /// What the clean runs have in common.
@@ -166,17 +166,19 @@ impl Baseline {
         let is_same = |one: &&Call| (one.method, one.checksum) == (call.method, call.checksum);
         // Otherwise the next test of a suite may send the same write.
         let is_unique = self.runs.iter().all(|run| run.calls.iter().filter(is_same).count() <= 1);
-        let is_repeated = call.is_write
-            && !call.is_removal()
-            && is_unique
-            && own().filter(is_same).any(|one| one.error.is_none());
+        let is_repeated =
+            call.is_write && is_unique && own().filter(is_same).any(|one| one.error.is_none());
         // An error that the program has printed is probably why it has failed.
         let errors = later
             .iter()
             .filter_map(|one| Some(one.error.as_ref()?.rsplit(": ").next()?.to_lowercase()));
         let words: BTreeSet<String> = errors.chain(ERROR_WORDS.map(str::to_owned)).collect();
         let mentions = |trial: &Trial| {
-            let lines = trial.end.output.lines().filter(|line| !line.contains(LOGGED));
+            let lines = trial
+                .end
+                .output
+                .lines()
+                .filter(|line| !(line.contains(LOGGED) && line.ends_with('}')));
             let output = lines.collect::<Vec<_>>().join("\n").to_lowercase();
             words.iter().map(|word| output.matches(word).count()).collect::<Vec<_>>()
         };
@@ -187,6 +189,7 @@ impl Baseline {
             .reduce(|most, more| zip(most, more).map(|(a, b)| a.max(b)).collect());
         let is_printed =
             zip(mentions(trial), usual.unwrap_or_default()).any(|(now, usual)| now > usual);
+        let ends_test = |one: &Call| one.is_removal() && overlap(&one.ranges, &call.ranges);
         // Other keys may be those of the next test, and an unusual request may only handle the error.
         let goes_on = |one: &Call| {
             let is_related = overlap(&one.ranges, &call.ranges)
@@ -203,7 +206,10 @@ impl Baseline {
             Fault::Cancel => {
                 !is_printed && later.iter().any(|one| one.method == WATCH && one.error.is_none())
             }
-            _ => is_repeated || !is_printed && own().any(goes_on),
+            _ if call.is_removal() => {
+                !is_printed && own().next().filter(is_same).is_some_and(|one| one.error.is_none())
+            }
+            _ => is_repeated || !is_printed && own().take_while(|one| !ends_test(one)).any(goes_on),
         }
     }
 

@@ -67,7 +67,8 @@ async fn random_keys_times_revisions_and_races_get_no_report() {
 
 #[tokio::test]
 async fn an_ignored_error_and_a_late_write_leave_other_data() {
-    let ignored = explore("fail-request", async |etcd| Ok(drop(etcd.put("a", "1").await))).await;
+    let ignored =
+        explore("fail-request", async |etcd| etcd.put("a", "1").await.map(drop).or(Ok(()))).await;
     assert_reports(
         &ignored,
         "at the 1st put below a: fail-request request-timed-out",
@@ -92,6 +93,9 @@ async fn a_panic_counts_only_after_the_test_has_recovered() {
     let gives_up = explore("lose-response", async |etcd| {
         let is_stored = etcd.put("a", "1").await.is_ok();
         put(&etcd, "next-test", "1").await;
+        etcd.delete("a").await?;
+        put(&etcd, "a", "2").await;
+
         assert!(is_stored);
         Ok(())
     });
@@ -113,7 +117,7 @@ async fn a_check_an_undo_and_a_cleanup_that_fails_get_no_report() {
             }
         }
         etcd.put("temporary", "1").await?;
-        Ok(drop(etcd.delete("temporary").await))
+        etcd.delete("temporary").await.map(drop).or(Ok(()))
     });
     let found = found.await;
     assert!(found.has_passed(), "{found}");
