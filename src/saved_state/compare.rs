@@ -133,7 +133,8 @@ async fn once<'a, T>(
         read_values(store, &mut some, &ranges, revision, purpose).await?;
         for (_, pair) in some {
             match pair.both().filter(|_| !pair.differs()) {
-                Some((saved, current)) => state.marks.add(saved, current.mod_revision),
+                Some((saved, kv)) if is_same_cluster => state.marks.add(saved, kv.mod_revision),
+                Some(_) => {}
                 None => kept.push(keep(pair)),
             }
         }

@@ -22,7 +22,6 @@ use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-
 use crate::pb::mvccpb::KeyValue;
 
 /// The time between two looks at a store that should stay as it is.
@@ -69,15 +68,11 @@ impl SavedState {
             let mut is_complete = true;
             for phase in phases(&pairs) {
                 let (txns, saved): (Vec<_>, Vec<_>) = phase.into_iter().unzip();
-                for (written, saved) in pipelined(txns.into_iter().map(|txn| write(store, txn)))
-                    .await?
-                    .into_iter()
-                    .zip(saved)
-                {
-                    saved
-                        .zip(written)
-                        .into_iter()
-                        .for_each(|(saved, at)| self.marks.add(saved, at));
+                let written = pipelined(txns.into_iter().map(|txn| write(store, txn))).await?;
+                for (written, saved) in written.into_iter().zip(saved) {
+                    if let Some((saved, at)) = saved.zip(written) {
+                        self.marks.add(saved, at);
+                    }
                     is_complete &= written.is_some();
                     revision += 1;
                 }

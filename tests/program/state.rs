@@ -202,7 +202,10 @@ fn the_commands_print_what_differs_and_what_they_did() {
 #[test]
 fn an_exclusion_that_cannot_be_meant_deletes_nothing() {
     let server = TestServer::start(&kvorum(), &[]);
-    ok(&server, "etcdctl put saved 1");
+    ok(
+        &server,
+        "etcdctl put /registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.com 1",
+    );
     ok(&server, "state save s");
     ok(&server, "etcdctl put /registry/events/1 kept");
     ok(&server, "etcdctl put odd*/1 kept");
@@ -218,6 +221,8 @@ fn an_exclusion_that_cannot_be_meant_deletes_nothing() {
         "Audit/",
         "/Audit/...",
         "/Audit/;/a/",
+        "/registry/widgets/",
+        "widgets.example.com",
     ] {
         refused(&server, &format!("state reset s --exclude {prefix}"), "no key begins with");
     }

@@ -49,6 +49,9 @@ pub(crate) const SHOW_SECRETS: Flag = switch(
 const NOT_IN_PREFIXES: [char; 11] =
     ['*', '?', '[', '^', '$', '|', '"', '\'', '\r', '\n', '\u{feff}'];
 
+/// The key of a CRD is this and `PLURAL.GROUP`.
+const DEFINITIONS: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/";
+
 /// The exit codes of `diff`, as in diff(1).
 const EXIT_DIFFERS: u8 = 1;
 const EXIT_TROUBLE: u8 = 2;
@@ -115,12 +118,24 @@ impl Call<'_> {
             }
             let is_pattern =
                 prefix.contains(NOT_IN_PREFIXES) || prefix.contains('{') != prefix.contains('}');
-            if found != Some(true) && (is_pattern || meant.is_some()) {
-                return Err(Failure::usage(format!(
-                    "--exclude: no key begins with {prefix:?}. Give beginnings of keys with commas, and without patterns or quotes, such as {:?}",
-                    meant.as_deref().unwrap_or("/registry/events/")
-                )));
-            }
+            let resource = prefix.trim_start_matches("/registry").trim_matches('/');
+            let definition =
+                format!("{DEFINITIONS}{resource}{}", if resource.contains('.') { "" } else { "." });
+            let next = match meant {
+                _ if found == Some(true) => continue,
+                Some(meant) => format!("did you mean {meant}?"),
+                None if is_pattern => {
+                    "give beginnings of keys, separated by commas, without patterns or quotes"
+                        .to_owned()
+                }
+                None if exists(&definition)? == Some(true) => {
+                    "the keys of a custom resource begin with /registry/GROUP/PLURAL/".to_owned()
+                }
+                None => continue,
+            };
+            return Err(Failure::usage(format!(
+                "--exclude: no key begins with {prefix:?}; {next}"
+            )));
         }
         Ok(())
     }

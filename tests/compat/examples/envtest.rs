@@ -36,7 +36,7 @@ fn run_in(example: &str, command: impl Fn() -> Command) -> (bool, String) {
 }
 
 #[test]
-fn envtest_runs_on_kvorum_with_resets_and_faults() {
+fn envtest_runs_on_kvorum_with_resets_faults_and_explore() {
     const WHAT: &str = "the example with envtest";
     if assets(WHAT).is_none() || !go::is_installed(WHAT) {
         return;
@@ -70,14 +70,8 @@ fn envtest_runs_on_kvorum_with_resets_and_faults() {
         assert_eq!(output.matches(line).count(), 3, "{line}: {output}");
     }
     assert!(output.matches("(ConfigMap default/lamp-").count() >= 6, "{output}");
-}
 
-#[test]
-fn explore_finds_the_bugs_of_controllers() {
-    const WHAT: &str = "Explore for controllers";
-    if assets(WHAT).is_none() || !go::is_installed(WHAT) {
-        return;
-    }
+    // A test of its own would compile the same packages at the same time.
     let (passed, output) = run_in("envtest/explore", || {
         let mut command = go::go();
         command.args([

@@ -277,8 +277,11 @@ fn a_running_cluster_takes_schedules_and_reports_all_faults() {
     // The cluster finds its leader without knowing the password.
     let endpoint = format!("--endpoints={}", addresses["endpoints"][0].as_str().unwrap());
     for words in [&["user", "add", "root:secret"][..], &["auth", "enable"]] {
-        let output =
-            Command::new(kvorum()).args(["etcdctl", &endpoint]).args(words).output().unwrap();
+        let output = Command::new(kvorum())
+            .args(["etcdctl", "--command-timeout=1m", &endpoint])
+            .args(words)
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{output:?}");
     }
     assert!(on_it(&["kill-leader"]).status.success() && on_it(&["leader"]).status.success());

@@ -4,7 +4,7 @@ mod plane;
 mod programs;
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use kvorum::config::LogLevel;
@@ -42,6 +42,8 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
             .map_err(|error| trouble(format!("cannot get signals: {error}")))?;
         let store =
             Store::start(Cluster::builder().members(options.members), 0).await.map_err(trouble)?;
+        let faults = if store.own.is_none() { "; faults begin when it is ready" } else { "" };
+        let _ = writeln!(io::stderr(), "kvorum: starting Kubernetes{faults}");
         let mut plane = tokio::select! {
             plane = Plane::start(options, programs, &store) => plane.map_err(trouble)?,
             signal = signals.next() => return interrupted(signal),

@@ -159,11 +159,11 @@ impl Running<'_> {
     async fn end(&self) -> End {
         let runs = self.trial.runner.runs;
         let (end, has_exited) = tokio::select! {
-                   end = self.exited() => (end, true),
-                   end = self.served() => (end, false),
-                   end = self.hung() => return end,
-        end = self.restart() => return end,
-               };
+            end = self.exited() => (end, true),
+            end = self.served() => (end, false),
+            end = self.hung() => return end,
+            end = self.restart() => return end,
+        };
         let Some(check) = runs.check.as_ref().filter(|_| end.0 == 0 && !self.is_interrupted())
         else {
             return end;

@@ -76,7 +76,12 @@ impl Trial<'_> {
             );
             return Verdict::Failed(EXIT_TROUBLE);
         }
-        let faults = timeline.actions().iter().filter(|action| action.met.is_some()).count();
+        let faults = timeline
+            .actions()
+            .iter()
+            .filter_map(|action| Some((action.met.as_ref()?, &action.error)));
+        // The cluster may have refused one.
+        let faults = faults.filter(|(met, error)| met.count > 0 || error.is_none()).count();
         // The requests of `--ready` and `--check` have no name.
         let has_scripts = runs.ready.is_some() || runs.check.is_some();
         let has_client =

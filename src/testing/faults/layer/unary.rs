@@ -10,7 +10,6 @@ use futures_util::StreamExt as _;
 use futures_util::stream::iter;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
-
 use tonic::{Code, Status};
 
 use super::call::Call;
@@ -21,7 +20,6 @@ use super::{Passing, late, quietly, requires_leader};
 use crate::api::status::{lock_status, status};
 use crate::client::remote::error_of;
 use crate::error::Error;
-
 use crate::pb::etcdserverpb::{
     AuthenticateResponse, LeaseGrantResponse, MemberListResponse, PutResponse, TxnResponse,
 };
