@@ -104,7 +104,15 @@ async fn hold(
     record.lock().held.extend(until.map(|until| Held { token, from, until, contender }));
     if keeps {
         // Like a process that was paused, it writes although it has lost the lock.
-        while write(&cluster.client(contender), &guard, "fenced").await != Ok(false) {
+        let mut last = None;
+        while last != Some(Ok(false)) {
+            let written = write(&cluster.client(contender), &guard, "fenced").await;
+            if last.replace(written.clone()).as_ref() != Some(&written) {
+                let (members, failure) = (cluster.members(), cluster.failure());
+                let members: Vec<_> =
+                    members.iter().map(|one| (one.state, one.is_leader, one.term)).collect();
+                eprintln!("the late write of {contender}: {written:?}; {members:?}, {failure:?}");
+            }
             sleep(Duration::from_millis(10)).await;
         }
         record.lock().refused += 1;
