@@ -320,9 +320,11 @@ impl RaftThread {
         }
         let mut ticks = 0;
         while self.next_tick <= now && ticks < CATCH_UP_TICKS_MAX {
+            // This also ends the silence of a member that has become steady.
+            let is_fit = self.is_fit_to_lead(if is_steady { Duration::ZERO } else { hangs_for });
             if is_steady {
                 self.parts.node.tick_and_keep_leader();
-            } else if self.is_fit_to_lead(hangs_for) {
+            } else if is_fit {
                 self.parts.node.tick();
             }
             self.next_tick += self.parts.tick;
