@@ -1,6 +1,8 @@
-# Publishes a release for each tag such as v0.1.0: the files of `just release` for each system, and a
-# container image for two architectures. If the secret PYPI_TOKEN exists, it also publishes the wheels. If
-# NPM_TOKEN exists, it publishes the npm packages; that token needs the name kvorum and the scope @kvorum.
+# Publishes a release for each tag such as v0.1.0: the files of `just release` for each system, a container
+# image for two architectures, and the tag of the Go module. A version with a `-` is a release candidate.
+# If the repository variable PUBLISH_PYPI is `true`, it also publishes the wheels. If PUBLISH_NPM is `true`,
+# it publishes the npm packages. Both registries must have this workflow as a trusted publisher, so there is
+# no secret. CONTRIBUTING.md lists the steps.
 # Started by hand, it builds and tests the files, and keeps them as artifacts of the run.
 name: release
 
@@ -23,6 +25,15 @@ jobs:
       - name: Compare the tag with the version
         if: github.ref_type == 'tag'
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      # Go and npm refuse a package that names another repository.
+      - name: Compare the address with the repository
+        if: github.ref_type == 'tag'
+        run: |
+          url=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY
+          if ! grep -qxF "module ${url#https://}/clients/go" clients/go/go.mod; then
+            echo "::error::clients/go/go.mod does not have the address of this repository: run just set-repository $url"
+            exit 1
+          fi
 
   build:
     needs: version
@@ -62,49 +73,62 @@ jobs:
           done
           docker buildx imagetools create --tag "$image:$version" "$image:$version-amd64" "$image:$version-arm64"
       - name: Publish the files
-        run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --generate-notes artifacts/*
+        env:
+          CANDIDATE: ${{ contains(github.ref_name, '-') }}
+        run: |
+          gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --generate-notes \
+            --prerelease="$CANDIDATE" artifacts/*
 
-  # Each registry has a job of its own, so that it can be repeated alone. A secret cannot be the condition
-  # of a job.
+  # Each language has a job of its own, so that it can be repeated alone.
+  go:
+    needs: publish
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    permissions:
+      contents: write
+    steps:
+      # Go finds the versions of a module in a subdirectory by tags that begin with that directory.
+      - name: Tag the Go module
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: gh api "repos/$GITHUB_REPOSITORY/git/refs" -f "ref=refs/tags/clients/go/$GITHUB_REF_NAME" -f "sha=$GITHUB_SHA"
+
   pypi:
+    if: vars.PUBLISH_PYPI == 'true'
     needs: publish
     runs-on: ubuntu-24.04
     timeout-minutes: 15
-    env:
-      HAS_TOKEN: ${{ secrets.PYPI_TOKEN != '' }}
+    environment: pypi
+    permissions:
+      id-token: write
     steps:
       - uses: actions/download-artifact@v8
-        if: env.HAS_TOKEN == 'true'
         with:
           path: artifacts
           merge-multiple: true
+      # Without a password, twine uses trusted publishing. PyPI knows a release candidate by its version.
       - name: Publish the wheels
-        if: env.HAS_TOKEN == 'true'
-        env:
-          TWINE_USERNAME: __token__
-          TWINE_PASSWORD: ${{ secrets.PYPI_TOKEN }}
         run: pipx run twine==7.0.0 upload --non-interactive --skip-existing artifacts/*.whl
 
   npm:
+    if: vars.PUBLISH_NPM == 'true'
     needs: publish
     runs-on: ubuntu-24.04
     timeout-minutes: 15
-    env:
-      HAS_TOKEN: ${{ secrets.NPM_TOKEN != '' }}
+    environment: npm
+    permissions:
+      id-token: write
     steps:
       - uses: actions/download-artifact@v8
-        if: env.HAS_TOKEN == 'true'
         with:
           path: artifacts
           merge-multiple: true
+      # Trusted publishing needs npm 11.5.1 or newer. Node.js 22 comes with npm 10.
+      - uses: actions/setup-node@v7
+        with:
+          node-version: "24"
       - name: Publish the npm packages
-        if: env.HAS_TOKEN == 'true'
-        env:
-          NPM_TOKEN: ${{ secrets.NPM_TOKEN }}
         run: |
-          # npm reads the variable, so the token is in no file.
-          registry=$(npm config get registry)
-          echo "${registry#https:}:_authToken=\${NPM_TOKEN}" >>~/.npmrc
           version=${GITHUB_REF_NAME#v}
           tag=latest
           [[ $version != *-* ]] || tag=next
