@@ -1,0 +1,68 @@
+package example;
+
+import java.io.IOException;
+import java.util.List;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.extension.AfterEachCallback;
+import org.junit.jupiter.api.extension.BeforeEachCallback;
+import org.junit.jupiter.api.extension.ExtensionContext;
+
+/** Starts a cluster for each test. Below `kvorum test-cluster run` or `explore`, it uses their cluster. */
+public final class KvorumCluster implements BeforeEachCallback, AfterEachCallback {
+    private final String[] flags;
+    private String control = System.getenv().getOrDefault("KVORUM_TEST_CLUSTER", "");
+    private String endpoints = System.getenv("KVORUM_TEST_ENDPOINTS");
+    private final boolean isAttached = !control.isEmpty();
+    private Process process;
+
+    /** Takes further flags of `kvorum test-cluster`, such as "--members=5". */
+    public KvorumCluster(String... flags) {
+        this.flags = flags;
+    }
+
+    /** Returns the client URLs. */
+    public String[] endpoints() {
+        return endpoints.split(",");
+    }
+
+    /** Applies an action, such as "kill leader", and returns its output when it has taken effect. */
+    public String apply(String action) throws IOException, InterruptedException {
+        Process command = start(true, List.of("--control=" + control), action.split(" +"));
+        String output = new String(command.getInputStream().readAllBytes());
+        if (command.waitFor() != 0) throw new IOException(action + ": " + output.strip());
+        return output;
+    }
+
+    @Override
+    public void beforeEach(ExtensionContext context) throws IOException {
+        if (isAttached) {
+            if (endpoints == null) throw new IOException("unset KVORUM_TEST_CLUSTER, or set KVORUM_TEST_ENDPOINTS too");
+            return;
+        }
+        // A program has its own errors, so kvorum refuses --errors with --program.
+        boolean hasProgram = Stream.of(flags).anyMatch(flag -> flag.startsWith("--program"));
+        process = start(false, hasProgram ? List.of() : List.of("--errors=etcd"), flags);
+        String json = process.inputReader().readLine();
+        if (json == null) throw new IOException("kvorum test-cluster did not start: see its standard error above");
+        control = json.split("\"control\":\"")[1].split("\"")[0];
+        endpoints = json.split("\"endpoints\":\\[")[1].split("]")[0].replace("\"", "");
+    }
+
+    @Override
+    public void afterEach(ExtensionContext context) throws InterruptedException {
+        if (process == null) return;
+        process.destroy();
+        process.waitFor();
+    }
+
+    private static Process start(boolean readsErrors, List<String> first, String... rest) throws IOException {
+        var builder = new ProcessBuilder(System.getenv().getOrDefault("KVORUM", "kvorum"), "test-cluster");
+        builder.command().addAll(first);
+        builder.command().addAll(List.of(rest));
+        try {
+            return builder.redirectError(ProcessBuilder.Redirect.INHERIT).redirectErrorStream(readsErrors).start();
+        } catch (IOException error) {
+            throw new IOException("cannot run kvorum: install it in PATH, or set KVORUM to its path", error);
+        }
+    }
+}
