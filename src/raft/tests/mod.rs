@@ -1353,6 +1353,15 @@ fn what_no_member_would_say_is_passed_over() {
     }
 }
 
+/// Without the change that packaging/protobuf-build makes, it would be read as the type 0.
+#[test]
+fn an_unknown_type_is_an_error() {
+    // Field 1 has the type in both.
+    assert!(eraftpb::Message::parse_from_bytes(&[1 << 3, 99]).is_err());
+    assert!(eraftpb::Entry::parse_from_bytes(&[1 << 3, 99]).is_err());
+    assert!(eraftpb::Entry::parse_from_bytes(&[1 << 3, 1]).is_ok());
+}
+
 /// Other versions of protobuf recurse as deeply as the message is nested, and overflow the stack
 /// (RUSTSEC-2024-0437). The data of a membership change is decoded only when it is committed, by
 /// all members, which is too late for a check.
