@@ -114,6 +114,10 @@ fn run(mut config: Config) -> Result<(), Box<dyn std::error::Error>> {
             )
         })?;
     }
+    #[cfg(not(target_os = "linux"))]
+    if config.memory_mlock {
+        return Err("--memory-mlock works only on Linux; remove it".into());
+    }
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     memory::trim_from_time_to_time().unwrap_or_else(
         |error| warn!(%error, "cannot start the memory trim thread; memory use will stay higher"),

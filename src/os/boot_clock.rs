@@ -1,6 +1,6 @@
 //! A clock that keeps running while the machine is suspended.
 //!
-//! On Linux, [`std::time::Instant`] stops during a suspend. Meanwhile, other members may have
+//! On Linux and macOS, [`std::time::Instant`] stops during a suspend. Meanwhile, other members may have
 //! elected another leader, and leases may have expired. With that clock, a resumed member would
 //! take its old information for current.
 
@@ -32,18 +32,13 @@ impl BootClock {
     }
 }
 
-#[cfg(any(target_os = "linux", target_os = "android"))]
 fn system() -> Duration {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    let clock = rustix::time::ClockId::Boottime;
+    // On macOS, this one counts the time of a suspend.
+    #[cfg(not(any(target_os = "linux", target_os = "android")))]
+    let clock = rustix::time::ClockId::Monotonic;
+    let now = rustix::time::clock_gettime(clock);
     let secs = u64::try_from(now.tv_sec).unwrap_or(0);
     Duration::new(secs, u32::try_from(now.tv_nsec).unwrap_or(0))
-}
-
-/// Uses `Instant` on systems without such a clock.
-#[cfg(not(any(target_os = "linux", target_os = "android")))]
-fn system() -> Duration {
-    use std::sync::LazyLock;
-    use std::time::Instant;
-    static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
-    BEGAN.elapsed()
 }

@@ -122,7 +122,10 @@ fn find(path: &Path) -> io::Result<Place> {
 fn descriptor(path: &Path) -> Option<RawFd> {
     let number: u32 = path.file_name()?.to_str()?.parse().ok()?;
     let directory = fs::canonicalize(path.parent()?).ok()?;
-    let is_ours = directory == fs::canonicalize("/proc/self/fd").ok()?;
+    // macOS has only the second, and a container can have only the first.
+    let is_ours = ["/proc/self/fd", "/dev/fd"]
+        .iter()
+        .any(|own| fs::canonicalize(own).is_ok_and(|own| own == directory));
     RawFd::try_from(number).ok().filter(|_| is_ours)
 }
 

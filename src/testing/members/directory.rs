@@ -1,6 +1,6 @@
 //! The directory of a test cluster, and the ports of its members.
 //!
-//! The ports are reserved as long as the cluster exists, so that no other program takes the port of
+//! On Linux, the ports are reserved as long as the cluster exists, so that no other program takes the port of
 //! a member that is down. A reserved port refuses connections until the member listens on it.
 
 use std::fs::{self, DirBuilder};
@@ -146,7 +146,9 @@ pub(crate) struct Ports {
 /// A port of 127.0.0.1 that no other program can take. Members listen with `--socket-reuse-port`.
 pub(crate) struct Port {
     pub(crate) number: u16,
-    _socket: Socket,
+    /// macOS does not refuse connections to a socket that is bound but does not listen. It lets them hang. So there
+    /// the port is only chosen, and not reserved.
+    _socket: Option<Socket>,
 }
 
 impl Port {
@@ -171,7 +173,7 @@ impl Port {
         })?;
         socket.set_reuse_address(true)?;
         let bound = socket.local_addr()?.as_socket().map_or(0, |address| address.port());
-        Ok(Port { number: bound, _socket: socket })
+        Ok(Port { number: bound, _socket: cfg!(target_os = "linux").then_some(socket) })
     }
 }
 
