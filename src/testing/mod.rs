@@ -5,7 +5,7 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use kvorum::testing::Cluster;
 //!
-//! let cluster = Cluster::start(3).await?;
+//! let cluster = Cluster::builder().etcd_errors().start().await?;
 //! // Any etcd client can connect to these URLs. This client needs no socket.
 //! println!("{}", cluster.endpoints().join(","));
 //! let old = cluster.leader().await?;

@@ -140,16 +140,8 @@ async fn serve(options: &Options, signals: &mut Signals) -> Result<Option<Timeli
         Some(schedule) => cluster.run(schedule).until(signalled).await.map(Some),
     };
     drop((control, output));
-    let _ = tokio::time::timeout(END_MAX, end(&cluster)).await;
+    let _ = tokio::time::timeout(END_MAX, cluster.kill_all()).await;
     served.map_err(|error| error.to_string())
-}
-
-/// Ends all members. Their data is not needed any more, so this is not an orderly shutdown.
-async fn end(cluster: &Cluster) {
-    for member in cluster.members() {
-        // One that is down already cannot be killed.
-        let _ = cluster.kill(member.index).await;
-    }
 }
 
 fn write_line(line: &str) {

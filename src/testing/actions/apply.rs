@@ -18,7 +18,7 @@ impl Cluster {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = kvorum::testing::Cluster::start(3).await?;
+    /// # let cluster = kvorum::testing::Cluster::builder().etcd_errors().start().await?;
     /// cluster.apply(&"kill leader".parse()?).await?;
     /// cluster.apply(&"restart all".parse()?).await?;
     /// # Ok(())

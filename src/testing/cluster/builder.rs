@@ -38,7 +38,8 @@ pub struct Builder {
     change: Option<Change>,
     program: Option<PathBuf>,
     fails_without_majority: bool,
-    has_etcd_errors: bool,
+    /// `None` if the user has not chosen.
+    has_etcd_errors: Option<bool>,
     flags: Vec<String>,
     client_ports: Vec<u16>,
     has_tls: bool,
@@ -54,7 +55,7 @@ impl Default for Builder {
             change: None,
             program: None,
             fails_without_majority: false,
-            has_etcd_errors: false,
+            has_etcd_errors: None,
             flags: Vec::new(),
             client_ports: Vec::new(),
             has_tls: false,
@@ -123,7 +124,15 @@ impl Builder {
     ///
     /// Members that are processes behave as their program does.
     pub fn etcd_errors(mut self) -> Builder {
-        self.has_etcd_errors = true;
+        self.has_etcd_errors = Some(true);
+        self
+    }
+
+    /// Lets the members hide changes of leader from their clients. This is the default. But if neither this
+    /// nor [`Builder::etcd_errors`] is chosen, the first fault of a member in a process writes a note to
+    /// standard error.
+    pub fn kvorum_errors(mut self) -> Builder {
+        self.has_etcd_errors = Some(false);
         self
     }
 
@@ -206,7 +215,7 @@ impl Builder {
                 network: network.clone(),
                 layer: layer.clone(),
                 root_password: self.root_password,
-                has_etcd_errors: self.has_etcd_errors,
+                has_etcd_errors: self.has_etcd_errors == Some(true),
             },
         };
         let runtime = OwnRuntime::new().map_err(|error| Error::Io {
@@ -245,6 +254,9 @@ impl Builder {
             network,
             leader_delay_max,
             fails_without_majority: self.fails_without_majority,
+            hides_errors_unasked: self.has_etcd_errors.is_none()
+                && settings.processes.is_none()
+                && settings.server.is_none(),
             disks: Arc::default(),
             history: journal.record(Timeline::new(settings.program(), String::new(), 1)),
             settings,

@@ -1,5 +1,7 @@
 //! Faults of the members of a test cluster, of their network, disks and clocks.
 
+use std::io::{self, Write as _};
+use std::sync::Once;
 use std::time::{Duration, Instant};
 
 use super::Cluster;
@@ -15,7 +17,19 @@ const FULL_INSTEAD: &str = "set a small --quota-backend-bytes with Builder::conf
 /// A longer time without a leader is shortened to this.
 const NO_LEADER_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
+const HIDDEN_ERRORS: &str = "kvorum: note: this cluster hides the errors that etcd gives after a fault of a member, \
+    so a client without retries can pass. Set the option errors to etcd (--errors etcd, Builder::etcd_errors), \
+    or to kvorum to end this note\n";
+
 impl Cluster {
+    /// Called for each fault of a member. A test shows no log, and hides `eprint!` if it passes.
+    pub(super) fn note_hidden_errors(&self) {
+        static ONCE: Once = Once::new();
+        if self.hides_errors_unasked {
+            ONCE.call_once(|| _ = io::stderr().write_all(HIDDEN_ERRORS.as_bytes()));
+        }
+    }
+
     /// Pauses a member as SIGSTOP does: its connections stay open, and it does not answer. Others
     /// elect a new leader if it leads.
     ///
@@ -23,6 +37,7 @@ impl Cluster {
     /// [`Error::NoMember`]; [`Error::State`] if the member is down.
     pub async fn pause(&self, member: usize) -> Result<(), Error> {
         let member = self.member(member)?;
+        self.note_hidden_errors();
         self.runtime.complete(async move { member.pause().await }).await
     }
 
@@ -50,6 +65,7 @@ impl Cluster {
                 next: "name two members",
             });
         }
+        self.note_hidden_errors();
         self.network.change(|rules| rules.cuts.insert((from, to)));
         Ok(())
     }
@@ -62,6 +78,7 @@ impl Cluster {
         self.member(member)?;
         let others = (0..self.all().len()).filter(|other| *other != member);
         let cuts = others.flat_map(|other| [(member, other), (other, member)]);
+        self.note_hidden_errors();
         self.network.change(|rules| rules.cuts.extend(cuts));
         Ok(())
     }
@@ -86,6 +103,7 @@ impl Cluster {
         let count = self.all().len();
         let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
         let cuts = pairs.filter(|(from, to)| group(*from) != group(*to)).collect();
+        self.note_hidden_errors();
         self.network.change(|rules| rules.cuts = cuts);
         Ok(())
     }
@@ -111,6 +129,7 @@ impl Cluster {
         if members.iter().filter(|member| member.state() != State::Removed).count() < 2 {
             return Err(Error::Nobody("a single member always leads; use pause, or more members"));
         }
+        self.note_hidden_errors();
         self.network.change(|rules| rules.silent_until = Some(Instant::now() + PATIENCE));
         let is_over = || {
             let mut views = members.iter().filter_map(|member| member.running());
@@ -184,6 +203,7 @@ impl Cluster {
         if !matches!(member.state(), State::Running | State::Paused) {
             return Err(member.unfit());
         }
+        self.note_hidden_errors();
         self.disks.fail(member.index(), disk, true);
         Ok(())
     }

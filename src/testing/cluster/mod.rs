@@ -47,6 +47,8 @@ pub struct Cluster {
     leader_delay_max: Duration,
     /// See [`Builder::fail_without_majority`].
     fails_without_majority: bool,
+    /// See [`Builder::kvorum_errors`].
+    hides_errors_unasked: bool,
     disks: Arc<Disks>,
     pub(super) settings: Settings,
     /// Held while a member is added or removed.
@@ -208,16 +210,20 @@ impl Cluster {
     /// # Errors
     /// [`Error::Io`] if the data cannot be removed.
     pub async fn shutdown(self) -> Result<(), Error> {
-        let members = self.all();
-        // A member that is down needs no end.
-        let ends = members.iter().map(|member| member.kill());
-        futures_util::future::join_all(ends).await;
+        self.kill_all().await;
         let removed = self.directory.remove();
         removed.map_err(|error| Error::Io {
             what: "remove the data of the cluster",
             error,
             next: "remove it manually",
         })
+    }
+
+    /// Ends all members. This is the end of the cluster, and no fault.
+    #[doc(hidden)]
+    pub async fn kill_all(&self) {
+        // A member that is down needs no end.
+        futures_util::future::join_all(self.all().iter().map(|member| member.kill())).await;
     }
 
     /// The members by index, also those that were removed.

@@ -359,7 +359,7 @@ fn clean(run: Trial, passed: usize) -> Result<Trial, Error> {
         }
         Some(0) if run.calls.is_empty() => {
             "the test sent no request; let it use $ETCDCTL_ENDPOINTS or give --client-ports. \
-            A closure in Rust can use `Cluster::connect`"
+            The packages for Python, Node.js and Go need the option attach. A closure in Rust can use `Cluster::connect`"
                 .to_owned()
         }
         Some(0) if run.is_too_long => {

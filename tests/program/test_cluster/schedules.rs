@@ -55,6 +55,21 @@ fn a_report_that_can_no_longer_be_written_is_printed() {
     assert!(log.contains("kill leader (m"), "{log}");
 }
 
+#[test]
+fn a_cluster_that_hides_errors_unasked_says_so_once() {
+    let kills = "--schedule=at 0s: kill follower, after 10ms restart all; at 20ms: pause follower";
+    for (arguments, notes) in [
+        (&[kills][..], 1),
+        (&[kills, "--errors=kvorum"], 0),
+        (&[kills, "--errors=etcd"], 0),
+        (&["--schedule=at 10ms: heal"], 0),
+    ] {
+        let output = run(Path::new("/"), arguments);
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(error(&output).matches("this cluster hides").count(), notes, "{arguments:?}");
+    }
+}
+
 /// In CI, the variable with the schedule may not be set.
 #[test]
 fn an_empty_schedule_starts_no_cluster() {

@@ -381,7 +381,11 @@ fn builder(arguments: &Arguments, members: usize, mode: Mode) -> Result<Builder,
     let mut builder = Cluster::builder().members(members).fail_without_majority();
     let program = arguments.get("program").trim().trim_matches(['"', '\'']);
     if !program.is_empty() {
-        if arguments.given.contains("errors") {
+        // A test that asks for etcd's errors can run on etcd unchanged.
+        let is_etcd = !program.rsplit('/').next().is_some_and(|name| name.contains("kvorum"));
+        if choice(arguments, "errors", &["etcd", "kvorum"])?
+            .is_some_and(|name| name != "etcd" || !is_etcd)
+        {
             return Err(Failure::usage(
                 "with --program, the errors are that program's; remove --errors",
             ));
@@ -407,11 +411,11 @@ fn builder(arguments: &Arguments, members: usize, mode: Mode) -> Result<Builder,
         });
     }
     builder = builder.flags(flags);
-    if choice(arguments, "errors", &["etcd", "kvorum"])?
-        .map_or(mode == Mode::Run, |name| name == "etcd")
-    {
-        builder = builder.etcd_errors();
-    }
+    builder = match (choice(arguments, "errors", &["etcd", "kvorum"])?, mode) {
+        (Some("etcd"), _) | (None, Mode::Run) => builder.etcd_errors(),
+        (None, Mode::Serve) => builder,
+        _ => builder.kvorum_errors(),
+    };
     if arguments.is_set("tls") {
         builder = builder.tls();
     }

@@ -2,7 +2,6 @@ package example;
 
 import java.io.IOException;
 import java.util.List;
-import java.util.stream.Stream;
 import org.junit.jupiter.api.extension.AfterEachCallback;
 import org.junit.jupiter.api.extension.BeforeEachCallback;
 import org.junit.jupiter.api.extension.ExtensionContext;
@@ -27,7 +26,7 @@ public final class KvorumCluster implements BeforeEachCallback, AfterEachCallbac
 
     /** Applies an action, such as "kill leader", and returns its output when it has taken effect. */
     public String apply(String action) throws IOException, InterruptedException {
-        Process command = start(true, List.of("--control=" + control), action.split(" +"));
+        Process command = start(true, "--control=" + control, action.split(" +"));
         String output = new String(command.getInputStream().readAllBytes());
         if (command.waitFor() != 0) throw new IOException(action + ": " + output.strip());
         return output;
@@ -39,9 +38,7 @@ public final class KvorumCluster implements BeforeEachCallback, AfterEachCallbac
             if (endpoints == null) throw new IOException("unset KVORUM_TEST_CLUSTER, or set KVORUM_TEST_ENDPOINTS too");
             return;
         }
-        // A program has its own errors, so kvorum refuses --errors with --program.
-        boolean hasProgram = Stream.of(flags).anyMatch(flag -> flag.startsWith("--program"));
-        process = start(false, hasProgram ? List.of() : List.of("--errors=etcd"), flags);
+        process = start(false, "--errors=etcd", flags);
         String json = process.inputReader().readLine();
         if (json == null) throw new IOException("kvorum test-cluster did not start: see its standard error above");
         control = json.split("\"control\":\"")[1].split("\"")[0];
@@ -55,9 +52,8 @@ public final class KvorumCluster implements BeforeEachCallback, AfterEachCallbac
         process.waitFor();
     }
 
-    private static Process start(boolean readsErrors, List<String> first, String... rest) throws IOException {
-        var builder = new ProcessBuilder(System.getenv().getOrDefault("KVORUM", "kvorum"), "test-cluster");
-        builder.command().addAll(first);
+    private static Process start(boolean readsErrors, String first, String... rest) throws IOException {
+        var builder = new ProcessBuilder(System.getenv().getOrDefault("KVORUM", "kvorum"), "test-cluster", first);
         builder.command().addAll(List.of(rest));
         try {
             return builder.redirectError(ProcessBuilder.Redirect.INHERIT).redirectErrorStream(readsErrors).start();
