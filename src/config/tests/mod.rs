@@ -1502,10 +1502,12 @@ fn ready_made_configurations_are_valid() {
 fn documentation() -> String {
     let mut text = String::from(
         "# Flags\n\n\
-         Every flag of etcd is understood, in all forms: `--flag=v`, `--flag v`, `-flag v`; as a variable, `ETCD_` and the\n\
-         flag in capitals with `_` for `-`; and as a key of the YAML file that `--config-file` names.\n\n\
-         This file is made from the table in `src/config/flag.rs`; after changing that, run\n\
-         `KVORUM_UPDATE_DOCS=1 cargo test --lib config`.\n\n\
+         kvorum takes each flag of etcd, in three ways:\n\n\
+         | Where | Example |\n\
+         |---|---|\n\
+         | On the command line | `--data-dir=data`, `--data-dir data` or `-data-dir data` |\n\
+         | As a variable | `ETCD_DATA_DIR=data` |\n\
+         | In the YAML file of `--config-file` | `data-dir: data` |\n\n\
          ## Configuration files\n\n\
          A file is read as by etcd: YAML 1.1, in UTF-8 or UTF-16. Capitals in keys do not matter, `yes` and `off` are truth\n\
          values, `8.589934592e+09` is a whole number, and a duration that is a whole number is in nanoseconds. Differences:\n\n\
@@ -1549,7 +1551,7 @@ fn documentation() -> String {
             text.push_str(&row(flag, why));
         }
     }
-    text.push_str("\n## Names of older releases\n\nThey are accepted, and the log names what to write instead.\n\n| name | now |\n|---|---|\n");
+    text.push_str("\n## Flags of older etcd versions\n\nThey are accepted, and the log names what to write instead.\n\n| name | now |\n|---|---|\n");
     for old in DEPRECATED {
         use super::deprecated::Meaning;
         let now = match old.meaning {
@@ -1564,7 +1566,7 @@ fn documentation() -> String {
         };
         text.push_str(&format!("| `--{}` | {now} |\n", old.name));
     }
-    text.push_str("\nAccepted without a word, as by etcd: ");
+    text.push_str("\nThese are accepted without a warning, as by etcd: ");
     text.push_str(&IGNORED.iter().map(|name| format!("`--{name}`")).collect::<Vec<_>>().join(", "));
     text.push_str(".\n");
     text
