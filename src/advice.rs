@@ -18,3 +18,7 @@ pub(crate) fn re_add(member: u64) -> String {
          its data aside and keep it, and start it with --initial-cluster-state=existing"
     )
 }
+
+/// For a server whose tokio runtime has ended.
+pub(crate) const LASTING_RUNTIME: &str = "each #[tokio::test] has a runtime of its own, so start a server \
+    that tests share in a runtime in a static, or use kvorum::testing::Cluster";

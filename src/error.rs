@@ -277,6 +277,9 @@ pub enum Error {
     /// The server is stopping. A write may have happened.
     #[error("etcdserver: server stopped")]
     Stopped,
+    /// The tokio runtime of [`Server::start`](crate::Server::start) has ended. The text gives the next step.
+    #[error("the tokio runtime in which the server was started has ended; {0}")]
+    RuntimeEnded(&'static str),
     /// Saving a snapshot was aborted. The text gives the reason.
     #[error("{0}")]
     SnapshotGivenUp(String),

@@ -72,7 +72,7 @@
 //!   at a time can use a data directory. Servers in one process share some internals of sled, the
 //!   database that stores the checkpoints. This affects only speed.
 //! - Call [`Server::start`] within a tokio runtime of either flavor, with I/O and time enabled. The
-//!   server's tasks run on that runtime.
+//!   server's tasks run on that runtime, and end with it.
 //! - [`Server::shutdown`] stops all threads and closes all sockets and files. Dropping a server
 //!   also stops it, but does not wait. Handles may outlive the server: their calls fail with
 //!   [`Error::Stopped`].

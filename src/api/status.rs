@@ -56,6 +56,7 @@ pub(crate) fn code(error: &Error) -> Code {
         | Error::DowngradeInProcess
         | Error::MemberCannotDowngrade(_)
         | Error::MemberTooOld(_)
+        | Error::RuntimeEnded(_)
         | Error::AuthNotEnabled
         | Error::RootUserNotExist
         | Error::RootRoleNotExist
@@ -320,6 +321,11 @@ mod tests {
                 Unknown,
                 "kvorum: the session is lost: its lease was revoked or not renewed in time, or its key \
                  was deleted. Create a new session and try again",
+            ),
+            (
+                Error::RuntimeEnded("next"),
+                FailedPrecondition,
+                "the tokio runtime in which the server was started has ended; next",
             ),
             (Error::Other("new".to_owned()), Unknown, "new"),
         ]

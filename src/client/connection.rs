@@ -15,7 +15,7 @@ use tonic::{Status, Streaming};
 use super::remote::{RANGE, Remote, WATCH, error_of};
 use crate::engine::{Engine, Snapshot, WatchStream};
 use crate::error::Error;
-use crate::os::task;
+use crate::os::{paused_clock, task};
 use crate::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -164,6 +164,7 @@ impl Responses {
 
 /// Waits for the answer to a call over a channel.
 async fn answer<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Error> {
+    let _slow = paused_clock::slow_down();
     let answer = timeout(CALL_MAX, call).await.map_err(|_| Error::Timeout)?;
     answer.map_err(|status| error_of(&status))
 }

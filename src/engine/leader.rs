@@ -1,9 +1,12 @@
 //! The leader: answers requests that only the leader can answer, and transfers leadership.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::Engine;
 use crate::error::Error;
+use crate::os::paused_clock;
 use crate::pb::etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse};
 use crate::pb::kvorumpb::Identity;
 use crate::peer::Client;
@@ -54,12 +57,13 @@ impl Engine {
                     role.map(|role| (silent.unwrap_or(role.leader), role.term)).map_err(|_| Error::Stopped)?
                 }
                 _ = stopped.wait_for(|stopped| *stopped) => return Err(Error::Stopped),
-                () = tokio::time::sleep_until(deadline.into()) => return Err(Error::NoLeader),
+                () = tokio::time::sleep_until(deadline) => return Err(Error::NoLeader),
             };
             let asked = async {
                 if leader == self.member_id() {
                     return here().await;
                 }
+                let _slow = paused_clock::slow_down();
                 let client = self.parts.peers.client_for(leader, identity);
                 let began = Instant::now();
                 let answer = there(client.ok_or(Error::NotLeader)?).await;
@@ -72,7 +76,7 @@ impl Engine {
             };
             let answer = tokio::select! {
                 biased;
-                answer = tokio::time::timeout_at(deadline.into(), asked) => answer,
+                answer = tokio::time::timeout_at(deadline, asked) => answer,
                 // The call to a leader that hangs would fail only when its connection is given up.
                 Ok(_) = role.wait_for(|now| now.leader != 0 && now.term != term),
                     if leader != self.member_id() && !waits => continue,

@@ -29,6 +29,7 @@ impl Engine {
         request: LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse, Error> {
         consume_budget().await;
+        self.tasks_check()?;
         let identity = self.authorize(Access::User)?;
         let limits = &self.parts.limits;
         let min = lease::min_ttl_secs(limits.heartbeat, limits.election_ticks());
@@ -63,7 +64,7 @@ impl Engine {
     /// [`Error::Timeout`], [`Error::Stopped`].
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         consume_budget().await;
-        self.serializable_check()?;
+        self.tasks_check()?;
         let _span = self.span("lease_renew", || spans::lease(id));
         let identity = self.authorize_lease(Access::WriteLease(id)).await?;
         let header = Some(self.header());

@@ -64,6 +64,7 @@ use crate::auth::passwords::Passwords;
 use crate::auth::tokens::Tokens;
 use crate::error::Error;
 use crate::metrics::Metrics;
+use crate::os::paused_clock;
 use crate::pb::etcdserverpb::ResponseHeader;
 use crate::peer::Peers;
 use crate::runtime::gauges::Gauges;
@@ -221,9 +222,9 @@ impl Engine {
     /// Opens a watch stream. It ends when its responses are dropped or the server stops.
     ///
     /// # Errors
-    /// [`Error::Stopped`].
+    /// [`Error::Stopped`], [`Error::RuntimeEnded`].
     pub fn watch(&self) -> Result<WatchStream, Error> {
-        self.serializable_check()?;
+        self.tasks_check()?;
         let engine = self.clone();
         let check: Check = Box::new(move |create| {
             // The smallest key has one byte.
@@ -325,6 +326,7 @@ impl Engine {
         published: &watch::Sender<T>,
         condition: impl FnMut(&T) -> bool,
     ) -> Result<(), Error> {
+        let _slow = paused_clock::slow_down();
         let (mut value, mut stopping) = (published.subscribe(), self.stopping());
         tokio::select! {
             met = value.wait_for(condition) => met.map(drop).map_err(|_| Error::Stopped),

@@ -57,6 +57,17 @@ impl Engine {
         if is_over { Err(Error::Stopped) } else { Ok(()) }
     }
 
+    /// Like [`Engine::serializable_check`], for watches and leases, which also need the server's tasks.
+    pub(super) fn tasks_check(&self) -> Result<(), Error> {
+        // A stop and a fatal error end the hub too, but they are published before.
+        let has_ended = self.parts.hub.has_ended();
+        self.serializable_check()?;
+        if has_ended && !*self.parts.stopping.borrow() {
+            return Err(Error::RuntimeEnded(crate::advice::LASTING_RUNTIME));
+        }
+        Ok(())
+    }
+
     /// Returns the response of an answer. Reads the records that are on disk, without delaying other
     /// requests: on a thread that may block, unless they are few and in the page cache.
     pub(super) fn read_records<A>(

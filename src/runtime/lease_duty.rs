@@ -37,6 +37,7 @@ pub(crate) struct LeaseDuty {
 impl LeaseDuty {
     /// Runs until the future is dropped: keeps the deadlines while this member leads.
     pub(crate) async fn run(self) {
+        let _runtime = self.shared.leases.use_this_runtime();
         let mut led_term = None;
         let mut ticks = tokio::time::interval(EXPIRY_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

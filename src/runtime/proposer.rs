@@ -23,6 +23,7 @@ use super::published::Published;
 use super::waiters::{Answer, PENDING_BYTES_MAX, Waiters};
 use crate::error::Error;
 use crate::metrics::{Metrics, Op};
+use crate::os::paused_clock;
 use crate::pb::kvorumpb::{Command, Identity, command::Request, member_change};
 use crate::raft::{Change, Refused, Role};
 use crate::snapshot::state_lock::StateLock;
@@ -122,6 +123,7 @@ impl Proposer {
         request: Request,
     ) -> Result<Outcome, Error> {
         let deadline = Instant::now() + self.request_timeout();
+        let _slow = paused_clock::slow_down();
         let pending = Pending::begin(&self.metrics);
         let level = level::required(&request);
         if level > Level::FIRST {
@@ -288,6 +290,7 @@ impl Proposer {
 
     /// The commit index, which the leader has confirmed with a majority after the call began.
     async fn read_index(&self, deadline: Instant) -> Result<u64, Error> {
+        let _slow = paused_clock::slow_down();
         let (reply, confirmed) = oneshot::channel();
         let before = self.has_etcd_errors.then(|| *self.published.role.borrow());
         self.mailbox.handle(vec![RaftInput::ReadIndex(reply)]).map_err(|_| Error::Stopped)?;
@@ -375,6 +378,7 @@ impl Proposer {
         condition: impl FnMut(&T) -> bool,
         deadline: Instant,
     ) -> Result<(), Error> {
+        let _slow = paused_clock::slow_down();
         let mut value = published.subscribe();
         let mut stopped = self.published.stopped.subscribe();
         tokio::select! {

@@ -40,6 +40,7 @@ pub mod peer_port;
 mod peer_service;
 #[doc(hidden)]
 pub mod repair;
+mod runtime_end;
 mod sockets;
 mod status;
 mod stop;
@@ -70,7 +71,7 @@ use crate::config::{Config, ConfigErrors, Gate};
 use crate::engine::{Engine, Inconsistent};
 use crate::error::Error;
 use crate::invariant;
-use crate::os::task;
+use crate::os::{paused_clock, task};
 use crate::runtime::fatal::FatalCell;
 use crate::startup::error::OpenError;
 use crate::transport::in_process::in_process_channel;
@@ -230,7 +231,7 @@ impl Server {
     ) -> Result<Server, StartError> {
         let waits = matches!(start, Start::WhenReady);
         let hooks = if let Start::InTest(hooks) = start { Some(hooks) } else { None };
-        let began = Instant::now();
+        let (began, _slow) = (Instant::now(), paused_clock::slow_down());
         for notice in config.validate()? {
             notice.log();
         }
@@ -274,21 +275,28 @@ impl Server {
         }
         let mut listeners = Vec::new();
         let (readiness, is_ready) = watch::channel(waits);
-        let mut serve =
-            |served: Vec<Listener>, routes: listener::Routes, options, is_for_clients| {
-                let options = ServeOptions { gate: gate.clone(), ..options };
-                for listener in served {
-                    let stopped = member.stop.stopped();
-                    let serving = listener::run(listener, routes.clone(), options.clone(), stopped);
-                    let (mut is_ready, is_held) =
-                        (is_ready.clone(), is_for_clients && gate.is_none());
-                    listeners.push(task::spawn(async move {
-                        if !is_held || is_ready.wait_for(|is_ready| *is_ready).await.is_ok() {
-                            serving.await;
-                        }
-                    }));
-                }
-            };
+        let mut serve = |served: Vec<Listener>,
+                         routes: listener::Routes,
+                         options,
+                         is_for_clients| {
+            let options = ServeOptions { gate: gate.clone(), ..options };
+            for listener in served {
+                // A test cluster has its own runtime, and aborts these tasks to kill a member.
+                let stopped = match gate {
+                    None => {
+                        task::boxed(runtime_end::stopped(&listener, member.stop.signal.subscribe()))
+                    }
+                    Some(_) => task::boxed(member.stop.stopped()),
+                };
+                let serving = listener::run(listener, routes.clone(), options.clone(), stopped);
+                let (mut is_ready, is_held) = (is_ready.clone(), is_for_clients && gate.is_none());
+                listeners.push(task::spawn(async move {
+                    if !is_held || is_ready.wait_for(|is_ready| *is_ready).await.is_ok() {
+                        serving.await;
+                    }
+                }));
+            }
+        };
         // Serve the metrics before there is a leader: they help to find out why there is none.
         metrics.iter().for_each(events::serving_metrics);
         serve(metrics, monitoring_router(&engine).into(), serve_options(&config), false);

@@ -626,6 +626,68 @@ fn a_server_may_be_dropped_after_its_runtime() {
 }
 
 #[test]
+fn a_server_whose_runtime_has_ended_says_so() {
+    alone(|| async {
+        let first_test = std::thread::spawn(|| {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.unwrap().block_on(start(Config::in_memory()))
+        });
+        let server = first_test.join().unwrap();
+        let client = server.client();
+        client.put("key", "value").await.unwrap();
+        let cause = client.lease_grant(5).await.unwrap_err();
+        assert!(matches!(cause, Error::RuntimeEnded(_)), "{cause:?}");
+        assert_eq!(client.watch("key").await.unwrap_err(), cause);
+        let mut kv = KvClient::connect(server.client_urls()[0].to_string()).await.unwrap();
+        let status = kv.range(RangeRequest::default()).await.unwrap_err();
+        assert_eq!(
+            (status.code(), status.message()),
+            (Code::FailedPrecondition, &*cause.to_string())
+        );
+        drop(kv);
+        stop(server).await;
+    });
+}
+
+#[test]
+fn a_paused_clock_does_not_pass_requests_and_lets_leases_expire() {
+    const HOUR: Duration = Duration::from_secs(3600);
+    // The time limit of `alone` needs a real clock.
+    alone(|| async {
+        let paused = std::thread::spawn(|| {
+            let mut builder = tokio::runtime::Builder::new_current_thread();
+            builder.enable_all().start_paused(true).build().unwrap().block_on(async {
+                let directory = tempfile::tempdir().unwrap();
+                let server = start(Config::on_disk(directory.path())).await;
+                let client = server.client();
+                tokio::time::advance(HOUR).await;
+                let mut watcher = client.watch("key").await.unwrap();
+                for _ in 0..20 {
+                    client.put("key", "value").await.unwrap();
+                    soon("the event", watcher.recv()).await.unwrap();
+                }
+                let lease = client.lease_grant(60).await.unwrap();
+                client.put("key", "value").lease(lease.id()).await.unwrap();
+                for (pause, is_there) in [(50, true), (50, true), (70, false)] {
+                    lease.keep_alive().await.unwrap();
+                    tokio::time::sleep(Duration::from_secs(pause)).await;
+                    assert_eq!(client.get("key").await.unwrap().is_some(), is_there);
+                }
+                stop(server).await;
+
+                let cluster =
+                    kvorum::testing::Cluster::builder().kvorum_errors().start().await.unwrap();
+                let leader = soon("a leader", cluster.leader()).await.unwrap();
+                soon("the kill", cluster.kill(leader)).await.unwrap();
+                cluster.client((leader + 1) % 3).put("key", "value").await.unwrap();
+                assert!(cluster.connect((leader + 2) % 3).get("key").await.unwrap().is_some());
+            });
+        });
+        paused.join().unwrap();
+    });
+}
+
+#[test]
 fn the_panic_hook_stays_the_programs() {
     static PANICS: AtomicUsize = AtomicUsize::new(0);
     let panic_once = || {

@@ -8,11 +8,12 @@
 //! The remaining time of leases that nobody renews is committed from time to time, and before the
 //! leader stops normally. So leases expire even if no leader stays for as long as their TTL.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 // The same as std's, except in tests that control time.
 use tokio::time::Instant;
@@ -41,6 +42,8 @@ const SCHEDULED_PER_STEP: usize = 10_000;
 /// [leader's lease task](super::lease_duty) share one lock and hold it briefly.
 pub(crate) struct LeaseClock {
     began: Instant,
+    /// Has the clock. If a test has paused it, other threads would read another time.
+    runtime: OnceLock<Weak<Handle>>,
     /// How far a test has advanced the clock, in microseconds.
     advanced_micros: AtomicU64,
     deadlines: Mutex<Deadlines>,
@@ -68,6 +71,7 @@ impl LeaseClock {
         let deadlines = Deadlines { expiry, complete: false, term: 0 };
         LeaseClock {
             began: Instant::now(),
+            runtime: OnceLock::new(),
             advanced_micros: AtomicU64::new(0),
             deadlines: Mutex::new(deadlines),
             changed: watch::Sender::new(()),
@@ -76,8 +80,18 @@ impl LeaseClock {
         }
     }
 
+    /// Reads the clock of the current runtime, until the result is dropped. A handle keeps descriptors open, so
+    /// a stopped server must have none.
+    pub(super) fn use_this_runtime(&self) -> Arc<Handle> {
+        let runtime = Arc::new(Handle::current());
+        self.runtime.get_or_init(|| Arc::downgrade(&runtime));
+        runtime
+    }
+
     pub(super) fn now(&self) -> Duration {
         let advanced = Duration::from_micros(self.advanced_micros.load(Ordering::Relaxed));
+        let runtime = self.runtime.get().and_then(Weak::upgrade);
+        let _clock = runtime.as_deref().map(Handle::enter);
         self.began.elapsed().saturating_add(advanced)
     }
 

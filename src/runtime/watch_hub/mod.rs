@@ -229,6 +229,11 @@ impl HubHandle {
         stream
     }
 
+    /// Whether the hub's task no longer exists.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.control.is_closed()
+    }
+
     fn new_stream(&self, check: Option<Check>) -> (WatchStream, HubEnd) {
         let gate = Arc::new(Gate {
             stream: StreamId(self.shared.next_stream.fetch_add(1, Ordering::Relaxed)),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle};
 
-use crate::os::task;
+use crate::os::{paused_clock, task};
 use crate::testing::error::Error;
 
 /// Many tests run at the same time, each with its own cluster.
@@ -54,6 +54,7 @@ impl OwnRuntime {
         &self,
         operation: impl Future<Output = Result<(), Error>> + Send + 'static,
     ) -> Result<(), Error> {
+        let _slow = paused_clock::slow_down();
         match self.handle.spawn(task::boxed(operation)).await {
             Ok(result) => result,
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),

@@ -53,6 +53,7 @@ pub(super) use connection::{HEADER_LIST_BYTES_MAX, MAX_ERROR_RESETS};
 pub(crate) use next_protocol::NextProtocol;
 pub(crate) use routes::is_grpc;
 pub use routes::{Grpc, Routes};
+pub(crate) use socket::Spare;
 pub(super) use socket::unix_path;
 pub use socket::{Io, Listener, SocketOptions, is_listening};
 

@@ -67,6 +67,19 @@ pub struct Listener {
     url: Url,
 }
 
+/// Keeps the socket of a [`Listener`] open without a tokio runtime.
+pub(crate) struct Spare {
+    socket: RawSocket,
+    security: Security,
+}
+
+impl Spare {
+    /// Returns a listener for the current runtime.
+    pub(crate) fn listen(self) -> io::Result<Listener> {
+        Ok(Listener { security: self.security, ..Listener::adopt(self.socket, None)? })
+    }
+}
+
 /// Whether the connections of a socket use TLS.
 #[derive(Debug, Clone)]
 pub(super) enum Security {
@@ -193,6 +206,13 @@ impl Listener {
     /// Accepts clients with and without TLS, for two listen URLs that differ only in the scheme.
     pub fn serve_both(&mut self, tls: Tls) {
         self.security = Security::Both(tls);
+    }
+
+    /// Another descriptor of a TCP socket.
+    pub(crate) fn spare(&self) -> Option<Spare> {
+        let Socket::Tcp(listener) = &self.socket else { return None };
+        let socket = SockRef::from(listener).try_clone().ok()?;
+        Some(Spare { socket, security: self.security.clone() })
     }
 
     /// The bound URL with the actual port.
