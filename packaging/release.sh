@@ -8,10 +8,14 @@
 # Node.js and Go, a software bill of materials and SHA-256 checksums.
 #
 # The script needs Rust, a C compiler and Python 3.9. On Linux it also needs Go 1.25 for nfpm, which
-# writes the packages. It runs the new binary, so it does not build for another processor or system.
+# writes the packages.
 #
 # A binary for a release contains musl, which needs Rust's target for it and its C compiler (Debian:
 # musl-tools). Without them, the binary contains the glibc of this machine.
+#
+# Another processor or system needs Rust's target, and zig as its C compiler and linker:
+# `pip install cargo-zigbuild ziglang`. macOS also needs Apple's SDK in $SDKROOT. A kvorum for this machine
+# then writes the man page and the completions. It is built too, unless $HOST_KVORUM names one.
 #
 # Two runs on one commit with the same tools write the same bytes, in any directory.
 set -euo pipefail
@@ -47,10 +51,14 @@ case $target in
 *-apple-darwin) system=darwin ;;
 *) fail "there are no releases for $target: choose a target that ends with linux-musl, linux-gnu or apple-darwin" ;;
 esac
-case $host in
-"${target%%-*}"-*"$system"*) ;;
-*) fail "cannot build for $target on $host: the script runs the new binary. Run it on such a machine" ;;
-esac
+build=build is_native=yes
+[[ $host = "${target%%-*}"-*"$system"* ]] || build=zigbuild is_native=no
+[[ $target != *-musl ]] || command -v musl-gcc >/dev/null || build=zigbuild
+[ $build = build ] || command -v cargo-zigbuild >/dev/null ||
+    fail "there is no C compiler for $target: run pip install cargo-zigbuild ziglang"
+[[ $build$target != zigbuild*-gnu ]] || fail "zig cannot link glibc statically: choose ${target%gnu}musl"
+[[ $system != darwin || $host = *-darwin || -d ${SDKROOT:-} ]] ||
+    fail "the binary for macOS needs Apple's frameworks: set SDKROOT to a macOS SDK, or build on a Mac"
 has_target "$target" || fail "Rust's standard library for $target is missing: run rustup target add $target"
 
 version=$(sed -n '/^\[package\]/,/^\[lib\]/s/^version = "\(.*\)"/\1/p' Cargo.toml)
@@ -71,13 +79,19 @@ staging=$target_dir/release-staging/$name
 rm -rf "$staging"
 mkdir -p "$artifacts" "$staging"
 
+binary=$target_dir/$target/dist/kvorum
+runnable=$binary
+if [ $is_native = no ]; then
+    runnable=${HOST_KVORUM:-$target_dir/debug/kvorum}
+    [ -n "${HOST_KVORUM:-}" ] || cargo build --locked --bin kvorum
+fi
+
 # Replace the directories of this machine in the binary. aws-lc and mimalloc are written in C.
 cargo_home=$(cd "${CARGO_HOME:-$HOME/.cargo}" && pwd)
 mappings=("$cargo_home=/cargo" "$PWD=/kvorum" "$target_dir=/target")
 export RUSTFLAGS="${mappings[*]/#/--remap-path-prefix=}"
 export CFLAGS="${mappings[*]/#/-ffile-prefix-map=}"
 case $target in
-*-musl) command -v musl-gcc >/dev/null || fail "there is no musl-gcc: install musl-tools" ;;
 # The oldest macOS that the binary runs on, as in the tag of the wheel. Without it, C code is built for
 # the version of this machine.
 *-darwin) export MACOSX_DEPLOYMENT_TARGET=11.0 ;;
@@ -94,8 +108,7 @@ fi
 
 # aws-lc and mimalloc are built again when SOURCE_DATE_EPOCH changes, so do not use the date of the commit.
 SOURCE_DATE_EPOCH=0 KVORUM_GIT_SHA=${commit:0:9} \
-    cargo build --locked --profile dist --bin kvorum --target "$target"
-binary=$target_dir/$target/dist/kvorum
+    cargo $build --locked --profile dist --bin kvorum --target "$target"
 
 install -m 755 "$binary" "$staging/kvorum"
 ln -s kvorum "$staging/etcd"
@@ -107,11 +120,11 @@ git ls-files ':(glob)*.md' clients config docs examples | while IFS= read -r fil
     mkdir -p "$staging/$(dirname "$file")"
     install -m "$([ -x "$file" ] && echo 755 || echo 644)" "$file" "$staging/$file"
 done
-packaging/man.sh "$binary" "$version" >"$staging/kvorum.1"
+packaging/man.sh "$runnable" "$version" >"$staging/kvorum.1"
 mkdir "$staging/completions"
 for shell in bash fish zsh; do
-    "$binary" completion $shell >"$staging/completions/kvorum.$shell"
-    "$binary" etcdctl completion $shell >"$staging/completions/etcdctl.$shell"
+    "$runnable" completion $shell >"$staging/completions/kvorum.$shell"
+    "$runnable" etcdctl completion $shell >"$staging/completions/etcdctl.$shell"
 done
 python3 packaging/materials.py "$target" "$version" \
     "$artifacts/$name.cdx.json" "$staging/THIRD-PARTY-LICENSES"

@@ -42,15 +42,6 @@ jobs:
         run: |
           sudo apt-get update
           sudo apt-get install --yes musl-tools debootstrap debian-archive-keyring rpm
-      # The raft crate needs protoc 3, and brings it for all other systems.
-      - name: Install protoc
-        if: matrix.target == 'aarch64-apple-darwin'
-        working-directory: ${{ runner.temp }}
-        run: |
-          curl --fail --location --output protoc.zip \
-            https://github.com/protocolbuffers/protobuf/releases/download/v21.12/protoc-21.12-osx-aarch_64.zip
-          unzip protoc.zip -d protoc
-          echo "PROTOC=$PWD/protoc/bin/protoc" >>"$GITHUB_ENV"
       - run: packaging/release.sh "$TARGET"
       - name: Test
         if: runner.os == 'Linux'
