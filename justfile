@@ -46,7 +46,15 @@ clients:
     cargo build
     tests/clients.sh "${CARGO_TARGET_DIR:-target}/debug/kvorum"
 
-# Build the files of a release, in target/release-artifacts. packaging/release.sh lists what it needs.
+# Install the packages from a clone with the manual's commands, and run its tests. Builds kvorum three times.
+install-test:
+    tests/clients.sh --git
+
+# Write the repository's address into the Go module, the manifests and the manual.
+set-repository url:
+    python3 packaging/set_repository.py {{quote(url)}}
+
+# Build the files of a release for this machine or a Rust target, in target/release-artifacts. packaging/release.sh lists what it needs.
 release *target:
     packaging/release.sh {{target}}
 

@@ -78,6 +78,7 @@ def wheel(version: str, tags: str, binary: bytes, licences: Files, level: int) -
         return field("clients/python/pyproject.toml", name)
 
     name = f"kvorum-{version}"
+    urls = re.findall(r'^Repository = "(.*)"$', (ROOT / "clients/python/pyproject.toml").read_text(), re.MULTILINE)
     metadata = [
         "Metadata-Version: 2.4",
         "Name: kvorum",
@@ -86,6 +87,7 @@ def wheel(version: str, tags: str, binary: bytes, licences: Files, level: int) -
         f"Requires-Python: {project('requires-python')}",
         f"License-Expression: {project('license')}",
         *(f"License-File: {file}" for file in licences),
+        *(f"Project-URL: Repository, {url}" for url in urls),
         "Classifier: Framework :: Pytest",
         "Classifier: Typing :: Typed",
         "Description-Content-Type: text/markdown",
@@ -127,7 +129,12 @@ def npm(version: str, platform: str, binary: bytes, licences: Files, level: int)
 
     main = json.loads((ROOT / "clients/node/package.json").read_text())
     main["version"] = version
-    main["optionalDependencies"] = {f"@kvorum/{name}": version for name, _ in PLATFORMS.values()}
+    binaries = {f"@kvorum/{name}": version for name, _ in PLATFORMS.values()}
+    # From a registry, npm takes the binary of the platform by itself. But `npm ci` then needs all four in
+    # the lock file, and one machine has built only some. It does not look for optional peers.
+    for_registry = {**main, "optionalDependencies": binaries}
+    main["peerDependencies"] = binaries
+    main["peerDependenciesMeta"] = {name: {"optional": True} for name in binaries}
     sources = {**read("clients/node", "README.md", *main["files"]), **read(".", "LICENSE")}
     name = PLATFORMS[platform][0]
     system, processor = name.split("-")
@@ -135,7 +142,7 @@ def npm(version: str, platform: str, binary: bytes, licences: Files, level: int)
         "name": f"@kvorum/{name}",
         "version": version,
         "description": f"The binary of the package kvorum for {name}",
-        "license": main["license"],
+        **{key: main[key] for key in ("license", "repository") if key in main},
         "os": [system],
         "cpu": [processor],
         # Yarn would leave the binary in a zip file, where it cannot run.
@@ -143,6 +150,7 @@ def npm(version: str, platform: str, binary: bytes, licences: Files, level: int)
     }
     return {
         f"kvorum-{version}-any-npm.tgz": package(main, sources),
+        f"kvorum-{version}-any-npm-registry.tgz": package(for_registry, sources),
         f"kvorum-{version}-{platform}-npm.tgz": package(native, {"bin/kvorum": binary, **licences}),
     }
 

@@ -86,7 +86,8 @@ def manual(text: str, url: str, module: str) -> str:
     # A line that explains the token is removed. If it is a paragraph, so is the empty line after it.
     text = re.sub(r"(?m)(?<=\n\n)(^`REPOSITORY_URL`.*\n)+\n|^`REPOSITORY_URL`.*\n?", "", text)
     # The line for the archive of a release does not name clients/go, and keeps its directory.
-    from_clone = r'go mod edit -require=kvorum@v0\.0\.0 "?-replace="?kvorum=[^\s`]*clients/go"?'
+    from_clone = r"(git clone \S+ \S+ && )?"
+    from_clone += r'go mod edit -require=kvorum@v0\.0\.0 "?-replace="?kvorum=[^\s`]*clients/go"?'
     return re.sub(from_clone, f"go get {module}@latest", text).replace("REPOSITORY_URL", url)
 
 

@@ -1,16 +1,17 @@
 #!/usr/bin/env bash
 # Installs the packages for Python, Node.js and Go into empty projects outside the checkout. In each one, it
-# runs the test that docs/clients.md shows, and the package's own tests.
+# runs the tests that the manual shows, and the package's own tests.
 #
 #     tests/clients.sh BINARY       builds the packages with this kvorum
 #     tests/clients.sh DIRECTORY    takes them from the files of packaging/release.sh
+#     tests/clients.sh --git        installs HEAD with the README's commands, and also tests Rust and Java
 #
-# Needs Python 3.10 with venv, Node.js 18 with npm, and Go. It downloads only pytest.
+# Needs Python 3.10 with venv, Node.js 18 with npm, and Go. It downloads pytest and an etcd client for each.
 set -euo pipefail
 
 pytest_version=9.2.0
-# The longest test that the manual may show, without empty lines.
-lines_max=10
+# On a busy machine, the put of a first test can come after the election, and then passes without retries.
+attempts_max=4
 
 fail() {
     echo "clients.sh: $*" >&2
@@ -18,7 +19,9 @@ fail() {
 }
 pass() { echo "ok: $* ($SECONDS s)"; }
 
-[ $# = 1 ] || fail "give one argument: a kvorum binary, or the directory of a release"
+[ $# = 1 ] || fail "give one argument: a kvorum binary, the directory of a release, or --git"
+from_git=
+[ "$1" != --git ] || { from_git=yes && set -- .; }
 [ -e "$1" ] || fail "there is no $1: build it first"
 for tool in python3 node npm go; do
     command -v $tool >/dev/null || fail "there is no $tool: install it"
@@ -30,10 +33,13 @@ platform=$(go env GOHOSTOS)-$(go env GOHOSTARCH)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 # Each package must find its own binary.
-unset KVORUM KVORUM_TEST_CLUSTER
+unset KVORUM KVORUM_TEST_CLUSTER KVORUM_TEST_ENDPOINTS
 
 files=$given
-if [ -f "$given" ]; then
+if [ -n "$from_git" ]; then
+    # The build must not use protoc.
+    export PROTOC=$work/no-protoc CARGO_INSTALL_ROOT=$work/installed
+elif [ -f "$given" ]; then
     files=$work/files
     # A third of a debug binary is symbols, which each installer would copy and hash.
     strip -o "$work/kvorum" "$given" 2>/dev/null || cp "$given" "$work/kvorum"
@@ -48,13 +54,36 @@ cp "$root/clients/actions.txt" "$work"
 # project NAME: changes to a new directory.
 project() { mkdir "$work/$1" && cd "$work/$1"; }
 
-# from_manual LANGUAGE FILE FIRST: writes the first code block in this language to FILE. The lines of its test
-# are counted from the one that matches FIRST.
-from_manual() {
-    awk -v start="\`\`\`$1" 'found && /^```/ { exit } found; $0 == start { found = 1 }' "$root/docs/clients.md" >"$2"
-    local lines
-    lines=$(sed -n "/$3/,\$p" "$2" | grep -c .) || fail "docs/clients.md has no test in $1"
-    [ "$lines" -le $lines_max ] || fail "the test in $1 in docs/clients.md has $lines lines: shorten it to $lines_max"
+# block FILE LANGUAGE TEXT: prints the code block of a document that has this text.
+block() {
+    awk -v start="\`\`\`$2" -v text="$3" '
+        inside && /^```/ { inside = 0; if (index(code, text)) { printf "%s", code; found = 1; exit } }
+        inside { code = code $0 "\n" }
+        $0 == start { inside = 1; code = "" }
+        END { exit !found }' "$root/$1" || fail "$1 has no code in $2 with $3"
+}
+
+# as_in_readme START: runs the README's command that begins so, with the address of this clone.
+as_in_readme() {
+    local command began=$SECONDS
+    command=$(grep -o "\`$1[^\`]*" "$root/README.md" | cut -c2-) || fail "README.md has no command like $1"
+    bash -ec "$(sed -E "s#REPOSITORY_URL|https://[^ ]*#file://$root#" <<<"$command")"
+    pass "$command takes $((SECONDS - began)) s"
+}
+
+# times_out COMMAND...: this test must fail with etcd's error.
+times_out() {
+    for _ in $(seq $attempts_max); do
+        "$@" >"$work/output" 2>&1 || break
+    done
+    grep -q 'request timed out\|Service Unavailable\|: Timeout' "$work/output" || fail "$* does not time out: $(cat "$work/output")"
+}
+
+# first_test FILE COMMAND...: the test in this file must fail without retries, and pass with them.
+first_test() {
+    times_out "${@:2}"
+    sed -i.old -E 's/((RETRIES|retries).* = )0/\13/' "$1"
+    "${@:2}"
 }
 
 # has_version COMMAND...: fails unless this is the kvorum of Cargo.toml.
@@ -69,40 +98,95 @@ if ! "${pip[@]}" --version >/dev/null 2>&1; then
     pip=(.venv/bin/python -m pip)
 fi
 pip+=(install --quiet --disable-pip-version-check --no-compile)
-"${pip[@]}" --no-index --find-links "$files" "kvorum==$version"
-"${pip[@]}" pytest==$pytest_version
+if [ -n "$from_git" ]; then
+    python3 -m venv .venv
+    PATH=$PWD/.venv/bin:$PATH as_in_readme 'pip install git'
+else
+    "${pip[@]}" --no-index --find-links "$files" "kvorum==$version"
+fi
+"${pip[@]}" pytest==$pytest_version etcd3gw==2.8.0
 has_version .venv/bin/kvorum
-from_manual python test_manual.py .
-cp "$root"/clients/python/tests/*.py .
 # The environment is not activated.
-.venv/bin/pytest --quiet --strict-markers -W error test_manual.py test_kvorum.py
+pytest=(.venv/bin/pytest --quiet --strict-markers -W error)
+block docs/clients.md python RETRIES >test_leader.py
+first_test test_leader.py "${pytest[@]}" test_leader.py
+{ sed '/^RETRIES/,$d' test_leader.py && block README.md python kvorum_cluster; } >test_readme.py
+times_out "${pytest[@]}" test_readme.py
+{
+    echo 'import kvorum, pytest'
+    block docs/clients.md python 'scope="session"'
+    echo '@pytest.mark.parametrize("_", [1, 2])
+def test_after_a_kill(server, _):
+    assert server.get("/config/mode") == "test"
+    server.put("/config/mode", "changed")
+    server.kill("leader")'
+} >test_shared.py
+cp "$root"/clients/python/tests/*.py .
+"${pytest[@]}" test_shared.py test_kvorum.py
 pass Python
 
 project node
 echo '{}' >package.json
-# Offline, npm cannot take a package with the same name from a registry.
-npm install --save-dev --offline --cache "$work/npm" --no-audit --no-fund --loglevel error \
-    "$files/kvorum-$version-any-npm.tgz" "$files/kvorum-$version-$platform-npm.tgz"
+export npm_config_audit=false npm_config_fund=false npm_config_loglevel=error
+npm install etcd3@1.1.2
+if [ -n "$from_git" ]; then
+    as_in_readme 'npm install'
+else
+    npm install --save-dev "$files/kvorum-$version-any-npm.tgz" "$files/kvorum-$version-$platform-npm.tgz"
+    # The lock file lacks the binaries of the other platforms.
+    npm ci --dry-run >/dev/null
+fi
 has_version node_modules/.bin/kvorum
-from_manual js manual.test.mjs .
+# As Yarn runs it.
+has_version node node_modules/.bin/kvorum
+block docs/clients.md js RETRIES >leader.test.mjs
+first_test leader.test.mjs node --test-reporter=spec leader.test.mjs
+block README.md js 'stm()' >deposit.mjs
+node_modules/.bin/kvorum test-cluster explore -- node deposit.mjs >report.txt || true
+! block README.md text 'report 1' | grep -vxFf report.txt || fail "the report lacks these lines of README.md: $(cat report.txt)"
 cp "$root"/clients/node/test/*.js .
-node --test-reporter=spec manual.test.mjs
 node --test-reporter=spec kvorum.test.js
 pass Node.js
 
 project go
-# The module must need no download.
-export GOPROXY=off GOWORK=off
+export GOWORK=off
 go mod init example.com/empty 2>/dev/null
 # The oldest Go that the manual names.
 go mod edit -go=1.24
-mkdir third_party
-tar -xzf "$files/kvorum-$version-any-go.tar.gz" -C third_party
-go mod edit -require=kvorum@v0.0.0 -replace=kvorum=./third_party/kvorum
-from_manual go manual_test.go '^func'
+if [ -n "$from_git" ]; then
+    as_in_readme 'cargo install --locked --git'
+    export PATH=$CARGO_INSTALL_ROOT/bin:$PATH
+    as_in_readme '\(git clone\|go get\)'
+else
+    export PATH=$work/python/.venv/bin:$PATH
+    mkdir third_party
+    tar -xzf "$files/kvorum-$version-any-go.tar.gz" -C third_party
+    go mod edit -require=kvorum@v0.0.0 -replace=kvorum=./third_party/kvorum
+fi
 sed 's/^package kvorum_test$/package service/' "$root/clients/go/kvorum_test.go" >kvorum_test.go
-go mod tidy
+# The module must need no download.
+GOPROXY=off go mod tidy
 grep -qx 'go 1.24' go.mod || fail "the module raises the version of Go: lower it in clients/go/go.mod"
 [ "$(go list -m all | wc -l)" -eq 2 ] || fail "the module raises the versions of other modules: remove the requirements of clients/go/go.mod"
-PATH=$work/python/.venv/bin:$PATH go test -vet=off -count=1 -timeout=5m .
+go test -vet=off -count=1 -timeout=5m .
+rm kvorum_test.go
+block docs/clients.md go 'const retries' >leader_test.go
+# The versions of the example, which are compiled already.
+go get "$(grep -m1 -o 'go.etcd.io/etcd/client/v3 .*' "$root/examples/go/go.mod" | tr ' ' @)"
+go mod tidy
+first_test leader_test.go go test -vet=off -count=1 -timeout=5m .
 pass Go
+
+[ -n "$from_git" ] || exit 0
+"$root/tests/java.sh" "$CARGO_INSTALL_ROOT/bin/kvorum"
+pass Java
+
+project rust
+cargo init --quiet --lib --name service
+as_in_readme 'cargo add'
+cargo add --dev tokio --features macros
+block docs/embedding.md toml patch | sed -E "s#REPOSITORY_URL|https://[^\"]*#file://$root#" >>Cargo.toml
+mkdir tests
+block docs/testing.md rust RETRIES >tests/leader.rs
+first_test tests/leader.rs cargo test --test leader
+pass Rust

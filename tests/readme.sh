@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the commands of README.md: uses one member, then kills the leader of three. `cargo test` runs the
-# README's Rust example, and packaging/test.sh installs the packages.
+# README's Rust example, tests/clients.sh its other examples and installs, and packaging/test.sh the packages.
 #
 #     tests/readme.sh            in a new clone of HEAD, where it also installs kvorum with cargo
 #     tests/readme.sh PROGRAM    with this program in the place of `cargo run --release`; builds nothing
@@ -32,13 +32,8 @@ if [ "${1:-}" != --isolated ]; then
         mkdir -p "$CARGO_INSTALL_ROOT/bin"
         ln -s "$README_PROGRAM" "$CARGO_INSTALL_ROOT/bin/kvorum"
     else
-        from_git=$(from_readme 'cargo install [^`]*--git')
-        from_path=$(from_readme 'cargo install [^`]*--path \.')
-        for install in "$from_git file://$work/clone" "$from_path"; do
-            rm -rf "$CARGO_INSTALL_ROOT"
-            $install --quiet
-            "$CARGO_INSTALL_ROOT/bin/kvorum" --version | grep -q '^etcd Version' || fail "$install: kvorum does not run"
-        done
+        $(from_readme 'cargo install [^`]*--path \.') --quiet
+        "$CARGO_INSTALL_ROOT/bin/kvorum" --version | grep -q '^etcd Version' || fail "the installed kvorum does not run"
         cargo build --quiet --release
     fi
     ln -s kvorum "$CARGO_INSTALL_ROOT/bin/etcdctl"
@@ -72,8 +67,8 @@ wait_until_healthy 127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379
 kill_leader=$(from_readme '^config/kill-leader.sh.*')
 $kill_leader
 
-schedule=$(from_readme '^kvorum test-cluster --schedule .*')
+schedule=$(from_readme '^kvorum test-cluster .*--schedule .*')
 bash -ec "$schedule" || fail "failed: $schedule"
-script=$(sed -n '/^kvorum test-cluster --output/,/^kill/p' README.md)
+script=$(sed -n '/^kvorum test-cluster .*--output/,/^kill/p' README.md)
 [ -n "$script" ] && bash -ec "$script; wait" || fail "the README's script with kvorum test-cluster failed"
 echo "the commands of README.md work"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests packaging/set_repository.py on a copy of the tracked files. Then it adds the renamed Go module to an
-# empty project with `go get`, and runs the test that docs/clients.md shows.
+# empty project with `go get`, and starts a server with it.
 #
 #     tests/set-repository.sh BINARY
 #
@@ -113,7 +113,13 @@ echo v0.1.0 >"$versions/list"
 echo '{"Version": "v0.1.0"}' >"$versions/v0.1.0.info"
 cp clients/go/go.mod "$versions/v0.1.0.mod"
 git archive --prefix="$module@v0.1.0/" --output="$versions/v0.1.0.zip" "$(git write-tree):clients/go"
-awk 'found && /^```/ { exit } found; $0 == "```go" { found = 1 }' docs/clients.md >"$work/project/manual_test.go"
+cat >"$work/project/start_test.go" <<EOF
+package service
+
+import ("testing"; "$module")
+
+func TestStart(t *testing.T) { kvorum.StartServer(t, kvorum.Options{}).Put(t, "greeting", "hello") }
+EOF
 cd "$work/project"
 # The toolchain that runs gofmt, because another one would be downloaded into the empty cache.
 export PATH=${gofmt%/*}:$PATH GOMODCACHE=$work/modules GOFLAGS="${GOFLAGS:-} -modcacherw"
@@ -121,4 +127,4 @@ go mod init example.com/empty 2>/dev/null
 go get "$module@latest"
 go mod tidy
 go test -vet=off -count=1 -timeout=2m .
-pass "go get works, and the test of the manual passes"
+pass "go get works, and a test with the module passes"

@@ -133,7 +133,7 @@ jobs:
           tag=latest
           [[ $version != *-* ]] || tag=next
           # The main package is the last one, because it needs the others.
-          for file in ./artifacts/kvorum-"$version"-{linux-*,darwin-*,any}-npm.tgz; do
+          for file in ./artifacts/kvorum-"$version"-{linux-*-npm,darwin-*-npm,any-npm-registry}.tgz; do
             name=$(tar -xzOf "$file" package/package.json | jq -r .name)
             # An earlier attempt may have published it.
             if [ "$(npm view "$name@$version" version 2>/dev/null)" != "$version" ]; then

@@ -1,6 +1,6 @@
 // Package kvorum starts etcd-compatible servers and clusters for tests, with faults on demand.
 //
-//	cluster := kvorum.StartCluster(t, kvorum.Options{})
+//	cluster := kvorum.StartCluster(t, kvorum.Options{Errors: "etcd"})
 //	cluster.Put(t, "greeting", "hello")
 //	cluster.Kill(t, "leader")
 //	value, found := cluster.Get(t, "greeting")
@@ -17,6 +17,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -34,6 +35,12 @@ const (
 	logBytesMax = 1 << 16
 	// The longest line that a cluster can write when it is ready.
 	readyBytesMax = 1 << 20
+)
+
+// The note of a cluster that hides etcd's errors, and whether it was shown.
+var (
+	notePattern = regexp.MustCompile(`(?m)^kvorum: note: .*`)
+	noted       sync.Once
 )
 
 // T is the part of testing.TB that this package needs. GinkgoT() has it too.
@@ -62,6 +69,9 @@ type Options struct {
 	LogLevel string
 	// Timeout is for the start and for each call. The default is one minute.
 	Timeout time.Duration
+	// Attach uses the cluster of `kvorum test-cluster run` or `explore`, if the test runs below one. The flags
+	// then have no effect.
+	Attach bool
 }
 
 // Cluster is a running cluster. Several goroutines can use it. An action returns when it has taken effect.
@@ -104,6 +114,10 @@ func StartCluster(t T, options Options) *Cluster {
 		t.Helper()
 		if log := cluster.end(cluster.Timeout); log != "" {
 			t.Logf("the log of kvorum:\n%s", log)
+			// A test that passes does not show its log.
+			if note := notePattern.FindString(log); note != "" {
+				noted.Do(func() { fmt.Fprintln(os.Stderr, note) })
+			}
 		}
 	})
 	return cluster
@@ -118,6 +132,14 @@ func StartServer(t T, options Options) *Cluster {
 
 // NewCluster starts a cluster outside of a test, as in TestMain. It ends with Close, or with this process.
 func NewCluster(options Options) (*Cluster, error) {
+	if endpoints := os.Getenv("KVORUM_TEST_ENDPOINTS"); options.Attach && endpoints != "" {
+		c, err := AttachCluster(options)
+		if err == nil {
+			// Faults of clients meet only these.
+			c.Endpoints = strings.Split(endpoints, ",")
+		}
+		return c, err
+	}
 	c, err := unstarted(options)
 	if err != nil {
 		return nil, err

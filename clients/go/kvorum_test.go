@@ -285,3 +285,12 @@ func TestAKilledTestLeavesNoProcessAndNoFile(t *testing.T) {
 		return hasEnded(server.PID) && !exists(filepath.Dir(server.CACert)) && len(must(os.ReadDir(temporary))) == 0
 	})
 }
+
+func TestTheOptionAttachTakesTheEndpointsOfRun(t *testing.T) {
+	server := kvorum.StartServer(t, kvorum.Options{Attach: true})
+	t.Setenv("KVORUM_TEST_CLUSTER", server.Control)
+	t.Setenv("KVORUM_TEST_ENDPOINTS", "http://a,http://b")
+	attached := kvorum.StartCluster(t, kvorum.Options{Attach: true, Errors: "etcd"})
+	equal(t, attached.PID, server.PID)
+	equal(t, strings.Join(attached.Endpoints, " "), "http://a http://b")
+}

@@ -15,6 +15,8 @@ export interface Options {
   logLevel?: 'debug' | 'info' | 'warn' | 'error';
   /** Milliseconds for the start and for each call. The default is one minute. */
   timeout?: number;
+  /** Below `kvorum test-cluster run` or `explore`, use that cluster. The flags then have no effect. */
+  attach?: boolean;
 }
 
 /** Which requests or watchers a fault meets. The default is the next write, or all watchers. */

@@ -52,7 +52,12 @@ const ACTIONS = [
 ];
 
 /** @param {import('./index.js').Options} options */
-async function startCluster({ timeout = TIMEOUT_MS, ...options } = {}) {
+async function startCluster({ timeout = TIMEOUT_MS, attach, ...options } = {}) {
+  const endpoints = process.env.KVORUM_TEST_ENDPOINTS;
+  if (attach && endpoints) {
+    // Faults of clients meet only these endpoints.
+    return Object.assign(await attachCluster({ ...options, timeout }), { endpoints: endpoints.split(',') });
+  }
   const binary = findBinary();
   const flags = optionWords(options).map((option) => `--${option}`);
   const child = new Process(binary, flags);

@@ -23,8 +23,10 @@ function findBinary() {
   return process.env.KVORUM || installedBinary();
 }
 
-// Returns the binary of this platform's package, or else the one in $PATH.
+// Returns the binary that an install from git has built, or that of this platform's package, or that in $PATH.
 function installedBinary() {
+  const built = path.join(__dirname, 'built/bin/kvorum');
+  if (fs.existsSync(built)) return built;
   const name = `@kvorum/${process.platform}-${process.arch}`;
   try {
     return require.resolve(`${name}/bin/kvorum`);

@@ -113,17 +113,4 @@ fn a_new_project_embeds_the_package_without_its_features() {
     let mut run = cargo(&project);
     run.args(["run", "--quiet", "--target-dir", "target"]);
     assert_eq!(output(&mut run), "b\"hello\" at revision 2\n");
-
-    // The manual's test of a cluster, with the package and with the last commit.
-    let manual = fs::read_to_string(root().join("docs/testing.md")).unwrap();
-    let (_, section) = manual.split_once("## A cluster in Rust").unwrap();
-    fs::create_dir_all(project.join("tests")).unwrap();
-    fs::write(project.join("tests/cluster.rs"), example(section)).unwrap();
-    let git = format!("git = \"file://{}\"", root().display());
-    for manifest in [PROJECT.to_owned(), PROJECT.replace("path = \"package\"", &git)] {
-        fs::write(project.join("Cargo.toml"), manifest).unwrap();
-        let mut test = cargo(&project);
-        test.args(["test", "--test=cluster", "--target-dir", "target"]);
-        assert!(output(test.env_remove("CARGO_NET_OFFLINE")).contains("1 passed"));
-    }
 }

@@ -253,7 +253,8 @@ fn dead_names(name: &str, text: &str, flags: &str, known: &BTreeSet<String>) -> 
         let is_constant = last.contains('_')
             && last.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_')
             && !last.starts_with("ETCD_")
-            && !last.starts_with("KVORUM_");
+            && !last.starts_with("KVORUM_")
+            && last != "REPOSITORY_URL";
         if is_constant && !known.contains(last) {
             found.push(format!("{name}: there is no constant {last}"));
         }

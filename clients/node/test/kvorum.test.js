@@ -221,6 +221,23 @@ test('a program attaches to the cluster of run', async () => {
   execFileSync(findBinary(), [...run, process.execPath, '-e', program], { timeout: PATIENCE_MS });
 });
 
+test('the option attach takes the endpoints of run', async (t) => {
+  const server = await closing(t, startServer({ attach: true }));
+  setVariables(t, { KVORUM_TEST_CLUSTER: server.control, KVORUM_TEST_ENDPOINTS: 'http://a,http://b' });
+  const attached = await startCluster({ attach: true, errors: 'etcd' });
+  assert.deepEqual([attached.pid, attached.endpoints], [server.pid, ['http://a', 'http://b']]);
+});
+
+test('run with Node.js, as by Yarn, the command passes on its exit code and signals', async () => {
+  const command = 'node_modules/.bin/kvorum';
+  assert.equal(spawnSync(process.execPath, [command, 'test-cluster', '--members=0']).status, 2);
+  const child = spawn(process.execPath, [command, 'test-cluster'], { stdio: ['ignore', 'pipe', 'inherit'] });
+  const { pid } = JSON.parse((await once(child.stdout, 'data'))[0]);
+  child.kill();
+  assert.deepEqual(await once(child, 'exit'), [0, null]);
+  assert.ok(hasEnded(pid));
+});
+
 for (const [how, program] of Object.entries({
   'the package': `require('kvorum').startServer({ tls: true }).then((c) => console.log(JSON.stringify(c)))`,
   'the command': `child_process.spawn('node_modules/.bin/kvorum', ['test-cluster', '--tls'], { stdio: 'inherit' })`,
@@ -248,7 +265,8 @@ test('a cluster that is not closed does not keep Node.js running', async () => {
 test('without the package of the platform, the command names it', (t) => {
   const modules = path.join(directory(t), 'node_modules');
   const bin = path.join(modules, '.bin');
-  fs.cpSync(path.dirname(require.resolve('kvorum')), path.join(modules, 'kvorum'), { recursive: true });
+  const filter = (/** @type {string} */ file) => path.basename(file) !== 'built';
+  fs.cpSync(path.dirname(require.resolve('kvorum')), path.join(modules, 'kvorum'), { recursive: true, filter });
   fs.mkdirSync(bin);
   fs.symlinkSync('../kvorum/bin/kvorum', path.join(bin, 'kvorum'));
   fs.symlinkSync(process.execPath, path.join(bin, 'node'));

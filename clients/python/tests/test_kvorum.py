@@ -203,6 +203,24 @@ def test_a_program_attaches_to_the_cluster_of_run() -> None:
     )
 
 
+def test_the_option_attach_takes_the_endpoints_of_run(
+    kvorum_server: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with kvorum.start_server(attach=True) as alone:
+        assert alone.pid != kvorum_server.pid
+    monkeypatch.setenv("KVORUM_TEST_CLUSTER", kvorum_server.control)
+    monkeypatch.setenv("KVORUM_TEST_ENDPOINTS", "http://a,http://b")
+    with kvorum.start_cluster(attach=True, errors="etcd") as attached:
+        assert (attached.pid, attached.endpoints) == (kvorum_server.pid, ["http://a", "http://b"])
+    assert kvorum_server.leader()
+
+
+def test_pytest_shows_that_a_cluster_hides_errors(tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text("def test_it(kvorum_server): kvorum_server.kill('m1')")
+    printed = subprocess.check_output([sys.executable, "-m", "pytest", "-q"], cwd=tmp_path, text=True)
+    assert printed.count("test_it.py::test_it: kvorum: note: this cluster hides") == 1
+
+
 def test_a_killed_test_leaves_no_process_and_no_file(tmp_path: Path) -> None:
     program = "import kvorum; c = kvorum.start_server(tls=True); print(c.pid, c.cacert, flush=True); input()"
     with subprocess.Popen(

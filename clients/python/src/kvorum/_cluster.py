@@ -38,6 +38,8 @@ class Options(TypedDict, total=False):
     program: str
     log_level: Literal["debug", "info", "warn", "error"]
     timeout: float
+    attach: bool
+    """Below `kvorum test-cluster run` or `explore`, use that cluster. The flags then have no effect."""
 
 
 class Selector(TypedDict, total=False):
@@ -65,6 +67,11 @@ class Member(TypedDict):
 def start_cluster(**options: Unpack[Options]) -> Cluster:
     """Starts a cluster, by default of three members. It ends with `close`, `with`, or this process."""
     binary, timeout = find_binary(), options.pop("timeout", TIMEOUT_SECS)
+    if options.pop("attach", False) and (endpoints := os.environ.get("KVORUM_TEST_ENDPOINTS")):
+        cluster = attach_cluster(root_password=options.get("root_password"), timeout=timeout)
+        # Faults of clients meet only these.
+        cluster.endpoints = endpoints.split(",")
+        return cluster
     process = Process(binary, [f"--{option}" for option in _options(options)], timeout)
     return Cluster(process.ready, binary, options.get("root_password"), timeout, process)
 

@@ -1,5 +1,6 @@
 """Fixtures for pytest. `@pytest.mark.kvorum(tls=True)` gives them the options of `start_cluster`."""
 
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -13,6 +14,15 @@ __tracebackhide__ = True
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "kvorum(**options): options for kvorum_cluster and kvorum_server")
+
+
+def pytest_terminal_summary(terminalreporter: Any) -> None:
+    """Shows the note of a cluster that hides etcd's errors. pytest hides the output of a test that passes."""
+    for reports in terminalreporter.stats.values():
+        for report in reports:
+            if note := re.search(r"^kvorum: note: .*", getattr(report, "capstderr", ""), re.MULTILINE):
+                terminalreporter.write_line(f"{report.nodeid}: {note[0]}", yellow=True)
+                return
 
 
 def _options(request: pytest.FixtureRequest) -> dict[str, Any]:
