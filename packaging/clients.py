@@ -78,7 +78,9 @@ def wheel(version: str, tags: str, binary: bytes, licences: Files, level: int) -
         return field("clients/python/pyproject.toml", name)
 
     name = f"kvorum-{version}"
-    urls = re.findall(r'^Repository = "(.*)"$', (ROOT / "clients/python/pyproject.toml").read_text(), re.MULTILINE)
+    urls = re.findall(
+        r'^Repository = "(.*)"$', (ROOT / "clients/python/pyproject.toml").read_text(), re.MULTILINE
+    )
     metadata = [
         "Metadata-Version: 2.4",
         "Name: kvorum",
