@@ -14,8 +14,8 @@
 # musl-tools). Without them, the binary contains the glibc of this machine.
 #
 # Another processor or system needs Rust's target, and zig as its C compiler and linker:
-# `pip install cargo-zigbuild ziglang`. macOS also needs Apple's SDK in $SDKROOT. A kvorum for this machine
-# then writes the man page and the completions. It is built too, unless $HOST_KVORUM names one.
+# `pip install cargo-zigbuild ziglang`. A kvorum for this machine then writes the man page and the completions.
+# It is built too, unless $HOST_KVORUM names one.
 #
 # Two runs on one commit with the same tools write the same bytes, in any directory.
 set -euo pipefail
@@ -57,8 +57,6 @@ build=build is_native=yes
 [ $build = build ] || command -v cargo-zigbuild >/dev/null ||
     fail "there is no C compiler for $target: run pip install cargo-zigbuild ziglang"
 [[ $build$target != zigbuild*-gnu ]] || fail "zig cannot link glibc statically: choose ${target%gnu}musl"
-[[ $system != darwin || $host = *-darwin || -d ${SDKROOT:-} ]] ||
-    fail "the binary for macOS needs Apple's frameworks: set SDKROOT to a macOS SDK, or build on a Mac"
 has_target "$target" || fail "Rust's standard library for $target is missing: run rustup target add $target"
 
 version=$(sed -n '/^\[package\]/,/^\[lib\]/s/^version = "\(.*\)"/\1/p' Cargo.toml)
@@ -102,6 +100,17 @@ case $target in
     RUSTFLAGS+=' -C target-feature=+crt-static --cfg getrandom_backend="linux_getrandom"'
     ;;
 esac
+if [[ $system = darwin && $host != *-darwin && -z ${SDKROOT:-} ]]; then
+    # zig has macOS's C library, but no frameworks. These files only name them, and macOS finds their symbols
+    # when the binary starts.
+    for framework in CoreFoundation Security SystemConfiguration; do
+        mkdir -p "$target_dir/frameworks/$framework.framework"
+        printf '%s\n' '--- !tapi-tbd' 'tbd-version: 4' 'targets: [ x86_64-macos, arm64-macos ]' \
+            "install-name: '/System/Library/Frameworks/$framework.framework/Versions/A/$framework'" '...' \
+            >"$target_dir/frameworks/$framework.framework/$framework.tbd"
+    done
+    RUSTFLAGS+=" -L framework=$target_dir/frameworks -C link-arg=-undefined -C link-arg=dynamic_lookup"
+fi
 if [ $system = linux ]; then
     command -v go >/dev/null || fail "there is no go, which builds nfpm for the packages: install Go 1.25 or newer"
 fi

@@ -55,7 +55,9 @@ jobs:
           cargo test --locked --test project package -- --ignored
           sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" tests/readme.sh
           sudo chown -R "$USER" target "$HOME/.cargo"
+      # The crate lacks the patch of protobuf-build, so on Apple silicon it would need protoc.
       - name: Test the crate
+        if: matrix.target == 'x86_64-unknown-linux-musl'
         run: cargo publish --dry-run --locked --package kvorum
       # The artifacts are merged, and each runner's zlib can compress the same files to other bytes.
       - name: Keep the files for any platform from one target only
