@@ -23,7 +23,7 @@ impl Engine {
     /// Grants a lease. A TTL below the minimum is raised; the response has the actual TTL.
     ///
     /// # Errors
-    /// [`Error::LeaseExists`], [`Error::LeaseTtlTooLarge`], [`Error::NoSpace`].
+    /// [`Error::LeaseExists`], [`Error::LeaseTtlTooLarge`], [`Error::NoSpace`], [`Error::RuntimeEnded`].
     pub async fn lease_grant(
         &self,
         request: LeaseGrantRequest,
@@ -61,7 +61,7 @@ impl Engine {
     /// exist.
     ///
     /// # Errors
-    /// [`Error::Timeout`], [`Error::Stopped`].
+    /// [`Error::Timeout`], [`Error::Stopped`], [`Error::RuntimeEnded`].
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         consume_budget().await;
         self.tasks_check()?;
@@ -91,12 +91,13 @@ impl Engine {
     /// answers. A TTL of -1 means that the lease does not exist.
     ///
     /// # Errors
-    /// [`Error::Timeout`], [`Error::Stopped`].
+    /// [`Error::Timeout`], [`Error::Stopped`], [`Error::RuntimeEnded`].
     pub async fn lease_time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         consume_budget().await;
+        self.tasks_check()?;
         let identity = self.authorize_lease(Engine::time_to_live_access(request)).await?;
         let there = |mut client: Client| async move {
             refusal::answered(client.lease_time_to_live(request).await)

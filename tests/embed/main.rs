@@ -650,6 +650,25 @@ fn a_server_whose_runtime_has_ended_says_so() {
 }
 
 #[test]
+fn a_fixed_port_is_free_after_the_end_of_the_runtime() {
+    alone(|| async {
+        // No other test takes a port of this address.
+        let address = TcpListener::bind("127.0.0.77:0").unwrap().local_addr().unwrap();
+        let url: Url = format!("http://{address}").parse().unwrap();
+        let mut config = Config::in_memory();
+        (config.listen_client_urls, config.advertise_client_urls) = (vec![url.clone()], vec![url]);
+        let same = config.clone();
+        let first_test = std::thread::spawn(|| {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.unwrap().block_on(start(same))
+        });
+        let first = first_test.join().unwrap();
+        stop(start(config).await).await;
+        stop(first).await;
+    });
+}
+
+#[test]
 fn a_paused_clock_does_not_pass_requests_and_lets_leases_expire() {
     const HOUR: Duration = Duration::from_secs(3600);
     // The time limit of `alone` needs a real clock.
@@ -666,6 +685,9 @@ fn a_paused_clock_does_not_pass_requests_and_lets_leases_expire() {
                     client.put("key", "value").await.unwrap();
                     soon("the event", watcher.recv()).await.unwrap();
                 }
+                let writer = async { while client.put("other", "value").await.is_ok() {} };
+                let ended = tokio::time::timeout(Duration::from_millis(200), writer).await;
+                ended.expect_err("the clock moves while one request follows the other");
                 let lease = client.lease_grant(60).await.unwrap();
                 client.put("key", "value").lease(lease.id()).await.unwrap();
                 for (pause, is_there) in [(50, true), (50, true), (70, false)] {

@@ -65,6 +65,8 @@ pub struct Listener {
     pub(super) socket: Socket,
     pub(super) security: Security,
     url: Url,
+    /// Whether the URL had port 0.
+    has_any_port: bool,
 }
 
 /// Keeps the socket of a [`Listener`] open without a tokio runtime.
@@ -160,7 +162,7 @@ impl Listener {
             local.set_port(Some(port)).map_err(|()| invalid("this URL cannot have a port"))?;
             Socket::Tcp(listener)
         };
-        Ok(Listener { socket, security, url: local })
+        Ok(Listener { socket, security, url: local, has_any_port: url.port() == Some(0) })
     }
 
     /// Uses a socket that already listens. `tls` is required if its clients use TLS.
@@ -200,7 +202,7 @@ impl Listener {
         };
         let url = Url::parse(&url).map_err(|error| explain(&error))?;
         let security = tls.map_or(Security::Plain, Security::Tls);
-        Ok(Listener { socket, security, url })
+        Ok(Listener { socket, security, url, has_any_port: false })
     }
 
     /// Accepts clients with and without TLS, for two listen URLs that differ only in the scheme.
@@ -208,9 +210,9 @@ impl Listener {
         self.security = Security::Both(tls);
     }
 
-    /// Another descriptor of a TCP socket.
+    /// Another descriptor of a TCP socket. A fixed port has none, because the next server needs that port.
     pub(crate) fn spare(&self) -> Option<Spare> {
-        let Socket::Tcp(listener) = &self.socket else { return None };
+        let (Socket::Tcp(listener), true) = (&self.socket, self.has_any_port) else { return None };
         let socket = SockRef::from(listener).try_clone().ok()?;
         Some(Spare { socket, security: self.security.clone() })
     }
