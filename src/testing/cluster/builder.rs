@@ -37,6 +37,7 @@ pub struct Builder {
     directory: Option<PathBuf>,
     change: Option<Change>,
     program: Option<PathBuf>,
+    refuses_kvorum: bool,
     fails_without_majority: bool,
     /// `None` if the user has not chosen.
     has_etcd_errors: Option<bool>,
@@ -54,6 +55,7 @@ impl Default for Builder {
             directory: None,
             change: None,
             program: None,
+            refuses_kvorum: false,
             fails_without_majority: false,
             has_etcd_errors: None,
             flags: Vec::new(),
@@ -162,6 +164,12 @@ impl Builder {
         self
     }
 
+    /// For `--errors etcd` with `--program`: the start fails if the program is kvorum, whatever its name.
+    #[doc(hidden)]
+    pub fn refuse_kvorum(self) -> Builder {
+        Builder { refuses_kvorum: true, ..self }
+    }
+
     /// For `--listen-control-url`: a single member with the name, URLs and data of this configuration.
     #[doc(hidden)]
     pub fn server(self, config: Config) -> Builder {
@@ -194,7 +202,15 @@ impl Builder {
         let directory = Arc::new(directory.map_err(|error| Error::Io { what, error, next })?);
         let network = Network::new();
         let processes = match self.program {
-            Some(program) => Some(Arc::new(Processes::new(&program, network.clone()).await?)),
+            Some(program) => {
+                let processes = Processes::new(&program, network.clone()).await?;
+                if self.refuses_kvorum && processes.title().starts_with("kvorum") {
+                    let reason = "it is kvorum, which hides etcd's errors as a process; remove --program or --errors";
+                    let program = program.display().to_string();
+                    return Err(Error::Program { program, reason: reason.to_owned() });
+                }
+                Some(Arc::new(processes))
+            }
             None => None,
         };
         let (names, journal) = (Names::default(), Journal::default());

@@ -182,6 +182,20 @@ async fn a_program_that_does_not_start_is_explained() {
 }
 
 #[test]
+fn etcds_errors_are_refused_with_a_kvorum_named_etcd() {
+    let directory = tempfile::tempdir().unwrap();
+    let etcd = directory.path().join("etcd");
+    std::os::unix::fs::symlink(kvorum(), &etcd).unwrap();
+    let mut command = std::process::Command::new(kvorum());
+    command
+        .args(["test-cluster", "--errors=etcd", "--schedule=at 0s: heal", "--program"])
+        .arg(etcd);
+    let output = command.output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("it is kvorum"), "{error}");
+}
+
+#[test]
 fn a_report_names_the_program() {
     let directory = tempfile::tempdir().unwrap();
     let etcd = etcd("a_report_names_the_program");

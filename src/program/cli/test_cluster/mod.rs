@@ -381,14 +381,15 @@ fn builder(arguments: &Arguments, members: usize, mode: Mode) -> Result<Builder,
     let mut builder = Cluster::builder().members(members).fail_without_majority();
     let program = arguments.get("program").trim().trim_matches(['"', '\'']);
     if !program.is_empty() {
-        // A test that asks for etcd's errors can run on etcd unchanged.
-        let is_etcd = !program.rsplit('/').next().is_some_and(|name| name.contains("kvorum"));
-        if choice(arguments, "errors", &["etcd", "kvorum"])?
-            .is_some_and(|name| name != "etcd" || !is_etcd)
-        {
-            return Err(Failure::usage(
-                "with --program, the errors are that program's; remove --errors",
-            ));
+        match choice(arguments, "errors", &["etcd", "kvorum"])? {
+            // A test that asks for etcd's errors can run on etcd unchanged.
+            Some("etcd") => builder = builder.refuse_kvorum(),
+            Some(_) => {
+                return Err(Failure::usage(
+                    "with --program, the errors are that program's; remove --errors",
+                ));
+            }
+            None => {}
         }
         builder = builder.program(program);
     }
