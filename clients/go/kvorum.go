@@ -133,6 +133,7 @@ func StartServer(t T, options Options) *Cluster {
 // NewCluster starts a cluster outside of a test, as in TestMain. It ends with Close, or with this process.
 func NewCluster(options Options) (*Cluster, error) {
 	if endpoints := os.Getenv("KVORUM_TEST_ENDPOINTS"); options.Attach && endpoints != "" {
+		_, options.RootPassword, _ = strings.Cut(os.Getenv("ETCDCTL_USER"), "root:")
 		c, err := AttachCluster(options)
 		if err == nil {
 			// Faults of clients meet only these.

@@ -287,10 +287,12 @@ func TestAKilledTestLeavesNoProcessAndNoFile(t *testing.T) {
 }
 
 func TestTheOptionAttachTakesTheEndpointsOfRun(t *testing.T) {
-	server := kvorum.StartServer(t, kvorum.Options{Attach: true})
+	server := kvorum.StartServer(t, kvorum.Options{Attach: true, RootPassword: "secret"})
 	t.Setenv("KVORUM_TEST_CLUSTER", server.Control)
 	t.Setenv("KVORUM_TEST_ENDPOINTS", "http://a,http://b")
+	t.Setenv("ETCDCTL_USER", "root:secret")
 	attached := kvorum.StartCluster(t, kvorum.Options{Attach: true, Errors: "etcd"})
+	attached.Put(t, "key", "value")
 	equal(t, attached.PID, server.PID)
 	equal(t, strings.Join(attached.Endpoints, " "), "http://a http://b")
 }

@@ -55,8 +55,9 @@ const ACTIONS = [
 async function startCluster({ timeout = TIMEOUT_MS, attach, ...options } = {}) {
   const endpoints = process.env.KVORUM_TEST_ENDPOINTS;
   if (attach && endpoints) {
+    const rootPassword = process.env.ETCDCTL_USER?.match(/^root:(.*)/s)?.[1];
     // Faults of clients meet only these endpoints.
-    return Object.assign(await attachCluster({ ...options, timeout }), { endpoints: endpoints.split(',') });
+    return Object.assign(await attachCluster({ rootPassword, timeout }), { endpoints: endpoints.split(',') });
   }
   const binary = findBinary();
   const flags = optionWords(options).map((option) => `--${option}`);

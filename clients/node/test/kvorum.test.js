@@ -222,10 +222,15 @@ test('a program attaches to the cluster of run', async () => {
 });
 
 test('the option attach takes the endpoints of run', async (t) => {
-  const server = await closing(t, startServer({ attach: true }));
-  setVariables(t, { KVORUM_TEST_CLUSTER: server.control, KVORUM_TEST_ENDPOINTS: 'http://a,http://b' });
+  const server = await closing(t, startServer({ attach: true, rootPassword: 'secret' }));
+  setVariables(t, {
+    KVORUM_TEST_CLUSTER: server.control,
+    KVORUM_TEST_ENDPOINTS: 'http://a,http://b',
+    ETCDCTL_USER: 'root:secret',
+  });
   const attached = await startCluster({ attach: true, errors: 'etcd' });
   assert.deepEqual([attached.pid, attached.endpoints], [server.pid, ['http://a', 'http://b']]);
+  await attached.put('key', 'value');
 });
 
 test('run with Node.js, as by Yarn, the command passes on its exit code and signals', async () => {

@@ -203,6 +203,7 @@ def test_a_program_attaches_to_the_cluster_of_run() -> None:
     )
 
 
+@pytest.mark.kvorum(root_password="secret")
 def test_the_option_attach_takes_the_endpoints_of_run(
     kvorum_server: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -210,7 +211,9 @@ def test_the_option_attach_takes_the_endpoints_of_run(
         assert alone.pid != kvorum_server.pid
     monkeypatch.setenv("KVORUM_TEST_CLUSTER", kvorum_server.control)
     monkeypatch.setenv("KVORUM_TEST_ENDPOINTS", "http://a,http://b")
+    monkeypatch.setenv("ETCDCTL_USER", "root:secret")
     with kvorum.start_cluster(attach=True, errors="etcd") as attached:
+        attached.put("key", "value")
         assert (attached.pid, attached.endpoints) == (kvorum_server.pid, ["http://a", "http://b"])
     assert kvorum_server.leader()
 

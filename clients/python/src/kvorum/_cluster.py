@@ -68,7 +68,8 @@ def start_cluster(**options: Unpack[Options]) -> Cluster:
     """Starts a cluster, by default of three members. It ends with `close`, `with`, or this process."""
     binary, timeout = find_binary(), options.pop("timeout", TIMEOUT_SECS)
     if options.pop("attach", False) and (endpoints := os.environ.get("KVORUM_TEST_ENDPOINTS")):
-        cluster = attach_cluster(root_password=options.get("root_password"), timeout=timeout)
+        password = os.environ.get("ETCDCTL_USER", "").partition("root:")[2]
+        cluster = attach_cluster(root_password=password or None, timeout=timeout)
         # Faults of clients meet only these.
         cluster.endpoints = endpoints.split(",")
         return cluster
