@@ -10,8 +10,6 @@
 set -euo pipefail
 
 pytest_version=9.2.0
-# On a busy machine, the put of a first test can come after the election, and then passes without retries.
-attempts_max=4
 
 fail() {
     echo "clients.sh: $*" >&2
@@ -73,9 +71,7 @@ as_in_readme() {
 
 # times_out COMMAND...: this test must fail with etcd's error.
 times_out() {
-    for _ in $(seq $attempts_max); do
-        "$@" >"$work/output" 2>&1 || break
-    done
+    ! "$@" >"$work/output" 2>&1 || fail "$* passes without retries"
     grep -q 'request timed out\|Service Unavailable\|: Timeout' "$work/output" || fail "$* does not time out: $(cat "$work/output")"
 }
 

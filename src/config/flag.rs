@@ -230,8 +230,8 @@ flags! {
         /// Number of old raft log files to keep.
         "max-wals" max_wals: u64 = 5, Same,
             Nothing("the raft log keeps what the checkpoint and lagging followers need, and recycles the rest");
-        /// Lock the server's memory, so that it is never swapped out. Needs an unlimited
-        /// `ulimit -l`, or CAP_IPC_LOCK.
+        /// Lock the server's memory, so that it is never swapped out. Needs Linux, and an unlimited
+        /// `ulimit -l` or CAP_IPC_LOCK.
         "memory-mlock" memory_mlock: bool = false, Same, Works;
         /// Size of the data in bytes above which writes are refused and an alarm is raised.
         /// 0 means 2 GiB, a negative number no limit.
