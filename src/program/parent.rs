@@ -50,17 +50,17 @@ pub(crate) fn exit_with(Parent(parent): Parent) -> io::Result<()> {
 /// it only by creating a session of its own, and then this remains unknown. It also remains unknown
 /// if the adopting process is in the same session: the system keeps no record of the first parent.
 fn is_stranger(parent: Pid) -> bool {
-    let own = getpid().as_raw_nonzero().get();
-    match (session("self"), session(&parent.to_string())) {
-        (Some(ours), Some(its)) => ours != own && ours != its,
+    match (session(getpid()), session(parent)) {
+        (Some(ours), Some(its)) => ours != getpid().as_raw_pid() && ours != its,
         // Without /proc, or if the parent has ended just now, which the next look shows.
         _ => false,
     }
 }
 
 /// The session of a process.
-fn session(process: &str) -> Option<i32> {
-    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+fn session(process: Pid) -> Option<i32> {
+    // QEMU, which runs containers of other processors, makes up `/proc/self/stat` with the session 0.
+    let stat = std::fs::read_to_string(format!("/proc/{process}/task/{process}/stat")).ok()?;
     session_in(&stat)
 }
 
@@ -77,8 +77,8 @@ mod tests {
     fn the_session_is_found_behind_any_name() {
         assert_eq!(session_in("7 (a) b 1 (2) S 4 5 6 0 -1"), Some(6));
         assert_eq!(session_in(""), None);
-        assert_eq!(session("self"), session(&getpid().to_string()));
-        assert!(session("self").is_some());
+        let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
+        assert_eq!(session(getpid()).unwrap(), session_in(&stat).unwrap());
     }
 
     #[test]
