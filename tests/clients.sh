@@ -109,7 +109,6 @@ first_test test_leader.py "${pytest[@]}" test_leader.py
 { sed '/^RETRIES/,$d' test_leader.py && block README.md python kvorum_cluster; } >test_readme.py
 times_out "${pytest[@]}" test_readme.py
 {
-    echo 'import kvorum, pytest'
     block docs/clients.md python 'scope="session"'
     echo '@pytest.mark.parametrize("_", [1, 2])
 def test_after_a_kill(server, _):
@@ -140,6 +139,9 @@ first_test leader.test.mjs node --test-reporter=spec leader.test.mjs
 block README.md js 'stm()' >deposit.mjs
 node_modules/.bin/kvorum test-cluster explore -- node deposit.mjs >report.txt || true
 ! block README.md text 'report 1' | grep -vxFf report.txt || fail "the report lacks these lines of README.md: $(cat report.txt)"
+repeat=$(sed -n 's/^ *repeat: *//p' report.txt | head -1)
+! PATH=$PWD/node_modules/.bin:$PATH bash -c "$repeat" 2>output.txt && grep -q applied-twice output.txt ||
+    fail "$repeat does not fail with the report's finding: $(cat output.txt)"
 cp "$root"/clients/node/test/*.js .
 node --test-reporter=spec kvorum.test.js
 pass Node.js

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-use super::judge::{HANG, OTHER_DATA};
+use super::judge::{HANG, LATE_FAILURE, OTHER_DATA};
 use super::outcome::{Exploration, Report, Symptom, Verdict};
 use crate::testing::report::{document, escaped, table};
 
@@ -62,9 +62,11 @@ impl Exploration {
     fn parts(&self, index: usize, report: &Report) -> Vec<(&'static str, Vec<String>)> {
         let hangs = report.symptoms.iter().any(|symptom| symptom.kind == HANG);
         let timeout = hangs.then(|| format!(" --timeout={}s", report.length.as_secs().max(1)));
+        let is_finding = |it: &Symptom| ![HANG, LATE_FAILURE, OTHER_DATA].contains(&it.kind);
         let repeat = format!(
-            "{}{} --schedule '{}'",
+            "{}{}{} --schedule '{}'",
             self.repeat,
+            if report.symptoms.iter().any(is_finding) { " --strict" } else { "" },
             timeout.unwrap_or_default(),
             report.schedule
         );

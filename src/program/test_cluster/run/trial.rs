@@ -89,7 +89,10 @@ impl Trial<'_> {
         let variable = if runs.variable.is_empty() { ENDPOINTS } else { &runs.variable };
         reason.push_str(&match faults {
             _ if !has_client && code == 0 => {
-                format!(", but sent no request; let it use ${variable}, or give --client-ports")
+                format!(
+                    ", but sent no request; let it use ${variable}, or give --client-ports. \
+                     The packages for Python, Node.js and Go need the option attach"
+                )
             }
             _ if !has_client => " before its first request".to_owned(),
             0 if runs.waits_for_start => {
