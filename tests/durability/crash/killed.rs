@@ -8,6 +8,7 @@ use std::time::Duration;
 use kvorum::random::Rng;
 
 use crate::common::server::{TestServer, kvorum};
+use crate::common::wait::until;
 use crate::crash::history::History;
 use crate::crash::load::{Load, Mix};
 use crate::crash::{seeded, setting, watcher};
@@ -61,6 +62,9 @@ async fn nothing_acknowledged_is_lost() {
         node.serve();
         history.verify(node.channel(), &mut rng).await;
         let load = Load::start(&node.channel(), &history, Mix::Everything, &mut rng);
+        // All rounds can be short by chance, so the last one waits for enough writes.
+        let is_enough = || round + 1 < rounds || history.acknowledged() as u64 > rounds * 10;
+        until("enough acknowledged writes", async || is_enough().then_some(())).await;
         tokio::time::sleep(Duration::from_millis(rng.next() % 900)).await;
         node.kill();
         load.stop().await;

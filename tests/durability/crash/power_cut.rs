@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::server::{TestServer, kvorum};
+use crate::common::wait::until;
 use crate::crash::disk::{self, Disk};
 use crate::crash::history::History;
 use crate::crash::killed::arguments;
@@ -45,6 +46,9 @@ async fn a_power_cut_loses_nothing_acknowledged() {
         node.serve();
         history.verify(node.channel(), &mut rng).await;
         let load = Load::start(&node.channel(), &history, Mix::Everything, &mut rng);
+        // All rounds can be short by chance, so the last one waits for enough writes.
+        let is_enough = || round + 1 < rounds || history.acknowledged() as u64 > rounds * 10;
+        until("enough acknowledged writes", async || is_enough().then_some(())).await;
         tokio::time::sleep(Duration::from_millis(rng.next() % 2500)).await;
         node.freeze();
         // What was sent before counts; it has arrived by the time the copy is made.
