@@ -46,7 +46,7 @@ clients:
     cargo build
     tests/clients.sh "${CARGO_TARGET_DIR:-target}/debug/kvorum"
 
-# Install the packages from a clone with the manual's commands, and run its tests. Builds kvorum three times.
+# Install the packages from a clone with the manual's commands, and run its tests. Builds kvorum four times.
 install-test:
     tests/clients.sh --git
 
