@@ -8,6 +8,7 @@ use super::StartError;
 use super::open_sockets::adopt;
 use crate::config::{Config, Gate, Url};
 use crate::peer::Connector;
+use crate::storage::snapshot_stream::CHUNK_BYTES;
 use crate::tls::client::ClientTls;
 use crate::tls::{AutoTls, Side, Tls, TlsSettings, TlsVersion};
 use crate::transport::connector::{Dial, PING_INTERVAL, PING_TIMEOUT, Wire, lazy_connector};
@@ -286,6 +287,8 @@ pub(super) fn peer_serve_options(config: &Config) -> ServeOptions {
     ServeOptions {
         keepalive_interval: PEER_KEEPALIVE,
         keepalive_timeout: peer_silence(config),
+        // Each frame costs system calls on both sides.
+        frame_bytes_max: CHUNK_BYTES as u32,
         ..ServeOptions::default()
     }
 }

@@ -53,6 +53,7 @@ pub use generations::{DiskGenerations, Generations, MemoryGenerations};
 pub use memory::MemoryStorage;
 pub use sled_storage::SledStorage;
 pub(crate) use sled_storage::salvage::Tables;
+use version_file::VersionFile;
 pub(crate) use version_file::salvage::{Found, versions};
 
 /// Maximum number of changes that a batch should hold. sled blocks all readers in the process while
@@ -220,6 +221,15 @@ pub trait Storage: Send {
         order: Order,
         placed: &mut Placed<'_>,
     ) -> Result<(), StorageError>;
+
+    /// Like [`Storage::append_versions`] with all records of `file`, for a storage without versions. It
+    /// shares the file instead of copying it. Returns `false` if that is not possible.
+    ///
+    /// # Errors
+    /// An I/O error.
+    fn link_versions(&mut self, _file: &VersionFile) -> Result<bool, StorageError> {
+        Ok(false)
+    }
 
     /// Whether appends after the first sync smaller parts from now on. They take longer then, and
     /// each sync delays the raft log less.

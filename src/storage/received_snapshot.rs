@@ -1,34 +1,37 @@
-//! Stores a received snapshot: in a file, or in memory for a member without a disk.
+//! Stores a received snapshot: on disk, or in memory for a member without a disk.
 //!
 //! ```text
-//! member/snap/incoming-7.image      being received, or waiting for the sender to resume
+//! member/snap/incoming-7.image/     being received, or waiting for the sender to resume
 //! ```
 //!
-//! The file consists of blocks (`values::block`) like those of the version file. So it takes about as
-//! much space as the checkpoint that is made from it.
+//! The snapshot is verified while it arrives. Its key versions go to a version file in that directory. The
+//! new checkpoint gets a hard link to that file, so the data is written only once. On a file system without
+//! hard links, it gets a copy. The other records stay in memory, where the state will have them too.
 //!
-//! Data is only appended to a received snapshot, and the file is deleted when the received snapshot
-//! is dropped. The next start removes files that a crash left behind; the sender then starts again.
-//! Threads free the space of deleted files. They end before the last [`ReceivedSnapshots`] or
-//! [`ReceivedSnapshot`] of a directory is gone.
+//! The directory is deleted when the received snapshot is dropped. The next start removes what a crash left
+//! behind; the sender then starts again. Threads free the space of deleted files. They end before the last
+//! [`ReceivedSnapshots`] or [`ReceivedSnapshot`] of a directory is gone.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
+use std::{fs, io, iter};
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::snapshot_stream::{SnapshotError, SnapshotReader};
+use super::snapshot_stream::{SnapshotError, SnapshotReader, SnapshotRecord};
+use super::version_file::{ExtendError, VersionFile};
+use super::{Order, Storage, StorageError, Table};
 use crate::os::{files, large_file};
-use crate::values::{DataFile as _, block};
 
 /// Maximum number of received snapshots at a time. Each can become as large as the whole state.
 /// At the limit, the oldest inactive one is removed, or the sender is refused.
 pub const RECEIVED_SNAPSHOTS_MAX: usize = 2;
+/// Versions that cannot be linked are copied in steps of this size, in bytes.
+const COPY_STEP_BYTES: usize = 4 << 20;
 const PREFIX: &str = "incoming-";
 const SUFFIX: &str = ".image";
 
@@ -44,7 +47,7 @@ pub struct ReceivedSnapshots {
 #[derive(Debug, Default)]
 struct Live {
     count: AtomicUsize,
-    /// The number in the name of the newest file.
+    /// The number in the name of the newest directory.
     newest: AtomicU64,
     /// The threads that free the space of deleted files.
     freeing: Mutex<Vec<JoinHandle<()>>>,
@@ -62,16 +65,19 @@ impl Drop for Live {
 /// A received snapshot, complete or partial.
 #[derive(Debug)]
 pub struct ReceivedSnapshot {
-    content: Content,
+    reader: SnapshotReader,
+    /// After a failure, further bytes are only counted.
+    failure: Option<SnapshotError>,
+    dir: Option<PathBuf>,
+    /// The key versions, if there is a directory.
+    versions: Option<VersionFile>,
+    /// Whether a checkpoint may use the files. They must not be emptied then.
+    is_shared: bool,
+    /// The other records.
+    records: Vec<(Table, Bytes, Bytes)>,
+    records_bytes: u64,
     len: u64,
-    stored_bytes: u64,
     live: Arc<Live>,
-}
-
-#[derive(Debug)]
-enum Content {
-    File { file: File, path: PathBuf },
-    Memory(Vec<Bytes>),
 }
 
 impl ReceivedSnapshots {
@@ -87,7 +93,8 @@ impl ReceivedSnapshots {
                 let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
                 if name.starts_with(PREFIX)
                     && name.ends_with(SUFFIX)
-                    && let Err(error) = fs::remove_file(&path)
+                    // Earlier versions of kvorum left a file.
+                    && let Err(error) = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path))
                 {
                     let path = path.display();
                     tracing::warn!(%error, %path, "cannot remove an unused snapshot; remove it to free its space");
@@ -108,45 +115,56 @@ impl ReceivedSnapshots {
         }
         // From here on, dropping the received snapshot decrements the count.
         let mut received_snapshot = ReceivedSnapshot {
-            content: Content::Memory(Vec::new()),
+            reader: SnapshotReader::default(),
+            failure: None,
+            dir: None,
+            versions: None,
+            is_shared: false,
+            records: Vec::new(),
+            records_bytes: 0,
             len: 0,
-            stored_bytes: 0,
             live: Arc::clone(&self.live),
         };
         if let Some(dir) = &self.dir {
-            let number = self.live.newest.fetch_add(1, Ordering::Relaxed) + 1;
-            let path = dir.join(format!("{PREFIX}{number}{SUFFIX}"));
-            received_snapshot.content = Content::File { file: files::create(&path)?, path };
+            let dir = loop {
+                let number = self.live.newest.fetch_add(1, Ordering::Relaxed) + 1;
+                let dir = dir.join(format!("{PREFIX}{number}{SUFFIX}"));
+                // One that could not be removed may share its files with the current checkpoint.
+                if !dir.try_exists()? {
+                    break received_snapshot.dir.insert(dir).as_path();
+                }
+            };
+            files::create_directory(dir)?;
+            received_snapshot.versions = Some(VersionFile::create(dir, false)?);
         }
         Ok(Some(received_snapshot))
     }
 }
 
 impl ReceivedSnapshot {
-    /// Appends bytes. Blocks on disk I/O.
+    /// Appends bytes. [`ReceivedSnapshot::verify`] reports if they are damaged. Blocks on disk I/O.
     ///
     /// # Errors
-    /// An I/O error. The content of the received snapshot is then unchanged.
+    /// An I/O error. The received snapshot cannot be completed then.
     pub fn append(&mut self, bytes: Bytes) -> io::Result<()> {
-        let added = bytes.len() as u64;
-        match &mut self.content {
-            Content::Memory(pieces) => {
-                pieces.push(bytes);
-                self.stored_bytes += added;
-            }
-            Content::File { file, .. } => {
-                let mut stored = Vec::with_capacity(bytes.len());
-                for content in bytes.chunks(block::CONTENT_BYTES) {
-                    let offset = self.stored_bytes + stored.len() as u64;
-                    stored.append(&mut block::encode(offset, content, true)?.0);
-                }
-                // This overwrites data from an earlier write that failed halfway.
-                file.write_all_at(&stored, self.stored_bytes)?;
-                self.stored_bytes += stored.len() as u64;
-            }
+        self.len += bytes.len() as u64;
+        if self.failure.is_some() {
+            return Ok(());
         }
-        self.len += added;
-        Ok(())
+        let ReceivedSnapshot { reader, versions, records, records_bytes, .. } = self;
+        let pushed = reader.push(&bytes, &mut |(table, key, value): SnapshotRecord<'_>| {
+            if let Some(versions) = versions.as_mut().filter(|_| table == Table::Mvcc) {
+                return versions.push(key, value).map_err(not_stored);
+            }
+            *records_bytes += (key.len() + value.len()) as u64;
+            records.push((table, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+            Ok(())
+        });
+        self.failure = pushed.err();
+        match &self.failure {
+            Some(SnapshotError::Io(cause)) => Err(io::Error::other(cause.clone())),
+            _ => Ok(()),
+        }
     }
 
     /// The number of bytes received.
@@ -154,9 +172,9 @@ impl ReceivedSnapshot {
         self.len
     }
 
-    /// The space that they take.
+    /// The space that their records take in a checkpoint.
     pub fn stored_bytes(&self) -> u64 {
-        self.stored_bytes
+        self.records_bytes + self.versions.as_ref().map_or(0, VersionFile::stored_bytes)
     }
 
     /// Whether nothing has been received yet.
@@ -164,91 +182,178 @@ impl ReceivedSnapshot {
         self.len == 0
     }
 
-    /// Reads the snapshot from the beginning. Blocks on disk I/O.
+    /// Checks that the snapshot is complete and undamaged, and makes its files durable. Blocks on disk I/O.
     ///
     /// # Errors
-    /// [`SnapshotError`]: the received data is not a snapshot.
-    pub fn read(&mut self) -> Result<SnapshotReader<Box<dyn Read + '_>>, SnapshotError> {
-        let input = Pieces { snapshot: self, next: 0, rest: Bytes::new() };
-        SnapshotReader::new(Box::new(input), self.len)
+    /// [`SnapshotError`]: it is incomplete or damaged, or cannot be stored.
+    pub fn verify(&mut self) -> Result<(), SnapshotError> {
+        if let (None, Ok(()), Some(versions)) =
+            (&self.failure, self.reader.end(), self.versions.as_mut().filter(|_| !self.is_shared))
+        {
+            let synced = versions.extend(&mut iter::empty(), Order::Revisions, &mut drop);
+            self.failure = synced.err().map(not_stored);
+        }
+        self.failure.clone().map_or_else(|| self.reader.end(), Err)
     }
 
-    /// Reads everything to check that the snapshot is complete and undamaged. Blocks on disk I/O.
+    /// Adds the key versions of a verified snapshot to an empty checkpoint. Returns `false` if `is_stopped`
+    /// has ended that. Blocks on disk I/O.
     ///
     /// # Errors
-    /// [`SnapshotError`]: it is incomplete or damaged.
-    pub fn verify(&mut self) -> Result<(), SnapshotError> {
-        let mut snapshot = self.read()?;
-        while snapshot.next()?.is_some() {}
-        Ok(())
+    /// The checkpoint fails, or the snapshot cannot be read.
+    pub fn add_versions_to(
+        &mut self,
+        storage: &mut dyn Storage,
+        is_stopped: &dyn Fn() -> bool,
+    ) -> Result<bool, StorageError> {
+        let (Some(versions), Some(dir)) = (&self.versions, &self.dir) else {
+            let versions = self.records.iter().filter(|(table, ..)| *table == Table::Mvcc);
+            let versions = versions.take_while(|_| !is_stopped());
+            storage
+                .append_versions(&mut versions.map(|(_, key, kv)| (key.clone(), kv.to_vec())))?;
+            return Ok(!is_stopped());
+        };
+        if versions.last().is_empty() {
+            return Ok(true);
+        }
+        let was_shared = std::mem::replace(&mut self.is_shared, true);
+        if storage.link_versions(versions)? {
+            return Ok(true);
+        }
+        self.is_shared = was_shared;
+        let (mut step, mut step_bytes, mut copied) = (Vec::new(), 0, Ok(()));
+        let scanned = versions.scan(b"", b"", &mut |key, value| {
+            step_bytes += key.len() + value.len();
+            step.push((Bytes::copy_from_slice(key), value.into()));
+            if step_bytes >= COPY_STEP_BYTES || key == versions.last() {
+                (copied, step_bytes) = (storage.append_versions(&mut step.drain(..)), 0);
+            }
+            if copied.is_err() || is_stopped() {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        });
+        copied?;
+        Ok(scanned.map_err(|error| StorageError::io(dir, "read it", error))?.is_continue())
     }
+
+    /// The records that are not key versions: table, key and value.
+    pub fn other_records(&self) -> impl Iterator<Item = &(Table, Bytes, Bytes)> {
+        self.records.iter().filter(|(table, ..)| *table != Table::Mvcc)
+    }
+}
+
+fn not_stored(error: ExtendError) -> SnapshotError {
+    SnapshotError::Io(error.to_string())
 }
 
 impl Drop for ReceivedSnapshot {
     fn drop(&mut self) {
-        // If the file cannot be deleted, the next start deletes it.
-        if let Content::File { path, .. } = &self.content
-            && let Ok(unlinked) = large_file::unlink(path)
-        {
-            let live = Arc::downgrade(&self.live);
-            let thread = unlinked.give_back_later(move || live.strong_count() > 0);
-            let mut freeing = self.live.freeing.lock();
-            freeing.retain(|thread| !thread.is_finished());
-            freeing.extend(thread);
+        self.versions = None;
+        // What cannot be deleted is deleted by the next start.
+        if let Some(dir) = &self.dir {
+            let own = files::entries(dir).into_iter().flatten().filter(|_| !self.is_shared);
+            for unlinked in own.filter_map(|path| large_file::unlink(&path).ok()) {
+                let live = Arc::downgrade(&self.live);
+                let thread = unlinked.give_back_later(move || live.strong_count() > 0);
+                let mut freeing = self.live.freeing.lock();
+                freeing.retain(|thread| !thread.is_finished());
+                freeing.extend(thread);
+            }
+            let _ = fs::remove_dir_all(dir);
         }
         self.live.count.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
-/// Reads the buffers or blocks of a received snapshot as one stream.
-struct Pieces<'a> {
-    snapshot: &'a ReceivedSnapshot,
-    /// The number of the next buffer, or the offset of the next block.
-    next: u64,
-    rest: Bytes,
-}
-
-impl Read for Pieces<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let end = self.snapshot.stored_bytes;
-        while self.rest.is_empty() {
-            match &self.snapshot.content {
-                Content::Memory(pieces) => {
-                    let Some(piece) = pieces.get(self.next as usize) else { return Ok(0) };
-                    self.rest = piece.clone();
-                    self.next += 1;
-                }
-                Content::File { .. } if self.next == end => return Ok(0),
-                Content::File { file, path } => {
-                    let stored = block::read(file, self.next, end)?.unwrap_or_default();
-                    self.rest = block::decode(self.next, &stored).ok_or_else(|| {
-                        io::Error::other(format!("{} is damaged: check the disk", path.display()))
-                    })?;
-                    self.next += stored.len() as u64;
-                }
-            }
-        }
-        let len = self.rest.as_ref().read(buffer)?;
-        self.rest.advance(len);
-        Ok(len)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::Table;
+    use std::fs::File;
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::super::failpoint::{Operation, PLAN};
     use super::super::snapshot_stream::SnapshotWriter;
+    use super::super::{Batch, SledStorage};
     use super::*;
+    use crate::random::Rng;
+
+    fn snapshot_of(values: &[Vec<u8>]) -> Vec<u8> {
+        let mut writer = SnapshotWriter::default();
+        for (key, value) in values.iter().enumerate() {
+            writer.put(Table::Mvcc, &key.to_be_bytes(), [b"", value]);
+        }
+        writer.end(b"head", b"the head");
+        iter::from_fn(|| writer.take()).collect::<Vec<_>>().concat()
+    }
 
     fn snapshot() -> Vec<u8> {
-        let mut writer = SnapshotWriter::default();
-        writer.put(Table::Mvcc, b"k", [b"", &[7; 1000]]);
-        writer.end(b"head", b"the head");
-        let mut bytes = Vec::new();
-        while let Some(chunk) = writer.take() {
-            bytes.extend_from_slice(&chunk);
+        snapshot_of(&[vec![7; 1000]])
+    }
+
+    fn received_in(dir: &Path, values: &[Vec<u8>]) -> ReceivedSnapshot {
+        let mut received = ReceivedSnapshots::open(Some(dir)).unwrap().begin().unwrap().unwrap();
+        received.append(snapshot_of(values).into()).unwrap();
+        received.verify().unwrap();
+        received
+    }
+
+    /// More than a step of copying, syncing or freeing, after compression too.
+    fn large_values() -> Vec<Vec<u8>> {
+        let mut rng = Rng::new(1);
+        let value: Vec<u8> = (0..8_000).flat_map(|_| rng.next().to_le_bytes()).collect();
+        vec![value; 100]
+    }
+
+    fn version_file(received: &ReceivedSnapshot) -> PathBuf {
+        received.dir.as_ref().unwrap().join("frozen")
+    }
+
+    #[test]
+    fn a_checkpoint_shares_or_copies_the_versions_and_keeps_them_without_the_snapshot() {
+        for has_links in [true, false] {
+            let (dir, values) = (tempfile::tempdir().unwrap(), large_values());
+            let mut received = received_in(&dir.path().join("snap"), &values);
+            // The first attempt is given up, as on a full disk.
+            let [first, second] = ["ckpt-1", "ckpt-2"].map(|name| dir.path().join(name));
+            for path in [&first, &second] {
+                let mut storage = SledStorage::open(path).unwrap();
+                let mut refusal = (!has_links).then_some(io::ErrorKind::CrossesDevices);
+                PLAN.set(Some(Box::new(move |it| refusal.take_if(|_| it == Operation::Open))));
+                assert!(received.add_versions_to(&mut storage, &|| false).unwrap());
+                storage.write(Batch::new()).unwrap();
+                storage.sync().unwrap();
+            }
+            fs::remove_dir_all(first).unwrap();
+            let inodes = [version_file(&received), second.join("frozen")];
+            let [ours, theirs] = inodes.map(|path| path.metadata().unwrap().ino());
+            assert_eq!(ours == theirs, has_links);
+            let live = Arc::clone(&received.live);
+            drop(received);
+            live.freeing.lock().drain(..).for_each(|thread| thread.join().unwrap());
+            assert_eq!(files::entries(&dir.path().join("snap")).unwrap(), [] as [PathBuf; 0]);
+
+            let mut found = Vec::new();
+            let mut keep = |_: &[u8], value: Bytes| {
+                found.push(value);
+                ControlFlow::Continue(())
+            };
+            SledStorage::open(&second).unwrap().scan(Table::Mvcc, b"", b"", &mut keep).unwrap();
+            assert!(found == values, "with links: {has_links}");
         }
-        bytes
+    }
+
+    #[test]
+    fn a_snapshot_whose_write_has_failed_is_never_whole() {
+        let dir = tempfile::tempdir().unwrap();
+        let snapshots = ReceivedSnapshots::open(Some(dir.path())).unwrap();
+        let mut received = snapshots.begin().unwrap().unwrap();
+        let mut failure = Some(io::ErrorKind::StorageFull);
+        PLAN.set(Some(Box::new(move |_| failure.take())));
+        let snapshot = snapshot_of(&large_values());
+        let appended = snapshot.chunks(100_000).map(|it| received.append(it.to_vec().into()));
+        assert_eq!(appended.filter(Result::is_err).count(), 1);
+        assert!(matches!(received.verify(), Err(SnapshotError::Io(_))));
     }
 
     #[test]
@@ -275,19 +380,9 @@ mod tests {
     #[test]
     fn data_that_compresses_takes_little_space() {
         let dir = tempfile::tempdir().expect("a directory");
-        let received_snapshots = ReceivedSnapshots::open(Some(dir.path())).expect("opened");
-        let mut received = received_snapshots.begin().expect("created").expect("there is room");
-        let mut writer = SnapshotWriter::default();
-        writer.put(Table::Mvcc, b"k", [b"", &vec![7; 1 << 20]]);
-        writer.end(b"head", b"the head");
-        std::iter::from_fn(|| writer.take())
-            .for_each(|chunk| received.append(chunk).expect("appended"));
-        received.verify().expect("all of it");
-        let Content::File { file, .. } = &received.content else { panic!("no file") };
-        assert_eq!(file.size_bytes().expect("its length"), received.stored_bytes());
+        let received = received_in(dir.path(), &[vec![7; 1 << 20]]);
+        assert!(version_file(&received).metadata().unwrap().len() < received.stored_bytes());
         assert!(received.stored_bytes() < received.len() / 50, "{}", received.stored_bytes());
-        file.write_all_at(b"damage", received.stored_bytes() / 2).expect("written");
-        received.verify().expect_err("it is damaged");
     }
 
     #[test]
@@ -296,11 +391,10 @@ mod tests {
         let received_snapshots = ReceivedSnapshots::open(Some(dir.path())).expect("opened");
         let received_snapshot =
             received_snapshots.begin().expect("created").expect("there is room");
-        let Content::File { file, .. } = &received_snapshot.content else { panic!("no file") };
+        let file = File::options().write(true).open(version_file(&received_snapshot)).unwrap();
         // So long that a thread needs seconds to free it in steps.
         file.set_len(1 << 40).expect("a sparse file");
-        let same_file = file.try_clone().expect("a second descriptor");
-        let len = || same_file.metadata().expect("its length").len();
+        let len = || file.metadata().expect("its length").len();
         drop(received_snapshot);
         drop(received_snapshots);
         let left = len();
@@ -319,6 +413,7 @@ mod tests {
         drop(live);
         let left_behind = begin().expect("there is room again");
         std::mem::forget(left_behind);
+        fs::write(dir.path().join("incoming-99.image"), "of an earlier version").expect("written");
         fs::write(dir.path().join("another file"), "stays").expect("written");
         ReceivedSnapshots::open(Some(dir.path())).expect("opened");
         let left: Vec<_> = fs::read_dir(dir.path()).expect("the directory").flatten().collect();

@@ -1,7 +1,7 @@
 //! The format of a snapshot that is sent to a member that is far behind: the whole state as a
 //! stream of bytes.
 //!
-//! A snapshot contains the records of a checkpoint in any order, and the head as the last record:
+//! A snapshot contains the records of a checkpoint. Key versions are in order, and the head is the last record:
 //!
 //! ```text
 //! "KVORUMIM" │ version u32 │ frame │ frame │ … │ last frame, with only the head
@@ -23,7 +23,6 @@
 //! its beginning, so one checksum can cover everything before it, and a record names its table.
 
 use std::collections::VecDeque;
-use std::io::{self, Read};
 
 use bytes::Bytes;
 
@@ -37,11 +36,11 @@ const FRAME_HEADER_BYTES: usize = 8;
 const RECORD_HEADER_BYTES: usize = 9;
 /// A frame is closed once its payload has this many bytes. The last record may exceed the limit.
 pub const FRAME_BYTES: usize = 256 << 10;
-/// Maximum number of bytes that [`SnapshotWriter::take`] returns.
-pub const CHUNK_BYTES: usize = 256 << 10;
+/// Maximum number of bytes that [`SnapshotWriter::take`] returns. Most frames fit, with their last record.
+pub const CHUNK_BYTES: usize = FRAME_BYTES + FRAME_BYTES / 4;
 
 /// Why the data is not a valid snapshot.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
     /// The data does not start like a snapshot.
@@ -67,20 +66,12 @@ pub enum SnapshotError {
         what: &'static str,
     },
     /// An I/O error.
-    #[error("cannot read the snapshot: {0}")]
-    Io(#[from] io::Error),
+    #[error("cannot store the snapshot: {0}. Check the disk of --data-dir")]
+    Io(String),
 }
 
-/// A record in a snapshot.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SnapshotRecord {
-    /// Its table.
-    pub table: Table,
-    /// Its key.
-    pub key: Bytes,
-    /// Its value.
-    pub value: Vec<u8>,
-}
+/// A record in a snapshot: its table, key and value.
+pub type SnapshotRecord<'a> = (Table, &'a [u8], &'a [u8]);
 
 /// Creates a snapshot from records. Holds only the bytes that were not taken yet.
 #[derive(Debug)]
@@ -112,6 +103,10 @@ impl SnapshotWriter {
     pub fn put(&mut self, table: Table, key: &[u8], value: [&[u8]; 2]) {
         let [first, second] = value;
         let len = |bytes: usize| u32::try_from(bytes).must("a record is below 4 GiB").to_le_bytes();
+        if table == Table::Mvcc && self.frame.len() == FRAME_HEADER_BYTES {
+            // A frame that grows would copy its records again.
+            self.frame.reserve(CHUNK_BYTES);
+        }
         self.frame.push(table as u8);
         self.frame.extend_from_slice(&len(key.len()));
         self.frame.extend_from_slice(&len(first.len() + second.len()));
@@ -168,100 +163,95 @@ fn frame_crc(before: u32, len: [u8; 4], payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(before, &len), payload)
 }
 
-/// Reads and verifies a snapshot. The records returned so far are undamaged. The whole snapshot is
-/// undamaged once no record is left.
-#[derive(Debug)]
-pub struct SnapshotReader<R> {
-    input: R,
-    /// Remaining bytes of the input.
-    left: u64,
+/// Verifies a snapshot and splits it into records while it arrives. Holds one incomplete frame.
+#[derive(Debug, Default)]
+pub struct SnapshotReader {
+    /// The bytes that are not verified yet.
+    pending: Vec<u8>,
+    /// The offset of their first one.
     offset: u64,
     crc: u32,
-    frame: Vec<u8>,
-    /// The offset of the next record in the frame.
-    at: usize,
+    /// The key of the last key version.
+    last_version: Vec<u8>,
     /// Whether the head was read.
     ended: bool,
 }
 
-impl<R: Read> SnapshotReader<R> {
-    /// Reads a snapshot from the first `len` bytes of `input`.
+impl SnapshotReader {
+    /// Takes the next bytes, and passes the records of each complete and undamaged frame to `visit`.
     ///
     /// # Errors
-    /// [`SnapshotError`]: the data is not a snapshot.
-    pub fn new(mut input: R, len: u64) -> Result<SnapshotReader<R>, SnapshotError> {
-        let left = len.checked_sub(PREFIX_BYTES as u64).ok_or(SnapshotError::Foreign)?;
-        let mut prefix = [0; PREFIX_BYTES];
-        input.read_exact(&mut prefix)?;
-        let Some(version) = prefix.strip_prefix(MAGIC.as_slice()) else {
-            return Err(SnapshotError::Foreign);
-        };
-        let found =
-            version.try_into().map(u32::from_le_bytes).map_err(|_| SnapshotError::Foreign)?;
-        if found != VERSION {
-            return Err(SnapshotError::NewerFormat { found });
+    /// The data is not a snapshot, or `visit` has failed. The reader must not be used then.
+    pub fn push(
+        &mut self,
+        bytes: &[u8],
+        visit: &mut dyn FnMut(SnapshotRecord<'_>) -> Result<(), SnapshotError>,
+    ) -> Result<(), SnapshotError> {
+        let mut pending = std::mem::take(&mut self.pending);
+        let is_continued = !pending.is_empty();
+        if is_continued {
+            pending.extend_from_slice(bytes);
         }
-        Ok(SnapshotReader {
-            input,
-            left,
-            offset: PREFIX_BYTES as u64,
-            crc: crc32c::crc32c(&prefix),
-            frame: Vec::new(),
-            at: 0,
-            ended: false,
-        })
+        let mut rest = if is_continued { &pending } else { bytes };
+        if self.offset == 0
+            && let Some((prefix, after)) = rest.split_first_chunk::<PREFIX_BYTES>()
+        {
+            check_prefix(prefix)?;
+            (self.crc, self.offset, rest) = (crc32c::crc32c(prefix), PREFIX_BYTES as u64, after);
+        }
+        while self.offset > 0
+            && let Some((len, after)) = rest.split_first_chunk()
+            && let Some((crc, after)) = after.split_first_chunk()
+            && let Some((payload, after)) =
+                after.split_at_checked(u32::from_le_bytes(*len) as usize)
+        {
+            self.crc = frame_crc(self.crc, *len, payload);
+            if payload.is_empty() || self.crc != u32::from_le_bytes(*crc) {
+                return Err(self.damaged("wrong frame checksum"));
+            }
+            self.read_frame(payload, visit)?;
+            self.offset += (FRAME_HEADER_BYTES + payload.len()) as u64;
+            rest = after;
+        }
+        self.pending =
+            if is_continued && rest.len() == pending.len() { pending } else { rest.to_vec() };
+        Ok(())
     }
 
-    /// Returns the next record. `None` after the head means that the whole snapshot is undamaged.
+    /// Checks that the bytes so far are a whole snapshot.
     ///
     /// # Errors
-    /// [`SnapshotError`]: the data is not a snapshot, or is incomplete.
-    #[expect(clippy::should_implement_trait, reason = "an iterator would go on after an error")]
-    pub fn next(&mut self) -> Result<Option<SnapshotRecord>, SnapshotError> {
-        if self.at == self.frame.len() {
-            if self.ended {
-                return match self.left {
-                    0 => Ok(None),
-                    _ => Err(self.damaged("there is data after its end")),
-                };
-            }
-            self.read_frame()?;
+    /// They are not.
+    pub fn end(&self) -> Result<(), SnapshotError> {
+        match self.ended {
+            _ if self.offset == 0 => Err(SnapshotError::Foreign),
+            false => Err(self.damaged("unexpected end")),
+            true if self.pending.is_empty() => Ok(()),
+            true => Err(self.damaged("there is data after its end")),
         }
-        let offset = self.offset;
-        let bad = |what| SnapshotError::Damaged { offset, what };
-        let rest = self.frame.get(self.at..).unwrap_or_default();
-        let Some((record, used)) = parse(rest) else { return Err(bad("invalid record")) };
-        self.at += used;
-        if record.table == Table::Head {
-            if self.ended || used != self.frame.len() {
-                return Err(bad("the head is not the last record"));
-            }
-            self.ended = true;
-        }
-        Ok(Some(record))
     }
 
-    fn read_frame(&mut self) -> Result<(), SnapshotError> {
-        self.offset += match self.frame.len() {
-            0 => 0,
-            payload => (FRAME_HEADER_BYTES + payload) as u64,
-        };
-        let cut_short = self.damaged("unexpected end");
-        let Some(left) = self.left.checked_sub(FRAME_HEADER_BYTES as u64) else {
-            return Err(cut_short);
-        };
-        let mut numbers = [[0; 4]; 2];
-        self.input.read_exact(numbers.as_flattened_mut())?;
-        let [len, crc] = numbers;
-        let payload_bytes = u32::from_le_bytes(len);
-        // This check also limits the memory that a damaged length can allocate.
-        self.left = left.checked_sub(u64::from(payload_bytes)).ok_or(cut_short)?;
-        self.frame.clear();
-        (&mut self.input).take(u64::from(payload_bytes)).read_to_end(&mut self.frame)?;
-        self.at = 0;
-        self.crc = frame_crc(self.crc, len, &self.frame);
-        if self.frame.is_empty() || self.crc != u32::from_le_bytes(crc) {
-            return Err(self.damaged("wrong frame checksum"));
+    fn read_frame(
+        &mut self,
+        payload: &[u8],
+        visit: &mut dyn FnMut(SnapshotRecord<'_>) -> Result<(), SnapshotError>,
+    ) -> Result<(), SnapshotError> {
+        let mut rest = payload;
+        while !rest.is_empty() {
+            let is_first = rest.len() == payload.len();
+            let record @ (table, key, _) =
+                parse(&mut rest).ok_or_else(|| self.damaged("invalid record"))?;
+            if self.ended || table == Table::Head && !is_first {
+                return Err(self.damaged("the head is not the last record"));
+            }
+            self.ended = table == Table::Head;
+            if table == Table::Mvcc {
+                if key <= self.last_version.as_slice() {
+                    return Err(self.damaged("a key version does not follow the previous one"));
+                }
+                key.clone_into(&mut self.last_version);
+            }
+            visit(record)?;
         }
         Ok(())
     }
@@ -271,18 +261,23 @@ impl<R: Read> SnapshotReader<R> {
     }
 }
 
-/// The first record of a payload, and its length.
-fn parse(payload: &[u8]) -> Option<(SnapshotRecord, usize)> {
+fn check_prefix(prefix: &[u8; PREFIX_BYTES]) -> Result<(), SnapshotError> {
+    let version = prefix.strip_prefix(MAGIC).and_then(|version| version.try_into().ok());
+    match version.map(u32::from_le_bytes) {
+        Some(VERSION) => Ok(()),
+        Some(found) => Err(SnapshotError::NewerFormat { found }),
+        None => Err(SnapshotError::Foreign),
+    }
+}
+
+/// Takes the first record from a payload.
+fn parse<'a>(payload: &mut &'a [u8]) -> Option<SnapshotRecord<'a>> {
     let (header, rest) = payload.split_first_chunk::<RECORD_HEADER_BYTES>()?;
     let [table, a, b, c, d, e, f, g, h] = *header;
-    let key_bytes = usize::try_from(u32::from_le_bytes([a, b, c, d])).ok()?;
-    let value_bytes = usize::try_from(u32::from_le_bytes([e, f, g, h])).ok()?;
-    let (key, rest) = rest.split_at_checked(key_bytes)?;
-    let value = rest.get(..value_bytes)?;
-    // Copies, so that the record does not keep its frame in memory.
-    let (key, value) = (Bytes::copy_from_slice(key), value.to_vec());
-    let record = SnapshotRecord { table: Table::of_number(table)?, key, value };
-    Some((record, RECORD_HEADER_BYTES + key_bytes + value_bytes))
+    let (key, rest) = rest.split_at_checked(u32::from_le_bytes([a, b, c, d]) as usize)?;
+    let (value, rest) = rest.split_at_checked(u32::from_le_bytes([e, f, g, h]) as usize)?;
+    *payload = rest;
+    Some((Table::of_number(table)?, key, value))
 }
 
 #[cfg(test)]
@@ -310,12 +305,14 @@ mod tests {
     }
 
     fn read(bytes: &[u8]) -> Result<ReadBack, SnapshotError> {
-        let mut reader = SnapshotReader::new(bytes, bytes.len() as u64)?;
-        let mut records = Vec::new();
-        while let Some(SnapshotRecord { table, key, value }) = reader.next()? {
-            records.push((table, key.to_vec(), value));
+        let (mut reader, mut records) = (SnapshotReader::default(), Vec::new());
+        for piece in bytes.chunks(7) {
+            reader.push(piece, &mut |(table, key, value)| {
+                records.push((table, key.to_vec(), value.to_vec()));
+                Ok(())
+            })?;
         }
-        Ok(records)
+        reader.end().map(|()| records)
     }
 
     #[test]
@@ -323,7 +320,7 @@ mod tests {
         let records: [(&[u8], Vec<u8>); 4] = [
             (b"a", vec![1; 10]),
             (b"b", vec![2; 3 * FRAME_BYTES]),
-            (b"", vec![]),
+            (b"c", vec![]),
             (b"d", vec![4; FRAME_BYTES]),
         ];
         let found = read(&snapshot(&records)).expect("a snapshot");
@@ -334,6 +331,14 @@ mod tests {
         }
         assert_eq!(found[4], (Table::Head, b"head".to_vec(), b"the head".to_vec()));
         assert_eq!(read(&snapshot(&[])).expect("a snapshot").len(), 1);
+    }
+
+    #[test]
+    fn versions_out_of_order_are_refused() {
+        for second in [b"a", b"b"] {
+            let error = read(&snapshot(&[(b"b", vec![]), (second, vec![])])).expect_err("refused");
+            assert!(error.to_string().contains("follow the previous one"), "{error}");
+        }
     }
 
     /// A wrong, missing or additional byte anywhere is an error.

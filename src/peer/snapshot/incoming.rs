@@ -147,7 +147,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// Receives the missing part of a snapshot, and verifies the whole.
+    /// Receives the missing part of a snapshot, and checks that it is whole.
     async fn take_into(
         &self,
         slot: &Arc<Slot>,
@@ -222,13 +222,17 @@ impl Incoming {
         data: Bytes,
     ) -> Result<(), Status> {
         let received_snapshot = held.as_mut().ok_or_else(too_many)?;
-        if !(self.inner.has_room)(received_snapshot.stored_bytes() + data.len() as u64) {
+        let appended =
+            if (self.inner.has_room)(received_snapshot.stored_bytes() + data.len() as u64) {
+                received_snapshot.append(data).map_err(|error| disk(&error))
+            } else {
+                Err(no_room())
+            };
+        appended.inspect_err(|_| {
             // The partial data uses disk space, and would otherwise be kept for a while.
             *held = None;
             self.remove(slot);
-            return Err(no_room());
-        }
-        received_snapshot.append(data).map_err(|error| disk(&error))
+        })
     }
 
     /// Returns the slot of a snapshot, or creates one. Blocks on disk I/O.

@@ -4,7 +4,7 @@
 //! sender                                   receiver
 //! begin{id, index, term, message} ───────▶ is part of this id already here?
 //!           ◀───────────────────────────── received: number of bytes already here
-//! data … data … data … end{length} ──────▶ write to received snapshot, then verify everything
+//! data … data … data … end{length} ──────▶ verify, and write to the received snapshot
 //!           ◀───────────────────────────── received (keep-alive, sent periodically)
 //!           ◀───────────────────────────── done: the snapshot is installed
 //! ```
@@ -41,7 +41,7 @@ pub use self::incoming::{Arrived, Deliver, HasRoom, INTERRUPTED_SNAPSHOT_KEPT_MA
 pub use self::sender::{SendError, send};
 use crate::values::ReadError;
 
-/// Maximum number of chunks, of 256 KiB each, that wait to be sent.
+/// Maximum number of chunks, of up to 320 KiB each, that wait to be sent.
 pub const CHUNKS_IN_FLIGHT: usize = 8;
 /// A transfer fails if the other side sends nothing for this time.
 pub const STALL_MAX: Duration = Duration::from_secs(30);

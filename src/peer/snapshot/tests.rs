@@ -185,14 +185,14 @@ async fn a_snapshot_is_refused_and_given_up_when_the_disk_has_no_room_for_it() {
     let runtime = std::thread::current().id();
     let has_room = move |bytes| {
         assert_ne!(std::thread::current().id(), runtime, "the disk is asked on another thread");
-        bytes <= 1000
+        bytes <= 950
     };
     let deliver = |_| panic!("it is not whole");
     let incoming = Incoming::open(Some(dir.path()), Arc::new(has_room), Arc::new(deliver));
     let mut sender = ByHand::begin(&incoming.expect("opened"), 1);
     assert_eq!(sender.received().await, Ok(0));
-    sender.push(Part::Data(vec![0; 1000].into()));
-    sender.push(Part::Data(vec![0; 1000].into()));
+    sender.push(Part::Data(Made::new(1, 1).bytes));
+    sender.push(Part::Data(vec![0; 950].into()));
     assert_eq!(sender.received().await, Err(Code::ResourceExhausted));
     assert_eq!(std::fs::read_dir(dir.path()).expect("the directory").count(), 0);
 }

@@ -4,7 +4,7 @@
 //! ```text
 //! sender                                                     receiver
 //! state ── Source ── chunks ──▶ net ── chunks ──▶ ReceivedSnapshot ── fill ──▶ next checkpoint ──▶ state
-//!          one revision, pinned                   a file
+//!          one revision, pinned                   a version file
 //! ```
 //!
 //! **A source** is created under one hold of the state's read lock, which copies everything small:
@@ -24,7 +24,6 @@
 //! attempt sends a new snapshot.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::Read;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -45,9 +44,7 @@ use crate::peer::snapshot::{SendError, SnapshotLost, SnapshotSource};
 use crate::raft::Configuration;
 use crate::state::{AuthRow, Restored};
 use crate::storage::received_snapshot::ReceivedSnapshot;
-use crate::storage::snapshot_stream::{
-    FRAME_BYTES, SnapshotError, SnapshotReader, SnapshotRecord, SnapshotWriter,
-};
+use crate::storage::snapshot_stream::{FRAME_BYTES, SnapshotError, SnapshotWriter};
 use crate::storage::{Batch, Storage, StorageError, Table};
 
 /// Maximum keys or changes examined per hold of the state's lock.
@@ -226,7 +223,11 @@ impl SnapshotSource for Source {
         };
         let mut source = std::mem::replace(self, restarted);
         let reading = task::spawn_blocking(move || {
-            let chunk = Arc::clone(&source.state).guard(|| source.next_chunk());
+            // Most chunks need one look at the state, which is not worth a change of threads.
+            let chunk = Arc::clone(&source.state).guard(|| match source.next_chunk()? {
+                Some(chunk) if chunk.is_empty() => source.next_chunk(),
+                chunk => Ok(chunk),
+            });
             // After a violated invariant, the member stops.
             (chunk.unwrap_or(Err(SnapshotLost::Replaced)), source)
         });
@@ -375,32 +376,17 @@ pub fn fill(
     member_id: u64,
     is_stopped: &dyn Fn() -> bool,
 ) -> Result<Restored, FillError> {
-    let mut snapshot = received_snapshot.read()?;
+    received_snapshot.verify()?;
+    if !received_snapshot.add_versions_to(storage, is_stopped)? {
+        return Err(FillError::Stopped);
+    }
     let mut batch = Batch::new();
-    let mut last_version = Bytes::new();
-    let mut next = snapshot.next()?;
-    while let Some(SnapshotRecord { table, key, value }) = next {
-        next = match table {
-            Table::Mvcc => {
-                let first = Some(SnapshotRecord { table, key, value });
-                let (snapshot, last) = (&mut snapshot, &mut last_version);
-                let mut versions =
-                    Versions { snapshot, next: first, last, failed: None, is_stopped };
-                storage.append_versions(&mut versions)?;
-                match versions.failed {
-                    Some(failed) => return Err(failed),
-                    None => versions.next,
-                }
-            }
-            Table::Head => {
-                batch.put(table, key, installed(&value, cluster_id, member_id)?.encode_to_vec());
-                snapshot.next()?
-            }
-            _ => {
-                batch.put(table, key, value);
-                snapshot.next()?
-            }
+    for (table, key, value) in received_snapshot.other_records() {
+        let value = match table {
+            Table::Head => installed(value, cluster_id, member_id)?.encode_to_vec().into(),
+            _ => value.clone(),
         };
+        batch.put(*table, key.clone(), value);
         if batch.is_full() {
             if is_stopped() {
                 return Err(FillError::Stopped);
@@ -423,45 +409,6 @@ fn installed(head: &[u8], cluster_id: u64, member_id: u64) -> Result<CheckpointH
     head.member_id = member_id;
     head.installed = true;
     Ok(head)
-}
-
-/// Iterates over the snapshot's key versions, up to the next record of another table.
-struct Versions<'a, R> {
-    snapshot: &'a mut SnapshotReader<R>,
-    /// The next record to return; after all versions, the first record of another table.
-    next: Option<SnapshotRecord>,
-    /// The key of the last returned version.
-    last: &'a mut Bytes,
-    /// The error that ended the iteration early, if any.
-    failed: Option<FillError>,
-    is_stopped: &'a dyn Fn() -> bool,
-}
-
-impl<R: Read> Iterator for Versions<'_, R> {
-    type Item = (Bytes, Vec<u8>);
-
-    fn next(&mut self) -> Option<(Bytes, Vec<u8>)> {
-        let SnapshotRecord { key, value, .. } =
-            self.next.take_if(|next| next.table == Table::Mvcc)?;
-        let is_in_order = key > *self.last;
-        self.failed = match self.snapshot.next() {
-            Err(error) => Some(error.into()),
-            Ok(_) if (self.is_stopped)() => Some(FillError::Stopped),
-            Ok(_) if !is_in_order => {
-                let reason = "the key does not follow the previous one".to_owned();
-                Some(RecoverError::Record { table: Table::Mvcc, reason }.into())
-            }
-            Ok(next) => {
-                self.next = next;
-                None
-            }
-        };
-        if self.failed.is_some() {
-            return None;
-        }
-        *self.last = key.clone();
-        Some((key, value))
-    }
 }
 
 #[cfg(test)]

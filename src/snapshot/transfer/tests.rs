@@ -161,23 +161,10 @@ fn versions_that_were_sent_are_in_the_version_file() {
 }
 
 #[test]
-fn versions_out_of_order_are_refused_and_a_stop_is_heeded() {
-    let mut writer = SnapshotWriter::default();
-    let kv = b"\x0a\x01k".as_slice();
-    for main in [3, 2] {
-        let key = records::key(crate::mvcc::Revision::new(main, 0));
-        writer.put(Table::Mvcc, &key, [&[1], kv]);
-    }
-    writer.end(records::HEAD, b"");
-    let snapshot: Vec<u8> = std::iter::from_fn(|| writer.take()).flatten().collect();
-    let fill = |stops: bool| {
-        fill(&mut received_of(&snapshot), &mut MemoryStorage::new(), 1, 1, &|| stops)
-            .err()
-            .expect("refused")
-    };
-    let refused = fill(false).to_string();
-    assert!(refused.contains("Mvcc") && refused.contains("follow the previous one"), "{refused}");
-    assert!(matches!(fill(true), FillError::Stopped));
+fn a_stop_ends_the_filling() {
+    let bytes = all(&mut Source::new(1, &state_with_everything(), &Arc::default()));
+    let filled = fill(&mut received_of(&bytes), &mut MemoryStorage::new(), 1, 1, &|| true);
+    assert!(matches!(filled, Err(FillError::Stopped)));
 }
 
 /// With records, versions of one key, and keys that come and go between steps: the bytes are the

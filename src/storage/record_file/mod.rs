@@ -21,10 +21,12 @@ use std::io;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use std::sync::Arc;
+use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
 
 use super::failpoint::{self, Operation};
+use crate::invariant::Must as _;
 use crate::os::files;
 use crate::os::large_file::ShortSteps;
 use crate::values::{DataFile, Location, block};
@@ -73,9 +75,28 @@ pub(super) struct RecordFile {
     /// The bytes that were written since [`RecordFile::begin_append`].
     appended: u64,
     pub(super) steps: ShortSteps,
+    /// Whether another thread syncs each step of a long write, while the next step is written.
+    pub(super) syncs_in_background: bool,
+    syncing: Syncing,
     compresses: bool,
     /// The records of the next block.
     pending: Vec<u8>,
+}
+
+/// The thread that syncs the previous step, if there is one. Dropping this waits for it.
+#[derive(Debug)]
+struct Syncing(Option<JoinHandle<io::Result<()>>>);
+
+impl Syncing {
+    fn wait(&mut self) -> io::Result<()> {
+        self.0.take().map_or(Ok(()), |thread| thread.join().ok().must("a sync does not panic"))
+    }
+}
+
+impl Drop for Syncing {
+    fn drop(&mut self) {
+        let _ = self.wait();
+    }
 }
 
 /// A block that was written or read.
@@ -114,6 +135,8 @@ impl RecordFile {
             synced: 0,
             appended: 0,
             steps,
+            syncs_in_background: false,
+            syncing: Syncing(None),
             compresses,
             pending: Vec::new(),
         })
@@ -147,6 +170,8 @@ impl RecordFile {
             synced: len,
             appended: 0,
             steps,
+            syncs_in_background: false,
+            syncing: Syncing(None),
             compresses,
             pending: Vec::new(),
         })
@@ -188,14 +213,30 @@ impl RecordFile {
         self.len += stored.len() as u64;
         self.appended += stored.len() as u64;
         if self.len - self.synced >= self.steps.write_bytes(self.appended) {
-            self.sync()?;
+            self.end_step()?;
         }
         let stored_bytes = u32::try_from(stored.len()).map_err(io::Error::other)?;
         Ok(Some(Block { offset, stored_bytes, is_compressed, content }))
     }
 
+    /// Begins to sync the written blocks, or syncs them.
+    fn end_step(&mut self) -> io::Result<()> {
+        if self.syncs_in_background {
+            self.syncing.wait()?;
+            let file = Arc::clone(&self.file);
+            let thread = thread::Builder::new().name("kvorum-sync".to_owned());
+            if let Ok(thread) = thread.spawn(move || file.sync_data()) {
+                (self.syncing.0, self.synced) = (Some(thread), self.len);
+                return Ok(());
+            }
+        }
+        self.sync()
+    }
+
     /// Makes the written blocks durable.
     pub(super) fn sync(&mut self) -> io::Result<()> {
+        // The kernel reports an error to only one of the syncs.
+        self.syncing.wait()?;
         failpoint::reach(Operation::Sync)?;
         self.steps.sync(|| self.file.sync_data())?;
         self.synced = self.len;

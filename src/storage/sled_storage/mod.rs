@@ -44,6 +44,7 @@ use super::record::{
 use super::sync_count::SyncCount;
 use super::version_file::{self, ExtendError, VersionFile};
 use super::{Batch, Order, Placed, Storage, StorageError, Table, Visit, VisitVersion};
+use crate::invariant::invariant;
 use crate::os::{files, large_file};
 use crate::values::{KvFile, ReadError};
 
@@ -429,6 +430,17 @@ impl Storage for SledStorage {
         }
         self.version_file_grew = true;
         Ok(())
+    }
+
+    fn link_versions(&mut self, file: &VersionFile) -> Result<bool, StorageError> {
+        invariant!(self.version_file.is_none(), "only a new checkpoint links a version file");
+        self.db.usable()?;
+        // The file names must be durable before sled refers to the files.
+        self.names_synced = false;
+        let linked = file.link(&self.db.dir).and_then(|linked| self.sync_names().map(|()| linked));
+        self.version_file = linked.map_err(|error| self.db.io("link the version file", error))?;
+        self.version_file_grew = self.version_file.is_some();
+        Ok(self.version_file_grew)
     }
 
     fn last_version(&self) -> Option<Bytes> {

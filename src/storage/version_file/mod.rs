@@ -30,7 +30,7 @@ mod in_order;
 pub(super) mod salvage;
 
 use std::ops::{ControlFlow, Range};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
@@ -39,6 +39,7 @@ use bytes::Bytes;
 use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 
 use self::in_order::InOrder;
+use super::failpoint::{self, Operation};
 use super::record_file::{self, Block, Directory, FILE_HEADER_BYTES, RecordFile};
 use super::{Order, Placed, VERSION_FLAGS_BYTES, Visit, VisitVersion};
 use crate::invariant::Must as _;
@@ -61,7 +62,7 @@ const VERIFY_STEP_BYTES: u64 = 256 << 10;
 
 /// The open version file and its index.
 #[derive(Debug)]
-pub(super) struct VersionFile {
+pub struct VersionFile {
     data: RecordFile,
     index: Option<RecordFile>,
     index_path: PathBuf,
@@ -78,17 +79,13 @@ pub(super) struct VersionFile {
 }
 
 /// Why records could not be added.
+#[derive(Debug, thiserror::Error)]
 pub(super) enum ExtendError {
-    /// An I/O error.
-    Io(io::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
     /// The records are not as [`Order`] requires, or their keys are not greater than the existing ones.
+    #[error("the versions are not in order")]
     OutOfOrder,
-}
-
-impl From<io::Error> for ExtendError {
-    fn from(error: io::Error) -> ExtendError {
-        ExtendError::Io(error)
-    }
 }
 
 /// The error for a version file that is not what was written.
@@ -188,6 +185,35 @@ impl VersionFile {
         Ok(self.data.sync()?)
     }
 
+    /// Adds a record to a new file, as fast as the disk allows. The next [`VersionFile::extend`] makes it
+    /// durable.
+    pub(super) fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), ExtendError> {
+        self.data.syncs_in_background = true;
+        let written = self.data.push(key, &[value])?;
+        self.note_written(written.as_slice(), Order::Revisions, &mut drop)
+    }
+
+    /// Gives the files a second name in `dir`, and opens them there. They must be durable; the directory
+    /// entries are not durable yet. `None` if the file system cannot do that.
+    pub(super) fn link(&self, dir: &Path) -> io::Result<Option<VersionFile>> {
+        let link = |name| {
+            failpoint::reach(Operation::Open)?;
+            fs::hard_link(self.index_path.with_file_name(name), dir.join(name))
+        };
+        if link(FILE).is_err() {
+            return Ok(None);
+        }
+        link(INDEX)?;
+        for name in [FILE, INDEX] {
+            // A file holds the number of its names.
+            failpoint::reach(Operation::Sync)?;
+            fs::File::open(dir.join(name))?.sync_all()?;
+        }
+        let [of_data, of_index] = self.encode();
+        let linked = VersionFile::open(dir, &of_data, Some(&of_index))?;
+        Ok(Some(VersionFile { unverified: self.unverified.clone(), ..linked }))
+    }
+
     /// Counts the records of new blocks, adds them to the index, and reports their places.
     fn note_written(
         &mut self,
@@ -242,6 +268,11 @@ impl VersionFile {
 
     pub(super) fn has_index(&self) -> bool {
         self.index.is_some()
+    }
+
+    /// The size of both files.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        self.data.len + self.index_bytes()
     }
 
     fn index_bytes(&self) -> u64 {

@@ -70,8 +70,7 @@ const HTTP1_HEAD_BYTES_MAX: usize = (1 << 20) + 4096;
 /// bytes of memory for each possible header.
 const HTTP1_HEADERS_MAX: usize = 4096;
 /// HTTP/2 flow control window of a request stream, in bytes: enough for the largest request.
-/// etcd's window grows from 64 KiB to 16 MiB without TLS, and is 1 MiB with TLS. Frames have 16
-/// KiB, as in grpc-go (1 MiB in etcd with TLS).
+/// etcd's window grows from 64 KiB to 16 MiB without TLS, and is 1 MiB with TLS.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 /// HTTP/2 flow control window of a connection, in bytes.
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
@@ -307,6 +306,7 @@ fn builder(options: &ServeOptions, executor: Executor) -> auto::Builder<Executor
         .auto_date_header(false)
         .timer(TokioTimer::new())
         .max_concurrent_streams(options.max_concurrent_streams)
+        .max_frame_size(options.frame_bytes_max)
         .max_pending_accept_reset_streams(MAX_PENDING_RESET_STREAMS)
         .max_local_error_reset_streams(Some(MAX_ERROR_RESETS))
         .max_header_list_size(HEADER_LIST_BYTES_MAX)

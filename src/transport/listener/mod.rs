@@ -80,6 +80,9 @@ pub struct ServeOptions {
     pub max_connections: usize,
     /// `--max-concurrent-streams`: limit of concurrent calls per HTTP/2 connection.
     pub max_concurrent_streams: u32,
+    /// The largest HTTP/2 frame that a client may send, in bytes. The default is that of grpc-go; etcd with
+    /// TLS has 1 MiB.
+    pub frame_bytes_max: u32,
     /// `--grpc-keepalive-interval`: time between two pings that the server sends on an HTTP/2
     /// connection. Zero disables them.
     pub keepalive_interval: Duration,
@@ -111,6 +114,7 @@ impl Default for ServeOptions {
         ServeOptions {
             max_connections,
             max_concurrent_streams: u32::MAX,
+            frame_bytes_max: 16 << 10,
             keepalive_interval: Duration::from_secs(2 * 60 * 60),
             keepalive_timeout: Duration::from_secs(20),
             min_ping_interval: None,
