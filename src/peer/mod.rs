@@ -143,6 +143,8 @@ pub enum Lane {
     Urgent,
     /// Entries and their acknowledgements.
     Bulk,
+    /// Like [`Lane::Bulk`] and in its order, but it waits for the next message of another lane.
+    Deferred,
 }
 
 /// A client for calls to a peer. It adds the metadata that identifies both members.

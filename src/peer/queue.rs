@@ -86,10 +86,11 @@ impl Queue {
 
     /// Queues a message. Returns `false` if the lane is full.
     pub(super) fn push(&self, message: Bytes, lane: Lane) -> bool {
-        self.change(|waiting| match lane {
-            Lane::Urgent => waiting.urgent.push(message),
-            Lane::Bulk => waiting.bulk.push(message),
-        })
+        match lane {
+            Lane::Urgent => self.change(|waiting| waiting.urgent.push(message)),
+            Lane::Bulk => self.change(|waiting| waiting.bulk.push(message)),
+            Lane::Deferred => self.waiting.lock().bulk.push(message),
+        }
     }
 
     /// Queues a command. Removes and returns the commands of earlier terms, whose leaders no longer
@@ -256,6 +257,18 @@ mod tests {
 
     fn bytes(length: usize) -> Bytes {
         Bytes::from(vec![7; length])
+    }
+
+    #[tokio::test]
+    async fn a_deferred_message_is_sent_with_the_next_one() {
+        let queue = Arc::new(Queue::new());
+        let mut outgoing = queue.connect(metrics());
+        assert!(futures_util::FutureExt::now_or_never(outgoing.next()).is_none());
+        assert!(queue.push("repeated".into(), Lane::Deferred));
+        assert!(queue.waiting.lock().taker.is_some(), "the stream was woken");
+        assert!(queue.push("new".into(), Lane::Bulk));
+        assert!(queue.waiting.lock().taker.is_none());
+        assert_eq!(outgoing.next().await.unwrap().messages, ["repeated", "new"]);
     }
 
     #[tokio::test]

@@ -6,7 +6,7 @@ use raft::StateRole;
 use raft::eraftpb::{self, MessageType};
 
 use super::committed::Committed;
-use super::message::{self, Outgoing};
+use super::message::{self, Kind, Outgoing};
 use super::{Append, Effects, Install, Node, RaftError, ReadReady, cache, is_change};
 use crate::log::{Entry, HardState, Mark};
 
@@ -23,11 +23,28 @@ pub(super) struct Writes {
     pub(super) held: VecDeque<(u64, Vec<Outgoing>)>,
     /// The last term for which [`Node::end_probing`] has answered.
     probed_in: u64,
+    /// The term and index of the last acknowledgement, unless a connection may have lost it.
+    pub(super) acknowledged: Option<(u64, u64)>,
     /// Messages that no longer have to wait.
     released: Vec<Outgoing>,
     /// The snapshot that is being installed: the number to wait for, and the index of its last
     /// entry.
     pub(super) installing: Option<(u64, u64)>,
+}
+
+impl Writes {
+    /// A follower also acknowledges the append that only tells it the commit index. The leader does not wait
+    /// for that. Sent at once, these would be a quarter of the messages of a single write.
+    fn encode(&mut self, message: &eraftpb::Message) -> Outgoing {
+        let mut outgoing = message::encode(message);
+        if message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject {
+            let before = self.acknowledged.replace((message.term, message.index));
+            if before == self.acknowledged && message.commit >= message.index {
+                outgoing.kind = Kind::Repeated;
+            }
+        }
+        outgoing
+    }
 }
 
 impl Node {
@@ -114,7 +131,7 @@ impl Node {
         // and term.
         messages.extend(self.end_probing(&later));
         let now = now.iter().map(message::encode);
-        let later = later.iter().map(message::encode);
+        let later: Vec<_> = later.iter().map(|message| self.writes.encode(message)).collect();
         if self.writes.promised != 0 && !self.forgets_to_hold() {
             self.hold(now.chain(later).collect());
         } else {
@@ -122,7 +139,7 @@ impl Node {
             if self.writes.unpersisted == 0 || self.forgets_to_hold() {
                 messages.extend(later);
             } else {
-                self.hold(later.collect());
+                self.hold(later);
             }
         }
         if self.committed.applied_and_logged() > self.raw.raft.raft_log.applied {
@@ -224,4 +241,28 @@ impl Node {
 fn read_ready(state: &raft::ReadState) -> Option<ReadReady> {
     let context = state.request_ctx.as_slice().try_into().ok()?;
     Some(ReadReady { context, index: state.index })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_repeated_acknowledgement_of_committed_entries_can_wait() {
+        let mut writes = Writes::default();
+        for (term, index, commit, reject, kind) in [
+            (1, 5, 4, false, Kind::Log),
+            (1, 5, 4, false, Kind::Log),
+            (1, 5, 5, false, Kind::Repeated),
+            (1, 5, 5, true, Kind::Log),
+            (2, 5, 5, false, Kind::Log),
+            (2, 6, 6, false, Kind::Log),
+            (2, 6, 6, false, Kind::Repeated),
+        ] {
+            let mut message =
+                eraftpb::Message { term, index, commit, reject, ..Default::default() };
+            message.set_msg_type(MessageType::MsgAppendResponse);
+            assert_eq!(writes.encode(&message).kind, kind, "{message:?}");
+        }
+    }
 }

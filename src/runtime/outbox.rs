@@ -66,6 +66,7 @@ impl Outbox for PeerOutbox {
         let Outgoing { to, bytes, kind } = message;
         match kind {
             Kind::Log => self.shared.peers.send(to, bytes, Lane::Bulk),
+            Kind::Repeated => self.shared.peers.send(to, bytes, Lane::Deferred),
             Kind::Urgent => self.shared.peers.send(to, bytes, Lane::Urgent),
             Kind::Snapshot(mark) => {
                 let shared = Arc::clone(&self.shared);
