@@ -59,7 +59,7 @@ impl Passwords {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Passwords {
             cost: valid.unwrap_or(DEFAULT_COST),
-            pool: Pool::new(cores.div_ceil(4), WAITING_MAX),
+            pool: Pool::new(cores, WAITING_MAX),
             remembered: Arc::new(Remembered::new(REMEMBERED_MAX)),
         }
     }
