@@ -6,8 +6,9 @@
 //! delays it by 130 ms if the disk is mounted with `discard`. In small steps, each synced before
 //! the next, neither causes a noticeable delay, and writing takes half as long.
 //!
-//! On such a fast disk, even these steps make the slowest puts two or three times as slow. So work
-//! that is not urgent takes [`ShortSteps`].
+//! On such a fast disk, even these steps make the slowest puts two or three times as slow. So a write
+//! that is not urgent takes [`ShortSteps`]. Freeing in shorter steps costs more for each byte, and does not
+//! help.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -27,8 +28,6 @@ const SYNC_EVERY_BYTES_MAX: u64 = 4 << 20;
 const SHRINK_STEP_BYTES: u64 = 4 << 20;
 /// [`SYNC_EVERY_BYTES`] in a short step.
 const SHORT_SYNC_EVERY_BYTES: u64 = 128 << 10;
-/// [`SHRINK_STEP_BYTES`] in a short step.
-const SHORT_SHRINK_STEP_BYTES: u64 = 256 << 10;
 /// A sync that takes longer is slow.
 const FAST_SYNC_MAX: Duration = Duration::from_millis(2);
 /// A disk is slow if its last syncs were all slow, and took this long together.
@@ -56,11 +55,6 @@ impl ShortSteps {
             return SHORT_SYNC_EVERY_BYTES;
         }
         (written_bytes / LONG_WRITE_PART).clamp(SYNC_EVERY_BYTES, SYNC_EVERY_BYTES_MAX)
-    }
-
-    /// Number of bytes to free before the next sync.
-    fn shrink_bytes(&self) -> u64 {
-        if self.are_used() { SHORT_SHRINK_STEP_BYTES } else { SHRINK_STEP_BYTES }
     }
 
     /// Ends a step with `sync`. Blocks on disk I/O.
@@ -124,7 +118,7 @@ impl Unlinked {
 
     fn give_back_while(self, may_take_time: impl Fn() -> bool) {
         // After an error, closing the file frees the remaining space.
-        let _ = self.0.as_ref().map_or(Ok(()), |file| empty_while(file, may_take_time, || false));
+        let _ = self.0.as_ref().map_or(Ok(()), |file| empty_while(file, may_take_time));
     }
 }
 
@@ -133,29 +127,24 @@ impl Unlinked {
 /// # Errors
 /// Returns the error of the file system. The file may already be shorter.
 pub(crate) fn empty(file: &File) -> io::Result<()> {
-    empty_while(file, || true, || false)
+    empty_while(file, || true)
 }
 
-/// Like [`empty`], but ends early when `may_take_time` returns `false`, and takes [`ShortSteps`] while
-/// `wants_short_steps` returns `true`.
-pub(crate) fn empty_while(
-    file: &File,
-    may_take_time: impl Fn() -> bool,
-    wants_short_steps: impl Fn() -> bool,
-) -> io::Result<()> {
-    let (mut len, mut steps) = (file.metadata()?.len(), ShortSteps::default());
-    while len > 0 && may_take_time() {
-        steps.are_wanted = wants_short_steps();
-        // Free at least a normal step. On a slow disk, one short step can use up the caller's time.
-        let end = len.saturating_sub(SHRINK_STEP_BYTES);
-        while len > end {
-            len = len.saturating_sub(steps.shrink_bytes()).max(end);
-            file.set_len(len)?;
-            // This sync writes the new length.
-            steps.sync(|| file.sync_data())?;
-        }
-    }
+/// Like [`empty`], but ends early when `may_take_time` returns `false`.
+pub(crate) fn empty_while(file: &File, may_take_time: impl Fn() -> bool) -> io::Result<()> {
+    while may_take_time() && shrink(file)? {}
     Ok(())
+}
+
+/// Frees one step of a file. Returns whether more is left. Blocks on disk I/O.
+pub(crate) fn shrink(file: &File) -> io::Result<bool> {
+    let len = file.metadata()?.len();
+    if len > 0 {
+        file.set_len(len.saturating_sub(SHRINK_STEP_BYTES))?;
+        // This sync writes the new length.
+        file.sync_data()?;
+    }
+    Ok(len > SHRINK_STEP_BYTES)
 }
 
 #[cfg(test)]
@@ -167,9 +156,9 @@ mod tests {
         let after = |are_wanted, syncs_us: &[u64]| {
             let mut steps = ShortSteps::new(are_wanted);
             syncs_us.iter().for_each(|us| steps.note(Duration::from_micros(*us)));
-            (steps.write_bytes(0) >> 10, steps.shrink_bytes() >> 10)
+            steps.write_bytes(0) >> 10
         };
-        let (short, normal) = ((128, 256), (512, 4096));
+        let (short, normal) = (128, 512);
         assert_eq!(after(false, &[300]), normal);
         assert_eq!(after(true, &[]), short);
         assert_eq!(after(true, &[300, 5_000, 300, 5_000]), short, "single slow syncs");
@@ -184,19 +173,6 @@ mod tests {
             [4, 8, 32, 1024].map(|mib| ShortSteps::new(is_short).write_bytes(mib << 20) >> 10)
         };
         assert_eq!([false, true].map(kib), [[512, 512, 2048, 4096], [128; 4]]);
-    }
-
-    #[test]
-    fn short_steps_free_as_much_per_turn_as_normal_ones() {
-        let file = tempfile::tempfile().unwrap();
-        for is_short in [false, true] {
-            file.set_len(SHRINK_STEP_BYTES + 7).unwrap();
-            for left in [7, 0] {
-                let has_time = std::cell::Cell::new(true);
-                empty_while(&file, || has_time.take(), || is_short).unwrap();
-                assert_eq!(file.metadata().unwrap().len(), left);
-            }
-        }
     }
 
     #[test]

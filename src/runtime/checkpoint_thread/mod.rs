@@ -43,6 +43,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::checkpointer::{Checkpointer, large_log_mark};
 pub(crate) use self::install::Installing;
+use self::retired::Freeing;
 pub(crate) use self::rewrite::Rewrite;
 use super::mailbox::Mailbox;
 use super::messages::{ApplyTask, CheckpointReason, CheckpointTask, Flow, LogTask};
@@ -162,7 +163,10 @@ impl CheckpointThread {
                 self.mark_if_ahead(&mut delta);
                 under_way.delta = Some(WaitingDelta { delta, reason, since: Instant::now() });
             }
-            Ok(CheckpointTask::Rewrite(done)) => self.rewrite_for(done, &mut under_way.passed)?,
+            Ok(CheckpointTask::Rewrite(done)) => {
+                under_way.freeing.is_wanted = true;
+                self.rewrite_for(done, &mut under_way.passed)?;
+            }
             Ok(CheckpointTask::Install(install)) => {
                 under_way
                     .passed
@@ -179,7 +183,7 @@ impl CheckpointThread {
             }
             Err(RecvTimeoutError::Timeout) => {}
         }
-        self.free_retired();
+        self.free_retired(&mut under_way.freeing);
         if let Some(delta) = &under_way.delta
             && self.write(delta)?
         {
@@ -421,6 +425,7 @@ pub(crate) enum CheckpointError {
 #[derive(Default)]
 pub(crate) struct UnderWay {
     delta: Option<WaitingDelta>,
+    freeing: Freeing,
     /// Tasks to handle before those still in the mailbox.
     passed: VecDeque<CheckpointTask>,
     /// An installation in progress. No other task is handled before it is done.

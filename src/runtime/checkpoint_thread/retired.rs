@@ -12,15 +12,19 @@
 //! Versions that were compacted are not in the new file. They refer to the old one until they are
 //! removed from the state.
 //!
+//! Each step of freeing delays the writes that meet it. So while clients write and nobody needs the space, a
+//! long pause follows each step ([`Freeing`]).
+//!
 //! A file that still has a name is only closed. It may be a hard link of the operator, or the hidden name
 //! that NFS and FUSE give a removed file until it is closed.
 
+use std::fs::File;
 use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use super::CheckpointThread;
 use crate::os::large_file;
@@ -36,6 +40,43 @@ const MOVED_WAITING_MAX: usize = 4;
 const MOVED_POLL: Duration = Duration::from_millis(1);
 /// A turn frees space for this long. The next one continues, so that deltas need not wait.
 const FREEING_MAX: Duration = Duration::from_millis(100);
+/// A pause lasts this many times as long as the step before it, so that a hundredth of the writes meet a step.
+const PAUSE_TIMES: u32 = 100;
+/// Limit of a pause. Clients also count as writing for this time after their last write.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Decides when the next step of freeing is due.
+#[derive(Default)]
+pub(super) struct Freeing {
+    /// Whether a client has asked for the space, with a defragmentation.
+    pub(super) is_wanted: bool,
+    /// The last commit index that was seen, and since when.
+    committed: Option<(u64, Instant)>,
+    paused_until: Option<Instant>,
+}
+
+impl Freeing {
+    /// Whether the commit index has changed lately.
+    fn has_writes(&mut self, committed: u64, now: Instant) -> bool {
+        self.committed.take_if(|(seen, _)| *seen != committed);
+        now < self.committed.get_or_insert((committed, now)).1 + PAUSE_MAX
+    }
+
+    /// Frees space of `file` until `until`. With `pauses`, does one step, or none during a pause. Returns
+    /// whether more is left.
+    fn free(&mut self, file: &File, pauses: bool, until: Instant) -> io::Result<bool> {
+        let began = Instant::now();
+        if pauses && self.paused_until.is_some_and(|until| began < until) {
+            return Ok(true);
+        }
+        let mut is_left = large_file::shrink(file)?;
+        self.paused_until = Some(Instant::now() + (began.elapsed() * PAUSE_TIMES).min(PAUSE_MAX));
+        while is_left && !pauses && Instant::now() < until {
+            is_left = large_file::shrink(file)?;
+        }
+        Ok(is_left)
+    }
+}
 
 impl CheckpointThread {
     /// Uses another checkpoint from now on.
@@ -84,15 +125,19 @@ impl CheckpointThread {
     }
 
     /// Frees the space of version files that nothing refers to any more.
-    pub(super) fn free_retired(&mut self) {
+    pub(super) fn free_retired(&mut self, freeing: &mut Freeing) {
         if self.retired.is_empty() {
+            freeing.is_wanted &= self.rewrite.is_some();
             return;
         }
-        let began = Instant::now();
-        let has_time = || began.elapsed() < FREEING_MAX;
-        // Short steps can take minutes. The next rewrite must not lack space because of that.
-        let has_space = self.has_free(self.needed_bytes(self.shared.published.size_bytes()));
-        let wants_short_steps = || has_space && self.shared.shortage.has_time_to_spare();
+        let now = Instant::now();
+        // With pauses this takes minutes. The next rewrite must not lack space because of that.
+        let pauses = freeing.has_writes(self.shared.published.committed(), now)
+            && !freeing.is_wanted
+            && self.rewrite.is_none()
+            && self.retired.len() == 1
+            && self.shared.shortage.has_time_to_spare()
+            && self.has_free(self.needed_bytes(self.shared.published.size_bytes()));
         let count = self.retired.len();
         self.retired.retain(|file| {
             if Arc::strong_count(file) > 1 {
@@ -105,12 +150,42 @@ impl CheckpointThread {
                 return false;
             };
             file.metadata().is_ok_and(|file| file.nlink() == 0)
-                && large_file::empty_while(file, has_time, wants_short_steps).is_ok()
-                && !has_time()
+                && freeing.free(file, pauses, now + FREEING_MAX).unwrap_or(false)
         });
         // An open file may have kept its directory. The end of a rewrite removes that too.
         if self.retired.len() < count && self.rewrite.is_none() {
             self.generations.discard();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_count_as_writing_for_a_while_after_a_commit() {
+        let (mut freeing, start) = (Freeing::default(), Instant::now());
+        for (committed, ms, has_writes) in
+            [(5, 0, true), (5, 999, true), (5, 1000, false), (6, 5000, true), (6, 6000, false)]
+        {
+            let now = start + Duration::from_millis(ms);
+            assert_eq!(freeing.has_writes(committed, now), has_writes, "at {ms} ms");
+        }
+    }
+
+    #[test]
+    fn a_pause_holds_only_while_pauses_are_wanted() {
+        let (mut freeing, file) = (Freeing::default(), tempfile::tempfile().unwrap());
+        let later = Instant::now() + Duration::from_secs(3600);
+        let mib = || file.metadata().unwrap().len() >> 20;
+        file.set_len(20 << 20).unwrap();
+        assert!(freeing.free(&file, true, later).unwrap());
+        assert_eq!(mib(), 16, "one step");
+        freeing.paused_until.replace(later).expect("a pause follows");
+        assert!(freeing.free(&file, true, later).unwrap());
+        assert_eq!(mib(), 16);
+        assert!(!freeing.free(&file, false, later).unwrap());
+        assert_eq!(mib(), 0);
     }
 }
