@@ -70,7 +70,7 @@ flags of these commands
   --assert           end with an error if a target is missed or cannot be compared
 
 groups of compare
-  physical           an empty tonic server; also runs with small
+  physical           an empty tonic server
   one-client         gets, puts and transactions of one client, with and without fsync
   put                puts by 10 to 1,000 clients on 1 to 1,000 connections
   small              gets, transactions, leases and watches with 10,000 keys
@@ -86,6 +86,7 @@ commands for a running server
   put                put random keys
   range              get random keys
   load               put every key once
+  keep-alive         renew a lease for each client
 
 flags of these commands
   --endpoint HOST:PORT (127.0.0.1:2379)
@@ -146,6 +147,7 @@ async fn run() -> Result<(), Failure> {
         "idle" => idle::run(args).await,
         "put" => running::run(Kind::Put, args).await,
         "range" => running::run(Kind::Range, args).await,
+        "keep-alive" => running::run(Kind::KeepAlive, args).await,
         "load" => running::run(Kind::Load, args).await,
         // `compare` and `test-clusters` start these two as child processes.
         "empty-server" => empty::run(args).await,

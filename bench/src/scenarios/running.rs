@@ -9,7 +9,7 @@ use crate::load::waits::Counters;
 use crate::load::workload::{self, Kind, Load, USUAL_KEYS, VALUE_BYTES};
 use crate::report::outcome;
 
-/// `kvorum-bench put`, `range` and `load`.
+/// `kvorum-bench put`, `range`, `load` and `keep-alive`.
 pub async fn run(kind: Kind, mut args: Args) -> Result<(), Failure> {
     let endpoint = args.text("endpoint", "127.0.0.1:2379");
     let clients = args.number("clients", 100)?.max(1);
@@ -24,7 +24,7 @@ pub async fn run(kind: Kind, mut args: Args) -> Result<(), Failure> {
     };
     args.finish()?;
     let pid = usage::listening_on(&endpoint);
-    // Gets need no sync, and `load` only prepares a state.
+    // Gets and renewals need no sync, and `load` only prepares a state.
     let before = match kind {
         Kind::Put => Some(Counters::read(&endpoint).await),
         _ => None,

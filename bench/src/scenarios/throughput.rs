@@ -26,6 +26,7 @@ use crate::servers::disk::wait_for_idle_disk;
 
 pub const PUT_1: &str = "put, 1 client, of a follower";
 pub const PUT_1_LEADER: &str = "put, 1 client, of the leader";
+pub const PUT_100: &str = "put, 100 clients";
 const MEMORY: &str = "memory of three, after all runs";
 pub const MEMORY_FIXED: &str = "memory of three, after 50,000 puts";
 
@@ -45,7 +46,7 @@ enum To {
 const RUNS: [(&str, Kind, usize, To); 8] = [
     (PUT_1, Kind::Put, 1, To::All),
     ("put, 10 clients", Kind::Put, 10, To::All),
-    ("put, 100 clients", Kind::Put, 100, To::All),
+    (PUT_100, Kind::Put, 100, To::All),
     ("put, 1,000 clients", Kind::Put, 1_000, To::All),
     (PUT_1_LEADER, Kind::Put, 1, To::Leader),
     ("put, 100 clients, of the leader", Kind::Put, 100, To::Leader),

@@ -12,7 +12,7 @@ use crate::scenarios::plan::{Plan, SETTLING, run_all};
 use crate::servers::cgroup::Cgroup;
 use crate::servers::server::Server;
 
-pub const HOT_BEFORE: &str = "get hot keys before loading, 10 clients";
+const HOT_BEFORE: &str = "get hot keys before loading, 10 clients";
 pub const HOT_AFTER: &str = "get hot keys after loading, 10 clients";
 pub const LOADING: &str = "put every key";
 pub const PUT: &str = "put random keys, 100 clients";

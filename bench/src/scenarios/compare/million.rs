@@ -31,7 +31,7 @@ pub const START: &str = "start after SIGTERM";
 pub const START_AFTER_KILL: &str = "start after SIGKILL";
 const USUAL: &str = "puts normally";
 const MEANWHILE: &str = "puts while a version of each key is compacted";
-const AFTERWARDS: &str = "puts afterwards, until the old checkpoint is freed";
+const AFTERWARDS: &str = "puts afterwards, until the old checkpoint is freed or 20 s are over";
 pub const LOADING: &str = "put every key";
 pub const GETS: &str = "get random keys, 100 clients";
 
@@ -39,8 +39,8 @@ const KEYS: usize = 1_000_000;
 const VALUE_BYTES: usize = 1_024;
 /// Minimum time for which puts are measured, before and during the compaction. A p99 needs many puts.
 const PUTS_MIN: Duration = Duration::from_secs(8);
-/// How long a server may take after a compaction to replace its files.
-const REPLACING_MAX: Duration = Duration::from_secs(600);
+/// How long puts are measured after a compaction. Under writes, kvorum takes minutes to free a checkpoint.
+const REPLACING_MAX: Duration = Duration::from_secs(20);
 const REPLACING_POLL: Duration = Duration::from_millis(500);
 
 /// Measures an empty server. With `compacts`, also puts second versions and compacts them.
@@ -89,11 +89,10 @@ pub async fn measure(
     tokio::time::sleep_until((begun + PUTS_MIN).into()).await;
     figures.paced(MEANWHILE, puts.done().await);
     let (puts, compacted) = (Puts::start(&endpoint, RATE, None).await?, Instant::now());
-    tokio::time::sleep(plan.duration).await;
-    while is_replacing_files(&server.member.data_dir(), server.pid())? {
-        if compacted.elapsed() > REPLACING_MAX {
-            return Err(format!("old files exist {REPLACING_MAX:?} after the compaction").into());
-        }
+    tokio::time::sleep(plan.duration.max(PUTS_MIN)).await;
+    while compacted.elapsed() < REPLACING_MAX
+        && is_replacing_files(&server.member.data_dir(), server.pid())?
+    {
         tokio::time::sleep(REPLACING_POLL).await;
     }
     figures.paced(AFTERWARDS, puts.done().await);

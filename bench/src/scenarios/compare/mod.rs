@@ -45,29 +45,24 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let plan = Plan::from(&mut args, 5.0)?;
     let sizes = Sizes::of(&plan);
     let rounds = args.number("rounds", 3)?.max(1);
-    let mut groups = plan::select(&mut args, &Group::ALL, Group::name)?;
+    let groups = plan::select(&mut args, &Group::ALL, Group::name)?;
     args.finish()?;
-    // A target of gets refers to the empty server.
-    if groups.contains(&Group::Small) && !groups.contains(&Group::Physical) {
-        groups.insert(0, Group::Physical);
-    }
     let trial = plan.trial().map(|trial| trial + "\n\n").unwrap_or_default();
     println!(
         "{trial}{}",
         report::header(&plan.options.programs, (rounds, plan.duration.as_secs_f64()))
     );
-    let (mut earlier, mut all_rows) = (Vec::new(), Vec::new());
+    let mut all_rows = Vec::new();
     for group in groups {
         println!("## {}\n", group.name());
         let rounds = introduce(group, &sizes, rounds);
         let measured = in_turns(group, &plan, &sizes, rounds).await;
         print!("{}", tables::render(&measured.sides));
-        let rows = verdicts::rows(&measured, &earlier);
+        let rows = verdicts::rows(&measured);
         if !rows.is_empty() {
             println!("{}", verdicts::table(&rows));
         }
         all_rows.extend(rows);
-        earlier.push(measured);
     }
     println!("## All targets\n\n{trial}{}", verdicts::table(&all_rows));
     let failed = all_rows.iter().filter(|row| row.fails()).count();

@@ -1,11 +1,10 @@
-//! One client that sends a request after the other, as a test does. A get is the measure for the writes,
-//! because it takes the same way through the network and gRPC.
+//! One client that sends a request after the other, as a test does.
 
 use crate::error::Failure;
 use crate::load::fill;
 use crate::load::workload::{Kind, Load, VALUE_BYTES};
 use crate::report::KVORUM;
-use crate::report::figures::{Aspect, Figures};
+use crate::report::figures::Figures;
 use crate::scenarios::compare::physical;
 use crate::scenarios::plan::{Plan, run_all};
 
@@ -14,8 +13,7 @@ pub type Names = [&'static str; 3];
 
 pub const DURABLE: Names = ["get", "put", "compare and put"];
 pub const NO_FSYNC: Names = ["get, no fsync", "put, no fsync", "compare and put, no fsync"];
-pub const IN_MEMORY: Names = ["get, in memory", "put, in memory", "compare and put, in memory"];
-pub const FLOOR: &str = "p50 of a get plus p50 of fdatasync";
+const IN_MEMORY: Names = ["get, in memory", "put, in memory", "compare and put, in memory"];
 
 /// Few, because the first compare-and-put of each key fails, and takes two requests.
 const KEYS: usize = 100;
@@ -38,8 +36,5 @@ pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<
             figures.run(physical::SYNC, syncs)?;
         }
     }
-    let p50 = |name| figures.value(name, Aspect::P50).map(|value| value.0);
-    let floor = p50(DURABLE[0])? + p50(physical::SYNC)?;
-    figures.amount(FLOOR, floor, "ms");
     Ok(())
 }

@@ -17,7 +17,7 @@ use crate::servers::lines::Lines;
 
 pub const SYNC: &str = "write and fdatasync into a zero-filled file";
 const EMPTY_1: &str = "empty tonic server, 1 client";
-pub const EMPTY_100: &str = "empty tonic server, 100 clients";
+const EMPTY_100: &str = "empty tonic server, 100 clients";
 const EMPTY_APART: &str = "empty tonic server, 100 clients, 100 connections";
 
 const FILE_BYTES: usize = 8 << 20;

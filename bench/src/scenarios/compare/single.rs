@@ -17,6 +17,7 @@ pub const PUT_100: [(&str, usize); 3] = [
 ];
 pub const GET_100: &str = "get, linearizable, 100 clients";
 pub const MIX: &str = "as Kubernetes mixes, 100 clients";
+pub const RENEWALS: &str = "lease keepalive, 100 clients";
 pub const WATCHED: &str = "put to 1,000 watchers";
 pub const EVENTS: &str = "put to event, 1,000 watchers at 50,000 events/s";
 
@@ -53,7 +54,7 @@ pub async fn small(plan: &Plan, side: usize, figures: &mut Figures) -> Result<()
         ("get, serializable, 100 clients", Load { serializable: true, ..load(Kind::Range, 100) }),
         ("compare and put, 100 clients", load(Kind::TxnUpdate, 100)),
         (MIX, load(Kind::Kubernetes, 100)),
-        ("lease keepalive, 100 clients", load(Kind::KeepAlive, 100)),
+        (RENEWALS, load(Kind::KeepAlive, 100)),
         (WATCHED, Load { conns: 10, ..load(Kind::Watch, 1) }),
     ];
     run_all(&server, &runs, figures).await

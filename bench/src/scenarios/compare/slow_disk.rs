@@ -12,7 +12,7 @@ use crate::scenarios::plan::Plan;
 use crate::servers::lines::Lines;
 
 /// Of a client of the first leader, and of a client of another member.
-pub const USUAL: [&str; 2] = ["puts to the leader normally", "puts to a follower normally"];
+const USUAL: [&str; 2] = ["puts to the leader normally", "puts to a follower normally"];
 pub const DELAYED: [&str; 2] = [
     "puts to the leader with 250 ms on its disk",
     "puts to a follower with 250 ms on the leader's disk",

@@ -39,9 +39,9 @@ impl Row {
     }
 }
 
-/// The rows of one group. They may refer to `earlier` groups.
-pub fn rows(measured: &Measured, earlier: &[Measured]) -> Vec<Row> {
-    measured.group.targets().into_iter().map(|target| row(target, measured, earlier)).collect()
+/// The rows of one group.
+pub fn rows(measured: &Measured) -> Vec<Row> {
+    measured.group.targets().into_iter().map(|target| row(target, measured)).collect()
 }
 
 /// The rows as a table.
@@ -49,21 +49,16 @@ pub fn table(rows: &[Row]) -> String {
     rows.iter().fold(HEADER.to_owned(), |table, row| table + &row.text)
 }
 
-fn row((name, aspect, goal): Target, measured: &Measured, earlier: &[Measured]) -> Row {
+fn row((name, aspect, goal): Target, measured: &Measured) -> Row {
     let Measured { group, sides } = measured;
     let [etcd, kvorum] = sides.each_ref().map(|rounds| median_of(rounds, name, aspect));
-    let (base, target) = match goal {
-        Goal::AtLeast(times) => (etcd.clone(), format!("≥ {times}x")),
-        Goal::AtMost(times) => (etcd.clone(), format!("≤ {times}x")),
-        Goal::Works => (etcd.clone(), "works".to_owned()),
-        Goal::Within(times, group, name) => {
-            let other = earlier.iter().chain([measured]).find(|other| other.group == group);
-            let base = median_of(other.map_or(&[], |other| &other.sides[KVORUM]), name, aspect);
-            let target = format!("≤ {times}x of {} ({name})", cell(&base));
-            (base, target)
-        }
+    let target = match goal {
+        Goal::AtLeast(times) => format!("≥ {times}x"),
+        Goal::AtMost(times) => format!("≤ {times}x"),
+        Goal::Below(limit) => format!("< {limit}"),
+        Goal::Works => "works".to_owned(),
     };
-    let ratio = kvorum.as_ref().ok().zip(base.ok()).map(|(ours, base)| ours.0 / base.0);
+    let ratio = kvorum.as_ref().ok().zip(etcd.as_ref().ok()).map(|(ours, etcd)| ours.0 / etcd.0);
     // An etcd that ran out of memory has no rate. Any rate of kvorum then meets the target.
     let out_of_memory = *group == Group::BeyondMemory
         && sides[ETCD].iter().any(|round| round.failure.is_some() && !round.samples.is_empty());
@@ -71,12 +66,12 @@ fn row((name, aspect, goal): Target, measured: &Measured, earlier: &[Measured]) 
         _ if sides[KVORUM].is_empty() => Verdict::NotMeasured,
         _ if kvorum.is_err() => Verdict::Missed,
         (Goal::Works, _) => Verdict::Met,
+        (Goal::Below(limit), _) if kvorum.as_ref().is_ok_and(|ours| ours.0 < limit) => Verdict::Met,
+        (Goal::Below(_), _) => Verdict::Missed,
         (Goal::AtLeast(_), None) if out_of_memory => Verdict::Met,
         (_, None) => Verdict::NotCompared,
         (Goal::AtLeast(times), Some(ratio)) if ratio >= times => Verdict::Met,
-        (Goal::AtMost(times) | Goal::Within(times, ..), Some(ratio)) if ratio <= times => {
-            Verdict::Met
-        }
+        (Goal::AtMost(times), Some(ratio)) if ratio <= times => Verdict::Met,
         _ => Verdict::Missed,
     };
     let aspect = match aspect {
@@ -121,12 +116,7 @@ mod tests {
     }
 
     fn judge(group: Group, goal: Goal, etcd: &[Option<f64>], kvorum: &[Option<f64>]) -> Row {
-        let physical = Measured { group: Group::Physical, sides: [vec![], rounds(&[Some(2.0)])] };
-        row(
-            ("x", Aspect::Amount, goal),
-            &Measured { group, sides: [etcd, kvorum].map(rounds) },
-            &[physical],
-        )
+        row(("x", Aspect::Amount, goal), &Measured { group, sides: [etcd, kvorum].map(rounds) })
     }
 
     #[test]
@@ -134,8 +124,7 @@ mod tests {
         for (goal, met, missed) in [
             (Goal::AtLeast(3.0), 300.0, 299.0),
             (Goal::AtMost(0.5), 50.0, 51.0),
-            (Goal::Within(1.5, Group::Put, "before"), 15.0, 16.0),
-            (Goal::Within(1.5, Group::Physical, "x"), 3.0, 3.1),
+            (Goal::Below(16.0), 15.0, 16.0),
         ] {
             let of = |value| judge(Group::Put, goal, &[Some(100.0)], &[0.0, 1e6, value].map(Some));
             assert_eq!([of(met).verdict, of(missed).verdict], [Verdict::Met, Verdict::Missed]);
@@ -171,7 +160,7 @@ mod tests {
         for latencies in [failed, Latencies::default()] {
             let mut figures = Figures::default();
             figures.paced("x", latencies);
-            assert!(figures.value("x", Aspect::P99).is_err());
+            assert!(median_of(&[figures], "x", Aspect::P99).is_err());
         }
     }
 }
