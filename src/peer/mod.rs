@@ -143,7 +143,7 @@ pub enum Lane {
     Urgent,
     /// Entries and their acknowledgements.
     Bulk,
-    /// Like [`Lane::Bulk`] and in its order, but it waits for the next message of another lane.
+    /// Like [`Lane::Bulk`] and in its order, but it waits until something else is sent.
     Deferred,
 }
 

@@ -76,7 +76,6 @@ impl Node {
     /// # Errors
     /// Those of [`Node::campaign`].
     pub fn peer_connected(&mut self, id: u64) -> Result<(), RaftError> {
-        self.writes.acknowledged = None;
         let Some(connected) = &mut self.connected else { return Ok(()) };
         let raft = &self.raw.raft;
         connected.extend([raft.id, id]);

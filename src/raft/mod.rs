@@ -334,6 +334,7 @@ impl Node {
     /// it.
     pub fn report_unreachable(&mut self, id: u64) {
         self.raw.report_unreachable(id);
+        self.writes.acknowledged = None;
         self.forget_answer(id);
     }
 

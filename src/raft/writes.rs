@@ -23,7 +23,7 @@ pub(super) struct Writes {
     pub(super) held: VecDeque<(u64, Vec<Outgoing>)>,
     /// The last term for which [`Node::end_probing`] has answered.
     probed_in: u64,
-    /// The term and index of the last acknowledgement, unless a connection may have lost it.
+    /// The term and index of the last acknowledgement, unless it may be lost.
     pub(super) acknowledged: Option<(u64, u64)>,
     /// Messages that no longer have to wait.
     released: Vec<Outgoing>,
