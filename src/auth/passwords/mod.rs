@@ -2,7 +2,7 @@
 //!
 //! bcrypt is slow on purpose: 50 ms of CPU at the default cost. So it runs on threads of its own, and
 //! passwords that were correct are remembered: thousands of clients that log in as one user cost one
-//! computation. Neither passwords nor hashes stay in memory for that, only a keyed digest of both.
+//! computation on each thread. Neither passwords nor hashes stay in memory for that, only a keyed digest of both.
 //!
 //! Users take turns: wrong passwords for one user delay only the logins of this user.
 
@@ -59,7 +59,8 @@ impl Passwords {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Passwords {
             cost: valid.unwrap_or(DEFAULT_COST),
-            pool: Pool::new(cores, WAITING_MAX),
+            // A lower priority does not help under a container's CPU limit. So larger machines keep a processor.
+            pool: Pool::new(cores.min(2).max(cores - 1), WAITING_MAX),
             remembered: Arc::new(Remembered::new(REMEMBERED_MAX)),
         }
     }
