@@ -18,6 +18,7 @@ use std::{io, thread};
 
 use tokio::sync::oneshot;
 
+use super::retired::Freeing;
 use super::{CheckpointError, CheckpointThread};
 use crate::log::{HardState, Identity, Mark};
 use crate::runtime::messages::{ApplyTask, Install, LogTask, Replacement};
@@ -131,6 +132,7 @@ impl CheckpointThread {
         mark: Mark,
     ) -> Result<Option<Filled>, CheckpointError> {
         let filled = loop {
+            while !self.has_room(received_snapshot) && self.free_retired(&mut Freeing::wanted()) {}
             if self.has_room(received_snapshot) {
                 match self.fill_once(received_snapshot) {
                     Err(error) if error.is_full() => {}

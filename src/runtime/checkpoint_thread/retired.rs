@@ -56,6 +56,11 @@ pub(super) struct Freeing {
 }
 
 impl Freeing {
+    /// Frees without pauses.
+    pub(super) fn wanted() -> Freeing {
+        Freeing { is_wanted: true, ..Freeing::default() }
+    }
+
     /// Whether the commit index has changed lately.
     fn has_writes(&mut self, committed: u64, now: Instant) -> bool {
         self.committed.take_if(|(seen, _)| *seen != committed);
@@ -124,20 +129,22 @@ impl CheckpointThread {
         }
     }
 
-    /// Frees the space of version files that nothing refers to any more.
-    pub(super) fn free_retired(&mut self, freeing: &mut Freeing) {
+    /// Frees the space of version files that nothing refers to any more. Returns whether the next call can
+    /// free more.
+    pub(super) fn free_retired(&mut self, freeing: &mut Freeing) -> bool {
         if self.retired.is_empty() {
             freeing.is_wanted &= self.rewrite.is_some();
-            return;
+            return false;
         }
         let now = Instant::now();
-        // With pauses this takes minutes. The next rewrite must not lack space because of that.
+        // With pauses this takes minutes. Neither the next rewrite nor other programs must lack space then.
+        let held_bytes: u64 = self.retired.iter().flat_map(|file| file.file().size_bytes()).sum();
         let pauses = freeing.has_writes(self.shared.published.committed(), now)
             && !freeing.is_wanted
             && self.rewrite.is_none()
             && self.retired.len() == 1
             && self.shared.shortage.has_time_to_spare()
-            && self.has_free(self.needed_bytes(self.shared.published.size_bytes()));
+            && self.has_free(self.needed_bytes(self.shared.published.size_bytes() + held_bytes));
         let count = self.retired.len();
         self.retired.retain(|file| {
             if Arc::strong_count(file) > 1 {
@@ -156,6 +163,7 @@ impl CheckpointThread {
         if self.retired.len() < count && self.rewrite.is_none() {
             self.generations.discard();
         }
+        self.retired.iter().any(|file| Arc::strong_count(file) == 1)
     }
 }
 
