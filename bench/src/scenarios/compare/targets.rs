@@ -113,7 +113,9 @@ impl Group {
                 ];
                 lists::SIZES.iter().flat_map(of).chain(compressed).collect()
             }
-            Group::Watch => vec![(single::EVENTS, Cpu, AtMost(0.5))],
+            Group::Watch => {
+                vec![(single::EVENTS, P99, AtMost(0.8)), (single::EVENTS, Cpu, AtMost(0.5))]
+            }
             Group::Cluster => {
                 let mut targets = runs(&[
                     (throughput::PUT_1, 0.95, 0.85),
