@@ -12,6 +12,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
@@ -86,7 +87,8 @@ pub(crate) fn unlink(path: &Path) -> io::Result<Unlinked> {
     // removed.
     let file = OpenOptions::new().write(true).open(path).ok();
     fs::remove_file(path)?;
-    Ok(Unlinked(file))
+    // A file that has another name keeps its content.
+    Ok(Unlinked(file.filter(|file| file.metadata().is_ok_and(|file| file.nlink() == 0))))
 }
 
 /// A removed file that is still open. If this is dropped or the process ends, the file system frees
@@ -173,6 +175,16 @@ mod tests {
             [4, 8, 32, 1024].map(|mib| ShortSteps::new(is_short).write_bytes(mib << 20) >> 10)
         };
         assert_eq!([false, true].map(kib), [[512, 512, 2048, 4096], [128; 4]]);
+    }
+
+    #[test]
+    fn a_file_with_another_name_is_not_emptied() {
+        let dir = tempfile::tempdir().unwrap();
+        let [one, other] = ["one", "other"].map(|name| dir.path().join(name));
+        fs::write(&one, "data").unwrap();
+        fs::hard_link(&one, &other).unwrap();
+        unlink(&one).unwrap().give_back();
+        assert_eq!(fs::read(other).unwrap(), b"data");
     }
 
     #[test]

@@ -30,6 +30,7 @@ use crate::pb::kvorumpb::{PullImageRequest, SnapshotBegin, SnapshotChunk};
 use crate::storage::received_snapshot::{
     RECEIVED_SNAPSHOTS_MAX, ReceivedSnapshot, ReceivedSnapshots,
 };
+use crate::storage::snapshot_stream::SnapshotError;
 
 /// The stream of a snapshot to the member that requested it.
 pub type ImageChunks = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
@@ -159,8 +160,10 @@ where
                 let checked =
                     blocking(move || received_snapshot.verify().map(|()| received_snapshot))
                         .await?;
-                let received_snapshot =
-                    checked.map_err(|error| PullError::Malformed(error.to_string()))?;
+                let received_snapshot = checked.map_err(|error| match error {
+                    SnapshotError::Io(cause) => PullError::Disk(std::io::Error::other(cause)),
+                    damage => PullError::Malformed(damage.to_string()),
+                })?;
                 return Ok(Pulled { received_snapshot, index: begin.index, term: begin.term });
             }
             Some(Part::Begin(_)) => return Err(malformed("it has two begin messages")),

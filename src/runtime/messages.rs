@@ -48,7 +48,7 @@ pub(crate) enum RaftInput {
     /// A raft message from another member.
     Message(Bytes),
     /// A received snapshot, with raft's message.
-    Snapshot(Arrived),
+    Snapshot(Box<Arrived>),
     /// A snapshot is ready for a member that needs one.
     SnapshotMade {
         /// The member.

@@ -71,6 +71,8 @@ pub struct ReceivedSnapshot {
     dir: Option<PathBuf>,
     /// The key versions, if there is a directory.
     versions: Option<VersionFile>,
+    /// Whether the files are complete and synced.
+    is_durable: bool,
     /// Whether a checkpoint may use the files. They must not be emptied then.
     is_shared: bool,
     /// The other records.
@@ -119,6 +121,7 @@ impl ReceivedSnapshots {
             failure: None,
             dir: None,
             versions: None,
+            is_durable: false,
             is_shared: false,
             records: Vec::new(),
             records_bytes: 0,
@@ -187,13 +190,13 @@ impl ReceivedSnapshot {
     /// # Errors
     /// [`SnapshotError`]: it is incomplete or damaged, or cannot be stored.
     pub fn verify(&mut self) -> Result<(), SnapshotError> {
-        if let (None, Ok(()), Some(versions)) =
-            (&self.failure, self.reader.end(), self.versions.as_mut().filter(|_| !self.is_shared))
-        {
+        self.failure.clone().map_or_else(|| self.reader.end(), Err)?;
+        if let Some(versions) = self.versions.as_mut().filter(|_| !self.is_durable) {
             let synced = versions.extend(&mut iter::empty(), Order::Revisions, &mut drop);
-            self.failure = synced.err().map(not_stored);
+            synced.map_err(|error| self.failure.insert(not_stored(error)).clone())?;
+            self.is_durable = true;
         }
-        self.failure.clone().map_or_else(|| self.reader.end(), Err)
+        Ok(())
     }
 
     /// Adds the key versions of a verified snapshot to an empty checkpoint. Returns `false` if `is_stopped`

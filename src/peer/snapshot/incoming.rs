@@ -21,6 +21,7 @@ use crate::pb::kvorumpb::{SnapshotBegin, SnapshotChunk, SnapshotProgress};
 use crate::storage::received_snapshot::{
     RECEIVED_SNAPSHOTS_MAX, ReceivedSnapshot, ReceivedSnapshots,
 };
+use crate::storage::snapshot_stream::SnapshotError;
 
 /// How long the receiver keeps the data of an interrupted transfer. Longer than the sender keeps
 /// its side.
@@ -192,15 +193,17 @@ impl Incoming {
                     let received = received_snapshot.len();
                     let checked = blocking(move || {
                         if received != len {
-                            return Err(format!(
+                            return Err(Status::data_loss(format!(
                                 "{received} bytes of a snapshot of {len} have arrived"
-                            ));
+                            )));
                         }
-                        received_snapshot.verify().map_err(|error| error.to_string())?;
-                        Ok(received_snapshot)
+                        match received_snapshot.verify() {
+                            Ok(()) => Ok(received_snapshot),
+                            Err(SnapshotError::Io(cause)) => Err(disk(&io::Error::other(cause))),
+                            Err(damage) => Err(Status::data_loss(damage.to_string())),
+                        }
                     });
-                    let checked = with_signs_of_life(progress, received, checked).await??;
-                    return checked.map_err(Status::data_loss);
+                    return with_signs_of_life(progress, received, checked).await??;
                 }
                 Some(Part::Begin(_)) => {
                     return Err(invalid_message());

@@ -141,10 +141,14 @@ impl Rig {
     fn install(&mut self) -> Result<(), CheckpointError> {
         let mark = Mark { index: self.lead(put("missed")), term: 1 };
         let mut source = Source::new(1, &self.leader, &Arc::default());
+        // A failure while it arrives only ends the transfer.
+        let plan = PLAN.take();
         let snapshots = ReceivedSnapshots::open(Some(&self.dir.path().join("snap"))).unwrap();
         let mut received_snapshot = snapshots.begin().unwrap().unwrap();
         iter::from_fn(|| source.next_chunk().unwrap())
             .for_each(|chunk| received_snapshot.append(chunk).unwrap());
+        received_snapshot.verify().unwrap();
+        PLAN.set(plan);
         let (hard_state, done) = (HardState::of_start(mark), oneshot::channel().0);
         let install = Install { received_snapshot, mark, hard_state, number: 1, done };
         self.run(Some(CheckpointTask::Install(Box::new(install))))

@@ -375,7 +375,7 @@ impl RaftThread {
                 }
             }
             RaftInput::Message(bytes) => ignore_malformed(node.step(&bytes), ())?,
-            RaftInput::Snapshot(arrived) => self.receive_snapshot(arrived, now)?,
+            RaftInput::Snapshot(arrived) => self.receive_snapshot(*arrived, now)?,
             RaftInput::SnapshotMade { to, mark, configuration } => {
                 node.offer_snapshot(to, mark, &configuration);
             }

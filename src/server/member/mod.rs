@@ -348,7 +348,7 @@ fn incoming(place: &Place, raft: &Mailbox<RaftInput>) -> Result<Incoming, StartE
     let raft = raft.clone();
     let deliver = move |arrived| {
         // If the raft thread has stopped, the sender of the snapshot gets an error.
-        let _ = raft.send(RaftInput::Snapshot(arrived));
+        let _ = raft.send(RaftInput::Snapshot(Box::new(arrived)));
     };
     let has_room = {
         let directory = directory.clone();

@@ -81,7 +81,11 @@ impl Life {
         }
         let (done, receiver) = oneshot::channel();
         self.installs.push((transfer, receiver));
-        let _ = self.to_raft.send(RaftInput::Snapshot(Arrived { received_snapshot, begin, done }));
+        let _ = self.to_raft.send(RaftInput::Snapshot(Box::new(Arrived {
+            received_snapshot,
+            begin,
+            done,
+        })));
         true
     }
 }

@@ -43,6 +43,7 @@ use super::failpoint::{self, Operation};
 use super::record_file::{self, Block, Directory, FILE_HEADER_BYTES, RecordFile};
 use super::{Order, Placed, VERSION_FLAGS_BYTES, Visit, VisitVersion};
 use crate::invariant::Must as _;
+use crate::os::files;
 use crate::os::large_file::ShortSteps;
 use crate::values::{KvFile, Location, Place, RUN_BYTES, ReadError, bytes_in_run};
 
@@ -201,7 +202,8 @@ impl VersionFile {
             fs::hard_link(self.index_path.with_file_name(name), dir.join(name))
         };
         if link(FILE).is_err() {
-            return Ok(None);
+            // NFS can report an error and make the link. A copy would then overwrite its own source.
+            return files::if_there(fs::remove_file(dir.join(FILE))).map(|_| None);
         }
         link(INDEX)?;
         for name in [FILE, INDEX] {

@@ -34,8 +34,8 @@ use super::pings::Pings;
 
 /// The start of an HTTP/2 connection, before the first frame.
 pub(in crate::transport) const HTTP2_PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The largest frame that the library accepts, in bytes. It refuses a larger frame after reading
-/// its header.
+/// The largest frame with headers that is searched, in bytes. The library refuses larger frames, except from
+/// peers, whose headers need no change.
 const FRAME_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of frames of a header block that are searched together. This limits the buffered
 /// data to 128 KiB. Later frames are not searched; the authority is at the beginning.
