@@ -57,7 +57,7 @@ fn a_report_that_can_no_longer_be_written_is_printed() {
 
 #[test]
 fn a_cluster_that_hides_errors_unasked_says_so_once() {
-    let kills = "--schedule=at 0s: kill follower, after 10ms restart all; at 20ms: pause follower";
+    let kills = "--schedule=at 0s: kill follower, after 10ms restart all, pause follower";
     for (arguments, notes) in [
         (&[kills][..], 1),
         (&[kills, "--errors=kvorum"], 0),
