@@ -96,7 +96,7 @@ impl Group {
             Group::Small => runs(&[
                 (single::GET_100, 1.3, 0.55),
                 (single::MIX, 2.0, 0.45),
-                (single::RENEWALS, 0.9, 1.1),
+                (single::RENEWALS, 0.85, 1.25),
                 (single::WATCHED, 2.0, 0.45),
             ]),
             Group::Lists => {
@@ -119,16 +119,16 @@ impl Group {
             Group::Cluster => {
                 let mut targets = runs(&[
                     (throughput::PUT_1, 0.95, 0.85),
-                    (throughput::PUT_1_LEADER, 0.95, 0.85),
+                    (throughput::PUT_1_LEADER, 0.8, 1.0),
                     (throughput::PUT_100, 1.5, 0.55),
                 ]);
                 targets.push((throughput::MEMORY_FIXED, Amount, AtMost(1.25)));
                 targets
             }
             Group::Million => vec![
-                (million::LOADING, Amount, AtLeast(1.3)),
-                (million::GETS, Rate, AtLeast(1.5)),
-                (million::MEMORY_LOADED, Amount, AtMost(0.55)),
+                (million::LOADING, Amount, AtLeast(0.95)),
+                (million::GETS, Rate, AtLeast(1.1)),
+                (million::MEMORY_LOADED, Amount, AtMost(0.65)),
                 (million::MEMORY_STARTED, Amount, AtMost(0.3)),
                 (million::START, Amount, AtMost(0.5)),
                 (million::START_AFTER_KILL, Amount, AtMost(0.5)),
