@@ -52,8 +52,11 @@ impl Engine {
         // etcd waits for a leader that is silent, even if there is another one.
         let (waits, mut silent) = (self.parts.proposer.has_etcd_errors, None);
         loop {
+            let has_stopped = *stopped.borrow();
+            // In this order, a call that need not wait sets no timer.
             let (leader, term) = tokio::select! {
-                role = role.wait_for(|role| role.leader != 0 || silent.is_some()) => {
+                biased;
+                role = role.wait_for(|role| role.leader != 0 || silent.is_some()), if !has_stopped => {
                     role.map(|role| (silent.unwrap_or(role.leader), role.term)).map_err(|_| Error::Stopped)?
                 }
                 _ = stopped.wait_for(|stopped| *stopped) => return Err(Error::Stopped),
@@ -66,7 +69,8 @@ impl Engine {
                 let _slow = paused_clock::slow_down();
                 let client = self.parts.peers.client_for(leader, identity);
                 let began = Instant::now();
-                let answer = there(client.ok_or(Error::NotLeader)?).await;
+                // This future is large. Without the box, the leader would copy its space for each call.
+                let answer = Box::pin(there(client.ok_or(Error::NotLeader)?)).await;
                 let is_slow =
                     silent.is_some() || began.elapsed() > self.parts.limits.election_timeout / 2;
                 silent = Some(leader).filter(|_| waits && is_slow && matches!(answer, Err(None)));
