@@ -66,7 +66,7 @@ pub enum PullError {
     #[error("this member receives {RECEIVED_SNAPSHOTS_MAX} snapshots already")]
     TooMany,
     /// An I/O error on this member.
-    #[error("cannot store the snapshot: {0}")]
+    #[error("cannot store the snapshot: {0}. Check the disk of --data-dir")]
     Disk(#[from] std::io::Error),
 }
 

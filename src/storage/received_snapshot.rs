@@ -53,6 +53,20 @@ struct Live {
     freeing: Mutex<Vec<JoinHandle<()>>>,
 }
 
+impl Live {
+    /// Removes the directory of a snapshot. Threads free the space of the files that have no other name.
+    fn remove(self: &Arc<Self>, dir: &Path) -> io::Result<()> {
+        for unlinked in files::entries(dir)?.iter().flat_map(|path| large_file::unlink(path)) {
+            let live = Arc::downgrade(self);
+            let thread = unlinked.give_back_later(move || live.strong_count() > 0);
+            let mut freeing = self.freeing.lock();
+            freeing.retain(|thread| !thread.is_finished());
+            freeing.extend(thread);
+        }
+        fs::remove_dir_all(dir)
+    }
+}
+
 impl Drop for Live {
     fn drop(&mut self) {
         // The threads see that there is no `Live`, and end after the current step.
@@ -89,6 +103,7 @@ impl ReceivedSnapshots {
     /// # Errors
     /// An I/O error.
     pub fn open(dir: Option<&Path>) -> io::Result<ReceivedSnapshots> {
+        let live = Arc::<Live>::default();
         if let Some(dir) = dir {
             files::create_directory(dir)?;
             for path in files::entries(dir)? {
@@ -96,14 +111,14 @@ impl ReceivedSnapshots {
                 if name.starts_with(PREFIX)
                     && name.ends_with(SUFFIX)
                     // Earlier versions of kvorum left a file.
-                    && let Err(error) = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path))
+                    && let Err(error) = fs::remove_file(&path).or_else(|_| live.remove(&path))
                 {
                     let path = path.display();
                     tracing::warn!(%error, %path, "cannot remove an unused snapshot; remove it to free its space");
                 }
             }
         }
-        Ok(ReceivedSnapshots { dir: dir.map(Path::to_owned), live: Arc::default() })
+        Ok(ReceivedSnapshots { dir: dir.map(Path::to_owned), live })
     }
 
     /// Creates an empty received snapshot; `None` if there are already [`RECEIVED_SNAPSHOTS_MAX`].
@@ -256,15 +271,7 @@ impl Drop for ReceivedSnapshot {
         self.versions = None;
         // What cannot be deleted is deleted by the next start.
         if let Some(dir) = &self.dir {
-            let own = files::entries(dir).into_iter().flatten().filter(|_| !self.is_shared);
-            for unlinked in own.filter_map(|path| large_file::unlink(&path).ok()) {
-                let live = Arc::downgrade(&self.live);
-                let thread = unlinked.give_back_later(move || live.strong_count() > 0);
-                let mut freeing = self.live.freeing.lock();
-                freeing.retain(|thread| !thread.is_finished());
-                freeing.extend(thread);
-            }
-            let _ = fs::remove_dir_all(dir);
+            let _ = if self.is_shared { fs::remove_dir_all(dir) } else { self.live.remove(dir) };
         }
         self.live.count.fetch_sub(1, Ordering::AcqRel);
     }
@@ -343,6 +350,25 @@ mod tests {
             };
             SledStorage::open(&second).unwrap().scan(Table::Mvcc, b"", b"", &mut keep).unwrap();
             assert!(found == values, "with links: {has_links}");
+        }
+    }
+
+    #[test]
+    fn a_start_empties_what_a_crash_has_left_unless_a_checkpoint_has_it() {
+        for is_linked in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let snap = dir.path().join("snap");
+            let received = received_in(&snap, &large_values());
+            let file = File::open(version_file(&received)).unwrap();
+            let len = file.metadata().unwrap().len();
+            if is_linked {
+                fs::hard_link(version_file(&received), dir.path().join("frozen")).unwrap();
+            }
+            std::mem::forget(received);
+            let started = ReceivedSnapshots::open(Some(&snap)).unwrap();
+            started.live.freeing.lock().drain(..).for_each(|thread| thread.join().unwrap());
+            assert_eq!(files::entries(&snap).unwrap(), [] as [PathBuf; 0]);
+            assert_eq!(file.metadata().unwrap().len(), if is_linked { len } else { 0 });
         }
     }
 
