@@ -68,7 +68,7 @@ release-test: readme
 release-reproducible: release
     packaging/test-reproducible.sh
 
-# Measure etcd and kvorum in turns. --assert fails after a regression. `--seconds 2 --skip beyond-memory` is faster.
+# Measure etcd and kvorum in turns. --assert fails after a regression. Takes half an hour.
 bench *flags: contestants
     target/release/examples/kvorum-bench compare {{flags}}
 

@@ -13,13 +13,15 @@ use crate::servers::server::Server;
 
 /// Idle time before the memory of a server is measured.
 pub const SETTLING: Duration = Duration::from_secs(1);
+/// The largest `--scale`. The data must fit into the quota of the servers.
+const SCALE_MAX: f64 = 5.0;
 
 /// The flags that all parts share.
 pub struct Plan {
     pub options: Options,
     /// How long one run takes.
     pub duration: Duration,
-    /// The part of the full sizes that is used.
+    /// The factor for all sizes.
     scale: f64,
 }
 
@@ -30,20 +32,20 @@ impl Plan {
         let duration =
             duration.filter(|time| !time.is_zero()).ok_or("--seconds must be above 0")?;
         let scale = args.real("scale", 1.0)?;
-        if !(scale > 0.0 && scale <= 1.0) {
-            return Err("--scale must be above 0 and at most 1".into());
+        if !(scale > 0.0 && scale <= SCALE_MAX) {
+            return Err(format!("--scale must be above 0 and at most {SCALE_MAX}").into());
         }
         Ok(Plan { options: Options::from(args)?, duration, scale })
     }
 
-    /// A full size, reduced by `--scale`.
+    /// A size, multiplied by `--scale`.
     pub fn scaled(&self, size: usize) -> usize {
         ((size as f64 * self.scale).round() as usize).max(1)
     }
 
-    /// A warning for the results, unless the sizes are full.
+    /// A warning for the results, unless the sizes are the usual ones.
     pub fn trial(&self) -> Option<String> {
-        (self.scale < 1.0).then(|| format!("A trial with {} of the full sizes.", self.scale))
+        (self.scale != 1.0).then(|| format!("A trial with {} times the usual sizes.", self.scale))
     }
 
     /// The program of a side.

@@ -19,10 +19,9 @@ pub const PUT: &str = "put random keys, 100 clients";
 pub const GET: &str = "get random keys, 100 clients";
 pub const MEMORY: &str = "memory at the end";
 
-const SIZE_MIB: usize = 20 << 10;
-const LIMIT_MIB: usize = 2 << 10;
+const SIZE_MIB: usize = 4 << 10;
 /// `--scale` does not go below this limit, because servers need memory without any data.
-const SCALED_LIMIT_MIB_MIN: usize = 512;
+const LIMIT_MIB: usize = 512;
 const VALUE_BYTES: usize = 16 << 10;
 const HOT_KEYS: usize = 100;
 /// Gets that bring the hot keys into the caches.
@@ -37,10 +36,7 @@ pub struct Sizes {
 impl Sizes {
     /// The sizes that `--scale` asks for.
     pub fn of(plan: &Plan) -> Sizes {
-        Sizes {
-            size_mib: plan.scaled(SIZE_MIB),
-            limit_mib: plan.scaled(LIMIT_MIB).max(SCALED_LIMIT_MIB_MIN),
-        }
+        Sizes { size_mib: plan.scaled(SIZE_MIB), limit_mib: plan.scaled(LIMIT_MIB).max(LIMIT_MIB) }
     }
 
     /// For the head of a table.

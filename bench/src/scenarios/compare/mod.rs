@@ -42,7 +42,7 @@ const TRIES_MAX: usize = 3;
 
 /// `kvorum-bench compare`.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
-    let plan = Plan::from(&mut args, 5.0)?;
+    let plan = Plan::from(&mut args, 1.5)?;
     let sizes = Sizes::of(&plan);
     let rounds = args.number("rounds", 3)?.max(1);
     let groups = plan::select(&mut args, &Group::ALL, Group::name)?;
@@ -79,8 +79,8 @@ fn introduce(group: Group, sizes: &Sizes, rounds: usize) -> usize {
     match group {
         Group::Cluster => println!("Three members. Processor time and memory are sums.\n"),
         Group::Million => println!(
-            "1,000,000 keys of 1 KiB, put in transactions. etcd gets second versions and compacts \
-             them in the first round only.\n"
+            "1,000,000 keys of 1 KiB, put in transactions. Only the first round puts second versions \
+             and compacts them.\n"
         ),
         Group::SlowDisk => println!("Three members of the kvorum library in one process.\n"),
         Group::BeyondMemory => {
@@ -153,8 +153,8 @@ async fn measure(
         Group::Lists => lists::measure(plan, side, figures).await,
         Group::Watch => single::watch(plan, side, figures).await,
         Group::Cluster => throughput::with_fixed_puts(plan, side, figures).await,
-        // etcd's compaction takes long, and no target depends on it.
-        Group::Million => million::measure(plan, side, side == KVORUM || round == 0, figures).await,
+        // The compaction takes long, and no target depends on it.
+        Group::Million => million::measure(plan, side, round == 0, figures).await,
         Group::Kubernetes => kubernetes::measure(plan, side, figures).await,
         Group::SlowDisk => slow_disk::measure(plan, figures).await,
         Group::BeyondMemory => beyond_memory::measure(plan, sizes, side, figures).await,
