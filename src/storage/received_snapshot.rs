@@ -112,6 +112,8 @@ impl ReceivedSnapshots {
                     && name.ends_with(SUFFIX)
                     // Earlier versions of kvorum left a file.
                     && let Err(error) = fs::remove_file(&path).or_else(|_| live.remove(&path))
+                    // FUSE and NFS give an open file a hidden name. The next start removes the directory.
+                    && error.kind() != io::ErrorKind::DirectoryNotEmpty
                 {
                     let path = path.display();
                     tracing::warn!(%error, %path, "cannot remove an unused snapshot; remove it to free its space");
