@@ -42,7 +42,7 @@ commands that run etcd and kvorum in turns
   compare            rates, processor time and memory, and the limits that kvorum must keep
       --only A,B  --skip A,B   the groups to run or to leave out, by names or parts of names
       --rounds N (3)  --seconds S (1.5)
-      --scale F (1)            a trial with F times the sizes, such as 0.01; at most 5
+      --scale F (1)            a trial with F times the sizes, such as 0.01; for beyond-memory up to 5
   plots              how cost grows, as SVG files
       --only A,B  --skip A,B   watchers, connections, values, keys
       --seconds S (1.5)  --scale F (1)  --out DIR (docs/plots)
