@@ -210,7 +210,7 @@ impl Incoming {
                 }
                 None => {
                     return Err(Status::aborted(
-                        "the sender stopped before the snapshot was complete",
+                        "the sender ended the transfer early; its log has the cause",
                     ));
                 }
             }

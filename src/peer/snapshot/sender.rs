@@ -17,7 +17,7 @@ use crate::pb::kvorumpb::{SnapshotBegin, SnapshotChunk, SnapshotProgress};
 #[non_exhaustive]
 pub enum SendError {
     /// The receiver or the connection failed.
-    #[error("sending the snapshot failed: {0}")]
+    #[error("sending the snapshot failed: {}", crate::peer::refusal::reason(.0))]
     Refused(#[from] Status),
     /// The receiver sent nothing for [`STALL_MAX`].
     #[error("sending the snapshot failed: no response for {} s", STALL_MAX.as_secs())]

@@ -404,3 +404,11 @@ async fn a_throttle_spreads_the_bytes_over_time() {
     let took = began.elapsed().as_secs_f64();
     assert!((9.0..12.0).contains(&took), "{took} s for ten seconds' worth");
 }
+
+#[test]
+fn a_failed_send_names_its_cause_in_words() {
+    let text = |status| SendError::Refused(status).to_string();
+    let reset = Status::from_error(Box::new(std::io::Error::other("connection reset")));
+    assert_eq!(text(reset), "sending the snapshot failed: connection reset");
+    assert_eq!(text(Status::aborted("no space")), "sending the snapshot failed: no space");
+}

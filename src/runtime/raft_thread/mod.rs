@@ -611,8 +611,8 @@ impl RaftThread {
                     member,
                     term = role.term,
                     leader,
-                    "lost leader, electing another: if this repeats, check the leader's machine and \
-                     the network"
+                    "lost leader, electing another: unless the leader was stopped or has transferred \
+                     leadership, check its machine and the network"
                 );
             } else {
                 tracing::info!(member, term = role.term, leader, "following leader");
