@@ -26,7 +26,10 @@ impl Args {
                 None if switches.contains(&flag) => (flag.to_owned(), "true".to_owned()),
                 None => {
                     let value = arguments.next();
-                    (flag.to_owned(), value.ok_or_else(|| format!("--{flag} needs a value"))?)
+                    (
+                        flag.to_owned(),
+                        value.ok_or_else(|| format!("--{flag} is unknown or needs a value"))?,
+                    )
                 }
             };
             args.flags.insert(name, value);
@@ -54,6 +57,14 @@ impl Args {
         Ok(self.optional(name)?.map_or(default, |number| number as usize))
     }
 
+    /// A flag's number, which must not be 0.
+    pub fn count(&mut self, name: &str, default: usize) -> Result<usize, String> {
+        match self.number(name, default)? {
+            0 => Err(format!("--{name} is 0, and must be at least 1")),
+            count => Ok(count),
+        }
+    }
+
     /// A flag's number, if it is given.
     pub fn optional(&mut self, name: &str) -> Result<Option<u64>, String> {
         let Some(text) = self.flags.remove(name) else { return Ok(None) };
@@ -73,5 +84,19 @@ impl Args {
             (None, Some(flag)) => Err(format!("there is no flag --{flag} here")),
             (None, None) => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_count_of_zero_is_refused() {
+        let count =
+            |flag: &str| Args::parse([flag.to_owned()].into_iter(), &[])?.count("rounds", 3);
+        assert_eq!(count("--rounds=0"), Err("--rounds is 0, and must be at least 1".into()));
+        assert_eq!(count("--rounds=1"), Ok(1));
+        assert_eq!(count("compare"), Ok(3));
     }
 }

@@ -80,7 +80,7 @@ struct Measured {
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
     let clients = Clients {
-        users: args.number("users", 10)?.max(1),
+        users: args.count("users", 10)?,
         duration: Duration::from_secs_f64(args.real("seconds", 10.0)?),
     };
     let only = args.text("only", "");

@@ -81,7 +81,7 @@ struct Measured {
 /// `kvorum-bench snapshot-catchup`.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
-    let size_mib = args.number("size-mib", 1_024)?.max(1);
+    let size_mib = args.count("size-mib", 1_024)?;
     args.finish()?;
     let sides = options
         .each("", async |program| measure(program, &options.directory, size_mib << 20).await)

@@ -58,7 +58,7 @@ const CLUSTERS: [(&str, usize, &[&str]); 3] = [
 /// `kvorum-bench failover`.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
-    let kills = args.number("kills", 50)?.max(1);
+    let kills = args.count("kills", 50)?;
     let mut random = Rng::new(options::seed(&mut args)?);
     args.finish()?;
     let mut clusters = Vec::new();

@@ -43,7 +43,7 @@ impl Tally {
 /// `kvorum-bench rolling`.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
-    let rounds = args.number("rounds", 3)?.max(1);
+    let rounds = args.count("rounds", 3)?;
     args.finish()?;
     let sides = options.each("", async |program| measure(program, &options, rounds).await).await?;
     let [(_, etcd), (_, kvorum)] = &sides[..] else { return Err("nothing was measured".into()) };

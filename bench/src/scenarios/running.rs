@@ -12,13 +12,13 @@ use crate::report::outcome;
 /// `kvorum-bench put`, `range`, `load` and `keep-alive`.
 pub async fn run(kind: Kind, mut args: Args) -> Result<(), Failure> {
     let endpoint = args.text("endpoint", "127.0.0.1:2379");
-    let clients = args.number("clients", 100)?.max(1);
+    let clients = args.count("clients", 100)?;
     let duration = Duration::from_secs_f64(args.real("seconds", 10.0)?);
     let usual = Load::new(&endpoint, kind, clients, duration);
     let load = Load {
         conns: args.number("connections", usual.conns)?.clamp(1, clients),
         total: args.optional("total")?,
-        keys: args.number("keys", if kind == Kind::Load { 100_000 } else { USUAL_KEYS })?.max(1),
+        keys: args.count("keys", if kind == Kind::Load { 100_000 } else { USUAL_KEYS })?,
         val_size: args.number("val-size", VALUE_BYTES)?,
         ..usual
     };

@@ -64,7 +64,7 @@ struct Round {
 /// `kvorum-bench test-clusters`.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
-    let count = args.number("rounds", 20)?.max(1);
+    let count = args.count("rounds", 20)?;
     let only = args.text("only", "");
     let mut random = Rng::new(options::seed(&mut args)?);
     args.finish()?;

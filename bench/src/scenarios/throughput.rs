@@ -57,7 +57,7 @@ const RUNS: [(&str, Kind, usize, To); 8] = [
 /// `kvorum-bench cluster`.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let options = Options::from(&mut args)?;
-    let rounds = args.number("rounds", 3)?.max(1);
+    let rounds = args.count("rounds", 3)?;
     let seconds = args.real("seconds", 5.0)?;
     args.finish()?;
     let mut sides = [Vec::new(), Vec::new()];

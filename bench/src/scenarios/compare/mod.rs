@@ -44,7 +44,7 @@ const TRIES_MAX: usize = 3;
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let plan = Plan::from(&mut args, 1.5)?;
     let sizes = Sizes::of(&plan);
-    let rounds = args.number("rounds", 3)?.max(1);
+    let rounds = args.count("rounds", 3)?;
     let groups = plan::select(&mut args, &Group::ALL, Group::name)?;
     args.finish()?;
     let trial = plan.trial().map(|trial| trial + "\n\n").unwrap_or_default();
