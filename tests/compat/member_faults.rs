@@ -117,7 +117,9 @@ async fn observe(builder: Builder, (actions, members): (&[&str], &[usize])) -> V
     let last = connect(2);
     // A paused leader may read a write before or after it learns of its successor.
     for member in members.iter().filter(|_| actions != ["pause m1"]) {
-        let found: RangeResponse = last.call(RANGE, get(format!("{member}"))).await.unwrap();
+        // On a busy machine, another election can end this read.
+        let read = || async { last.call(RANGE, get(format!("{member}"))).await.ok() };
+        let found: RangeResponse = crate::common::wait::until("a read after the fault", read).await;
         seen.push(format!("the put at m{} was applied: {}", member + 1, found.count == 1));
     }
     // A member that has just been connected again may still learn of its leader.
