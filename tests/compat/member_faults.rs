@@ -18,6 +18,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::common::judge;
+use crate::common::wait::until;
 
 /// Long enough to send requests before the members notice a fault, also on a busy machine.
 const TIMING: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=2000"];
@@ -118,8 +119,13 @@ async fn observe(builder: Builder, (actions, members): (&[&str], &[usize])) -> V
     // A paused leader may read a write before or after it learns of its successor.
     for member in members.iter().filter(|_| actions != ["pause m1"]) {
         // On a busy machine, another election can end this read.
-        let read = || async { last.call(RANGE, get(format!("{member}"))).await.ok() };
-        let found: RangeResponse = crate::common::wait::until("a read after the fault", read).await;
+        let read = || async {
+            match last.call(RANGE, get(format!("{member}"))).await {
+                Err(status) if status.message() == "etcdserver: leader changed" => None,
+                found => Some(found.unwrap()),
+            }
+        };
+        let found: RangeResponse = until("a read after the fault", read).await;
         seen.push(format!("the put at m{} was applied: {}", member + 1, found.count == 1));
     }
     // A member that has just been connected again may still learn of its leader.
