@@ -13,9 +13,11 @@ pub(crate) const RESCUE: &str = "To save the data that is intact, run `kvorum sn
 pub(crate) fn re_add(member: u64) -> String {
     let id = if member == 0 { "<id>".to_owned() } else { format!("{member:x}") };
     format!(
-        "check that the other members are healthy and have the data (`etcdctl endpoint status --cluster`); \
-         then remove this member (`etcdctl member remove {id}`), add it again (`etcdctl member add`), move \
-         its data aside and keep it, and start it with --initial-cluster-state=existing"
+        "check that the other members have the data (`etcdctl endpoint status`); then remove this member \
+         (`etcdctl member remove {id}`; if the others are no majority without it, as in a cluster of two, \
+         instead stop them and start the one with the newest data once with --force-new-cluster), add it \
+         again (`etcdctl member add`), move its data aside and keep it, and start it with the printed \
+         --initial-cluster and --initial-cluster-state=existing"
     )
 }
 

@@ -77,6 +77,8 @@ impl Engine {
     ) -> Result<(), Error> {
         let id = self.member_id();
         let request = Request::MemberPublish(MemberPublish { id, name, client_urls });
+        // The others refuse an empty directory of a member that has published.
+        self.parts.peers.promise();
         self.parts.proposer.propose(request).await?;
         self.parts.shared.published.set_caught_up();
         Ok(())
@@ -301,7 +303,8 @@ impl Engine {
         tracing::warn!(
             unreachable,
             "no leader: connected to {connected} of {count} voting members, need {quorum}. Start the \
-             unreachable members, or correct the network or their peer URLs"
+             unreachable members, or correct the network or their peer URLs. If they cannot return, stop \
+             all members, and start the one with the newest data once with --force-new-cluster"
         );
     }
 }

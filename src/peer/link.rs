@@ -24,6 +24,7 @@
 // occur: peers use gRPC, and the client follows no HTTP redirects.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -31,7 +32,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
 
 use super::directories::{DirectoryIds, Refused};
 use super::identity::{Caller, level_of};
@@ -43,7 +44,7 @@ use super::{
 use crate::metrics::PeerMetrics;
 use crate::os::task;
 use crate::pb::kvorumpb::refusal::Reason;
-use crate::pb::kvorumpb::{Identity, MemberRecord, MembersRequest, Proposal};
+use crate::pb::kvorumpb::{Identity, MemberRecord, MembersRequest, Proposal, RaftMessagesReply};
 use crate::version::Level;
 
 /// Number of recent errors that are remembered per peer, so that they are not logged again as
@@ -82,6 +83,15 @@ struct Standing {
     /// Whether the link was dropped. Its task must then not change the gauges, because a new link
     /// may use them.
     dropped: bool,
+}
+
+/// A stream of messages that the peer has accepted.
+struct Opened {
+    replies: Streaming<RaftMessagesReply>,
+    /// The level of the peer.
+    level: Level,
+    /// Whether the call lacks the ID of this member's directory. Then it ends before the first promise.
+    is_unused: bool,
 }
 
 /// Why a connection ended or could not be established.
@@ -135,6 +145,10 @@ impl Link {
 
     pub(super) fn propose(&self, proposal: Proposal) {
         self.state.refuse(self.state.queue.propose(proposal));
+    }
+
+    pub(super) fn wake(&self) {
+        self.state.queue.wake();
     }
 
     pub(super) fn urls(&self) -> &[String] {
@@ -234,11 +248,9 @@ impl State {
         }
     }
 
-    /// Runs one connection from its first packet to its end.
-    async fn messages(&self, at: usize, url: &str) -> Result<(), Broken> {
-        // Each connection uses a new channel, so that problems of the previous one do not persist.
-        let mut client = client((self.shared.connector)(url)?, self.caller.clone());
-        let mut used = self.shared.level.subscribe();
+    /// Checks the peer, and opens a stream of messages to it.
+    async fn open(&self, client: &mut Client) -> Result<Opened, Broken> {
+        let directories = &self.shared.directories;
         let opened = async {
             let (metadata, answer, _) =
                 client.members(MembersRequest::default()).await?.into_parts();
@@ -246,20 +258,29 @@ impl State {
             let is_same_cluster = cluster_id == self.shared.identity.cluster_id;
             if is_same_cluster {
                 let theirs = DirectoryIds::read(&metadata);
-                self.shared.directories.connect(theirs.as_ref(), &answer.members).await?;
+                directories.connect(self.address.id, theirs.as_ref(), &answer.members).await?;
                 self.standing.lock().level = Some(level);
-                if level < *used.borrow() {
+                if level < *self.shared.level.borrow() {
                     return Err(refusal::too_old(self.address.id).into());
                 }
             }
-            match client.messages(self.queue.connect(self.metrics.clone())).await {
-                Ok(replies) => Ok((replies.into_inner(), level)),
+            let is_unused = directories.known().is_unused();
+            let until = is_unused.then(|| Arc::clone(directories.has_promised()));
+            match client.messages(self.queue.connect(self.metrics.clone(), until)).await {
+                Ok(replies) => Ok(Opened { replies: replies.into_inner(), level, is_unused }),
                 Err(status) if is_same_cluster => Err(Broken::Status(status)),
                 Err(status) => Err(Broken::OtherCluster(cluster_id, status)),
             }
         };
-        let opened = timeout(ACCEPT_TIMEOUT, opened).await;
-        let (mut replies, level) = opened.map_err(|_| Broken::Silence)??;
+        timeout(ACCEPT_TIMEOUT, opened).await.map_err(|_| Broken::Silence)?
+    }
+
+    /// Runs one connection from its first packet to its end.
+    async fn messages(&self, at: usize, url: &str) -> Result<(), Broken> {
+        // Each connection uses a new channel, so that problems of the previous one do not persist.
+        let mut client = client((self.shared.connector)(url)?, self.caller.clone());
+        let mut used = self.shared.level.subscribe();
+        let mut opened = self.open(&mut client).await?;
         self.active(at);
         (self.shared.events)(PeerEvent::Connected(self.address.id));
         tracing::info!("peer-id" = self.name(), url, "peer became active");
@@ -275,8 +296,15 @@ impl State {
         let mut probe = (0, Instant::now());
         loop {
             tokio::select! {
-                reply = replies.message() => {
-                    let Some(reply) = reply? else { return Ok(()) };
+                reply = opened.replies.message() => {
+                    let Some(reply) = reply? else {
+                        let has_promised = self.shared.directories.has_promised();
+                        if !(opened.is_unused && has_promised.load(Ordering::SeqCst)) {
+                            return Ok(());
+                        }
+                        opened = self.open(&mut client).await?;
+                        continue;
+                    };
                     if reply.probe != 0 && reply.probe == probe.0 {
                         let seconds = probe.1.elapsed().as_secs_f64();
                         self.metrics.round_trip_time_seconds.observe(seconds);
@@ -287,7 +315,7 @@ impl State {
                     }
                 }
                 Ok(()) = used.changed() => {
-                    if level < *used.borrow() {
+                    if opened.level < *used.borrow() {
                         return Err(refusal::too_old(self.address.id).into());
                     }
                 }
@@ -345,6 +373,9 @@ impl State {
         if let Broken::Directories(Refused::Replaced(_)) = broken {
             (self.shared.events)(PeerEvent::Replaced);
             return true;
+        }
+        if let Broken::Directories(Refused::Forced(peer)) = broken {
+            (self.shared.events)(PeerEvent::Forced(*peer));
         }
         if let Broken::Status(status) = broken {
             refused = status.code() == Code::FailedPrecondition;

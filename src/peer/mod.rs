@@ -50,9 +50,11 @@ pub mod snapshot;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tonic::service::interceptor::InterceptedService;
@@ -65,7 +67,7 @@ use self::link::Link;
 use crate::metrics::{Metrics, PeerMetrics};
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::refusal::Reason;
-use crate::pb::kvorumpb::{self, MemberRecord, Proposal};
+use crate::pb::kvorumpb::{self, MemberRecord, MembersRequest, MembersResponse, Proposal};
 use crate::version::Level;
 
 pub use self::queue::{
@@ -131,6 +133,8 @@ pub enum PeerEvent {
     Removed,
     /// A peer knows that this member has run with another data directory, and this one is unused.
     Replaced,
+    /// This peer has left the cluster with `--force-new-cluster`. Reported each time.
+    Forced(u64),
 }
 
 /// The handler for events.
@@ -208,6 +212,25 @@ impl Peers {
         &self.shared.directories
     }
 
+    /// Call this before queueing anything that another member will rely on. Each peer then learns the ID of
+    /// this member's directory before it gets another message. Never blocks.
+    pub(crate) fn promise(&self) {
+        if !self.shared.directories.has_promised().swap(true, Ordering::SeqCst) {
+            self.links.read().values().for_each(Link::wake);
+        }
+    }
+
+    /// The member list of the connected peer that has applied the most entries.
+    pub(crate) async fn newest_members(&self) -> Option<MembersResponse> {
+        let client = |link: &Link| link.active_since().and(link.client(None));
+        let clients: Vec<Client> = self.links.read().values().filter_map(client).collect();
+        let asked = clients.into_iter().map(|mut client| async move {
+            let answer = client.members(MembersRequest::default());
+            Some(tokio::time::timeout(ACCEPT_TIMEOUT, answer).await.ok()?.ok()?.into_inner())
+        });
+        join_all(asked).await.into_iter().flatten().max_by_key(|answer| answer.applied_index)
+    }
+
     /// Queues an encoded raft message for the member `to`. Never blocks. Returns `false` if the
     /// message was dropped because the member is unknown or its queue is full. The caller then
     /// reports to raft that the member is unreachable.
@@ -227,7 +250,7 @@ impl Peers {
     /// to members whose URLs changed. Must be called within a runtime, in which the connections
     /// run. Nothing else here keeps a reference to the runtime, because handles may outlive it.
     pub fn update(&self, peers: &[MemberRecord]) {
-        self.shared.directories.follow(peers);
+        self.shared.directories.known().follow(peers);
         let mut links = self.links.write();
         links.retain(|id, _| peers.iter().any(|peer| peer.id == *id));
         self.shared.confirmed.retain(|id| links.contains_key(&id));

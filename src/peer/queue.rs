@@ -15,6 +15,7 @@
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
@@ -109,13 +110,23 @@ impl Queue {
         self.change(|waiting| waiting.probe = probe);
     }
 
-    /// Returns the stream for a new connection, and ends an earlier one.
-    pub(super) fn connect(self: &Arc<Queue>, metrics: PeerMetrics) -> Outgoing {
+    /// Returns the stream for a new connection, and ends an earlier one. If `until` is set, the stream ends,
+    /// and leaves the messages that were queued since for the next one.
+    pub(super) fn connect(
+        self: &Arc<Queue>,
+        metrics: PeerMetrics,
+        until: Option<Arc<AtomicBool>>,
+    ) -> Outgoing {
         let connection = self.change(|waiting| {
             waiting.connection += 1;
             waiting.connection
         });
-        Outgoing { queue: Arc::clone(self), connection, metrics }
+        Outgoing { queue: Arc::clone(self), connection, metrics, until }
+    }
+
+    /// Lets the stream check whether it has to end.
+    pub(super) fn wake(&self) {
+        self.change(|_| ());
     }
 
     /// Ends the stream of the connection, and drops all waiting messages.
@@ -209,6 +220,7 @@ pub(super) struct Outgoing {
     queue: Arc<Queue>,
     connection: u64,
     metrics: PeerMetrics,
+    until: Option<Arc<AtomicBool>>,
 }
 
 impl Stream for Outgoing {
@@ -218,7 +230,8 @@ impl Stream for Outgoing {
         let mut room = Room { taken: 0, full: false };
         let batch = {
             let waiting = &mut *self.queue.waiting.lock();
-            if waiting.connection != self.connection {
+            let is_over = self.until.as_ref().is_some_and(|until| until.load(Ordering::SeqCst));
+            if is_over || waiting.connection != self.connection {
                 return Poll::Ready(None);
             }
             let all = waiting.urgent.messages.len() + waiting.bulk.messages.len();
@@ -262,7 +275,7 @@ mod tests {
     #[tokio::test]
     async fn a_deferred_message_is_sent_with_the_next_one() {
         let queue = Arc::new(Queue::new());
-        let mut outgoing = queue.connect(metrics());
+        let mut outgoing = queue.connect(metrics(), None);
         assert!(futures_util::FutureExt::now_or_never(outgoing.next()).is_none());
         assert!(queue.push("repeated".into(), Lane::Deferred));
         assert!(queue.waiting.lock().taker.is_some(), "the stream was woken");
@@ -274,7 +287,7 @@ mod tests {
     #[tokio::test]
     async fn what_waits_is_one_message_and_the_urgent_part_comes_first() {
         let queue = Arc::new(Queue::new());
-        let mut outgoing = queue.connect(metrics());
+        let mut outgoing = queue.connect(metrics(), None);
         assert!(queue.push("entry 1".into(), Lane::Bulk));
         assert!(queue.push("heartbeat".into(), Lane::Urgent));
         assert!(queue.push("entry 2".into(), Lane::Bulk));
@@ -294,7 +307,7 @@ mod tests {
     #[tokio::test]
     async fn a_batch_has_a_bound_and_a_single_message_has_none() {
         let queue = Arc::new(Queue::new());
-        let mut outgoing = queue.connect(metrics());
+        let mut outgoing = queue.connect(metrics(), None);
         for length in [BATCH_BYTES / 2, BATCH_BYTES / 2, 1, 3 * BATCH_BYTES, 1] {
             assert!(queue.push(bytes(length), Lane::Bulk));
         }
@@ -352,9 +365,9 @@ mod tests {
     #[tokio::test]
     async fn a_new_connection_ends_the_stream_of_the_one_before() {
         let queue = Arc::new(Queue::new());
-        let mut old = queue.connect(metrics());
+        let mut old = queue.connect(metrics(), None);
         let waiting = task::spawn(async move { old.next().await });
-        let mut new = queue.connect(metrics());
+        let mut new = queue.connect(metrics(), None);
         queue.push("message".into(), Lane::Bulk);
         assert_eq!(waiting.await.unwrap(), None);
         assert_eq!(new.next().await.unwrap().messages, ["message"]);

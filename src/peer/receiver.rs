@@ -59,6 +59,8 @@ pub trait Receiver: Send + Sync + 'static {
     fn directories(&self) -> Directories {
         Directories::default()
     }
+    /// Stops this member, if it can trust a caller that says that it belongs to its earlier cluster.
+    async fn stop_as_second_cluster(&self, _call: &Call) {}
     /// Checks that the caller is the member that it names, if that is necessary, and may take part.
     async fn admit(&self, call: &Call) -> Result<(), Status>;
     /// Whether [`Receiver::admit`] would succeed at once. Called for each batch of messages.

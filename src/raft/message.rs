@@ -13,7 +13,7 @@ use raft::eraftpb::{self, ConfChangeV2, EntryType, MessageType};
 
 use super::LogCache;
 use super::change::is_single;
-use crate::advice::{RESCUE, re_add};
+use crate::advice::re_add;
 use crate::invariant::Must as _;
 use crate::log::Mark;
 
@@ -30,6 +30,18 @@ pub struct Outgoing {
     pub bytes: Bytes,
     /// The transport to use.
     pub kind: Kind,
+    /// What the receiver expects this member to remember from now on.
+    pub promise: Option<Promise>,
+}
+
+/// What a member must not forget after it has sent a message. A candidate's vote for itself has no effect on
+/// others until it sends a message as the leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Promise {
+    /// It has voted for the receiver.
+    Vote,
+    /// It has acknowledged entries, or it leads.
+    Entries,
 }
 
 /// Selects how a message is transported.
@@ -69,12 +81,7 @@ pub enum Malformed {
         last_index: u64,
     },
     /// The leader's log contradicts an entry that is committed on this member.
-    #[error(
-        "leader {from:x} has a different entry {index} than the one committed on this member: the \
-         logs belong to different clusters, or one of them was changed. Keep this data directory: it can \
-         have the only copy of acknowledged writes. {RESCUE}. If the other members have all data, {}",
-        re_add(0)
-    )]
+    #[error("leader {from:x} has a different entry {index} than the one committed on this member")]
     Diverged {
         /// The leader.
         from: u64,
@@ -99,8 +106,16 @@ pub(super) fn encode(message: &eraftpb::Message) -> Outgoing {
         MessageType::MsgAppend | MessageType::MsgAppendResponse => Kind::Log,
         _ => Kind::Urgent,
     };
+    let promise = match message.get_msg_type() {
+        _ if message.reject => None,
+        MessageType::MsgRequestVoteResponse => Some(Promise::Vote),
+        // The response to a leader of an earlier term has no index.
+        MessageType::MsgAppendResponse if message.index > 0 => Some(Promise::Entries),
+        MessageType::MsgAppend | MessageType::MsgHeartbeat => Some(Promise::Entries),
+        _ => None,
+    };
     let bytes = message.write_to_bytes().must("a message of raft can be encoded");
-    Outgoing { to: message.to, bytes: Bytes::from(bytes), kind }
+    Outgoing { to: message.to, bytes: Bytes::from(bytes), kind, promise }
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<eraftpb::Message, Malformed> {

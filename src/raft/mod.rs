@@ -58,7 +58,7 @@ pub use change::{Change, change_entry, is_change};
 use committed::Committed;
 use election::ElectionTimeout;
 use hand_over::HandOver;
-pub use message::{Kind, Malformed, Outgoing};
+pub use message::{Kind, Malformed, Outgoing, Promise};
 use retention::Retention;
 pub use types::{
     Append, Configuration, Effects, Install, Progress, RaftError, ReadReady, Refused, Role, Start,

@@ -116,9 +116,14 @@ impl FatalCell {
 
     /// Reports that this member was removed from its cluster, which is not an error.
     pub(crate) fn raise_removal(&self) {
-        let fatal = Fatal { text: Arc::from(REMOVED), is_removal: true };
+        self.raise_removal_as(REMOVED);
+    }
+
+    /// Like [`FatalCell::raise_removal`], with another text.
+    pub(crate) fn raise_removal_as(&self, text: &str) {
+        let fatal = Fatal { text: Arc::from(text), is_removal: true };
         if self.first.set(fatal).is_ok() {
-            tracing::warn!("{REMOVED}");
+            tracing::warn!("{text}");
             self.raised.send_replace(true);
         }
     }

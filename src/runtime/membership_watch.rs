@@ -1,16 +1,22 @@
 //! Follows membership changes: logs them, connects to the current members, and stops this member if it
 //! was removed.
+//!
+//! A member that is behind may not know the leader or its address, and then cannot answer it to get the
+//! entries that name it. So while it reaches no leader, it also connects to the members that its peers know.
 
 use std::time::Duration;
 
 use super::shared::Shared;
-use crate::pb::kvorumpb::MemberRecord;
+use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
 use crate::peer::Peers;
 
 /// A removed member stops after this time (etcd's value), or after an election timeout if that is
 /// longer. Other members may have yet to learn of the removal from this member, and the last voter
 /// may have to campaign for that.
 const FAREWELL: Duration = Duration::from_secs(1);
+
+/// How often a member that reaches no leader asks its peers for their members.
+const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// See the module documentation.
 pub(crate) struct MembershipWatch {
@@ -22,14 +28,31 @@ pub(crate) struct MembershipWatch {
     pub election_timeout: Duration,
 }
 
+/// The current members, and those in a peer's list until this member has caught up with that list.
+pub(crate) fn to_connect(
+    shared: &Shared,
+    newer: &mut Option<MembersResponse>,
+) -> Vec<MemberRecord> {
+    let outline = shared.state.outline();
+    newer.take_if(|newer| newer.applied_index <= outline.applied.index);
+    let mut members = outline.members.records();
+    let others = newer.iter().flat_map(|newer| &newer.members);
+    for other in others.filter(|other| other.id != shared.identity.member_id) {
+        members.retain(|member| member.id != other.id);
+        members.push(other.clone());
+    }
+    members
+}
+
 impl MembershipWatch {
     /// Runs until the future is dropped.
     pub(crate) async fn follow(self) {
         let mut changes = self.shared.published.members.subscribe();
         let mut before = self.shared.state.outline().members.records();
+        let mut newer = None;
         loop {
             changes.mark_unchanged();
-            self.connect();
+            self.connect(&mut newer);
             let now = self.shared.state.outline().members.records();
             self.log_changes(&before, &now);
             before = now;
@@ -38,17 +61,27 @@ impl MembershipWatch {
                 self.shared.fatal.raise_removal();
                 return;
             }
-            if changes.changed().await.is_err() {
-                return;
+            tokio::select! {
+                changed = changes.changed() => if changed.is_err() { return },
+                answer = self.ask() => newer = answer.or(newer),
             }
         }
     }
 
-    /// Connects to the current members.
-    pub(crate) fn connect(&self) {
-        let outline = self.shared.state.outline();
-        self.peers.set_level(outline.level);
-        self.peers.update(&outline.members.records());
+    /// Waits, and returns the members that the peers know if this member then reaches no leader.
+    async fn ask(&self) -> Option<MembersResponse> {
+        tokio::time::sleep(ASK_INTERVAL).await;
+        let role = *self.shared.published.role.borrow();
+        if role.is_leader || self.peers.active_since(role.leader).is_some() {
+            return None;
+        }
+        self.peers.newest_members().await
+    }
+
+    /// Connects to the members of [`to_connect`].
+    pub(crate) fn connect(&self, newer: &mut Option<MembersResponse>) {
+        self.peers.set_level(self.shared.state.outline().level);
+        self.peers.update(&to_connect(&self.shared, newer));
     }
 
     /// The texts and fields are etcd's, because scripts look for them.

@@ -52,6 +52,7 @@ pub(crate) mod resident;
 pub(crate) mod shared;
 pub(crate) mod space;
 pub(crate) mod space_watch;
+pub(crate) mod stop_file;
 pub(crate) mod timing;
 pub(crate) mod waiters;
 mod watch_history;

@@ -21,7 +21,7 @@ use crate::log::Mark;
 use crate::os::task;
 use crate::peer::snapshot::{self, SnapshotSource as _};
 use crate::peer::{Lane, Peers};
-use crate::raft::{Kind, Outgoing};
+use crate::raft::{Kind, Outgoing, Promise};
 use crate::snapshot::transfer::{Kept, OutgoingSnapshots, RESUME_MAX, Source};
 
 /// Sends messages to the other members.
@@ -63,7 +63,12 @@ impl PeerOutbox {
 
 impl Outbox for PeerOutbox {
     fn send(&mut self, message: Outgoing) -> bool {
-        let Outgoing { to, bytes, kind } = message;
+        let Outgoing { to, bytes, kind, promise } = message;
+        match promise {
+            Some(Promise::Vote) if self.shared.peers.directories().known().may_forget_vote(to) => {}
+            Some(_) => self.shared.peers.promise(),
+            None => {}
+        }
         match kind {
             Kind::Log => self.shared.peers.send(to, bytes, Lane::Bulk),
             Kind::Repeated => self.shared.peers.send(to, bytes, Lane::Deferred),

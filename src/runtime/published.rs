@@ -88,6 +88,11 @@ impl Published {
         self.applied_term.load(Ordering::Relaxed)
     }
 
+    /// Whether this member leads, or has ever applied an entry or a snapshot of a leader.
+    pub(crate) fn has_data(&self) -> bool {
+        self.applied_term() > crate::log::BOOTSTRAP.term || self.role.borrow().is_leader
+    }
+
     /// The commit index.
     pub(crate) fn committed(&self) -> u64 {
         self.committed.load(Ordering::Relaxed)

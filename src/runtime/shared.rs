@@ -1,5 +1,6 @@
 //! The handles that most parts of a member use.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::fatal::FatalCell;
@@ -49,6 +50,8 @@ pub(crate) struct Shared {
     pub metrics: Arc<Metrics>,
     /// Where a thread reports a fatal error.
     pub fatal: FatalCell,
+    /// Where it records a [`StopFile`](super::stop_file::StopFile). `None` for a member in memory.
+    pub member_dir: Option<PathBuf>,
 }
 
 impl Shared {
@@ -89,6 +92,7 @@ impl Shared {
             rolling_hashes: Arc::new(RollingHashes::new(last)),
             metrics,
             fatal,
+            member_dir: None,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Implements the gRPC service that the other members call.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,9 +25,11 @@ use crate::peer::pull::{self, ImageChunks};
 use crate::peer::snapshot::{Incoming, SnapshotSource as _};
 use crate::peer::{Call, Receiver, Refusals, SnapshotReplies};
 use crate::raft::Refused;
+use crate::runtime::fatal::FatalCell;
 use crate::runtime::mailbox::Mailbox;
 use crate::runtime::messages::{Proposal, RaftInput, Traced};
 use crate::runtime::proposer::change_of;
+use crate::runtime::stop_file::StopFile;
 use crate::snapshot::transfer::OutgoingSnapshots;
 use crate::state::{Access, level};
 
@@ -48,6 +51,9 @@ pub(super) struct PeerService {
     /// Maximum bytes per second of a snapshot sent to one member; 0 means no limit.
     pub(super) bytes_per_sec: u64,
     pub(super) pulls: Arc<Semaphore>,
+    pub(super) fatal: FatalCell,
+    /// `None` for a member in memory.
+    pub(super) member_dir: Option<PathBuf>,
 }
 
 #[tonic::async_trait]
@@ -67,6 +73,26 @@ impl Receiver for PeerService {
 
     fn directories(&self) -> Directories {
         self.engine.peers().directories().clone()
+    }
+
+    async fn stop_as_second_cluster(&self, call: &Call) {
+        // This member knows no address at which it could check a proof. Without authentication, whoever
+        // reaches this port can send it raft messages anyway.
+        if call.certificate.is_none() {
+            let barrier = tokio::time::timeout(BARRIER_TIMEOUT, self.engine.linearizable_barrier());
+            if !matches!(barrier.await, Ok(Ok(_))) || self.engine.auth_status().enabled {
+                return;
+            }
+        }
+        let (member_dir, fatal) = (self.member_dir.clone(), self.fatal.clone());
+        let at = call.remote.map(|remote| format!(" at {}", remote.ip())).unwrap_or_default();
+        let (caller, own) = (call.named.from, self.engine.member_id());
+        let _detached = task::spawn_blocking(move || {
+            let stop = StopFile::SecondCluster;
+            stop.write(member_dir.as_deref());
+            let found = format!("member {caller:x}{at} knows another data directory for {own:x}");
+            fatal.raise("start", format!("{found}; {stop}"));
+        });
     }
 
     async fn admit(&self, call: &Call) -> Result<(), Status> {

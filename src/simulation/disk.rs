@@ -6,8 +6,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::Failure;
 use super::random::Random;
-use crate::log::{Fault, FaultyLog, Identity, Mark, MemoryDisk, MemoryLog, Recovered};
+use crate::log::{
+    Fault, FaultyLog, HardState, LogStore as _, Mark, MemoryDisk, MemoryLog, Recovered,
+};
+use crate::snapshot::records;
+use crate::startup::recover;
+use crate::state::StateMachine;
 use crate::storage::{FaultyDisk, Generations, Storage, StorageError};
 
 /// Holds the log and the checkpoints. Clones refer to the same disk.
@@ -28,11 +34,37 @@ struct Stores {
 }
 
 impl Disk {
-    pub(super) fn new(identity: Identity, random: &mut Random) -> Disk {
+    /// A disk with the first state of a member.
+    pub(super) fn with(mut state: StateMachine, random: &mut Random) -> Disk {
         let current = FaultyDisk::new();
         let random = Random::new(random.next());
         let stores = Stores { current, next: None, random, is_spared: false, reopened: 0 };
-        Disk { log: MemoryDisk::new(identity), store: Arc::new(Mutex::new(stores)) }
+        let log = MemoryDisk::new(recover::identity(&state));
+        let disk = Disk { log, store: Arc::new(Mutex::new(stores)) };
+        let start = state.applied();
+        if start.index > 0 {
+            disk.open_log().0.install(start, HardState::of_start(start)).expect("an empty log");
+        }
+        records::fill(disk.open_store().as_mut(), &state.take_delta()).expect("an empty store");
+        disk
+    }
+
+    /// Reads the state from the opened store, and opens the log.
+    pub(super) fn recover(
+        &self,
+        storage: &mut dyn Storage,
+        may_fail: bool,
+    ) -> Result<(StateMachine, FaultyLog<MemoryLog>, Recovered), Failure> {
+        let restored =
+            records::recover(storage).map_err(|error| Failure::of_disk(may_fail, &error))?;
+        let installed = restored.head.installed;
+        let state = StateMachine::restore(restored);
+        let (mut log, mut recovered) = self.open_log();
+        if installed {
+            recover::complete_install(&mut log, &mut recovered, state.applied())
+                .map_err(|error| Failure::of_disk(false, &error))?;
+        }
+        Ok((state, log, recovered))
     }
 
     pub(super) fn reopened(&self) -> u64 {

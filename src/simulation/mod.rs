@@ -17,6 +17,7 @@
 //!   compression and an index, from which most members read most values.
 //! * [`world`] has the event queue, the network, the faults and the clients.
 //! * [`judge`] checks the rules that must always hold. [`roll`] records the cluster's members.
+//! * [`operator`] runs the same members and disks through failed joins, lost directories and restores.
 //!
 //! First there is a phase with faults, in which some seeds also change the members. Then all faults
 //! end, and the cluster has to reach a final state: a write succeeds through each member, all
@@ -30,6 +31,7 @@
 mod disk;
 mod judge;
 mod member;
+mod operator;
 mod random;
 mod roll;
 mod world;
@@ -77,6 +79,9 @@ enum Planted {
     RefusedChangesCount,
     CommandsOfEarlierRuns,
     AcceptsOtherDirectories,
+    ServesSecondCluster,
+    UsedAtFirstContact,
+    PublishesWithoutData,
     QuickTurnsOvertake,
 }
 
@@ -106,8 +111,6 @@ struct Summary {
     crashes: u64,
     /// Number of stores that were reopened after their disk was full.
     reopened: u64,
-    /// Number of messages that were refused because a member had lost its directory.
-    refused: u64,
     checked: Counts,
 }
 
@@ -212,7 +215,6 @@ fn no_seed_violates_what_must_be_true() {
                 all.entries += summary.entries;
                 all.terms += summary.terms;
                 all.crashes += summary.crashes;
-                all.refused += summary.refused;
                 all.reopened += summary.reopened;
                 all.checked.add(&summary.checked);
             }
@@ -231,7 +233,6 @@ fn no_seed_violates_what_must_be_true() {
     // A single seed may lack some kinds of operations.
     let least = if lived < 50 { 0 } else { lived / 2 };
     assert!(lived < 50 || all.checked.all_above(least), "too few operations were checked: {all:?}");
-    assert!(lived < 100 || all.refused > 0, "no directory was lost: {all:?}");
     assert!(lived < 100 || all.reopened > 0, "no full disk was simulated: {all:?}");
 }
 
@@ -324,8 +325,25 @@ fn finds_a_file_that_is_emptied_while_it_is_read() {
 }
 
 #[test]
-fn finds_members_that_take_part_although_they_have_lost_their_directories() {
-    finds(Planted::AcceptsOtherDirectories, 0);
+fn the_cluster_works_again_after_any_steps_of_an_operator() {
+    let ((seeds, limit), began) = (campaign(), Instant::now());
+    for seed in seeds.take_while(|_| limit.is_none_or(|limit| began.elapsed() < limit)) {
+        eprintln!("KVORUM_SIM_SEEDS={seed}..{}", seed + 1);
+        operator::live(seed, Planted::Nothing).unwrap_or_else(|failure| panic!("{failure}"));
+    }
+}
+
+#[test]
+fn an_operator_finds_wrong_rules_for_data_directories() {
+    for (planted, rule) in [
+        (Planted::AcceptsOtherDirectories, "no message passes between two clusters"),
+        (Planted::ServesSecondCluster, "no second cluster serves"),
+        (Planted::UsedAtFirstContact, "a member joins if"),
+        (Planted::PublishesWithoutData, "a member joins if"),
+    ] {
+        let finds = |seed| operator::live(seed, planted).is_err_and(|text| text.contains(rule));
+        assert!(SEEDS.into_iter().any(finds), "{planted:?} is not found");
+    }
 }
 
 #[test]

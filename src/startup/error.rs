@@ -83,14 +83,14 @@ pub enum OpenError {
     /// Restore the file that the member saved when it lost its files.
     #[error(
         "this member has lost its files, and has saved its data in {file}. Move that file out of the data \
-         directory and keep it. If the other members have a majority, {again}. Otherwise restore the file \
+         directory and keep it. If other members are intact, {again}. Otherwise restore the file \
          (`kvorum snapshot restore <file> --data-dir <new directory>`)",
         file = .0.display(), again = re_add(0)
     )]
     Saved(PathBuf),
     /// Put files back.
     #[error(
-        "{problem}; put the missing files back. If they are lost and the other members have a majority, {}. \
+        "{problem}; put the missing files back. If they are lost and other members are intact, {}. \
          Otherwise {RESTORE}",
         re_add(0)
     )]
@@ -108,7 +108,7 @@ pub enum OpenError {
     Restore(String),
     /// Remove the member from the cluster and add it again.
     #[error(
-        "{problem}. If the other members have a majority, {}. Otherwise, for all members, {RESTORE}",
+        "{problem}. If other members are intact, {}. Otherwise, for all members, {RESTORE}",
         re_add(*member)
     )]
     ReAdd {
@@ -116,6 +116,21 @@ pub enum OpenError {
         member: u64,
         /// What was found.
         problem: String,
+    },
+    /// Mount the member's directory, or remove the member and add it again.
+    #[error(
+        "member {0:x} has already been bootstrapped, but its data directory {dir} is empty: check \
+         --data-dir. If its data is lost, {again}",
+        dir = .1.display(), again = re_add(*.0)
+    )]
+    Emptied(u64, PathBuf),
+    /// Decide which data to keep.
+    #[error("self-check: {} records why this member has stopped: {reason}", path.display())]
+    Stopped {
+        /// The file.
+        path: PathBuf,
+        /// The reason, and the next steps.
+        reason: String,
     },
     /// As the checkpoint's error says.
     #[error("cannot open the checkpoint: {0}")]

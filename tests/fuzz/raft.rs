@@ -91,7 +91,7 @@ impl Cluster {
             return Ok(());
         }
         let at = rng.below(self.wire.len().min(3));
-        let Outgoing { to, bytes, kind } = self.wire.remove(at).unwrap();
+        let Outgoing { to, bytes, kind, .. } = self.wire.remove(at).unwrap();
         let Some(member) = self.members.get_mut(&to).filter(|_| !rng.chance(10)) else {
             return Ok(());
         };

@@ -35,8 +35,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use super::vote::{Vote, vote};
 use crate::advice::re_add;
 use crate::engine::Engine;
+use crate::os::task;
 use crate::pb::etcdserverpb::AlarmType;
 use crate::pb::kvorumpb::RollingHashesRequest;
+use crate::runtime::stop_file::StopFile;
 use crate::snapshot::rolling_hashes::At;
 
 /// Time between two rounds. A round without new entries sends no requests.
@@ -303,6 +305,10 @@ impl Engine {
                     let _ = timeout(ALARM_TIMEOUT, self.raise_corrupt(this)).await;
                     let why =
                         format!("its state at entry {index} differs from the state of a majority");
+                    // It may have applied writes that the others have lost.
+                    let dir = self.parts.shared.member_dir.clone();
+                    let _ = task::spawn_blocking(move || StopFile::Diverged.write(dir.as_deref()))
+                        .await;
                     return self.stop_as_corrupt(&why);
                 }
                 for member in members {

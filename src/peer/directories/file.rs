@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! 8e9e05c52164694d=5c0f…,91bc3c398fb3c146=77a1…,      the IDs
-//! used                                                or `unused`
+//! used                                                or `unused`, or `alone`
 //! 1f0a73c2                                            CRC-32C of the lines above
 //! ```
 
@@ -10,33 +10,32 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use super::DirectoryIds;
+use super::ids::DirectoryIds;
+use super::known::{Stored, Usage};
 use crate::os::files;
-
-/// What the file holds.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Stored {
-    pub(super) ids: DirectoryIds,
-    /// Whether the member has neither sent a raft message nor published its URLs with this directory.
-    pub(super) is_unused: bool,
-}
 
 /// See the module documentation.
 #[derive(Debug, Clone)]
 pub(super) struct IdFile {
     pub(super) path: PathBuf,
+    fsync: bool,
 }
 
 impl IdFile {
-    pub(super) fn of(member_dir: &Path) -> IdFile {
-        IdFile { path: member_dir.join("directory-ids") }
+    pub(super) fn of(member_dir: &Path, fsync: bool) -> IdFile {
+        IdFile { path: member_dir.join("directory-ids"), fsync }
     }
 
     /// `None` if the file is missing. A file that cannot be used is logged, and counts as missing: the
-    /// other members know its content.
+    /// other members know its content. A damaged one is removed, so that it is logged only once.
     pub(super) fn read(&self) -> Option<Stored> {
-        let read = files::if_there(fs::read_to_string(&self.path)).transpose()?;
-        let stored = read.and_then(|text| decode(&text).ok_or_else(|| io::Error::other("damaged")));
+        let read = files::if_there(fs::read(&self.path)).transpose()?;
+        let stored = read.and_then(|bytes| {
+            decode(&String::from_utf8_lossy(&bytes)).ok_or_else(|| {
+                let _ = fs::remove_file(&self.path);
+                io::Error::other("damaged")
+            })
+        });
         let warn = |error: &io::Error| {
             tracing::warn!(
                 %error,
@@ -49,25 +48,30 @@ impl IdFile {
     }
 
     /// Replaces the file atomically.
-    pub(super) fn write(&self, stored: &Stored, fsync: bool) -> io::Result<()> {
+    pub(super) fn write(&self, stored: &Stored) -> io::Result<()> {
         let new = self.path.with_extension("new");
         let mut file = files::create(&new)?;
         file.write_all(encode(stored).as_bytes())?;
-        if fsync {
+        if self.fsync {
             file.sync_all()?;
         }
         fs::rename(&new, &self.path)?;
-        if fsync { files::sync_parent(&self.path) } else { Ok(()) }
+        if self.fsync { files::sync_parent(&self.path) } else { Ok(()) }
     }
 }
 
-fn encode(Stored { ids, is_unused }: &Stored) -> String {
-    let text = format!("{ids}\n{}\n", if *is_unused { "unused" } else { "used" });
+fn encode(Stored { ids, usage }: &Stored) -> String {
+    let usage = match usage {
+        Usage::Unused => "unused",
+        Usage::Alone => "alone",
+        Usage::Used => "used",
+    };
+    let text = format!("{ids}\n{usage}\n");
     format!("{text}{:08x}\n", crc32c::crc32c(text.as_bytes()))
 }
 
 fn decode(text: &str) -> Option<Stored> {
-    let (ids, rest) = text.split_once('\n')?;
-    let stored = Stored { ids: DirectoryIds::parse(ids)?, is_unused: rest.starts_with("unused") };
-    (encode(&stored) == text).then_some(stored)
+    let ids = DirectoryIds::parse(text.lines().next()?)?;
+    let usages = [Usage::Unused, Usage::Alone, Usage::Used].into_iter();
+    usages.map(|usage| Stored { ids: ids.clone(), usage }).find(|stored| encode(stored) == text)
 }

@@ -1,72 +1,213 @@
-//! The IDs of the data directories that one member knows, and their text form.
+//! What one member knows about the data directories, and what it decides from that. There is no I/O here,
+//! so the simulation runs the same rules.
 //!
-//! Invariant: a member's directory ID never changes once it is known.
+//! Invariant: no other member learns the ID of a directory before it is stored as used.
 
-use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::BTreeSet;
 
-/// For each member ID, the ID of that member's data directory.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct DirectoryIds(BTreeMap<u64, u64>);
+use super::ids::DirectoryIds;
+use crate::advice::re_add;
+use crate::pb::kvorumpb::MemberRecord;
 
-impl DirectoryIds {
-    /// Parses the text of [`fmt::Display`].
-    pub(crate) fn parse(text: &str) -> Option<DirectoryIds> {
-        let number = |digits| u64::from_str_radix(digits, 16).ok();
-        let pairs = text.split_terminator(',').map(|pair| {
-            let (member, directory) = pair.split_once('=')?;
-            number(member).zip(number(directory))
-        });
-        pairs.collect::<Option<_>>().map(DirectoryIds)
-    }
+/// With more IDs than this, a member forgets those of removed members. They must fit into a header.
+pub(super) const IDS_MAX: usize = 128;
 
-    /// The members for which the two know different directories.
-    pub(crate) fn conflicts(&self, other: &DirectoryIds) -> Vec<u64> {
-        let differs =
-            |member: &u64| other.get(*member).is_some_and(|id| self.get(*member) != Some(id));
-        self.0.keys().copied().filter(differs).collect()
-    }
+/// What a member has done with its directory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Usage {
+    /// No other member relies on it, so an empty directory can take its place.
+    Unused,
+    /// It has created an empty cluster of one, and has not connected to another member since.
+    Alone,
+    /// Other members may rely on its votes and entries.
+    #[default]
+    Used,
+}
 
-    /// Adds what another member knows.
-    ///
-    /// # Errors
-    /// The [`DirectoryIds::conflicts`]. Nothing was added.
-    pub(crate) fn learn(&mut self, other: &DirectoryIds) -> Result<(), Vec<u64>> {
-        let conflicts = self.conflicts(other);
-        if !conflicts.is_empty() {
-            return Err(conflicts);
-        }
-        self.0.extend(&other.0);
-        Ok(())
-    }
-
-    /// The directory of a member.
-    pub(crate) fn get(&self, member: u64) -> Option<u64> {
-        self.0.get(&member).copied()
-    }
-
-    /// Adds the directory of a member, unless one is known.
-    pub(crate) fn add(&mut self, member: u64, directory: u64) {
-        self.0.entry(member).or_insert(directory);
-    }
-
-    /// The same without the directory of a member.
-    pub(super) fn without(mut self, member: u64) -> DirectoryIds {
-        self.0.remove(&member);
-        self
-    }
-
-    /// If there are more than `limit`, forgets all but those of the current members.
-    pub(super) fn limit(&mut self, limit: usize, is_member: impl Fn(u64) -> bool) {
-        if self.0.len() > limit {
-            self.0.retain(|member, _| is_member(*member));
-        }
+impl Usage {
+    /// Of a new directory. `may_be_mistake`: a lost directory can be the only reason for it, unlike a restore.
+    pub(crate) fn first(members: &[MemberRecord], may_be_mistake: bool) -> Usage {
+        if members.len() == 1 && may_be_mistake { Usage::Alone } else { Usage::Unused }
     }
 }
 
-/// `member=directory,member=directory,`, in hexadecimal.
-impl fmt::Display for DirectoryIds {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|(member, directory)| write!(f, "{member:x}={directory:x},"))
+/// The part that survives a restart.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Stored {
+    pub(crate) ids: DirectoryIds,
+    pub(crate) usage: Usage,
+}
+
+impl Stored {
+    /// Of a directory that was just created or restored.
+    pub(crate) fn new(member: u64, directory: u64, usage: Usage) -> Stored {
+        let mut ids = DirectoryIds::default();
+        ids.add(member, directory);
+        Stored { ids, usage }
     }
+
+    /// After `--force-new-cluster` on one of these members: see [`DirectoryIds::forced`].
+    pub(crate) fn forced(self, members: &[MemberRecord], random: u64) -> Stored {
+        let mut ids = self.ids;
+        members.iter().for_each(|member| ids.add(member.id, random));
+        Stored { ids: ids.forced(random), usage: Usage::Used }
+    }
+}
+
+/// Why two members cannot exchange data.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refused {
+    /// They know different directories for these members.
+    #[error(
+        "kvorum: data directory mismatch: the two members know different data directories for these members: \
+         {}. One side has started with empty or restored directories, or with --force-new-cluster. Keep all \
+         data directories: each can have the only copy of some data. Check the --data-dir and the volumes. \
+         If they are right, choose the side with the data that you need, and stop the members of the other \
+         side. For each of those, {}",
+        .0.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(", "), re_add(0)
+    )]
+    Mismatch(Vec<u64>),
+    /// This member has run before with another directory, and has not used this one. It stops.
+    #[error(
+        "member {0:x} has already been bootstrapped with another data directory: check --data-dir. If that \
+         directory is lost, {again}. To restore the cluster or create it again, first stop all of its old \
+         members, and keep their data directories",
+        again = re_add(*.0)
+    )]
+    Replaced(u64),
+    /// This peer continues without the others. This member stops unless it still has a leader.
+    #[error(
+        "member {0:x} was started with --force-new-cluster, and is now a separate cluster. If that was a \
+         mistake, stop member {0:x}, start the members that have stopped, remove it (`etcdctl member remove \
+         {0:x}`; without a majority, start the member with the newest data once with --force-new-cluster), \
+         and add it again with an empty data directory. Otherwise stop this member, move its data aside, \
+         run `etcdctl member add` on the new cluster, and start it with the flags that this prints"
+    )]
+    Forced(u64),
+    /// The file cannot be written.
+    #[error(
+        "kvorum: cannot store the IDs of the members' data directories: {0}; check the disk of --data-dir"
+    )]
+    Unstored(String),
+}
+
+/// See the module documentation. Methods that return [`Stored`] do not change it here: the caller first
+/// writes it to disk, and then calls [`Known::set_stored`].
+#[derive(Debug, Default)]
+pub(crate) struct Known {
+    own: u64,
+    /// The ID that this member gives to its directory if nobody knows one.
+    random: u64,
+    stored: Stored,
+    members: Vec<MemberRecord>,
+    /// The members that have told their IDs in this run, while this one had none for its own directory.
+    asked: BTreeSet<u64>,
+}
+
+impl Known {
+    pub(crate) fn new(own: u64, random: u64, stored: Stored) -> Known {
+        Known { own, random, stored, ..Known::default() }
+    }
+
+    pub(crate) fn stored(&self) -> &Stored {
+        &self.stored
+    }
+
+    pub(crate) fn set_stored(&mut self, new: Stored) {
+        // `follow` may have run during the write.
+        let usage = if new.usage == Usage::Unused { self.stored.usage } else { new.usage };
+        self.stored = Stored { usage, ..new };
+    }
+
+    pub(crate) fn is_unused(&self) -> bool {
+        self.stored.usage == Usage::Unused
+    }
+
+    /// The IDs that this member tells the others.
+    pub(crate) fn told(&self) -> DirectoryIds {
+        let ids = self.stored.ids.clone();
+        if self.is_unused() { ids.without(self.own) } else { ids }
+    }
+
+    /// Notes the current members.
+    pub(crate) fn follow(&mut self, members: &[MemberRecord]) {
+        self.members = members.to_vec();
+        // A member that is alone publishes its URLs without a message.
+        if self.is_unused() && self.has_published(members) {
+            self.stored.usage = Usage::Used;
+        }
+    }
+
+    fn has_published(&self, members: &[MemberRecord]) -> bool {
+        members.iter().any(|member| member.id == self.own && !member.client_urls.is_empty())
+    }
+
+    /// Whether a vote for `candidate` may be lost with the directory. With two voters, every leader needs
+    /// the candidate's own vote too, and the voters cannot change until this member acknowledges entries.
+    /// The second member of a cluster must vote before it gets data, and cannot be removed if that fails.
+    pub(crate) fn may_forget_vote(&self, candidate: u64) -> bool {
+        let voters = self.members.iter().filter(|member| !member.is_learner);
+        voters.map(|voter| voter.id).collect::<BTreeSet<_>>() == [self.own, candidate].into()
+    }
+
+    /// Whether this member has created an empty cluster in place of the one in which `caller` has data.
+    pub(crate) fn is_second_cluster(&self, caller: u64, theirs: &DirectoryIds) -> bool {
+        self.stored.usage == Usage::Alone
+            && caller != self.own
+            && theirs.get(caller).is_some()
+            && self.stored.ids.conflicts(theirs).contains(&self.own)
+    }
+
+    /// What to store before this member handles a call.
+    ///
+    /// # Errors
+    /// [`Refused::Mismatch`].
+    pub(crate) fn receive(&self, theirs: &DirectoryIds) -> Result<Stored, Refused> {
+        let mut new = self.stored.clone();
+        new.ids.learn(theirs).map_err(Refused::Mismatch)?;
+        new.ids.limit(IDS_MAX, |id| id == self.own || has(&self.members, id));
+        Ok(new)
+    }
+
+    /// What to store before this member sends raft messages to `peer`, which has answered with its IDs and
+    /// its members. `has_promised`: it wants to send one that the peer will rely on.
+    ///
+    /// # Errors
+    /// [`Refused`].
+    pub(crate) fn connect(
+        &mut self,
+        peer: u64,
+        theirs: Option<&DirectoryIds>,
+        members: &[MemberRecord],
+        has_promised: bool,
+    ) -> Result<Stored, Refused> {
+        let (own, ids) = (self.own, &self.stored.ids);
+        if has(members, peer) && theirs.is_some_and(|theirs| theirs.is_forced_from(ids)) {
+            return Err(Refused::Forced(peer));
+        }
+        let is_other = theirs.is_some_and(|theirs| ids.conflicts(theirs).contains(&own));
+        if self.is_unused() && (is_other || self.has_published(members)) {
+            return Err(Refused::Replaced(own));
+        }
+        let mut new = self.receive(theirs.unwrap_or(ids))?;
+        // A joining member must not take the IDs of an earlier cluster that still runs at this address.
+        if self.is_unused() && !has(members, own) {
+            new.ids = ids.clone();
+        }
+        if has_promised || !self.is_unused() {
+            new.usage = Usage::Used;
+        }
+        // Any one member may be the last that knows the ID of this directory.
+        if theirs.is_some() && new.ids.get(own).is_none() {
+            self.asked.extend([own, peer]);
+            if self.members.iter().chain(members).all(|member| self.asked.contains(&member.id)) {
+                new.ids.add(own, self.random);
+            }
+        }
+        Ok(new)
+    }
+}
+
+fn has(members: &[MemberRecord], id: u64) -> bool {
+    members.iter().any(|member| member.id == id)
 }

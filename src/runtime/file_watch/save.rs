@@ -41,14 +41,14 @@ pub(super) fn save(files: &Files, losses: &[Loss], shared: &Shared) -> String {
     let re_add = re_add(shared.identity.member_id);
     match save_anywhere(files, shared) {
         Ok(path) => format!(
-            "All writes that this member has acknowledged are in the snapshot file {0}. If a majority of \
-             the cluster is intact, {re_add}. Otherwise restore that file (`kvorum snapshot restore {0} \
+            "All writes that this member has acknowledged are in the snapshot file {0}. If other \
+             members are intact, {re_add}. Otherwise restore that file (`kvorum snapshot restore {0} \
              --data-dir <new directory>`); of several members' files, take the highest revision",
             path.display()
         ),
         Err(error) => format!(
-            "No snapshot file could be saved: {error}. Start the member again. If it is refused and a \
-             majority of the cluster is intact, {re_add}. Otherwise save what is left with `kvorum \
+            "No snapshot file could be saved: {error}. Start the member again. If it is refused and \
+             other members are intact, {re_add}. Otherwise save what is left with `kvorum \
              snapshot rescue`"
         ),
     }

@@ -51,6 +51,7 @@ use super::messages::{
     ApplyTask, CheckpointTask, Flow, Install, LogTask, Proposal, RaftInput, Traced,
 };
 use super::shared::Shared;
+use super::stop_file::StopFile;
 use crate::error::Error;
 use crate::log::LogError;
 use crate::pb::kvorumpb::Refusal;
@@ -202,7 +203,13 @@ impl RaftThread {
     /// Stops the member after a failure.
     fn or_stop(&self, turn: Result<Flow, RaftFailure>) -> Flow {
         turn.unwrap_or_else(|error| {
-            self.parts.shared.fatal.raise("raft", error);
+            let shared = &self.parts.shared;
+            if let RaftFailure::Peer(Malformed::Diverged { .. }) = error {
+                StopFile::Diverged.write(shared.member_dir.as_deref());
+                shared.fatal.raise("raft", format!("{error}; {}", StopFile::Diverged));
+            } else {
+                shared.fatal.raise("raft", error);
+            }
             Flow::Stop
         })
     }

@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 use super::settings::random;
 use crate::config::{ClusterState, Config, Url};
 use crate::engine::Limits;
-use crate::log::HardState;
+use crate::log::{BOOTSTRAP, HardState};
 use crate::pb::kvorumpb::MemberRecord;
 use crate::peer::Connector;
-use crate::peer::directories::{Age, Directories};
+use crate::peer::directories::{Age, Directories, Usage};
 use crate::raft::Start;
+use crate::runtime::fatal::Fatal;
 use crate::server::blocking::blocking;
 use crate::server::discovery::registry::Registry;
 #[cfg(feature = "discovery")]
@@ -119,23 +120,33 @@ pub(super) async fn open(
 
 /// Reads the IDs of the members' data directories, or gives an ID to a new or restored directory.
 pub(super) async fn directories(
+    config: &Config,
     place: &Place,
-    member_id: u64,
+    state: &StateMachine,
     is_new: bool,
     log: &Start,
 ) -> Result<Directories, StartError> {
     let Start { start, hard_state, unread, entries, .. } = log;
     let has_entries = start.index > RESTORED.index || !unread.is_empty() || !entries.is_empty();
+    let (member_id, members) = (state.member_id(), state.members().records());
+    // All members on port 0 have the same IDs, and can get the port that a member of another cluster had.
+    let has_address = config.listen_peer_urls.iter().any(|url| url.port() != Some(0));
+    let usage = Usage::first(&members, *start == BOOTSTRAP && has_address);
     let age = if is_new {
-        Age::New
+        Age::New(usage)
     } else if has_entries || *hard_state != HardState::of_start(*start) {
         Age::Written
     } else {
-        Age::Unwritten
+        Age::Unwritten(usage)
     };
     let fsync = matches!(place, Place::Disk { fsync: true, .. });
     let (dir, random) = (place.member_dir(), random()?);
-    Ok(blocking(move || Directories::open(dir.as_deref(), fsync, member_id, age, random)).await?)
+    let open = move || Directories::open(dir.as_deref(), fsync, member_id, age, random);
+    let known = blocking(open).await?;
+    if config.force_new_cluster && !is_new {
+        known.force(&members, random).await.map_err(|error| Fatal::new(error.to_string()))?;
+    }
+    Ok(known)
 }
 
 /// Gets the members of the cluster from DNS or from a discovery service, if the flags say so.

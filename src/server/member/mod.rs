@@ -5,12 +5,12 @@
 //! output. A member has no sockets; the server owns them.
 
 mod data;
+mod peer_events;
 mod ready;
 mod settings;
 #[cfg(test)]
 mod waiting_tests;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc;
@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
+use self::peer_events::PeerEvents;
 use self::settings::{
     limits, place, random, read_cache_bytes, retention, settings, tell_settings, tracing_settings,
 };
@@ -36,9 +37,8 @@ use crate::log::LogWithFaults;
 use crate::metrics::Metrics;
 use crate::os::boot_clock::BootClock;
 use crate::os::task;
-use crate::peer::directories::Refused;
+use crate::peer::Peers;
 use crate::peer::snapshot::Incoming;
-use crate::peer::{Events, PeerEvent, Peers};
 use crate::runtime::assemble::{Durable, Network, assemble};
 use crate::runtime::auto_compact;
 use crate::runtime::fatal::FatalCell;
@@ -55,7 +55,6 @@ use crate::runtime::shared::Shared;
 use crate::runtime::space;
 use crate::runtime::{lag_watch, space_watch};
 use crate::snapshot::transfer::OutgoingSnapshots;
-use crate::startup::force;
 use crate::startup::recover::{Place, Recovery};
 use crate::trace::{Export, Tracer};
 use crate::values::ReadCache;
@@ -94,8 +93,8 @@ impl Member {
         let limits = limits(config);
         let recovery =
             data::open(config, place.clone(), found, &limits, &connector, listeners).await?;
-        let Recovery { state, start, log, storage, generations, identity, is_new } = recovery;
-        let known = data::directories(&place, identity.member_id, is_new, &start).await?;
+        let Recovery { state, start, log, storage, generations, is_new, .. } = recovery;
+        let known = data::directories(config, &place, &state, is_new, &start).await?;
         let recovered_commit = start.hard_state.commit;
         let segments = log.open_segments();
         let log = match faults {
@@ -105,18 +104,16 @@ impl Member {
         tell_settings(&metrics, config, &limits);
         metrics.identify(ETCD_VERSION, state.cluster_version(), state.member_id());
         let shared = Shared::new(state, random()?, BootClock::System, metrics);
+        let shared = Shared { member_dir: place.member_dir(), ..shared };
         let (to_raft, mailbox) = mailbox();
 
         let peers = {
             // Without pre-vote, an early campaign would disturb a cluster that has a leader.
             let is_hasty = config.initial_election_tick_advance && config.pre_vote;
-            let events = peer_events(
-                to_raft.clone(),
-                &shared,
-                place.member_dir(),
-                is_hasty,
-                has_etcd_errors,
-            );
+            let election_timeout = limits.election_timeout;
+            let events =
+                PeerEvents { is_hasty, has_etcd_errors, election_timeout, recovered_commit };
+            let events = events.handler(to_raft.clone(), &shared);
             let metrics = Arc::clone(&shared.metrics);
             Peers::new(shared.identity, known, connector, events, metrics)
         };
@@ -125,7 +122,7 @@ impl Member {
             peers: peers.clone(),
             election_timeout: limits.election_timeout,
         };
-        membership.connect();
+        membership.connect(&mut None);
         let snapshots =
             Arc::new(OutgoingSnapshots::new(Arc::clone(&shared.state), Arc::clone(&shared.pins)));
         let network = Network {
@@ -200,6 +197,8 @@ impl Member {
             snapshots,
             bytes_per_sec: config.snapshot_send_bytes_per_sec,
             pulls: Arc::new(Semaphore::new(PULLS_MAX)),
+            fatal: shared.fatal.clone(),
+            member_dir: place.member_dir(),
         });
 
         let (checkpoint, log) = (assembled.checkpoint, assembled.log);
@@ -296,50 +295,6 @@ fn tracer(config: &Config) -> Option<(Tracer, Export)> {
             None
         }
     }
-}
-
-/// Reports connection events of peers to raft, and refused proposals to the callers that wait for
-/// them. `is_hasty`: the first election need not wait for the election timeout.
-fn peer_events(
-    raft: Mailbox<RaftInput>,
-    shared: &Shared,
-    member_dir: Option<PathBuf>,
-    is_hasty: bool,
-    has_etcd_errors: bool,
-) -> Events {
-    let (waiters, fatal) = (Arc::clone(&shared.waiters), shared.fatal.clone());
-    let own = shared.identity.member_id;
-    Arc::new(move |event| {
-        let (id, is_broken) = match event {
-            PeerEvent::Connected(id) => {
-                if is_hasty {
-                    // An error means that the raft thread has stopped.
-                    let _ = raft.send(RaftInput::Connected(id));
-                }
-                return;
-            }
-            PeerEvent::Broken(id) => {
-                waiters.connection_broke();
-                // etcd waits for its election timeout.
-                (id, !has_etcd_errors)
-            }
-            PeerEvent::Unreachable(id) => (id, false),
-            PeerEvent::Refused { sequence, reason } => {
-                return waiters.refuse(sequence, reason);
-            }
-            PeerEvent::Replaced => return fatal.raise("start", Refused::Replaced(own)),
-            PeerEvent::Removed => {
-                let (member_dir, fatal) = (member_dir.clone(), fatal.clone());
-                let _detached = task::spawn_blocking(move || {
-                    member_dir.iter().for_each(|dir| force::note_removal(dir));
-                    fatal.raise_removal();
-                });
-                return;
-            }
-        };
-        // An error means that the raft thread has stopped.
-        let _ = raft.send(RaftInput::Unreachable { id, is_broken });
-    })
 }
 
 /// Receives snapshots from other members and passes them to the raft thread.

@@ -1,10 +1,9 @@
 //! Waits until the member can serve clients.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use super::Member;
 use crate::config::Config;
@@ -62,7 +61,7 @@ pub(in crate::server) struct Readiness {
 }
 
 impl Readiness {
-    /// Waits without a time limit until the member has a leader and has published its name and
+    /// Waits without a time limit until the member has a leader and data, and has published its name and
     /// client URLs. A member that the CORRUPT alarm names then compares its data with its peers'
     /// before it is ready.
     pub(in crate::server) async fn reached(
@@ -71,12 +70,23 @@ impl Readiness {
         client_urls: Vec<String>,
     ) -> Result<(), StartError> {
         let mut role = self.published.role.subscribe();
-        let mut leader = pin!(role.wait_for(|role| role.leader != 0));
+        let mut applied = self.published.applied.subscribe();
+        let mut tell = interval_at(Instant::now() + TELL_EVERY, TELL_EVERY);
+        tell.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // A member that has published is listed as started, and cannot join again with an empty directory.
         loop {
+            let has_leader = role.borrow().leader != 0;
+            if has_leader && self.published.has_data() {
+                break;
+            }
             tokio::select! {
-                _ = &mut leader => break,
+                _ = role.changed() => {}
+                _ = applied.changed() => {}
                 fatal = self.fatal.wait() => return Err(fatal.into()),
-                () = sleep(TELL_EVERY) => self.engine.log_who_is_missing(),
+                _ = tell.tick() => match has_leader {
+                    true => tracing::info!("waiting for the cluster's data from the leader"),
+                    false => self.engine.log_who_is_missing(),
+                },
             }
         }
         // A failure soon after the start is not logged: it is expected when the member starts from

@@ -8,7 +8,8 @@
 
 use std::sync::Arc;
 
-use tonic::{Request, Status};
+use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Request, Status};
 
 use crate::engine::Audit;
 use crate::peer::directories::DirectoryIds;
@@ -23,6 +24,15 @@ pub(super) struct Callers {
     audit: Audit,
 }
 
+/// Who makes a call; `None` if it does not say so.
+fn call(method: &'static str, metadata: &MetadataMap, extensions: &Extensions) -> Option<Call> {
+    let (named, client) = (Named::read(metadata)?, identity::client(metadata).ok()?);
+    let connection = extensions.get::<Arc<Connection>>();
+    let remote = connection.and_then(|connection| connection.remote);
+    let certificate = connection.and_then(|connection| connection.peer_common_name.clone());
+    Some(Call { named, client, certificate, remote, method })
+}
+
 impl Callers {
     pub(super) fn new(receiver: Arc<dyn Receiver>) -> Callers {
         Callers { receiver, audit: Audit::default() }
@@ -35,10 +45,8 @@ impl Callers {
         request: Request<T>,
     ) -> Result<(Call, T), Status> {
         let (metadata, extensions, message) = request.into_parts();
-        let connection = extensions.get::<Arc<Connection>>();
-        let remote = connection.and_then(|connection| connection.remote);
-        let Some((named, client)) = Named::read(&metadata).zip(identity::client(&metadata).ok())
-        else {
+        let Some(call) = call(method, &metadata, &extensions) else {
+            let remote = extensions.get::<Arc<Connection>>().and_then(|of| of.remote);
             let status = Status::invalid_argument(
                 "kvorum: the call does not say who calls whom: this port is for the members of \
                  the cluster, clients use --listen-client-urls",
@@ -46,8 +54,6 @@ impl Callers {
             self.audit.note_denied_peer(method, remote, None, status.message());
             return Err(status);
         };
-        let certificate = connection.and_then(|connection| connection.peer_common_name.clone());
-        let call = Call { named, client, certificate, remote, method };
         let theirs = DirectoryIds::read(&metadata);
         self.check_ids(&call, theirs.as_ref())?;
         self.admit_again(&call).await?;
@@ -56,6 +62,19 @@ impl Callers {
             received.map_err(|refused| self.denied(&call, refused.into()))?;
         }
         Ok((call, message))
+    }
+
+    /// Stops this member if the call shows that it is a second cluster beside the caller's.
+    pub(super) async fn check_second_cluster(&self, metadata: &MetadataMap, of: &Extensions) {
+        if let Some(call) = call("/kvorumpb.Peer/Members", metadata, of)
+            && let Some(theirs) = DirectoryIds::read(metadata)
+            && call.named.cluster_id == self.receiver.identity().cluster_id
+        {
+            let directories = self.receiver.directories();
+            if directories.known().is_second_cluster(call.named.from, &theirs) {
+                self.receiver.stop_as_second_cluster(&call).await;
+            }
+        }
     }
 
     /// The checks whose result can change while a stream is open.

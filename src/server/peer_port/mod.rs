@@ -5,7 +5,8 @@
 //! GET /version, /members, /downgrade/enabled
 //! ```
 //!
-//! `Members`, `Confirm` and the HTTP endpoints are open to everybody, and change nothing.
+//! `Members`, `Confirm` and the HTTP endpoints are open to everybody, and change no data. A link begins with
+//! `Members`, so that is where a member learns that it is a second cluster.
 //!
 //! Raft messages and commands for the leader are passed to the receiver in batches as they arrive,
 //! in the task of their connection. The caller is checked again for each batch: it may have been removed,
@@ -382,6 +383,7 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<MembersRequest>,
     ) -> Result<Response<MembersResponse>, Status> {
+        self.callers.check_second_cluster(request.metadata(), request.extensions()).await;
         let mut response = answer(self.receiver.members(request.into_inner().linearizable).await)?;
         self.receiver.directories().tell(response.metadata_mut());
         Ok(response)

@@ -41,10 +41,8 @@ use crate::runtime::proposer::{Forwarder, Proposer};
 use crate::runtime::raft_thread::{Outbox, RaftThread};
 use crate::runtime::shared::Shared;
 use crate::runtime::watch_hub::{HubHandle, WatchConfig};
-use crate::snapshot::records;
 use crate::snapshot::transfer::Source;
 use crate::startup::recover;
-use crate::state::StateMachine;
 use crate::storage::received_snapshot::ReceivedSnapshots;
 use crate::values::{Kv, ReadCache};
 
@@ -213,15 +211,7 @@ impl Life {
             disk.plan_store_fault(random);
         }
         let mut storage = disk.open_store();
-        let restored = records::recover(storage.as_mut())
-            .map_err(|error| Failure::of_disk(fails_at_once, &error))?;
-        let installed = restored.head.installed;
-        let state = StateMachine::restore(restored);
-        let (mut log, mut recovered) = disk.open_log();
-        if installed {
-            recover::complete_install(&mut log, &mut recovered, state.applied())
-                .map_err(|error| violation(&error))?;
-        }
+        let (state, mut log, recovered) = disk.recover(storage.as_mut(), fails_at_once)?;
         let log_may_fail = has_faults && random.chance(300);
         if log_may_fail {
             log.plan(log_fault(random));

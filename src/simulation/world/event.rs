@@ -50,7 +50,6 @@ pub(super) enum Event {
     Client,
     Fault,
     Change,
-    Loss,
     Farewell { member: usize, boot: u64 },
     Start(usize),
     Wake { member: usize, suspended: bool },

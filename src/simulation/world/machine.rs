@@ -7,10 +7,7 @@ use super::super::judge::Cursor;
 use super::super::member::Life;
 use super::super::random::Random;
 use super::event::Event;
-use crate::log::{HardState, LogStore as _};
-use crate::peer::directories::DirectoryIds;
 use crate::runtime::watch_hub::WatchStream;
-use crate::snapshot::records;
 use crate::startup::recover::{self, Bootstrap};
 use crate::state::StateMachine;
 
@@ -25,7 +22,6 @@ pub(super) struct Watching {
 pub(super) struct Machine {
     pub(super) id: u64,
     pub(super) disk: Disk,
-    pub(super) directories: DirectoryIds,
     pub(super) boots: u64,
     pub(super) life: Option<Life>,
     /// The turns that are in the event queue.
@@ -41,24 +37,16 @@ pub(super) struct Machine {
     pub(super) applied_seen: u64,
     /// Whether it knows that it was removed and will stop soon.
     pub(super) leaves: bool,
-    /// It does not start again: it was removed, or runs with another directory.
+    /// It does not start again, because it was removed.
     pub(super) gone: bool,
 }
 
 impl Machine {
     /// A machine that has never run, with a member's first state on its disk.
-    pub(super) fn new(mut state: StateMachine, random: &mut Random) -> Machine {
-        let disk = Disk::new(recover::identity(&state), random);
-        let start = state.applied();
-        if start.index > 0 {
-            let (mut log, _) = disk.open_log();
-            log.install(start, HardState::of_start(start)).expect("an empty log");
-        }
-        records::fill(disk.open_store().as_mut(), &state.take_delta()).expect("an empty store");
-        let mut machine = Machine {
+    pub(super) fn new(state: StateMachine, random: &mut Random) -> Machine {
+        Machine {
             id: state.member_id(),
-            disk,
-            directories: DirectoryIds::default(),
+            disk: Disk::with(state, random),
             boots: 0,
             life: None,
             scheduled: [false; 6],
@@ -71,15 +59,7 @@ impl Machine {
             applied_seen: 0,
             leaves: false,
             gone: false,
-        };
-        machine.create_directory(1);
-        machine
-    }
-
-    /// Gives this ID to its directory, which knows no others.
-    pub(super) fn create_directory(&mut self, id: u64) {
-        self.directories = DirectoryIds::default();
-        self.directories.add(self.id, id);
+        }
     }
 }
 

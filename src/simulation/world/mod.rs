@@ -7,7 +7,6 @@
 mod clients;
 mod event;
 mod faults;
-mod lost_directories;
 mod machine;
 mod membership;
 mod nature;
@@ -17,7 +16,6 @@ mod turns;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::event::Event;
@@ -33,12 +31,8 @@ const SECOND: u64 = 1000 * MS;
 /// Time limit for the cluster to reach its final state after the last fault.
 const LIVENESS_US: u64 = 60 * SECOND;
 
-/// Members lose their directories in one of this many seeds, unless the members change in it.
-const LOSS_EVERY: u64 = 5;
-
 /// See the module documentation.
 pub(super) struct World {
-    seed: u64,
     random: Random,
     nature: Nature,
     planted: Planted,
@@ -64,12 +58,6 @@ pub(super) struct World {
     wrote_last: bool,
     /// Number of members requested so far, including the first ones.
     named: usize,
-    /// The world of the members that have lost their directories.
-    other: Option<Box<World>>,
-    /// Raft's messages for machines that are gone from this world: sender, receiver and message.
-    undelivered: Vec<(usize, usize, Bytes)>,
-    /// Number of messages that the two worlds have refused.
-    refused: u64,
 }
 
 impl World {
@@ -81,7 +69,6 @@ impl World {
         let machines = machines.map(|state| Machine::new(state, &mut random));
         let machines = machines.collect();
         World {
-            seed,
             random,
             planted,
             now: 0,
@@ -101,9 +88,6 @@ impl World {
             last_writes: Vec::new(),
             wrote_last: false,
             named: members,
-            other: None,
-            undelivered: Vec::new(),
-            refused: 0,
             nature,
         }
     }
@@ -127,7 +111,6 @@ impl World {
                 terms: self.judge.leaders.len() as u64,
                 crashes: self.crashes,
                 reopened: self.machines.iter().map(|machine| machine.disk.reopened()).sum(),
-                refused: self.refused,
                 checked: self.judge.checked(),
             }),
             Err(Failure::Violation(what)) => {
@@ -147,8 +130,6 @@ impl World {
         self.schedule(first_fault, Event::Fault);
         if let Some(change_us) = self.nature.change_us {
             self.schedule(change_us, Event::Change);
-        } else if self.seed % LOSS_EVERY == 1 {
-            self.schedule(self.nature.chaos_us / 2, Event::Loss);
         }
         let chaos_us = self.nature.chaos_us;
         self.schedule(chaos_us, Event::Calm);
@@ -156,7 +137,6 @@ impl World {
             self.now = at;
             self.events += 1;
             self.happen(event)?;
-            self.run_other()?;
             if self.calm && self.is_over() {
                 break;
             }
@@ -221,7 +201,6 @@ impl World {
             Event::Client => self.client(),
             Event::Fault => self.fault(),
             Event::Change => self.change(),
-            Event::Loss => self.lose_directories(),
             Event::Farewell { member, boot } => self.leave(member, boot),
             Event::Wake { member, suspended } => self.wake(member, suspended),
             Event::Heal => self.heal(),

@@ -56,12 +56,6 @@ impl World {
                 if self.cut[from][to] || self.refuses(to, from, true) {
                     return;
                 }
-                if self.machines[to].gone {
-                    return self.undelivered.push((from, to, bytes));
-                }
-                if self.machines[to].life.is_some() {
-                    self.introduce(from, to);
-                }
                 if let Some(life) = &mut self.machines[to].life {
                     life.receive(RaftInput::Message(bytes), self.now);
                     let turn = if life.to_raft.has_work() { Turn::Raft } else { Turn::Tasks };

@@ -17,19 +17,18 @@
 //!
 //! A member that was removed from the cluster must not continue. Its log shows the removal only if
 //! the member received that entry. Usually the other members tell it first, and later they may no
-//! longer exist to tell it again. So the member stores the removal in a file ([`note_removal`]).
+//! longer exist to tell it again. So the member stores the removal in a file ([`StopFile`]).
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 
 use crate::log::{Entry, HardState, LogError, LogStore, Recovered};
-use crate::os::files;
 use crate::pb::kvorumpb::{Command, MemberChange, command::Request, member_change::Change};
 use crate::raft::{self, RaftError, change_entry, is_change};
+use crate::runtime::stop_file::StopFile;
 use crate::state::StateMachine;
 
 /// Why the member cannot continue alone.
@@ -41,6 +40,9 @@ pub enum ForceError {
          old: use the data directory of another member, or restore a snapshot"
     )]
     Removed(u64),
+    /// Another member has said so, as this file records.
+    #[error("{}. To use this data anyway, delete {}", ForceError::Removed(*.0), .1.display())]
+    Told(u64, PathBuf),
     /// The member never received any data.
     #[error(
         "--force-new-cluster: member {0:x} was about to join its cluster and has received no \
@@ -63,36 +65,15 @@ pub enum ForceError {
     },
 }
 
-/// The file in the member directory that records the member's removal.
-const TOLD: &str = "removed";
-
-/// Records in the member directory that other members reported this member's removal. Logs a
-/// warning if the file cannot be written.
-pub(crate) fn note_removal(member_dir: &Path) {
-    let text = "Other members have told this one that it was removed from its cluster.\n";
-    let noted = File::create(member_dir.join(TOLD)).and_then(|mut file| {
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        files::sync_directory(member_dir)
-    });
-    if let Err(error) = noted {
-        let dir = member_dir.display();
-        tracing::warn!(
-            %error,
-            %dir,
-            "cannot record that this member was removed from its cluster; do not use its data again"
-        );
-    }
-}
-
 /// Refuses to continue if other members have reported this member's removal.
 ///
 /// # Errors
-/// [`ForceError::Removed`] or [`ForceError::Directory`].
+/// [`ForceError::Told`] or [`ForceError::Directory`].
 pub(crate) fn refuse_if_told(member_dir: &Path, member_id: u64) -> Result<(), ForceError> {
-    match member_dir.join(TOLD).try_exists() {
+    let path = StopFile::Removed.path(member_dir);
+    match path.try_exists() {
         Ok(false) => Ok(()),
-        Ok(true) => Err(ForceError::Removed(member_id)),
+        Ok(true) => Err(ForceError::Told(member_id, path)),
         Err(error) => Err(ForceError::Directory { path: member_dir.to_owned(), error }),
     }
 }

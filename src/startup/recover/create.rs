@@ -249,12 +249,7 @@ fn refuse_started(member: &MemberRecord, data_dir: &Path) -> Result<(), OpenErro
     if member.client_urls.is_empty() {
         return Ok(());
     }
-    let problem = format!(
-        "member {:x} has already been bootstrapped, but its data directory {} is empty: check --data-dir",
-        member.id,
-        data_dir.display()
-    );
-    Err(OpenError::ReAdd { member: member.id, problem })
+    Err(OpenError::Emptied(member.id, data_dir.to_owned()))
 }
 
 /// Durably makes an empty log start at the applied index of a new member's state.

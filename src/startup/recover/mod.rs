@@ -62,6 +62,7 @@ use crate::log::{self, HardState, Identity, Log, LogError, LogStore, Mark, Recov
 use crate::pb::kvorumpb::MembersResponse;
 use crate::raft::{APPLIED_BYTES_MAX_ALONE, Configuration, Start};
 use crate::runtime::file_watch;
+use crate::runtime::stop_file::StopFile;
 use crate::snapshot::records;
 use crate::state::StateMachine;
 use crate::storage::{DiskGenerations, Generations, Storage};
@@ -244,6 +245,7 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
             let claim = claim.ok_or_else(|| OpenError::InUse(data_dir.clone()))?;
             adopt(&claim, wal_dir.as_deref(), *fsync, bootstrap.force_new_cluster)?;
             disk.remove_remains()?;
+            refuse_if_stopped(&disk, bootstrap)?;
             let opened = if DiskGenerations::is_new(&disk.member_dir)? {
                 refuse_if_saved(data_dir, &disk.member_dir)?;
                 disk.begin(wal_dir.is_some(), bootstrap)
@@ -261,6 +263,10 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
                 }
                 opened => opened?,
             };
+            // These exist here only after --force-new-cluster, or if the rest of the data was removed.
+            for stop in StopFile::PREVENT_START {
+                stop.remove(&disk.member_dir).map_err(|error| unusable(data_dir, error))?;
+            }
             if wal_dir.is_some() {
                 // Stops an etcd that is started by mistake with only this --data-dir.
                 Log::guard(&disk.member_dir.join("wal"));
@@ -269,6 +275,19 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
             Ok(recovery)
         }
     }
+}
+
+/// Keeps a supervisor from starting a member whose operator must first decide which data to keep.
+fn refuse_if_stopped(disk: &OnDisk<'_>, bootstrap: &Bootstrap) -> Result<(), OpenError> {
+    for stop in StopFile::PREVENT_START.into_iter().filter(|_| !bootstrap.force_new_cluster) {
+        let path = stop.path(&disk.member_dir);
+        if path.try_exists().map_err(|error| unusable(disk.data_dir, error))?
+            && Log::exists(&disk.log_dir)?
+        {
+            return Err(OpenError::Stopped { path, reason: stop.to_string() });
+        }
+    }
+    Ok(())
 }
 
 /// Keeps a member that has lost all its files from starting again without data.

@@ -68,13 +68,13 @@ use std::sync::Arc;
 
 use super::directories::OnDisk;
 use super::error::{Lost, OpenError};
-use super::force;
 use super::recover::{Bootstrap, Place, first_state, identity};
 use crate::log::{BOOTSTRAP, Identity, Log, LogError, Mark, REACHES_UNKNOWN, Recovered};
 use crate::pb::kvorumpb::CheckpointHead;
 use crate::peer::pull::Pulled;
 use crate::peer::snapshot::HasRoom;
 use crate::runtime::space;
+use crate::runtime::stop_file::StopFile;
 use crate::snapshot::records::{self, Legible};
 use crate::snapshot::transfer::{self, FillError};
 use crate::state::StateMachine;
@@ -270,7 +270,7 @@ impl Damage {
     /// `--force-new-cluster`.
     pub(crate) fn note_removal(&self) -> impl FnOnce() + use<> {
         let member_dir = self.member_dir.clone();
-        move || force::note_removal(&member_dir)
+        move || StopFile::Removed.write(Some(&member_dir))
     }
 
     /// Replaces the damaged checkpoint with a received snapshot. Blocks on disk operations; a large

@@ -1,0 +1,160 @@
+//! A machine with its flags and its data directory, and the start of its member.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use super::super::disk::Disk;
+use super::super::member::{Life, Timing};
+use super::super::random::Random;
+use super::super::{Failure, Planted};
+use crate::pb::kvorumpb::MemberRecord;
+use crate::peer::directories::{Known, Stored, Usage};
+use crate::startup::error::OpenError;
+use crate::startup::force;
+use crate::startup::recover::{self, Bootstrap};
+
+pub(super) const TIMING: Timing = Timing {
+    tick: Duration::from_millis(100),
+    election_ticks: 6,
+    pre_vote: true,
+    snapshot_entries: 10,
+    entries_kept: 3,
+    resume_ticks: 10,
+};
+
+/// Why a start can fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Defect {
+    /// The member reaches the others, but they do not reach it.
+    WrongAddress,
+    /// No snapshot fits.
+    SmallVolume,
+}
+
+/// What the log of a member advises.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Advice {
+    /// [`crate::advice::re_add`].
+    Replace,
+    /// Set `--initial-cluster` to the current members, and `--initial-cluster-state=existing`.
+    CorrectFlags,
+}
+
+pub(super) struct Directory {
+    pub(super) disk: Disk,
+    pub(super) stored: Stored,
+    /// Whether it has the file of that name.
+    pub(super) is_second_cluster: bool,
+    /// For the checks: the number of the cluster whose data it has. Each cluster that is created, restored or
+    /// forced has another one.
+    pub(super) cluster: Option<u64>,
+    /// For the checks: whether an empty directory in its place may be refused.
+    pub(super) has_taken_part: bool,
+}
+
+impl Directory {
+    pub(super) fn create(
+        flags: &Bootstrap,
+        is_restored: bool,
+        random: &mut Random,
+    ) -> Result<Directory, OpenError> {
+        let state = recover::first_state(flags, Path::new("(none)"))?;
+        let usage = Usage::first(&state.members().records(), !is_restored);
+        Ok(Directory {
+            stored: Stored::new(state.member_id(), random.next(), usage),
+            disk: Disk::with(state, random),
+            is_second_cluster: false,
+            cluster: None,
+            has_taken_part: false,
+        })
+    }
+}
+
+/// A running member.
+pub(super) struct Run {
+    pub(super) id: u64,
+    pub(super) life: Life,
+    pub(super) known: Known,
+    pub(super) has_promised: bool,
+    /// The hosts of the members that accept its messages.
+    pub(super) links: BTreeMap<u64, usize>,
+}
+
+impl Run {
+    pub(super) fn members(&self) -> Vec<MemberRecord> {
+        self.life.shared.state.outline().members.records()
+    }
+
+    pub(super) fn applied(&self) -> u64 {
+        self.life.shared.state.outline().applied.index
+    }
+
+    pub(super) fn serves(&self) -> bool {
+        self.life.shared.published.has_caught_up() && self.life.role().leader != 0
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Host {
+    pub(super) flags: Bootstrap,
+    pub(super) directory: Option<Directory>,
+    pub(super) run: Option<Run>,
+    /// Whether a supervisor starts the member whenever it has stopped.
+    pub(super) is_enabled: bool,
+    pub(super) defect: Option<Defect>,
+    pub(super) advice: Option<Advice>,
+}
+
+impl Host {
+    pub(super) fn cluster(&self) -> Option<u64> {
+        self.directory.as_ref()?.cluster
+    }
+
+    /// Starts the member with the directory that it has. `--force-new-cluster` is used once.
+    pub(super) fn start(&mut self, now: u64, random: &mut Random) -> Result<(), Failure> {
+        let directory = self.directory.as_mut().expect("a directory");
+        if std::mem::take(&mut self.flags.force_new_cluster) {
+            let (state, mut log, mut recovered) =
+                directory.disk.recover(directory.disk.open_store().as_mut(), false)?;
+            force::leave_alone(&state, &mut log, &mut recovered)
+                .map_err(|error| Failure::Violation(error.to_string()))?;
+            let stored = directory.stored.clone();
+            directory.stored = stored.forced(&state.members().records(), random.next());
+            (directory.cluster, directory.is_second_cluster) = (Some(random.next()), false);
+        }
+        if directory.is_second_cluster {
+            self.advice = Some(Advice::Replace);
+            return Ok(());
+        }
+        let boot = random.next();
+        let mut life =
+            Life::begin(&directory.disk, boot, &TIMING, Planted::Nothing, false, random)?;
+        life.behind_us = now;
+        let id = life.shared.identity.member_id;
+        let known = Known::new(id, random.next(), directory.stored.clone());
+        self.run = Some(Run { id, life, known, has_promised: false, links: BTreeMap::new() });
+        Ok(())
+    }
+
+    pub(super) fn store(&mut self, stored: Stored) {
+        self.directory.as_mut().expect("a directory").stored = stored.clone();
+        self.run.as_mut().expect("it runs").known.set_stored(stored);
+    }
+}
+
+pub(super) fn urls(host: usize) -> Vec<String> {
+    vec![format!("http://10.0.0.{host}:2380")]
+}
+
+/// The flags of `host` in a cluster on these hosts.
+pub(super) fn flags(host: usize, all: &[usize], joins: bool) -> Bootstrap {
+    Bootstrap {
+        initial_cluster: all.iter().map(|host| (format!("m{host}"), urls(*host))).collect(),
+        name: format!("m{host}"),
+        cluster_version: "3.7.0".to_owned(),
+        max_learners: all.len() as u64,
+        joins,
+        ..Bootstrap::default()
+    }
+}

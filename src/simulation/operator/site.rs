@@ -1,0 +1,281 @@
+//! The hosts and the network between them. In one round, each member has a tick, connects to its peers as a
+//! link and the peer port do, and sends its messages.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::Arc;
+
+use tokio::sync::oneshot::error::TryRecvError;
+
+use super::super::member::Transfer;
+use super::super::random::Random;
+use super::super::{Failure, Planted};
+use super::host::{Advice, Defect, Directory, Host, Run, TIMING, urls};
+use crate::pb::kvorumpb::command::Request;
+use crate::pb::kvorumpb::{MemberPublish, MemberRecord, MembersResponse, SnapshotBegin};
+use crate::peer::directories::Refused;
+use crate::raft::{Kind, Outgoing, Promise};
+use crate::runtime::membership_watch::to_connect;
+use crate::runtime::messages::RaftInput;
+use crate::startup::error::OpenError;
+
+pub(super) const HOSTS: usize = 5;
+
+pub(super) struct Site {
+    pub(super) hosts: [Host; HOSTS],
+    pub(super) random: Random,
+    planted: Planted,
+    now: u64,
+    /// The leader of each cluster and term.
+    leaders: BTreeMap<(u64, u64), u64>,
+}
+
+pub(super) fn host_of(peer_urls: &[String]) -> usize {
+    (0..HOSTS).find(|host| urls(*host) == peer_urls).expect("the URL of a host")
+}
+
+pub(super) fn require(holds: bool, rule: &str) -> Result<(), Failure> {
+    if holds { Ok(()) } else { Err(Failure::Violation(format!("not true: {rule}"))) }
+}
+
+impl Site {
+    pub(super) fn new(seed: u64, planted: Planted) -> Site {
+        let (hosts, leaders) = Default::default();
+        Site { hosts, random: Random::new(seed), planted, now: 0, leaders }
+    }
+
+    pub(super) fn run(&mut self, host: usize) -> &mut Run {
+        self.hosts[host].run.as_mut().expect("it runs")
+    }
+
+    fn directory(&mut self, host: usize) -> &mut Directory {
+        self.hosts[host].directory.as_mut().expect("a directory")
+    }
+
+    /// Cuts the power of a host. Its supervisor may start the member again.
+    pub(super) fn kill(&mut self, host: usize) {
+        let Some(run) = self.hosts[host].run.take() else { return };
+        run.life.installs.iter().for_each(|(transfer, _)| self.sent(*transfer, false));
+        drop(run);
+        self.hosts[host].directory.iter().for_each(|of| of.disk.cut_power(&mut self.random));
+        for other in self.hosts.iter_mut().filter_map(|other| other.run.as_mut()) {
+            other.links.retain(|_, to| *to != host);
+        }
+    }
+
+    fn stop(&mut self, host: usize) {
+        self.hosts[host].advice = Some(Advice::Replace);
+        self.kill(host);
+    }
+
+    pub(super) fn round(&mut self) -> Result<(), Failure> {
+        self.now += TIMING.tick.as_micros() as u64;
+        for host in 0..HOSTS {
+            if self.hosts[host].run.is_some() {
+                self.work(host)?;
+            } else if self.hosts[host].is_enabled && self.random.chance(200) {
+                self.start(host)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// What a host answers to `Members`.
+    fn answer(&self, host: usize) -> Option<MembersResponse> {
+        let Host { run, defect, .. } = &self.hosts[host];
+        let run = run.as_ref().filter(|_| *defect != Some(Defect::WrongAddress))?;
+        let (cluster_id, members) = (run.life.shared.identity.cluster_id, run.members());
+        let applied_index = run.applied();
+        Some(MembersResponse { cluster_id, members, applied_index, ..Default::default() })
+    }
+
+    pub(super) fn start(&mut self, host: usize) -> Result<(), Failure> {
+        if self.hosts[host].directory.is_none() {
+            let mut flags = self.hosts[host].flags.clone();
+            let peers = flags.initial_cluster.iter().map(|(_, urls)| host_of(urls));
+            let answers: Vec<_> = peers.filter_map(|peer| self.answer(peer)).collect();
+            flags.running = answers.get(self.random.index(answers.len().max(1))).cloned();
+            let host = &mut self.hosts[host];
+            match Directory::create(&flags, false, &mut self.random) {
+                Ok(directory) => (host.directory, host.advice) = (Some(directory), None),
+                Err(error) => {
+                    let has_run = matches!(error, OpenError::Emptied(..));
+                    host.advice =
+                        Some(if has_run { Advice::Replace } else { Advice::CorrectFlags });
+                    return Ok(());
+                }
+            }
+        }
+        self.hosts[host].start(self.now, &mut self.random)
+    }
+
+    fn work(&mut self, host: usize) -> Result<(), Failure> {
+        self.take_turns(host)?;
+        let linked: Vec<usize> = self.run(host).links.values().copied().collect();
+        let answers = linked.into_iter().filter_map(|peer| self.answer(peer));
+        let mut newer = answers.max_by_key(|answer| answer.applied_index);
+        let (planted, may_publish) = (self.planted, self.random.chance(300));
+        let run = self.run(host);
+        let members = to_connect(&run.life.shared, &mut newer);
+        run.known.follow(&members);
+        run.links.retain(|id, _| members.iter().any(|member| member.id == *id));
+
+        let (id, published) = (run.id, Arc::clone(&run.life.shared.published));
+        let has_data = published.has_data() || planted == Planted::PublishesWithoutData;
+        let publishes =
+            may_publish && has_data && run.life.role().leader != 0 && !published.has_caught_up();
+        if publishes {
+            let publish = MemberPublish { id, name: format!("m{host}"), client_urls: urls(host) };
+            let proposer = Arc::clone(&run.life.proposer);
+            run.life.spawn(async move {
+                if proposer.propose(Request::MemberPublish(publish)).await.is_ok() {
+                    published.set_caught_up();
+                }
+            });
+        }
+        let sent = mem::take(&mut *run.life.sent.lock());
+        let promises = sent.iter().any(|message| match message.promise {
+            Some(Promise::Vote) => !run.known.may_forget_vote(message.to),
+            promise => promise.is_some(),
+        });
+        if (promises || publishes || planted == Planted::UsedAtFirstContact)
+            && !mem::replace(&mut run.has_promised, true)
+        {
+            run.links.clear();
+        }
+        let has_data = run.life.shared.state.outline().applied.term > 1;
+        let (_, log) = self.directory(host).disk.open_log();
+        let voters = members.iter().filter(|member| !member.is_learner).count();
+        self.directory(host).has_taken_part |=
+            has_data || !log.entries.is_empty() || log.hard_state.vote != 0 && voters != 2;
+
+        for peer in members.iter().filter(|peer| peer.id != id) {
+            if !self.run(host).links.contains_key(&peer.id) {
+                self.connect(host, peer);
+            }
+            if self.hosts[host].run.is_none() {
+                return Ok(());
+            }
+        }
+        sent.into_iter().try_for_each(|message| self.send(host, message))?;
+        let forwards = mem::take(&mut *self.run(host).life.forwards.lock());
+        for forward in forwards {
+            let Some(&to) = self.run(host).links.get(&forward.leader) else { continue };
+            let (proposal, term) = (forward.proposal, forward.term);
+            let refusals = tokio::sync::mpsc::unbounded_channel().0;
+            let _ =
+                self.run(to).life.to_raft.send(RaftInput::Forwarded { proposal, term, refusals });
+        }
+        Ok(())
+    }
+
+    fn take_turns(&mut self, host: usize) -> Result<(), Failure> {
+        let (now, new_cluster) = (self.now, self.random.next());
+        let Run { id, life, .. } = self.run(host);
+        life.tasks_turn(now);
+        life.raft_turn(now)?;
+        while life.log_has_work() {
+            life.log_turn(now)?;
+            life.raft_turn(now)?;
+        }
+        while life.apply_turn(now)? {}
+        if life.checkpoint_has_work() {
+            life.checkpoint_turn(now)?;
+        }
+        life.make_snapshots();
+        if let Some(fatal) = life.shared.fatal.get() {
+            return Err(Failure::Violation(format!("m{host} stops: {fatal}")));
+        }
+        let (id, role) = (*id, life.role());
+        for (transfer, mut done) in mem::take(&mut life.installs) {
+            match done.try_recv() {
+                Err(TryRecvError::Empty) => self.run(host).life.installs.push((transfer, done)),
+                ended => self.sent(transfer, ended.is_ok()),
+            }
+        }
+        if !role.is_leader {
+            return Ok(());
+        }
+        let cluster = *self.directory(host).cluster.get_or_insert(new_cluster);
+        let leader = *self.leaders.entry((cluster, role.term)).or_insert(id);
+        require(leader == id, "a term has one leader")
+    }
+
+    fn connect(&mut self, host: usize, peer: &MemberRecord) {
+        let to = host_of(&peer.peer_urls);
+        let (own, told) = (self.run(host).life.shared.identity, self.run(host).known.told());
+        let answer = self.answer(to).filter(|answer| answer.cluster_id == own.cluster_id);
+        let Some(answer) = answer.filter(|_| to != host) else { return };
+        if self.planted != Planted::ServesSecondCluster
+            && self.run(to).known.is_second_cluster(own.member_id, &told)
+        {
+            self.directory(to).is_second_cluster = true;
+            return self.stop(to);
+        }
+        if self.planted != Planted::AcceptsOtherDirectories {
+            let theirs = self.run(to).known.told();
+            let run = self.run(host);
+            let has_served = run.life.shared.published.has_caught_up();
+            match run.known.connect(peer.id, Some(&theirs), &answer.members, run.has_promised) {
+                Ok(stored) => self.hosts[host].store(stored),
+                Err(Refused::Replaced(_)) => return self.stop(host),
+                Err(Refused::Forced(_)) if !has_served => return self.stop(host),
+                // This advice is for the side that the operator gives up.
+                Err(_) => return [host, to].into_iter().for_each(|at| self.advise(at)),
+            }
+            let told = self.run(host).known.told();
+            let Ok(stored) = self.run(to).known.receive(&told) else { return self.advise(to) };
+            if self.run(to).life.shared.published.is_removed(own.member_id) {
+                return self.stop(host);
+            }
+            if self.run(to).id == peer.id {
+                self.hosts[to].store(stored);
+            }
+        }
+        if self.run(to).id == peer.id {
+            self.run(host).links.insert(peer.id, to);
+        } else {
+            self.advise(to);
+        }
+    }
+
+    fn advise(&mut self, host: usize) {
+        self.hosts[host].advice = Some(Advice::Replace);
+    }
+
+    fn send(&mut self, host: usize, message: Outgoing) -> Result<(), Failure> {
+        let to = self.run(host).links.get(&message.to).copied();
+        if let Some((to, cluster)) = to.zip(self.hosts[host].cluster()) {
+            let is_same = self.hosts[to].cluster().is_none_or(|theirs| theirs == cluster);
+            require(is_same, "no message passes between two clusters")?;
+            if message.promise == Some(Promise::Entries) {
+                self.directory(to).cluster = Some(cluster);
+            }
+        }
+        if let Kind::Snapshot(mark) = message.kind {
+            let (transfer, chunks) = self.run(host).life.send_snapshot(host, message.to, mark);
+            let (id, index, term) = (transfer.snapshot, mark.index, mark.term);
+            let begin = SnapshotBegin { id, index, term, message: message.bytes };
+            let fits = to.filter(|to| self.hosts[*to].defect.is_none()).zip(chunks);
+            if !fits
+                .is_some_and(|(to, all)| self.run(to).life.receive_snapshot(transfer, begin, all))
+            {
+                self.sent(transfer, false);
+            }
+            return Ok(());
+        }
+        let (to, input) = match to {
+            Some(to) => (to, RaftInput::Message(message.bytes)),
+            None => (host, RaftInput::Unreachable { id: message.to, is_broken: false }),
+        };
+        let _ = self.run(to).life.to_raft.send(input);
+        Ok(())
+    }
+
+    fn sent(&mut self, transfer: Transfer, is_in_force: bool) {
+        let sender = self.hosts[transfer.from].run.as_mut();
+        if let Some(sender) = sender.filter(|sender| sender.life.boot == transfer.boot) {
+            sender.life.snapshot_sent(transfer, is_in_force);
+        }
+    }
+}
