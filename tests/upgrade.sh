@@ -4,7 +4,7 @@
 set -eu
 
 cd "$(dirname "$0")/.."
-[ $# -gt 0 ] || set -- 33c6825 2844bf6 5e64a32
+[ $# -gt 0 ] || set -- 33c6825 2844bf6 5e64a32 995dd34
 out=$PWD/target/upgrade
 
 for commit; do

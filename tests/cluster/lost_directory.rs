@@ -1,9 +1,18 @@
-//! Members that lose their data directories and start again with the flags of their first start.
+//! Members that lose their data directories and start again with the flags of their first start, and
+//! members that leave with `--force-new-cluster`.
 
 use std::fs;
+use std::process::Command;
+
+use kvorum::pb::etcdserverpb as pb;
 
 use crate::common::cluster::{Ask as _, Cluster, get};
+use crate::common::server;
+use crate::common::wait::until;
+use crate::joining::grown_to;
 
+const FORCE: &str = "--force-new-cluster";
+const SECOND: &str = "created a second cluster";
 const MISMATCH: &str = "data directory mismatch";
 
 async fn has(cluster: &Cluster, at: usize, key: &str) -> bool {
@@ -61,7 +70,7 @@ async fn a_cluster_that_was_created_again_and_a_survivor_both_keep_their_data() 
     cluster[0].kill();
     // The survivor removes the others, which must not take that for their own removal.
     cluster[1].forget_log();
-    cluster[0].spawn_with(&["--force-new-cluster"]);
+    cluster[0].spawn_with(&[FORCE]);
     cluster[0].wait_until_healthy();
     cluster[1].restart();
     cluster[1].wait_for_log(MISMATCH);
@@ -89,4 +98,176 @@ async fn a_member_that_has_lost_only_the_file_with_the_ids_takes_part_again() {
     cluster[0].serve();
     cluster[0].put("k", "v").await.unwrap();
     cluster.equal().await;
+}
+
+fn assert_stops(cluster: &mut Cluster, at: usize, code: i32, words: &str) {
+    assert_eq!(cluster[at].ended().code(), Some(code));
+    assert!(cluster[at].log().contains(words), "{}", cluster[at].log());
+    cluster[at].forget_log();
+}
+
+/// Follows the advice for a member whose data cannot be used.
+async fn replace(cluster: &mut Cluster, at: usize, id: u64) {
+    let other = (at + 1) % cluster.members.len();
+    cluster[at].kill();
+    if cluster.members.len() == 2 {
+        cluster[other].kill();
+        cluster[other].spawn_with(&[FORCE]);
+        cluster[other].wait_until_healthy();
+    } else {
+        until("the member to be removed", || async {
+            cluster[other].members().member_remove(pb::MemberRemoveRequest { id }).await.ok()
+        })
+        .await;
+    }
+    cluster.add(other, cluster[at].peer_url(), false).await;
+    let (new, initial) = (cluster[at].data_dir().with_extension("new"), cluster.initial());
+    cluster[at].move_to(&new);
+    cluster[at].spawn_with(&["--initial-cluster-state=existing", "--initial-cluster", &initial]);
+    cluster[at].wait_until_healthy();
+    assert!(has(cluster, at, "old").await);
+}
+
+/// Leaves only the first member of a grown cluster running, with a new directory and the key `new`.
+async fn begin_again(cluster: &mut Cluster, flags: &[&str]) {
+    cluster.members.iter_mut().for_each(|member| member.kill());
+    fs::remove_dir_all(cluster[0].data_dir()).unwrap();
+    cluster[0].spawn_with(flags);
+    cluster[0].wait_until_healthy();
+    cluster[0].put("new", "v").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_member_serves_no_second_cluster_and_is_replaced_as_it_advises() {
+    for size in [2, 3] {
+        let mut cluster = grown_to(size).await;
+        let id = cluster[0].id().await;
+        cluster[0].kill();
+        fs::remove_dir_all(cluster[0].data_dir()).unwrap();
+        cluster[0].spawn();
+        assert_stops(&mut cluster, 0, 1, SECOND);
+        replace(&mut cluster, 0, id).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_cluster_stays_stopped_and_keeps_its_writes_until_it_is_forced() {
+    let mut cluster = grown_to(2).await;
+    begin_again(&mut cluster, &[]).await;
+    cluster[0].restart();
+    cluster[1].spawn();
+    assert_stops(&mut cluster, 0, 1, SECOND);
+    cluster[1].kill();
+    cluster[0].spawn();
+    assert_stops(&mut cluster, 0, 1, SECOND);
+    cluster[0].spawn_with(&[FORCE]);
+    cluster[0].wait_until_healthy();
+    assert_survives_the_earlier_cluster(&mut cluster);
+    assert!(has(&cluster, 0, "new").await);
+}
+
+fn assert_survives_the_earlier_cluster(cluster: &mut Cluster) {
+    for _ in 0..2 {
+        cluster[1].forget_log();
+        cluster[1].spawn();
+        cluster[1].wait_for_log(MISMATCH);
+        cluster[1].kill();
+        cluster[0].terminate();
+        cluster[0].serve();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_earlier_member_does_not_stop_a_restored_cluster() {
+    let mut cluster = grown_to(2).await;
+    let file = cluster.directory.path().join("backup.db");
+    let mut save = Command::new(server::kvorum());
+    save.args(["snapshot", "save", "--endpoints", &cluster[0].client_url()]).arg(&file);
+    assert!(save.output().unwrap().status.success());
+    begin_again(&mut cluster, &["--initial-snapshot", file.to_str().unwrap()]).await;
+    assert_survives_the_earlier_cluster(&mut cluster);
+    assert!(has(&cluster, 0, "old").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_caller_without_a_certificate_does_not_stop_a_member_with_authentication() {
+    let mut cluster = grown_to(2).await;
+    begin_again(&mut cluster, &[]).await;
+    for command in ["user add root:word", "user grant-role root root", "auth enable"] {
+        let mut etcdctl = Command::new(server::kvorum());
+        etcdctl.args(["etcdctl", "--endpoints", &cluster[0].client_url()]).args(command.split(' '));
+        assert!(etcdctl.output().unwrap().status.success(), "{command}");
+    }
+    assert_survives_the_earlier_cluster(&mut cluster);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_second_of_two_members_is_replaced_as_it_advises() {
+    let mut cluster = grown_to(2).await;
+    let id = cluster[1].id().await;
+    cluster[1].kill();
+    fs::remove_dir_all(cluster[1].data_dir()).unwrap();
+    cluster[1].spawn();
+    assert_stops(&mut cluster, 1, 1, FORCE);
+    replace(&mut cluster, 1, id).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_is_forced_by_mistake_does_not_stop_the_majority() {
+    let mut cluster = grown_to(3).await;
+    let id = cluster[2].id().await;
+    cluster[2].terminate();
+    cluster[2].spawn_with(&[FORCE]);
+    (0..2).for_each(|at| cluster[at].wait_for_log("is now a separate cluster"));
+    cluster[0].put("late", "v").await.unwrap();
+    replace(&mut cluster, 2, id).await;
+    assert!(has(&cluster, 2, "late").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_good_member_can_be_forced_after_a_stale_one() {
+    let mut cluster = grown_to(3).await;
+    cluster[2].terminate();
+    cluster[0].put("late", "v").await.unwrap();
+    cluster[1].kill();
+    cluster[2].spawn_with(&[FORCE]);
+    assert_stops(&mut cluster, 0, 0, "permanently removed");
+    cluster[0].spawn_with(&[FORCE]);
+    cluster[0].wait_until_healthy();
+    assert!(has(&cluster, 0, "late").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_copy_of_a_write_survives_automatic_restarts() {
+    let mut cluster =
+        Cluster::start(&["--snapshot-count=30", "--snapshot-catchup-entries=30"]).await;
+    let (directory, copy) = (cluster[1].data_dir(), cluster.directory.path().join("copy"));
+    cluster[1].terminate();
+    assert!(Command::new("cp").arg("-a").args([&directory, &copy]).status().unwrap().success());
+    cluster[1].serve();
+    // Without an election here, the next term of the other two is new to the first member.
+    while cluster.leader().await == 2 {
+        cluster[2].terminate();
+        cluster[2].serve();
+    }
+    cluster[2].terminate();
+    for key in ["only", "a", "b"] {
+        cluster[0].put(key, "v").await.unwrap();
+    }
+    (0..2).for_each(|at| cluster[at].kill());
+    cluster[1].move_to(&copy);
+    cluster[1].spawn();
+    cluster[2].serve();
+    for writes in [6, 100] {
+        for _ in 0..writes {
+            cluster[2].put("new", "v").await.unwrap();
+        }
+        cluster[0].spawn();
+        assert_stops(&mut cluster, 0, 1, "Keep this data directory");
+    }
+    (1..3).for_each(|at| cluster[at].kill());
+    cluster[0].spawn_with(&[FORCE]);
+    cluster[0].wait_until_healthy();
+    cluster[0].restart();
+    assert!(has(&cluster, 0, "only").await);
 }

@@ -18,6 +18,7 @@ mod every_member;
 mod faults;
 mod forwarded;
 mod hand_over;
+mod joining;
 mod large;
 mod library;
 mod lost_directory;

@@ -1,0 +1,102 @@
+//! Joins that fail and are repeated, and members that miss a join.
+
+use std::fs;
+
+use kvorum::pb::etcdserverpb as pb;
+
+use crate::common::cluster::{Ask as _, Cluster};
+use crate::common::server;
+use crate::common::wait::until;
+
+/// The member reaches its peers, and they do not reach it.
+const WRONG_ADDRESS: &str = "--listen-peer-urls=http://127.0.0.1:0";
+
+/// A cluster with the key `old` that has grown from one member, as with kubeadm.
+pub(crate) async fn grown_to(size: usize) -> Cluster {
+    let mut cluster = Cluster::new(&server::kvorum(), 1, &["--strict-reconfig-check=false"], false);
+    cluster.start_all().await;
+    cluster[0].put("old", "v").await.unwrap();
+    for _ in 1..size {
+        let new = add(&mut cluster, false).await;
+        cluster[new].serve();
+    }
+    cluster
+}
+
+async fn add(cluster: &mut Cluster, is_learner: bool) -> usize {
+    let new = cluster.join(&format!("m{}", cluster.members.len() + 1));
+    cluster.add(0, cluster[new].peer_url(), is_learner).await;
+    new
+}
+
+async fn joins_with_an_empty_directory(cluster: &mut Cluster, at: usize) {
+    cluster[at].kill();
+    fs::remove_dir_all(cluster[at].data_dir()).unwrap();
+    cluster[at].serve();
+    assert!(cluster[at].read("old").await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_joins_again_after_a_start_with_a_wrong_address() {
+    let mut cluster = grown_to(2).await;
+    let new = add(&mut cluster, false).await;
+    cluster[new].spawn_with(&[WRONG_ADDRESS]);
+    cluster[new].wait_for_log("peer became active");
+    joins_with_an_empty_directory(&mut cluster, new).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_member_starts_again_after_a_start_with_a_wrong_address() {
+    let mut cluster = Cluster::new(&server::kvorum(), 3, &[], false);
+    cluster[0].spawn();
+    cluster[1].serve();
+    cluster[1].put("old", "v").await.unwrap();
+    cluster[2].spawn_with(&[WRONG_ADDRESS]);
+    cluster[2].wait_for_log("peer became active");
+    joins_with_an_empty_directory(&mut cluster, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_snapshot_has_not_arrived_is_not_started_and_joins_again() {
+    for is_learner in [false, true] {
+        let mut cluster = grown_to(1).await;
+        for key in 0..3 {
+            let mut random = kvorum::random::Rng::new(key);
+            let value: String = (0..50_000).map(|_| random.next().to_string()).collect();
+            cluster[0].put(&key.to_string(), &value).await.unwrap();
+        }
+        let new = add(&mut cluster, is_learner).await;
+        // After this restart, the first member needs the vote of a second voter.
+        cluster[0].terminate();
+        let arguments = cluster[0].arguments();
+        cluster[0].run(&arguments, &[("KVORUM_SNAPSHOT_SEND_BYTES_PER_SEC", "1000")]);
+        cluster[new].spawn();
+        cluster[new].wait_for_log("receiving a snapshot");
+        cluster[new].kill();
+        cluster[0].kill();
+        cluster[0].spawn();
+        fs::remove_dir_all(cluster[new].data_dir()).unwrap();
+        cluster[new].spawn();
+        cluster[new].wait_for_log("ready to serve client requests");
+        cluster[0].put("new", "v").await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_catches_up_with_a_leader_that_has_joined_while_it_was_down() {
+    let mut cluster = grown_to(3).await;
+    cluster[2].terminate();
+    let new = add(&mut cluster, false).await;
+    cluster[new].serve();
+    let request = pb::MoveLeaderRequest { target_id: cluster[new].id().await };
+    until("the new member to lead", || async {
+        for at in [0, 1] {
+            let _ = cluster[at].maintenance().move_leader(request).await;
+        }
+        cluster[new].status().await.filter(|status| status.leader == request.target_id)
+    })
+    .await;
+    cluster[new].put("new", "v").await.unwrap();
+    cluster[2].serve();
+    assert!(cluster[2].read("new").await.unwrap().is_some());
+}
