@@ -13,10 +13,11 @@ pub(crate) const RESCUE: &str = "To save the data that is intact, run `kvorum sn
 pub(crate) fn re_add(member: u64) -> String {
     let id = if member == 0 { "<id>".to_owned() } else { format!("{member:x}") };
     format!(
-        "check that the other members have the data (`etcdctl endpoint status`); then remove this member \
-         (`etcdctl member remove {id}`; if the others are no majority without it, as in a cluster of two, \
-         instead stop them and start the one with the newest data once with --force-new-cluster), add it \
-         again (`etcdctl member add`), move its data aside and keep it, and start it with the printed \
+        "stop the member and its automatic restarts, and check that the others have the data (`etcdctl \
+         endpoint status`; if they do not answer, stop them and run `kvorum snapshot status <data \
+         directory>`). Then remove this member (`etcdctl member remove {id}`; without a majority, as with \
+         two members, instead stop the others and start the newest once with --force-new-cluster), move its data \
+         aside and keep it, add it again (`etcdctl member add`), and start it with the printed \
          --initial-cluster and --initial-cluster-state=existing"
     )
 }

@@ -300,11 +300,16 @@ impl Engine {
             name => format!("{name} ({})", one.peer_urls.join(",")),
         };
         let unreachable = missing.iter().map(name).collect::<Vec<_>>().join(", ");
+        let advice = if connected < quorum {
+            "Start the unreachable members, or correct the network or their peer URLs"
+        } else {
+            "Check that the other members can reach this one at its peer URLs"
+        };
         tracing::warn!(
             unreachable,
-            "no leader: connected to {connected} of {count} voting members, need {quorum}. Start the \
-             unreachable members, or correct the network or their peer URLs. If they cannot return, stop \
-             all members, and start the one with the newest data once with --force-new-cluster"
+            "no leader: connected to {connected} of {count} voting members, need {quorum}. {advice}. If that \
+             is not possible, stop all members, and start the one with the newest data once with \
+             --force-new-cluster"
         );
     }
 }

@@ -153,6 +153,7 @@ impl Engine {
             versions_set_at: state.versions_set_at,
             applied_index: state.applied.index,
             level: Level::OWN.0,
+            is_ready: self.parts.shared.published.has_caught_up(),
         }
     }
 

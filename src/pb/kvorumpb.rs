@@ -440,6 +440,9 @@ pub struct MembersResponse {
     /// its level is 2 if it has a server_version, otherwise 1.
     #[prost(uint32, tag = "8")]
     pub level: u32,
+    /// Whether the receiver has been ready for clients since its start.
+    #[prost(bool, tag = "9")]
+    pub is_ready: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmRequest {

@@ -61,7 +61,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
 use self::admission::Confirmed;
-use self::directories::Directories;
+use self::directories::{Directories, DirectoryIds};
 use self::identity::{Caller, Identity, Secret};
 use self::link::Link;
 use crate::metrics::{Metrics, PeerMetrics};
@@ -220,15 +220,17 @@ impl Peers {
         }
     }
 
-    /// The member list of the connected peer that has applied the most entries.
-    pub(crate) async fn newest_members(&self) -> Option<MembersResponse> {
-        let client = |link: &Link| link.active_since().and(link.client(None));
-        let clients: Vec<Client> = self.links.read().values().filter_map(client).collect();
+    /// What the peers answer to `Members`, unless they belong to another cluster.
+    pub(crate) async fn ask_members(&self) -> Vec<MembersResponse> {
+        let clients: Vec<_> = self.links.read().values().filter_map(|to| to.client(None)).collect();
         let asked = clients.into_iter().map(|mut client| async move {
             let answer = client.members(MembersRequest::default());
-            Some(tokio::time::timeout(ACCEPT_TIMEOUT, answer).await.ok()?.ok()?.into_inner())
+            let answer = tokio::time::timeout(ACCEPT_TIMEOUT, answer).await.ok()?.ok()?;
+            let theirs = DirectoryIds::read(answer.metadata()).unwrap_or_default();
+            self.shared.directories.check(&theirs).ok()?;
+            Some(answer.into_inner()).filter(|of| of.cluster_id == self.shared.identity.cluster_id)
         });
-        join_all(asked).await.into_iter().flatten().max_by_key(|answer| answer.applied_index)
+        join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Queues an encoded raft message for the member `to`. Never blocks. Returns `false` if the

@@ -75,7 +75,9 @@ impl MembershipWatch {
         if role.is_leader || self.peers.active_since(role.leader).is_some() {
             return None;
         }
-        self.peers.newest_members().await
+        let (mut answers, own) = (self.peers.ask_members().await, self.shared.identity.member_id);
+        answers.retain(|answer| answer.members.iter().any(|member| member.id == own));
+        answers.into_iter().max_by_key(|answer| answer.applied_index)
     }
 
     /// Connects to the members of [`to_connect`].

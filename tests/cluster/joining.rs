@@ -72,6 +72,12 @@ async fn a_member_whose_snapshot_has_not_arrived_is_not_started_and_joins_again(
         cluster[0].run(&arguments, &[("KVORUM_SNAPSHOT_SEND_BYTES_PER_SEC", "1000")]);
         cluster[new].spawn();
         cluster[new].wait_for_log("receiving a snapshot");
+        if is_learner {
+            cluster[0].put("meanwhile", "v").await.unwrap();
+            let list = cluster[0].members().member_list(pb::MemberListRequest::default()).await;
+            let members = list.unwrap().into_inner().members;
+            assert!(members.iter().all(|member| member.name.is_empty() == member.is_learner));
+        }
         cluster[new].kill();
         cluster[0].kill();
         cluster[0].spawn();

@@ -158,8 +158,11 @@ async fn a_second_cluster_stays_stopped_and_keeps_its_writes_until_it_is_forced(
     cluster[1].spawn();
     assert_stops(&mut cluster, 0, 1, SECOND);
     cluster[1].kill();
-    cluster[0].spawn();
-    assert_stops(&mut cluster, 0, 1, SECOND);
+    for flags in [&[][..], &[FORCE]] {
+        cluster[0].spawn_with(flags);
+        assert_stops(&mut cluster, 0, 1, SECOND);
+    }
+    fs::remove_file(cluster[0].data_dir().join("member/second-cluster")).unwrap();
     cluster[0].spawn_with(&[FORCE]);
     cluster[0].wait_until_healthy();
     assert_survives_the_earlier_cluster(&mut cluster);
@@ -218,10 +221,30 @@ async fn a_member_that_is_forced_by_mistake_does_not_stop_the_majority() {
     let id = cluster[2].id().await;
     cluster[2].terminate();
     cluster[2].spawn_with(&[FORCE]);
-    (0..2).for_each(|at| cluster[at].wait_for_log("is now a separate cluster"));
+    (0..2).for_each(|at| cluster[at].wait_for_log("continuing without the forced member"));
+    (0..2).for_each(|at| cluster[at].restart());
     cluster[0].put("late", "v").await.unwrap();
     replace(&mut cluster, 2, id).await;
     assert!(has(&cluster, 2, "late").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_members_stay_stopped_while_the_forced_one_is_down() {
+    let mut cluster = grown_to(3).await;
+    (0..3).for_each(|at| cluster[at].kill());
+    cluster[0].spawn_with(&[FORCE]);
+    cluster[0].wait_until_healthy();
+    for code in [0, 1] {
+        (1..3).for_each(|at| cluster[at].spawn());
+        (1..3).for_each(|at| assert_stops(&mut cluster, at, code, "member/forced-out"));
+        cluster[0].kill();
+    }
+    for at in 1..3 {
+        fs::remove_file(cluster[at].data_dir().join("member/forced-out")).unwrap();
+        cluster[at].spawn();
+    }
+    cluster[1].wait_until_healthy();
+    assert!(has(&cluster, 1, "old").await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -300,15 +300,15 @@ impl Engine {
                     }
                 }
                 if members.contains(&this) {
+                    // It may have applied writes that the others have lost.
+                    let dir = self.parts.shared.member_dir.clone();
+                    let _ = task::spawn_blocking(move || StopFile::Diverged.write(dir.as_deref()))
+                        .await;
                     // Raise this member's own alarm first: nothing else may be able to raise it
                     // after the member has stopped.
                     let _ = timeout(ALARM_TIMEOUT, self.raise_corrupt(this)).await;
                     let why =
                         format!("its state at entry {index} differs from the state of a majority");
-                    // It may have applied writes that the others have lost.
-                    let dir = self.parts.shared.member_dir.clone();
-                    let _ = task::spawn_blocking(move || StopFile::Diverged.write(dir.as_deref()))
-                        .await;
                     return self.stop_as_corrupt(&why);
                 }
                 for member in members {

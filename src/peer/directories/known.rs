@@ -49,7 +49,10 @@ impl Stored {
     /// After `--force-new-cluster` on one of these members: see [`DirectoryIds::forced`].
     pub(crate) fn forced(self, members: &[MemberRecord], random: u64) -> Stored {
         let mut ids = self.ids;
-        members.iter().for_each(|member| ids.add(member.id, random));
+        // Without any IDs, this member tells the others that they were removed, as earlier versions do.
+        if ids != DirectoryIds::default() {
+            members.iter().for_each(|member| ids.add(member.id, random));
+        }
         Stored { ids: ids.forced(random), usage: Usage::Used }
     }
 }
@@ -62,8 +65,8 @@ pub(crate) enum Refused {
         "kvorum: data directory mismatch: the two members know different data directories for these members: \
          {}. One side has started with empty or restored directories, or with --force-new-cluster. Keep all \
          data directories: each can have the only copy of some data. Check the --data-dir and the volumes. \
-         If they are right, choose the side with the data that you need, and stop the members of the other \
-         side. For each of those, {}",
+         If they are right, choose the side with the data that you need. For each member of the other \
+         side, {}",
         .0.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(", "), re_add(0)
     )]
     Mismatch(Vec<u64>),
@@ -75,13 +78,12 @@ pub(crate) enum Refused {
         again = re_add(*.0)
     )]
     Replaced(u64),
-    /// This peer continues without the others. This member stops unless it still has a leader.
+    /// This peer continues without the others. `runtime::forced_watch` decides whether this member stops.
     #[error(
         "member {0:x} was started with --force-new-cluster, and is now a separate cluster. If that was a \
-         mistake, stop member {0:x}, start the members that have stopped, remove it (`etcdctl member remove \
-         {0:x}`; without a majority, start the member with the newest data once with --force-new-cluster), \
-         and add it again with an empty data directory. Otherwise stop this member, move its data aside, \
-         run `etcdctl member add` on the new cluster, and start it with the flags that this prints"
+         mistake and the other members have a leader, stop it, remove it (`etcdctl member remove {0:x}`), and \
+         add it again with an empty data directory. Keep its old one: it has the writes that it has \
+         acknowledged since. If it was intended, stop all other old members"
     )]
     Forced(u64),
     /// The file cannot be written.

@@ -184,7 +184,7 @@ fn warn_of_flags(config: &Config, state: &StateMachine, is_new: bool) {
     if !is_new {
         warn_of_other_cluster(config, members);
     }
-    let has_others = !is_new && members.records().len() > 1;
+    let has_others = (joins || !is_new) && members.records().len() > 1;
     let Some(member) = members.get(state.member_id()).filter(|_| has_others) else { return };
     let advertised: BTreeSet<&str> =
         config.initial_advertise_peer_urls.iter().map(|url| url.as_str()).collect();
@@ -195,7 +195,9 @@ fn warn_of_flags(config: &Config, state: &StateMachine, is_new: bool) {
             ?known,
             ?advertised,
             "ignored --initial-advertise-peer-urls: the other members use the peer URLs that are \
-             stored in the cluster. If this member's address has changed, run: {command}"
+             stored in the cluster. If this member's address has changed, run: {command}. If the cluster has \
+             no majority without this member, first let it listen at the stored URLs, or start another \
+             member once with --force-new-cluster and add this one again"
         );
     }
 }

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-use self::peer_events::PeerEvents;
+use self::peer_events::peer_events;
 use self::settings::{
     limits, place, random, read_cache_bytes, retention, settings, tell_settings, tracing_settings,
 };
@@ -43,6 +43,7 @@ use crate::runtime::assemble::{Durable, Network, assemble};
 use crate::runtime::auto_compact;
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::file_watch::FileWatch;
+use crate::runtime::forced_watch::ForcedWatch;
 use crate::runtime::forwarder::PeerForwarder;
 use crate::runtime::gauges::Gauges;
 use crate::runtime::mailbox::{Mailbox, mailbox};
@@ -110,10 +111,7 @@ impl Member {
         let peers = {
             // Without pre-vote, an early campaign would disturb a cluster that has a leader.
             let is_hasty = config.initial_election_tick_advance && config.pre_vote;
-            let election_timeout = limits.election_timeout;
-            let events =
-                PeerEvents { is_hasty, has_etcd_errors, election_timeout, recovered_commit };
-            let events = events.handler(to_raft.clone(), &shared);
+            let events = peer_events(to_raft.clone(), &shared, is_hasty, has_etcd_errors);
             let metrics = Arc::clone(&shared.metrics);
             Peers::new(shared.identity, known, connector, events, metrics)
         };
@@ -123,6 +121,12 @@ impl Member {
             election_timeout: limits.election_timeout,
         };
         membership.connect(&mut None);
+        let forced = ForcedWatch {
+            shared: shared.clone(),
+            peers: peers.clone(),
+            election_timeout: limits.election_timeout,
+            recovered_commit,
+        };
         let snapshots =
             Arc::new(OutgoingSnapshots::new(Arc::clone(&shared.state), Arc::clone(&shared.pins)));
         let network = Network {
@@ -239,6 +243,7 @@ impl Member {
             spawn_task("leases", &shared.fatal, assembled.leases.run()),
             task::spawn(assembled.hasher),
             task::spawn(membership.follow()),
+            task::spawn(forced.run()),
             task::spawn(engine.clone().compare_states()),
             task::spawn(engine.clone().follow_versions()),
             task::spawn(engine.clone().free_unread_values()),

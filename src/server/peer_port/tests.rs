@@ -14,6 +14,7 @@ use crate::os::test_ports::free_port;
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::refusal::Reason;
 use crate::pb::kvorumpb::{MemberRecord, RollingHash, SnapshotProgress, snapshot_chunk};
+use crate::peer::directories::{Age, Directories, Usage};
 use crate::peer::identity::Identity;
 use crate::peer::{BULK_QUEUE_BYTES, Connector, Lane, PeerEvent, Peers};
 use crate::tls::client::ClientTls;
@@ -32,6 +33,7 @@ const B: u64 = 0xb;
 
 /// A member that records the messages that it receives.
 struct Fake {
+    directories: Directories,
     removed: Mutex<BTreeSet<u64>>,
     received: mpsc::UnboundedSender<(u64, Bytes)>,
     answer: Mutex<Option<Error>>,
@@ -49,6 +51,10 @@ impl Receiver for Fake {
 
     fn secret(&self) -> Secret {
         Secret::random()
+    }
+
+    fn directories(&self) -> Directories {
+        self.directories.clone()
     }
 
     async fn admit(&self, _: &Call) -> Result<(), Status> {
@@ -170,7 +176,12 @@ impl Server {
         let url = Url::parse(url).unwrap();
         let listener = Listener::bind(&url, tls, &SocketOptions::default()).unwrap();
         let (sender, received) = mpsc::unbounded_channel();
-        let fake = Fake { removed: Mutex::default(), received: sender, answer: Mutex::default() };
+        let fake = Fake {
+            directories: Directories::default(),
+            removed: Mutex::default(),
+            received: sender,
+            answer: Mutex::default(),
+        };
         let fake = Arc::new(fake);
         let metrics = Metrics::new().unwrap();
         let (stopping, stopped) = watch::channel(false);
@@ -215,7 +226,7 @@ impl Sender {
         let metrics = Metrics::new().unwrap();
         let peers = Peers::new(
             Identity { cluster_id, member_id: B },
-            crate::peer::directories::Directories::default(),
+            Directories::open(None, false, B, Age::New(Usage::Unused), 77),
             connector,
             Arc::new(move |event| {
                 let _ = sender.send(event);
@@ -422,6 +433,20 @@ async fn all_urls_are_tried_and_calls_follow() {
     sender.peers.update(&[]);
     assert!(sender.peers.client(A).is_none());
     assert!(!sender.send("unknown"));
+}
+
+#[tokio::test]
+async fn the_id_of_a_directory_arrives_before_the_first_promise_and_nothing_is_lost() {
+    let mut server = Server::start();
+    let mut sender = Sender::to(&server.url);
+    for directory in [None, Some(77)] {
+        assert!(sender.send("message"));
+        assert_eq!(server.next().await.1, "message");
+        assert_eq!(server.fake.directories.known().told().get(B), directory);
+        sender.peers.promise();
+    }
+    assert_eq!(sender.events.try_recv(), Ok(PeerEvent::Connected(A)));
+    assert!(sender.events.is_empty());
 }
 
 #[tokio::test]

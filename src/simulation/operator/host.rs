@@ -44,8 +44,8 @@ pub(super) enum Advice {
 pub(super) struct Directory {
     pub(super) disk: Disk,
     pub(super) stored: Stored,
-    /// Whether it has the file of that name.
-    pub(super) is_second_cluster: bool,
+    /// Whether it has a file that prevents a start.
+    pub(super) has_stop_file: bool,
     /// For the checks: the number of the cluster whose data it has. Each cluster that is created, restored or
     /// forced has another one.
     pub(super) cluster: Option<u64>,
@@ -64,7 +64,7 @@ impl Directory {
         Ok(Directory {
             stored: Stored::new(state.member_id(), random.next(), usage),
             disk: Disk::with(state, random),
-            is_second_cluster: false,
+            has_stop_file: false,
             cluster: None,
             has_taken_part: false,
         })
@@ -121,9 +121,9 @@ impl Host {
                 .map_err(|error| Failure::Violation(error.to_string()))?;
             let stored = directory.stored.clone();
             directory.stored = stored.forced(&state.members().records(), random.next());
-            (directory.cluster, directory.is_second_cluster) = (Some(random.next()), false);
+            (directory.cluster, directory.has_stop_file) = (Some(random.next()), false);
         }
-        if directory.is_second_cluster {
+        if directory.has_stop_file {
             self.advice = Some(Advice::Replace);
             return Ok(());
         }

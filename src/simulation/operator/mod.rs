@@ -246,7 +246,10 @@ impl Operator {
         self.hosts().into_iter().for_each(|host| self.site.kill(host));
         self.start_forced(host)?;
         self.cluster = self.site.hosts[host].cluster();
-        self.write()
+        let mut old = self.hosts();
+        self.write()?;
+        old.retain(|old| *old != host && self.site.hosts[*old].run.iter().any(Run::serves));
+        require(old.is_empty(), "no old member serves beside a forced one")
     }
 
     fn force_by_mistake(&mut self, host: usize) -> Result<(), Failure> {
@@ -257,6 +260,10 @@ impl Operator {
         }
         self.start_forced(host)?;
         self.pass(30)?;
+        let others: Vec<usize> = self.hosts().into_iter().filter(|other| *other != host).collect();
+        if let [restarted, _, ..] = others[..] {
+            self.site.kill(restarted);
+        }
         if has_majority { self.write() } else { Ok(()) }
     }
 

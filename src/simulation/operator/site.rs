@@ -209,17 +209,23 @@ impl Site {
         if self.planted != Planted::ServesSecondCluster
             && self.run(to).known.is_second_cluster(own.member_id, &told)
         {
-            self.directory(to).is_second_cluster = true;
+            self.directory(to).has_stop_file = true;
             return self.stop(to);
         }
         if self.planted != Planted::AcceptsOtherDirectories {
             let theirs = self.run(to).known.told();
+            let cluster = self.hosts[host].cluster();
+            let mut runs =
+                self.hosts.iter().filter(|of| of.cluster() == cluster).flat_map(|of| &of.run);
+            let has_served = runs.any(|run| run.life.shared.published.has_caught_up());
             let run = self.run(host);
-            let has_served = run.life.shared.published.has_caught_up();
             match run.known.connect(peer.id, Some(&theirs), &answer.members, run.has_promised) {
                 Ok(stored) => self.hosts[host].store(stored),
                 Err(Refused::Replaced(_)) => return self.stop(host),
-                Err(Refused::Forced(_)) if !has_served => return self.stop(host),
+                Err(Refused::Forced(_)) if !has_served => {
+                    self.directory(host).has_stop_file = true;
+                    return self.stop(host);
+                }
                 // This advice is for the side that the operator gives up.
                 Err(_) => return [host, to].into_iter().for_each(|at| self.advise(at)),
             }

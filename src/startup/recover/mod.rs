@@ -279,7 +279,9 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
 
 /// Keeps a supervisor from starting a member whose operator must first decide which data to keep.
 fn refuse_if_stopped(disk: &OnDisk<'_>, bootstrap: &Bootstrap) -> Result<(), OpenError> {
-    for stop in StopFile::PREVENT_START.into_iter().filter(|_| !bootstrap.force_new_cluster) {
+    // The flag may be left from before the directory was lost.
+    let holds = |stop: &StopFile| !bootstrap.force_new_cluster || *stop == StopFile::SecondCluster;
+    for stop in StopFile::PREVENT_START.into_iter().filter(holds) {
         let path = stop.path(&disk.member_dir);
         if path.try_exists().map_err(|error| unusable(disk.data_dir, error))?
             && Log::exists(&disk.log_dir)?
