@@ -15,6 +15,7 @@ use super::format::{
 use super::guard;
 use super::recover::{self, Found, FoundSegment};
 use super::replay::Bounds;
+use super::spans::Spans;
 use super::spares::Spares;
 use super::{
     AppendReceipt, Entry, HardState, Identity, LogError, LogStore, Mark, OpenSegment, OpenSegments,
@@ -44,8 +45,10 @@ pub struct Log {
     /// The bounds without them. The header of a new segment contains these values.
     written: Bounds,
     batch: Batch,
-    /// Highest entry index in `batch`.
-    batch_last_index: u64,
+    /// The entries in `batch`, with offsets from its beginning. Their segment is not known yet.
+    batch_spans: Vec<Span>,
+    /// The entries that are written.
+    spans: Spans,
     pub(super) current: Segment,
     /// Older segments that are no longer written to, oldest first.
     sealed: VecDeque<Sealed>,
@@ -140,7 +143,8 @@ impl Log {
             appended: bounds,
             written: bounds,
             batch: Batch::default(),
-            batch_last_index: 0,
+            batch_spans: Vec::new(),
+            spans: Spans::new(spans.clone()),
             current,
             sealed,
             poison: None,
@@ -221,11 +225,10 @@ impl Log {
         resets: bool,
         entries: &[Entry],
     ) -> Result<(), LogError> {
+        let offset = self.batch.len() as u64;
         self.batch.push(hard_state, start, resets, entries)?;
         self.appended.advance(hard_state, start, resets, entries);
-        if let Some(last) = entries.last() {
-            self.batch_last_index = self.batch_last_index.max(last.index);
-        }
+        self.batch_spans.extend(Span::of(entries, 0, offset));
         Ok(())
     }
 
@@ -277,10 +280,12 @@ impl Log {
         if syncs && self.dir.fsync() {
             self.current.synced = end;
         }
-        self.current.last_index = self.current.last_index.max(self.batch_last_index);
+        for span in self.batch_spans.drain(..) {
+            self.current.last_index = self.current.last_index.max(span.last.index);
+            self.spans.push(Span { sequence, offset: offset + span.offset, ..span });
+        }
         self.written = self.appended;
         self.batch.clear();
-        self.batch_last_index = 0;
         Ok(SyncStats { bytes, write_duration, fsync_duration })
     }
 
@@ -338,6 +343,7 @@ impl LogStore for Log {
         if self.appended.check_truncate(to)? {
             self.push(None, Some(to), false, &[])?;
             self.write(true)?;
+            self.spans.remove_up_to(to.index);
             let segments = drain_below(&mut self.sealed, to.index);
             self.retire(segments);
         }
@@ -350,6 +356,7 @@ impl LogStore for Log {
         self.push(Some(hard_state), Some(start), true, &[])?;
         self.write(true)?;
         self.current.last_index = 0;
+        self.spans = Spans::default();
         let segments = drain_below(&mut self.sealed, u64::MAX);
         self.retire(segments);
         Ok(())
@@ -363,8 +370,12 @@ impl LogStore for Log {
             .map(|sealed| (sealed.sequence, &sealed.open.path, &sealed.open.file));
         match sealed.chain([(*sequence, path, file)]).find(|(of, ..)| *of == span.sequence) {
             Some((_, path, file)) => recover::read_span(path, file, span),
-            None => Err(LogError::Misuse(format!("entry {} was removed", span.first_index))),
+            None => Err(LogError::absent(span.first_index)),
         }
+    }
+
+    fn read_from(&self, index: u64) -> Result<Vec<Entry>, LogError> {
+        self.read(&self.spans.at(index).ok_or_else(|| LogError::absent(index))?)
     }
 
     fn open_segments(&self) -> OpenSegments {

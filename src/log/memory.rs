@@ -34,7 +34,8 @@ impl MemoryDisk {
     #[cfg(test)]
     pub(crate) fn holds(&self, entry: Mark) -> bool {
         let replay = self.synced.lock();
-        entry.index <= replay.bounds.start.index || replay.term(entry.index) == Some(entry.term)
+        entry.index <= replay.bounds.start.index
+            || replay.entry(entry.index).is_some_and(|held| held.term == entry.term)
     }
 }
 
@@ -98,6 +99,11 @@ impl LogStore for MemoryLog {
         }
         let bytes = std::mem::take(&mut self.waiting_bytes);
         Ok(SyncStats { bytes, ..SyncStats::default() })
+    }
+
+    fn read_from(&self, index: u64) -> Result<Vec<Entry>, LogError> {
+        let entry = self.disk.synced.lock().entry(index).cloned();
+        Ok(vec![entry.ok_or_else(|| LogError::absent(index))?])
     }
 
     fn is_quick(&self) -> bool {

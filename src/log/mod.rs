@@ -10,9 +10,9 @@
 //! ───────────────────────────────────────────────►  pwrite(7 8 9) fdatasync   all durable
 //! ```
 //!
-//! The log is read only when the process starts; after that it is only written. The caller keeps the
-//! entries that it still needs in memory. A start checks all records without keeping their entries
-//! ([`Log::open_unread`]), and then reads the entries that it needs, one [`Span`] at a time.
+//! The caller keeps the newest entries in memory. A start checks all records without keeping their entries
+//! ([`Log::open_unread`]), and then reads the entries that it needs, one [`Span`] at a time. After that,
+//! the log is read only for a member that catches up ([`LogStore::read_from`]).
 //!
 //! # On the disk
 //!
@@ -337,7 +337,12 @@ pub trait LogStore: Send {
 
     /// Reads the entries of a span of [`Recovered::unread`], which must still be in the log. Blocks.
     fn read(&self, span: &Span) -> Result<Vec<Entry>, LogError> {
-        Err(LogError::Misuse(format!("entry {} is not on disk", span.first_index)))
+        Err(LogError::absent(span.first_index))
+    }
+
+    /// Reads the synced entry at `index`, and those after it that cost no further read. Blocks.
+    fn read_from(&self, index: u64) -> Result<Vec<Entry>, LogError> {
+        Err(LogError::absent(index))
     }
 
     /// The list of the log's files, which the log keeps up to date. Empty if it is not on disk.
@@ -452,6 +457,10 @@ pub enum LogError {
 }
 
 impl LogError {
+    fn absent(index: u64) -> LogError {
+        LogError::Misuse(format!("entry {index} is not on disk"))
+    }
+
     fn io(action: &'static str, path: &Path, error: io::Error) -> LogError {
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {

@@ -141,10 +141,9 @@ impl Replay {
         Ok(())
     }
 
-    /// The term of the entry at `index`, if it exists.
-    #[cfg(test)]
-    pub(super) fn term(&self, index: u64) -> Option<u64> {
+    /// The entry at `index`, if it exists.
+    pub(super) fn entry(&self, index: u64) -> Option<&Entry> {
         let position = usize::try_from(index.checked_sub(self.bounds.start.index + 1)?).ok()?;
-        self.entries.get(position).map(|entry| entry.term)
+        self.entries.get(position)
     }
 }

@@ -1,7 +1,8 @@
 //! Where the entries of a log are in its segments.
 //!
 //! A start does not keep the entries that it checks. It keeps one [`Span`] for about every
-//! [`SPAN_BYTES`], and reads a span again when it needs its entries.
+//! [`SPAN_BYTES`], and reads a span again when it needs its entries. An open log adds the spans of its
+//! writes.
 
 use std::collections::VecDeque;
 
@@ -30,6 +31,16 @@ pub struct Span {
 }
 
 impl Span {
+    /// The spans of one record with these entries.
+    pub(super) fn of(entries: &[Entry], sequence: u64, offset: u64) -> impl Iterator<Item = Span> {
+        entries.chunk_by(|one, next| one.term == next.term).filter_map(move |entries| {
+            let (first_index, &Entry { index, term, .. }) =
+                (entries.first()?.index, entries.last()?);
+            let bytes = entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum();
+            Some(Span { first_index, last: Mark { index, term }, bytes, sequence, offset })
+        })
+    }
+
     /// The memory for the entries after they are read, in bytes.
     pub fn weight(&self) -> usize {
         let count = usize::try_from(self.last.index - self.first_index + 1).unwrap_or(usize::MAX);
@@ -37,7 +48,7 @@ impl Span {
     }
 }
 
-/// The spans of the records that were read so far, oldest first.
+/// The spans of the records that were read or written so far, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Spans {
     spans: VecDeque<Span>,
@@ -46,38 +57,48 @@ pub(super) struct Spans {
 }
 
 impl Spans {
+    pub(super) fn new(spans: Vec<Span>) -> Spans {
+        Spans { spans: spans.into(), is_open: false }
+    }
+
     /// Adds the record at `offset` in the segment `sequence`. The log has `bounds` after that record.
     pub(super) fn add(&mut self, record: &Record, sequence: u64, offset: u64, bounds: &Bounds) {
         if record.resets {
             self.spans.clear();
         }
-        let start = bounds.start.index;
+        self.remove_up_to(bounds.start.index);
+        Span::of(&record.entries, sequence, offset).for_each(|span| self.push(span));
+    }
+
+    /// Removes the entries up to `start`.
+    pub(super) fn remove_up_to(&mut self, start: u64) {
         while self.spans.front().is_some_and(|span| span.last.index <= start) {
             self.spans.pop_front();
         }
         if let Some(span) = self.spans.front_mut() {
             span.first_index = span.first_index.max(start + 1);
         }
-        let Some(first) = record.entries.first() else { return };
-        self.remove_from(first.index);
-        self.is_open &= self
-            .spans
-            .back()
-            .is_some_and(|span| span.sequence == sequence && span.weight() < SPAN_BYTES);
-        for Entry { index, term, data, context, .. } in &record.entries {
-            let (last, bytes) = (Mark { index: *index, term: *term }, data.len() + context.len());
-            match self.spans.back_mut().filter(|span| self.is_open && span.last.term == *term) {
-                Some(span) => (span.last, span.bytes) = (last, span.bytes + bytes),
-                None => self.spans.push_back(Span {
-                    first_index: *index,
-                    last,
-                    bytes,
-                    sequence,
-                    offset,
-                }),
-            }
-            self.is_open = true;
+    }
+
+    /// Adds a span of the next record. It replaces the entries from its first one on.
+    pub(super) fn push(&mut self, new: Span) {
+        self.remove_from(new.first_index);
+        let continued = self.spans.back_mut().filter(|span| {
+            self.is_open
+                && (span.sequence, span.last.term) == (new.sequence, new.last.term)
+                && span.weight() < SPAN_BYTES
+        });
+        match continued {
+            Some(span) => (span.last, span.bytes) = (new.last, span.bytes + new.bytes),
+            None => self.spans.push_back(new),
         }
+        self.is_open = true;
+    }
+
+    /// The part of a span from the entry at `index` on.
+    pub(super) fn at(&self, index: u64) -> Option<Span> {
+        let span = self.spans.get(self.spans.partition_point(|span| span.last.index < index))?;
+        (span.first_index <= index).then_some(Span { first_index: index, ..*span })
     }
 
     /// Removes the entries from `index` on.

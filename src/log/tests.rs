@@ -1365,3 +1365,37 @@ fn a_faulty_log_fails_truncation_and_install_before_they_happen() {
         assert_eq!(open(dir.path()).1.entries, entries(1, 5, 1, 5));
     }
 }
+
+#[test]
+fn an_open_log_reads_each_entry_that_it_has_and_no_other() {
+    fn change_and_read(log: &mut dyn LogStore, mut expected: Vec<Entry>) {
+        for term in 2..20 {
+            // One write of three records. The first one replaces an entry.
+            let first = expected.pop().unwrap().index;
+            for new in [entries(first, 2, term, 300), vec![], entries(first + 2, 3, term, 300)] {
+                log.append(&new, Some(hard_state(term, 0, 0))).unwrap();
+                expected.extend(new);
+            }
+            log.sync().unwrap();
+            let Entry { index, term, .. } = expected.remove(0);
+            log.truncate_prefix(Mark { index, term }).unwrap();
+            assert!(log.read_from(index).is_err() && log.read_from(first + 5).is_err());
+            for (at, entry) in expected.iter().enumerate() {
+                let read = log.read_from(entry.index).unwrap();
+                assert!(!read.is_empty() && expected[at..].starts_with(&read), "{}", entry.index);
+            }
+        }
+        log.install(Mark { index: 30, term: 30 }, hard_state(30, 0, 30)).unwrap();
+        assert!(log.read_from(31).is_err());
+    }
+    let (dir, memory, first) = (scratch(), MemoryDisk::new(IDENTITY), entries(1, 9, 1, 10));
+    let opens: [&dyn Fn() -> Box<dyn LogStore>; 2] =
+        [&|| Box::new(open(dir.path()).0), &|| Box::new(MemoryLog::open(&memory).0)];
+    for open in opens {
+        let mut log = open();
+        log.append(&first, None).unwrap();
+        log.close().unwrap();
+        drop(log);
+        change_and_read(open().as_mut(), first.clone());
+    }
+}

@@ -61,6 +61,10 @@ impl LogStore for LogWithFaults {
         self.inner.read(span)
     }
 
+    fn read_from(&self, index: u64) -> Result<Vec<Entry>, LogError> {
+        self.inner.read_from(index)
+    }
+
     fn attest(&mut self) -> Result<(), LogError> {
         self.inner.attest()
     }
