@@ -6,9 +6,11 @@
 //! The cache holds all entries that are not yet applied; the engine's admission control limits
 //! their size. It also keeps the last applied entries for members that are slightly behind: at most
 //! `--snapshot-catchup-entries`, or more if a member needs the entries after a snapshot that it is
-//! receiving, has just received, or may resume. [`APPLIED_BYTES_MAX`] limits their size. A member
-//! that is further behind receives a snapshot, even if the log on disk reaches further back: the
-//! log on disk is read only at startup.
+//! receiving, has just received, or may resume. [`APPLIED_BYTES_MAX`] limits their size in memory.
+//!
+//! Entries that such a member needs beyond that size stay in the log on disk. The cache knows only
+//! their terms and sizes ([`OnDisk`]), and `from_disk` sends them. Any other member that is further
+//! behind receives a snapshot.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -28,9 +30,51 @@ const APPLIED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// help one that is about to join.
 pub const APPLIED_BYTES_MAX_ALONE: usize = 4 * 1024 * 1024;
 
+/// The same limit while a member needs entries that are only on disk. Raft sends all entries in memory at
+/// once when the member reaches them, and the queue for that member must have room for them.
+const APPLIED_BYTES_MAX_WITH_DISK: usize = 16 * 1024 * 1024;
+/// Entries that are only on disk are given up in groups of this size, in bytes.
+const GROUP_BYTES: u64 = 1024 * 1024;
+
 /// The limit for applied entries in a cluster with so many members, in bytes.
 pub fn applied_bytes_max(members: usize) -> usize {
     if members <= 1 { APPLIED_BYTES_MAX_ALONE } else { APPLIED_BYTES_MAX }
+}
+
+/// The entries up to [`LogCache::start`] that can be read from the log on disk.
+#[derive(Default)]
+pub(super) struct OnDisk {
+    /// Oldest first, without gaps.
+    groups: VecDeque<Group>,
+    bytes: u64,
+    /// The limit for `bytes`.
+    pub(super) bytes_max: u64,
+    /// Entries that were read, while raft sends them.
+    pub(super) sending: Option<Vec<eraftpb::Entry>>,
+}
+
+/// Consecutive entries of one term.
+struct Group {
+    before: Mark,
+    last: Mark,
+    bytes: u64,
+}
+
+impl OnDisk {
+    fn push(&mut self, before: Mark, last: Mark, bytes: u64) {
+        self.bytes += bytes;
+        match self.groups.back_mut() {
+            Some(group) if group.last.term == last.term && group.bytes < GROUP_BYTES => {
+                (group.last, group.bytes) = (last, group.bytes + bytes);
+            }
+            _ => self.groups.push_back(Group { before, last, bytes }),
+        }
+    }
+
+    /// Gives up all entries.
+    pub(super) fn clear(&mut self) {
+        (self.groups, self.bytes) = (VecDeque::new(), 0);
+    }
 }
 
 /// Entries `start.index + 1 ..= last().index`, and the newest hard state.
@@ -40,6 +84,7 @@ pub struct LogCache {
     /// Size of all cached entries in bytes.
     pub(super) bytes: usize,
     entries: VecDeque<eraftpb::Entry>,
+    pub(super) on_disk: OnDisk,
     pub(super) hard_state: HardState,
     pub(super) configuration: ConfState,
     /// Snapshots that are ready to send, by receiving member.
@@ -63,6 +108,7 @@ impl LogCache {
             start,
             bytes,
             entries,
+            on_disk: OnDisk::default(),
             hard_state,
             configuration,
             offers: BTreeMap::new(),
@@ -75,6 +121,7 @@ impl LogCache {
         self.start = start;
         self.bytes = 0;
         self.entries.clear();
+        self.on_disk.clear();
         self.configuration = configuration;
         self.offers.clear();
     }
@@ -127,16 +174,49 @@ impl LogCache {
         }
     }
 
+    /// The entry before the first one that a member can be sent, from memory or from disk.
+    pub(super) fn log_start(&self) -> Mark {
+        self.on_disk.groups.front().map_or(self.start, |group| group.before)
+    }
+
+    /// Whether the entries after `index` are in memory, and far from its limit.
+    pub(super) fn is_near_end(&self, index: u64) -> bool {
+        let mut bytes = 0;
+        let mut later = self.entries.iter().rev().take_while(|entry| entry.index > index);
+        index >= self.start.index
+            && later.all(|entry| {
+                bytes += size(entry);
+                bytes <= APPLIED_BYTES_MAX_WITH_DISK
+            })
+    }
+
     /// Drops applied entries (those before `applied`) up to `forget`, and more if the cache exceeds
-    /// its size limit.
-    pub(super) fn forget_applied(&mut self, applied: u64, forget: u64) {
+    /// its size limit. Of these, it keeps the ones after `needed_after` on disk, within that limit.
+    pub(super) fn forget_applied(&mut self, applied: u64, forget: u64, needed_after: Option<u64>) {
         let ConfState { voters, learners, .. } = &self.configuration;
         let bytes_max = applied_bytes_max(voters.len() + learners.len());
-        while let Some(first) = self.entries.front()
-            && first.index < applied
-            && (first.index <= forget || self.bytes > bytes_max)
-        {
-            self.start = Mark { index: first.index, term: first.term };
+        let needed_after = needed_after.unwrap_or(u64::MAX);
+        loop {
+            let disk = &mut self.on_disk;
+            while let Some(Group { last, bytes, .. }) = disk.groups.front()
+                && (last.index <= forget
+                    || disk.bytes > disk.bytes_max
+                    || last.index <= needed_after
+                        && disk.bytes + self.bytes as u64 > bytes_max as u64)
+            {
+                disk.bytes -= bytes;
+                disk.groups.pop_front();
+            }
+            let needs_disk = (self.log_start().index..self.start.index).contains(&needed_after);
+            let is_full =
+                self.bytes > if needs_disk { APPLIED_BYTES_MAX_WITH_DISK } else { bytes_max };
+            let leaves = |first: &&eraftpb::Entry| {
+                first.index < applied && (first.index <= forget || is_full)
+            };
+            let Some(first) = self.entries.front().filter(leaves) else { return };
+            let mark = Mark { index: first.index, term: first.term };
+            self.on_disk.push(self.start, mark, size(first) as u64);
+            self.start = mark;
             self.bytes -= size(first);
             self.entries.pop_front();
         }
@@ -165,12 +245,6 @@ impl Storage for LogCache {
         max_size: impl Into<Option<u64>>,
         _context: GetEntriesContext,
     ) -> raft::Result<Vec<eraftpb::Entry>> {
-        let compacted = || raft::Error::Store(StorageError::Compacted);
-        let from = self.position(low).ok_or_else(compacted)?;
-        let to = self.position(high).ok_or_else(compacted)?;
-        if to > self.entries.len() {
-            return Err(raft::Error::Store(StorageError::Unavailable));
-        }
         // Raft asks for everything up to the end of the log after each response of a member that is
         // behind. Copy only the entries that fit into one message.
         let max_size = max_size.into().unwrap_or(u64::MAX);
@@ -180,12 +254,31 @@ impl Storage for LogCache {
             size += u64::from(entry.compute_size());
             is_first || size <= max_size
         };
+        if low <= self.start.index && low > self.log_start().index {
+            let read =
+                self.on_disk.sending.as_ref().ok_or(StorageError::LogTemporarilyUnavailable)?;
+            let rest = read.iter().skip_while(|entry| entry.index != low);
+            return Ok(rest.take_while(fits).cloned().collect());
+        }
+        let compacted = || raft::Error::Store(StorageError::Compacted);
+        let from = self.position(low).ok_or_else(compacted)?;
+        let to = self.position(high).ok_or_else(compacted)?;
+        if to > self.entries.len() {
+            return Err(raft::Error::Store(StorageError::Unavailable));
+        }
         Ok(self.entries.range(from..to).take_while(fits).cloned().collect())
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index == self.start.index {
-            return Ok(self.start.term);
+        let (start, groups) = (self.log_start(), &self.on_disk.groups);
+        if index == start.index {
+            return Ok(start.term);
+        }
+        if index > start.index
+            && let Some(group) =
+                groups.get(groups.partition_point(|group| group.last.index < index))
+        {
+            return Ok(group.last.term);
         }
         let position = self.position(index).ok_or(raft::Error::Store(StorageError::Compacted))?;
         match self.entries.get(position) {
@@ -195,7 +288,7 @@ impl Storage for LogCache {
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.start.index + 1)
+        Ok(self.log_start().index + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
@@ -203,9 +296,9 @@ impl Storage for LogCache {
     }
 
     /// Returns only the snapshot's metadata; the data is transferred separately. The snapshot must
-    /// reach at least the start of the cached log. Otherwise the entries after it would be missing.
+    /// reach at least the start of the log. Otherwise the entries after it would be missing.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        let reaches = self.start.index.max(request_index);
+        let reaches = self.log_start().index.max(request_index);
         match self.offers.get(&to) {
             Some((mark, configuration)) if mark.index >= reaches => {
                 let mut snapshot = Snapshot::default();
@@ -231,7 +324,7 @@ fn size(entry: &eraftpb::Entry) -> usize {
     size_of::<eraftpb::Entry>() + entry.data.len() + entry.context.len()
 }
 
-fn to_raft(entry: &Entry) -> eraftpb::Entry {
+pub(super) fn to_raft(entry: &Entry) -> eraftpb::Entry {
     eraftpb::Entry {
         entry_type: entry_type(entry.kind),
         term: entry.term,

@@ -26,7 +26,8 @@
 //! * An entry is committed only after a majority has it on disk, also in a cluster of one. It
 //!   may be applied before this member has it on disk: see [`Node::logged`].
 //! * [`LogCache`] holds all entries that are not yet applied and the last applied ones, so raft
-//!   never reads the disk. A member that needs older entries receives a snapshot.
+//!   never reads the disk. A member that needs older entries receives a snapshot. The caller reads
+//!   the entries after it that have left the cache meanwhile ([`Node::take_log_reads`]).
 //! * Raft's configuration matches the state machine's member list. A committed change takes effect
 //!   after the state machine has accepted it ([`Node::change_applied`]). Only one change, of one
 //!   member, is in progress at a time, so there is never a joint configuration. A leader that is
@@ -37,6 +38,7 @@ mod change;
 mod committed;
 mod drain;
 mod election;
+mod from_disk;
 mod hand_over;
 mod message;
 mod receive;
@@ -61,7 +63,8 @@ use hand_over::HandOver;
 pub use message::{Kind, Malformed, Outgoing, Promise};
 use retention::Retention;
 pub use types::{
-    Append, Configuration, Effects, Install, Progress, RaftError, ReadReady, Refused, Role, Start,
+    Append, Configuration, Effects, Install, LogRead, Progress, RaftError, ReadReady, Refused,
+    Role, Start,
 };
 use writes::Writes;
 
@@ -165,7 +168,7 @@ impl Node {
                 re_add(id),
             )));
         }
-        cache.forget_applied(applied, 0);
+        cache.forget_applied(applied, 0, None);
         let config = RaftConfig {
             id,
             election_tick: election_ticks,
@@ -191,7 +194,7 @@ impl Node {
             retention: Retention {
                 catch_up_entries: start.catch_up_entries,
                 resume_ticks: start.resume_ticks,
-                kept_for: BTreeMap::new(),
+                ..Retention::default()
             },
             probed_again: BTreeSet::new(),
             told_to_lead: None,
@@ -213,6 +216,7 @@ impl Node {
         let leads = self.raw.raft.state == StateRole::Leader;
         self.ticks += 1;
         self.go_on_handing_over();
+        self.tick_members_on_disk();
         self.probed_again.clear();
         if !leads {
             self.retention.kept_for.clear();

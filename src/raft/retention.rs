@@ -1,6 +1,6 @@
-//! Decides which applied entries stay in memory for members that are behind.
+//! Decides which applied entries are kept for members that are behind.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft::{ProgressState, SnapshotStatus};
 
@@ -9,7 +9,7 @@ use crate::invariant::invariant;
 use crate::log::Mark;
 
 /// The settings and members that decide which applied entries are kept.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Retention {
     /// `--snapshot-catchup-entries`.
     pub(super) catch_up_entries: u64,
@@ -17,6 +17,12 @@ pub(super) struct Retention {
     pub(super) resume_ticks: u64,
     /// Members that need a snapshot, or were sent one, until they have the log after it.
     pub(super) kept_for: BTreeMap<u64, KeptFor>,
+    /// The members for which entries are being read from disk.
+    pub(super) reading: BTreeSet<u64>,
+    /// The members for which a read has begun since the last tick.
+    pub(super) probed: BTreeSet<u64>,
+    /// For each read whose entries are sent and not acknowledged: the member, and the last index.
+    pub(super) reads_sent: Vec<(u64, u64)>,
 }
 
 /// How long to keep the log after a snapshot that is no longer being sent.
@@ -60,12 +66,7 @@ impl Node {
     }
 
     pub(super) fn keep_log_for(&mut self, id: u64, behind: u64, is_in_force: bool) {
-        let patience = if is_in_force {
-            self.election_timeout.election_ticks as u64
-        } else {
-            self.retention.resume_ticks
-        };
-        let until = self.ticks + patience;
+        let until = self.ticks + self.retention.resume_ticks;
         self.retention.kept_for.insert(id, KeptFor { behind, is_in_force, until });
     }
 
@@ -83,28 +84,57 @@ impl Node {
         self.committed.applied = index;
         let index = self.committed.applied_and_logged();
         self.raw.advance_apply_to(index);
-        let keep = index.saturating_sub(self.retention.catch_up_entries);
-        let forget = self.not_needed_of(keep);
-        self.raw.mut_store().forget_applied(index, forget);
+        self.forget_applied();
     }
 
-    /// The highest index, at most `last`, up to which no member needs entries because of a
-    /// snapshot.
-    fn not_needed_of(&mut self, last: u64) -> u64 {
-        let members = self.raw.raft.prs();
+    /// Sets the size of the entries that may be kept only on disk, in bytes. It is 0 at first.
+    pub fn keep_on_disk_at_most(&mut self, bytes: u64) {
+        self.raw.mut_store().on_disk.bytes_max = bytes;
+        self.forget_applied();
+    }
+
+    /// The entry after which the log on disk must not be truncated, because a member may need it.
+    pub fn kept_on_disk_after(&self) -> Option<Mark> {
+        let cache = self.raw.store();
+        let is_needed = self.needed_after().is_some() || cache.log_start() != cache.start;
+        (is_needed && cache.on_disk.bytes_max > 0).then(|| cache.log_start())
+    }
+
+    fn forget_applied(&mut self) {
+        let applied = self.raw.raft.raft_log.applied;
+        let last = applied.saturating_sub(self.retention.catch_up_entries);
+        let (members, cache) = (self.raw.raft.prs(), self.raw.store());
         self.retention.kept_for.retain(|id, kept| {
             let Some(progress) = members.get(*id) else { return false };
             kept.behind = kept.behind.max(goes_on_behind(progress));
-            let has_it = progress.state == ProgressState::Replicate && progress.matched >= last;
+            let has_it = progress.state == ProgressState::Replicate
+                && progress.matched >= last
+                && cache.is_near_end(progress.matched);
             !has_it && self.ticks <= kept.until
         });
-        let needed = members.iter().filter_map(|(_, progress)| under_way(progress));
-        needed.chain(self.retention.kept_for.values().map(|kept| kept.behind)).fold(last, u64::min)
+        let needed = self.needed_after();
+        self.raw.mut_store().forget_applied(applied, last.min(needed.unwrap_or(last)), needed);
+        if needed.is_some_and(|needed| needed < self.log_start()) {
+            tracing::warn!(
+                limit_bytes = self.raw.store().on_disk.bytes_max,
+                "cannot keep more of the raft log for a member that catches up, so it will need \
+                 another snapshot; check that its network and disk are faster than the writes, and \
+                 that this member's disk has free space"
+            );
+        }
     }
 
-    /// The index before the first cached entry. A snapshot must reach at least this index.
+    /// The lowest index after which a member needs the log because of a snapshot, and can still get it.
+    fn needed_after(&self) -> Option<u64> {
+        let sent = self.raw.raft.prs().iter().filter_map(|(_, progress)| under_way(progress));
+        let kept = self.retention.kept_for.values().map(|kept| kept.behind);
+        sent.chain(kept).filter(|index| *index >= self.log_start()).min()
+    }
+
+    /// The index before the first entry that a member can be sent. A snapshot must reach at least this
+    /// index.
     pub fn log_start(&self) -> u64 {
-        self.raw.store().start.index
+        self.raw.store().log_start().index
     }
 
     /// Returns the members that need a snapshot. The caller creates one of the current state. The
@@ -113,7 +143,9 @@ impl Node {
     pub(super) fn take_wanted(&mut self) -> Vec<u64> {
         let wanted = self.raw.mut_store().take_wanted();
         for id in &wanted {
-            let waited_for = self.retention.kept_for.get(id).filter(|kept| !kept.is_in_force);
+            let waited_for = self.retention.kept_for.get(id);
+            let waited_for =
+                waited_for.filter(|kept| !kept.is_in_force && kept.behind >= self.log_start());
             let behind = waited_for.map_or(self.raw.raft.raft_log.applied, |kept| kept.behind);
             self.keep_log_for(*id, behind, false);
         }

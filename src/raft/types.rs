@@ -1,5 +1,7 @@
 //! The inputs and outputs of a raft node.
 
+use std::ops::RangeInclusive;
+
 use super::message::Outgoing;
 use crate::log::{Entry, HardState, Mark, Span};
 
@@ -22,8 +24,8 @@ pub struct Start {
     pub election_ticks: usize,
     /// `--snapshot-catchup-entries`: number of applied entries to keep for members that are behind.
     pub catch_up_entries: u64,
-    /// Number of ticks during which an interrupted snapshot transfer can resume. The log after the
-    /// snapshot is kept for that time.
+    /// Number of ticks during which an interrupted snapshot transfer can resume, or a member that
+    /// has installed a snapshot can be silent. The log after the snapshot is kept for that time.
     pub resume_ticks: u64,
     /// `--pre-vote`.
     pub pre_vote: bool,
@@ -83,6 +85,17 @@ pub struct Append {
     pub entries: Vec<Entry>,
     /// The newest term, vote and commit index, if they changed since the last write.
     pub hard_state: Option<HardState>,
+}
+
+/// Entries to read from the log on disk, for a member that is behind.
+#[derive(Debug)]
+pub struct LogRead {
+    /// The member.
+    pub to: u64,
+    /// The entries. All of them are committed and synced.
+    pub indexes: RangeInclusive<u64>,
+    /// The read ends earlier, with the entry that reaches this size.
+    pub bytes: usize,
 }
 
 /// A read that may run once this index is applied.

@@ -2,7 +2,7 @@
 //!
 //! It writes all waiting appends together and syncs once (group commit), so the cost of a sync is
 //! shared. Only then are the writes reported as persisted. After a failed write or sync, it stops
-//! the member.
+//! the member. Between the writes, it reads entries for members that catch up.
 //!
 //! The raft thread of a member that is alone writes its appends itself. This thread then does the rest:
 //! truncation, the proof of the last write, and the report of a failure.
@@ -17,6 +17,7 @@ use super::mailbox::Mailbox;
 use super::messages::{Flow, LogTask, RaftInput};
 use crate::log::{LogError, Mark};
 use crate::metrics::Metrics;
+use crate::raft::LogRead;
 
 /// Maximum appends synced together. They are in memory anyway; the limit keeps the first of them
 /// from waiting for a very long write.
@@ -69,6 +70,7 @@ impl LogThread {
         let mut truncate = None;
         let mut persisted = None;
         let mut installed = None;
+        let mut reads = Vec::new();
         let mut traced = Vec::new();
         let waiting = std::iter::once(first).chain(self.tasks.try_iter());
         for task in waiting.take(APPENDS_PER_SYNC) {
@@ -80,11 +82,16 @@ impl LogThread {
                 }
                 LogTask::Written => writer.check()?,
                 LogTask::Truncate(to) => truncate = Some(to),
+                LogTask::KeepAfter(mark) => {
+                    writer.kept_after = mark;
+                    truncate = truncate.or(writer.postponed.filter(|_| mark.is_none()));
+                }
+                LogTask::Read(read) => reads.push(read),
                 LogTask::Install { start, hard_state, number, done } => {
                     // When this returns, the installation and all earlier appends are durable.
                     writer.change(|log| log.install(start, hard_state))?;
                     // An earlier truncation is obsolete: those entries are gone.
-                    truncate = None;
+                    (truncate, writer.postponed) = (None, None);
                     persisted = Some(number);
                     installed = Some((start, done));
                 }
@@ -114,11 +121,11 @@ impl LogThread {
             );
             let _ = done.send(());
         }
+        for read in &reads {
+            self.read(read);
+        }
         if let Some(to) = truncate {
-            self.writer.lock().change(|log| log.truncate_prefix(to))?;
-            self.metrics.kvorum_raft_log_truncations_total.inc();
-            self.tell_first_index(to);
-            tracing::info!(index = to.index, term = to.term, "compacted Raft logs");
+            self.truncate(to)?;
         }
         if stop {
             // Proves that everything was synced: anything missing at the next start is damage.
@@ -126,6 +133,38 @@ impl LogThread {
             return Ok(Flow::Stop);
         }
         Ok(Flow::GoOn)
+    }
+
+    /// This member has applied the entries, so a failure does not stop it.
+    fn read(&self, read: &LogRead) {
+        let entries = self.writer.lock().read_for(read).unwrap_or_else(|error| {
+            tracing::warn!(
+                %error,
+                member = format!("{:x}", read.to),
+                "cannot read the raft log for a member that is behind, sending a snapshot instead; \
+                 check the disk of --data-dir or --wal-dir, and its free space"
+            );
+            Vec::new()
+        });
+        let _ = self.raft.send(RaftInput::LogRead { to: read.to, entries });
+    }
+
+    /// Removes the entries up to `wanted` that no member needs.
+    fn truncate(&self, wanted: Mark) -> Result<(), LogError> {
+        let mut writer = self.writer.lock();
+        let kept = writer.kept_after.filter(|kept| kept.index < wanted.index);
+        writer.postponed = kept.and(Some(wanted));
+        let first_index = self.metrics.kvorum_raft_log_first_index.get();
+        if kept.is_some_and(|kept| (kept.index as i64) < first_index) {
+            return Ok(());
+        }
+        let to = kept.unwrap_or(wanted);
+        writer.change(|log| log.truncate_prefix(to))?;
+        drop(writer);
+        self.metrics.kvorum_raft_log_truncations_total.inc();
+        self.tell_first_index(to);
+        tracing::info!(index = to.index, term = to.term, "compacted Raft logs");
+        Ok(())
     }
 
     fn tell_first_index(&self, start: Mark) {

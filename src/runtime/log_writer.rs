@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::timing::SyncTimes;
-use crate::log::{Entry, LogError, LogStore, Span};
+use crate::log::{Entry, LogError, LogStore, Mark, Span};
 use crate::metrics::Metrics;
-use crate::raft::Append;
+use crate::raft::{Append, LogRead};
 
 /// Idle time after which an empty write proves that the last write was synced.
 const ATTEST_AFTER: Duration = Duration::from_millis(10);
@@ -33,6 +33,10 @@ pub(crate) struct LogWriter {
     unproven_since: Option<Instant>,
     /// Whether the log is in memory. Even without fsync, the kernel can make a write wait for a disk.
     pub(crate) is_quick: bool,
+    /// A member may need the entries after this one.
+    pub(super) kept_after: Option<Mark>,
+    /// The newest truncation, if `kept_after` has prevented a part of it.
+    pub(super) postponed: Option<Mark>,
     sync_times: SyncTimes,
     has_peers: Box<dyn Fn() -> bool + Send>,
     metrics: Arc<Metrics>,
@@ -54,6 +58,8 @@ impl LogWriter {
             failure: None,
             is_changing: false,
             unproven_since,
+            kept_after: None,
+            postponed: None,
             sync_times,
             has_peers,
             metrics,
@@ -92,6 +98,21 @@ impl LogWriter {
     /// Reads entries that were in the log at the start. Blocks.
     pub(super) fn read(&self, span: &Span) -> Result<Vec<Entry>, LogError> {
         self.log.read(span)
+    }
+
+    /// Reads entries for a member that is behind. Blocks.
+    pub(super) fn read_for(&self, read: &LogRead) -> Result<Vec<Entry>, LogError> {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        loop {
+            for entry in self.log.read_from(read.indexes.start() + entries.len() as u64)? {
+                bytes += size_of::<Entry>() + entry.data.len() + entry.context.len();
+                let is_last = bytes >= read.bytes || entry.index >= *read.indexes.end();
+                entries.push(entry);
+                if is_last {
+                    return Ok(entries);
+                }
+            }
+        }
     }
 
     /// Adds entries, which are durable after the next [`LogWriter::sync`].

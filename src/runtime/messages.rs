@@ -13,7 +13,7 @@ use crate::faults::Gate;
 use crate::log::{Entry, HardState, Mark};
 use crate::peer::Refusals;
 use crate::peer::snapshot::Arrived;
-use crate::raft::{Append, Change, Configuration};
+use crate::raft::{Append, Change, Configuration, LogRead};
 use crate::snapshot::records::Written;
 use crate::state::{Delta, StateMachine};
 use crate::storage::received_snapshot::ReceivedSnapshot;
@@ -66,6 +66,13 @@ pub(crate) enum RaftInput {
         index: u64,
         /// Whether the receiver installed it.
         is_in_force: bool,
+    },
+    /// The result of a [`LogTask::Read`].
+    LogRead {
+        /// The member that needs the entries.
+        to: u64,
+        /// Empty if they cannot be read.
+        entries: Vec<Entry>,
     },
     /// Messages reach this member from now on.
     Connected(u64),
@@ -131,6 +138,10 @@ pub(crate) enum LogTask {
     Written,
     /// Everything up to this entry is in a durable checkpoint: truncate the log.
     Truncate(Mark),
+    /// A member may need the entries after this one, so truncations end there. `None` completes them.
+    KeepAfter(Option<Mark>),
+    /// Read entries for a member. Raft asks for one read per member at a time.
+    Read(LogRead),
     /// The current checkpoint holds an installed snapshot. Restart the log after it, then report
     /// `number` as persisted.
     Install {

@@ -70,6 +70,10 @@ const UNWRITTEN_BYTES_LOW: usize = 512 * 1024;
 /// While the disks have space for a write of this size, a write that is too large is refused on its
 /// own, without refusing all others.
 const SMALL_WRITE_BYTES: u64 = 64 << 10;
+/// The log that is kept for the receiver of a snapshot may exceed twice the size of the data by this much,
+/// in bytes. A link that is faster than the writes needs less than the size of the data. The rest is for
+/// the installation, for interruptions, and for data that is compacted meanwhile.
+const KEPT_LOG_EXTRA_BYTES: u64 = 512 << 20;
 /// Interval between checks of the free space.
 pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -187,8 +191,10 @@ impl Shortage {
     /// Called when a write was refused for lack of space. From then on all writes that need space
     /// are refused, until a check finds more space.
     pub(crate) fn run_short(&self) {
+        // The raft thread takes this lock, so it is not held while a message is logged.
+        let seen = self.seen.lock().clone();
         if !self.disk_is_low.swap(true, Ordering::AcqRel)
-            && let Some(Seen { directory, free_bytes, kept_bytes }) = &*self.seen.lock()
+            && let Some(Seen { directory, free_bytes, kept_bytes }) = seen
         {
             tracing::error!(
                 directory = %directory.display(),
@@ -203,6 +209,14 @@ impl Shortage {
     /// Whether the log should keep as few entries as possible.
     pub(super) fn is_tight(&self) -> bool {
         self.log_bytes_max.load(Ordering::Relaxed) != usize::MAX
+    }
+
+    /// The limit for entries that stay on disk for the receivers of snapshots. They leave as much space for
+    /// new writes as they take, and are given up before the disk [is tight](Shortage::is_tight).
+    pub(super) fn kept_log_bytes_max(&self, data_bytes: u64) -> u64 {
+        let room =
+            |seen: &Seen| seen.free_bytes.saturating_sub(seen.kept_bytes + RESERVE_BYTES_MAX);
+        self.seen.lock().as_ref().map_or(u64::MAX, room).min(2 * data_bytes + KEPT_LOG_EXTRA_BYTES)
     }
 
     /// Whether the log should be truncated after this many bytes of records.
@@ -457,6 +471,16 @@ mod tests {
         let space = DiskSpace { total_bytes: 64 * MIB, free_bytes: free_mib * MIB };
         let directory = PathBuf::from("/var/lib/etcd");
         shortage.note(Some((space, &directory)), 0, owed_mib * MIB, 0);
+    }
+
+    #[test]
+    fn the_log_for_other_members_is_limited_by_the_data_and_the_free_space() {
+        let shortage = Shortage::default();
+        assert_eq!(shortage.kept_log_bytes_max(100 * MIB), 712 * MIB);
+        for (free_mib, kept_mib) in [(5000, 712), (300, 200), (100, 0), (1, 0)] {
+            note(&shortage, free_mib, 0);
+            assert_eq!(shortage.kept_log_bytes_max(100 * MIB), kept_mib * MIB);
+        }
     }
 
     #[test]

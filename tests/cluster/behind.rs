@@ -5,6 +5,7 @@ use kvorum::pb::etcdserverpb as pb;
 
 use crate::common::cluster::{Ask as _, Cluster, put};
 use crate::common::last_used;
+use crate::common::scrape::Scrape;
 use crate::common::server;
 use crate::common::wait::{soon, until};
 use crate::every_member::Watch;
@@ -61,6 +62,47 @@ async fn a_member_that_fell_behind_is_sent_the_state_again_and_again() {
         assert_eq!(watch.next().await.0, revision);
         cluster.equal().await;
     }
+}
+
+/// The writes exceed what the leader keeps in memory, and would truncate its log many times.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_snapshot_is_enough_although_much_is_written_during_its_transfer() {
+    let flags = [
+        "--snapshot-count=5",
+        "--snapshot-catchup-entries=2",
+        "--unsafe-no-fsync",
+        "--election-timeout=5000",
+    ];
+    let mut cluster = Cluster::new(&server::kvorum(), 3, &flags, false);
+    for member in &mut cluster.members[..2] {
+        let arguments = member.arguments();
+        member.run(&arguments, &[("KVORUM_SNAPSHOT_SEND_BYTES_PER_SEC", "4000000")]);
+    }
+    let (leader, value) = (cluster.leader().await, "v".repeat(1 << 20));
+    for _ in 0..8 {
+        cluster[leader].put("before", &value).await.unwrap();
+    }
+    cluster[2].spawn();
+    cluster[2].wait_for_log("receiving a snapshot");
+    // With a part of the data, the transfer can resume if its connection is closed.
+    until("a part of the snapshot", || async {
+        let file = cluster[2].data_dir().join("member/snap/incoming-1.image/frozen");
+        (file.metadata().ok()?.len() > 1000).then_some(())
+    })
+    .await;
+    cluster[2].freeze();
+    for _ in 0..90 {
+        cluster[leader].put("during", &value).await.unwrap();
+    }
+    cluster[2].signal(rustix::process::Signal::CONT);
+    cluster[2].wait_until_healthy();
+    assert_eq!(cluster[2].log().matches("installed snapshot").count(), 1);
+    cluster.equal().await;
+    until("the postponed truncation", || async {
+        let scrape = Scrape::of(&cluster[leader].client_address());
+        (scrape.value("kvorum_raft_log_first_index") > 30.0).then_some(())
+    })
+    .await;
 }
 
 /// A watch at a member that stood still goes on where it was, whether the member catches up

@@ -8,6 +8,7 @@ use raft::eraftpb::MessageType;
 use super::*;
 use crate::log::Mark;
 
+mod from_disk_tests;
 mod hand_over_tests;
 mod last_voter_tests;
 mod random_turns_tests;
@@ -894,7 +895,7 @@ fn the_log_behind_a_snapshot_is_kept_for_a_member_that_has_acknowledged_it() {
 }
 
 #[test]
-fn who_has_a_snapshot_and_says_nothing_is_not_waited_for() {
+fn who_has_a_snapshot_and_says_nothing_is_waited_for_like_an_interrupted_transfer() {
     let mut all = OneBehind::new();
     all.send_snapshot();
     all.put_in_force();
@@ -906,7 +907,7 @@ fn who_has_a_snapshot_and_says_nothing_is_not_waited_for() {
     let answer = bare(MessageType::MsgHeartbeatResponse, all.behind, all.leader, all.mark.term);
     all.leader().step(&answer).unwrap();
     all.write(20);
-    all.assert_is_waited_for(10);
+    all.assert_is_waited_for(RESUME_TICKS);
 }
 
 #[test]

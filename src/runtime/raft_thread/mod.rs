@@ -53,7 +53,7 @@ use super::messages::{
 use super::shared::Shared;
 use super::stop_file::StopFile;
 use crate::error::Error;
-use crate::log::LogError;
+use crate::log::{LogError, Mark};
 use crate::pb::kvorumpb::Refusal;
 use crate::peer::snapshot::Arrived;
 use crate::raft::{
@@ -143,6 +143,8 @@ pub(crate) struct RaftThread {
     is_silent: bool,
     /// The received snapshot whose message raft is processing.
     arrived: Option<Arrived>,
+    /// The last [`LogTask::KeepAfter`].
+    kept_after: Option<Mark>,
     slow_disk: SlowDisk,
     traces: Traces,
 }
@@ -176,6 +178,7 @@ impl RaftThread {
             resigns: false,
             is_silent: false,
             arrived: None,
+            kept_after: None,
             slow_disk: SlowDisk::default(),
             traces: Traces::default(),
         }
@@ -290,6 +293,9 @@ impl RaftThread {
             self.parts.shared.metrics.server_slow_read_indexes_total.inc();
         }
         self.carry_out(now)?;
+        for read in self.parts.node.take_log_reads() {
+            let _ = self.parts.log.send(LogTask::Read(read));
+        }
         Ok(Flow::GoOn)
     }
 
@@ -341,6 +347,19 @@ impl RaftThread {
             self.next_tick = now + self.parts.tick;
         }
         self.parts.shared.published.progress.send_replace(self.parts.node.progress());
+        self.keep_log();
+    }
+
+    /// Tells the log thread which entries the receivers of snapshots need, as far as the disk has space.
+    fn keep_log(&mut self) {
+        let RaftParts { node, shared, log, .. } = &mut self.parts;
+        node.keep_on_disk_at_most(
+            shared.shortage.kept_log_bytes_max(shared.published.size_bytes()),
+        );
+        let after = node.kept_on_disk_after();
+        if std::mem::replace(&mut self.kept_after, after) != after {
+            let _ = log.send(LogTask::KeepAfter(after));
+        }
     }
 
     /// Whether to tick a leader whose oldest write has waited for this long.
@@ -389,6 +408,7 @@ impl RaftThread {
             RaftInput::SnapshotSent { to, index, is_in_force } => {
                 node.report_snapshot(to, index, is_in_force);
             }
+            RaftInput::LogRead { to, entries } => node.send_read(to, &entries),
             RaftInput::Connected(id) => node.peer_connected(id)?,
             RaftInput::Unreachable { id, is_broken: true } => node.peer_disconnected(id),
             RaftInput::Unreachable { id, is_broken: false } => node.report_unreachable(id),
@@ -505,6 +525,8 @@ impl RaftThread {
                 self.send(message);
             }
             for to in snapshots_wanted {
+                // Must reach the log thread before any truncation beyond the snapshot.
+                self.keep_log();
                 self.parts.outbox.make_snapshot(to, self.parts.node.log_start());
             }
             if let Some(install) = install {
