@@ -375,6 +375,9 @@ pub struct SnapshotBegin {
     /// Raft's message, to be stepped once the image is there; empty if the image was asked for.
     #[prost(bytes = "bytes", tag = "4")]
     pub message: ::prost::bytes::Bytes,
+    /// About how much disk space the image takes at the receiver, after compression. 0: unknown.
+    #[prost(uint64, tag = "5")]
+    pub stored_bytes: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotProgress {

@@ -22,7 +22,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::refusal;
-use super::snapshot::{CHUNKS_IN_FLIGHT, HasRoom, STALL_MAX, SnapshotSource, Throttle, next_data};
+use super::snapshot::{
+    CHUNKS_IN_FLIGHT, HasRoom, STALL_MAX, SnapshotSource, Throttle, begin_of, next_data,
+};
 use crate::os::task;
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::snapshot_chunk::Part;
@@ -84,8 +86,7 @@ pub fn offer<I: SnapshotSource>(
         if snapshot.offset() > 0 {
             snapshot.restart();
         }
-        let (id, index, term) = (snapshot.id(), snapshot.index(), snapshot.term());
-        let mut part = Part::Begin(SnapshotBegin { id, index, term, message: Default::default() });
+        let mut part = Part::Begin(begin_of(&snapshot, bytes::Bytes::new()));
         let mut throttle = Throttle::new(bytes_per_sec);
         loop {
             let is_end = matches!(part, Part::End(_));
@@ -140,11 +141,17 @@ where
         let chunk =
             timeout(STALL_MAX, chunks.message()).await.map_err(|_| PullError::Stalled)??;
         match chunk.and_then(|chunk| chunk.part) {
-            Some(Part::Begin(first)) if begin.is_none() => begin = Some(first),
+            Some(Part::Begin(first)) if begin.is_none() => {
+                let needed = received_snapshot.space_needed(first.stored_bytes);
+                let has_room = HasRoom::clone(has_room);
+                let check = move || has_room(needed).then_some(received_snapshot);
+                received_snapshot = blocking(check).await?.ok_or(PullError::NoRoom)?;
+                begin = Some(first);
+            }
             Some(Part::Data(data)) => {
                 let has_room = HasRoom::clone(has_room);
                 let append = move || {
-                    if !has_room(received_snapshot.stored_bytes() + data.len() as u64) {
+                    if !has_room(received_snapshot.space_needed(data.len() as u64)) {
                         return Err(PullError::NoRoom);
                     }
                     received_snapshot.append(data)?;
@@ -301,6 +308,8 @@ mod tests {
         let error = pull_of(offer(pieces(), 0, ()), false).await.expect_err("no room");
         assert!(matches!(error, PullError::NoRoom), "{error}");
         let begin = || Part::Begin(SnapshotBegin::default());
+        let error = pull_of(answer(vec![begin()]), false).await.expect_err("no room");
+        assert!(matches!(error, PullError::NoRoom), "before any data: {error}");
         for (parts, words) in [
             (vec![], "the stream ended too early"),
             (vec![begin(), begin()], "two begin messages"),

@@ -145,7 +145,8 @@ pub(crate) fn assemble(
     shared.metrics.kvorum_raft_log_first_index.set(start.start.index as i64 + 1);
     let checkpoint_bytes =
         storage.size_uncompressed().map_err(|error| Fatal::new(error.to_string()))?;
-    shared.published.checkpoint_bytes.send_replace(checkpoint_bytes);
+    let stored_bytes = storage.size_on_disk().map_err(|error| Fatal::new(error.to_string()))?;
+    shared.published.set_checkpoint_bytes(checkpoint_bytes, stored_bytes);
     let replay = Replay::take_from(&mut start);
     let node = Node::new(start).map_err(|error| Fatal::new(error.to_string()))?;
 

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -23,6 +23,14 @@ use crate::peer::snapshot::{self, SnapshotSource as _};
 use crate::peer::{Lane, Peers};
 use crate::raft::{Kind, Outgoing, Promise};
 use crate::snapshot::transfer::{Kept, OutgoingSnapshots, RESUME_MAX, Source};
+
+/// After a receiver had no room, the next attempt waits this many times as long as the last one took. So
+/// transfers that are refused late take a small part of the network.
+const REFUSED_PAUSE_TIMES: u32 = 10;
+/// The shortest such pause.
+const REFUSED_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The longest such pause.
+const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Sends messages to the other members.
 pub(crate) struct PeerOutbox {
@@ -172,6 +180,10 @@ impl Shared {
         }
         let is_in_force = sent.is_ok();
         self.snapshots.ended(to, source, &sent);
+        if sent.is_err_and(|error| error.is_lack_of_room()) {
+            let pause = began.elapsed() * REFUSED_PAUSE_TIMES;
+            tokio::time::sleep(pause.clamp(REFUSED_PAUSE_MIN, REFUSED_PAUSE_MAX)).await;
+        }
         is_in_force
     }
 }

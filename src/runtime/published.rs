@@ -40,6 +40,8 @@ pub(crate) struct Published {
     pub lags: watch::Sender<Vec<FollowerLag>>,
     /// Size of the checkpoint without compression, as of its last write.
     pub checkpoint_bytes: watch::Sender<u64>,
+    /// Its size on disk.
+    checkpoint_stored_bytes: AtomicU64,
     applied_term: AtomicU64,
     // These three change with every write. Nobody waits for them, and an atomic takes no lock.
     committed: AtomicU64,
@@ -83,6 +85,7 @@ impl Published {
             is_steady: AtomicBool::new(false),
             size_bytes: AtomicU64::new(0),
             checkpoint_bytes: watch::Sender::new(0),
+            checkpoint_stored_bytes: AtomicU64::new(0),
         }
     }
 
@@ -114,6 +117,20 @@ impl Published {
     /// Total size of all records in the state; the quota applies to it.
     pub(crate) fn size_bytes(&self) -> u64 {
         self.size_bytes.load(Ordering::Relaxed)
+    }
+
+    /// About how much disk space a snapshot of the state takes: the part of the checkpoint that is not
+    /// compacted.
+    pub(crate) fn snapshot_stored_bytes(&self) -> u64 {
+        let all_bytes = u128::from(*self.checkpoint_bytes.borrow()).max(1);
+        let stored_bytes = u128::from(self.checkpoint_stored_bytes.load(Ordering::Relaxed));
+        (stored_bytes * all_bytes.min(self.size_bytes().into()) / all_bytes) as u64
+    }
+
+    /// Sets the size of the checkpoint without compression, and on disk.
+    pub(super) fn set_checkpoint_bytes(&self, bytes: u64, stored_bytes: u64) {
+        self.checkpoint_bytes.send_replace(bytes);
+        self.checkpoint_stored_bytes.store(stored_bytes, Ordering::Relaxed);
     }
 
     /// Whether this member is the leader and the only member, and has applied an entry of its term

@@ -16,6 +16,7 @@ use crate::os::boot_clock::BootClock;
 use crate::snapshot::pins::Pins;
 use crate::snapshot::rolling_hashes::{At, RollingHashes};
 use crate::snapshot::state_lock::StateLock;
+use crate::snapshot::transfer::OutgoingSnapshots;
 use crate::state::StateMachine;
 
 #[cfg(test)]
@@ -102,6 +103,13 @@ impl Shared {
         read: impl FnOnce(&StateMachine) -> Result<T, Error>,
     ) -> Result<T, Error> {
         self.state.read(|state| self.state.guard(|| read(state))?).await
+    }
+
+    /// Creates the snapshots of this member for others.
+    pub(crate) fn outgoing_snapshots(&self) -> OutgoingSnapshots {
+        let published = Arc::clone(&self.published);
+        let stored_bytes = Box::new(move || published.snapshot_stored_bytes());
+        OutgoingSnapshots::new(Arc::clone(&self.state), Arc::clone(&self.pins), stored_bytes)
     }
 
     /// The only member of a new cluster, without threads.

@@ -28,6 +28,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::os::disk_space::DiskSpace;
+use crate::storage::received_snapshot::SpaceNeeded;
 
 /// Maximum reserve for the log and for operations that are not refused, in bytes.
 pub(crate) const RESERVE_BYTES_MAX: u64 = 96 << 20;
@@ -310,13 +311,14 @@ pub(super) fn new_checkpoint_bytes(checkpoint_bytes: u64, reserve_bytes: u64) ->
         .saturating_add(store_spare_bytes(reserve_bytes) + log_spare_bytes(reserve_bytes))
 }
 
-/// Whether a directory's disk has space for the checkpoint made from a received snapshot that takes
-/// `stored_bytes` on it, and for the log. Both are compressed in the same way. Also `true` if the disk
-/// does not report its size.
-pub(crate) fn has_room_for_snapshot(directory: &Path, stored_bytes: u64) -> bool {
+/// Whether a directory's disk has the space that a snapshot needs, and some for the log. Also `true` if the
+/// disk does not report its size.
+pub(crate) fn has_room_for_snapshot(directory: &Path, needed: SpaceNeeded) -> bool {
     DiskSpace::of(directory).is_none_or(|space| {
-        let reserve_bytes = reserve_bytes(space.total_bytes, stored_bytes);
-        space.free_bytes >= new_checkpoint_bytes(rewritten_bytes(stored_bytes), reserve_bytes)
+        let bytes =
+            needed.versions_bytes.saturating_add(needed.records_bytes * STORE_BYTES_PER_BYTE);
+        space.free_bytes
+            >= new_checkpoint_bytes(bytes, reserve_bytes(space.total_bytes, needed.data_bytes))
     })
 }
 

@@ -13,6 +13,7 @@
 //! [`ReceivedSnapshots`] or [`ReceivedSnapshot`] of a directory is gone.
 
 use std::ops::ControlFlow;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -76,6 +77,17 @@ impl Drop for Live {
     }
 }
 
+/// The disk space that a snapshot needs until it is installed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SpaceNeeded {
+    /// The size of its data.
+    pub data_bytes: u64,
+    /// What is yet to be written to version files.
+    pub versions_bytes: u64,
+    /// The size of the records that are yet to be written to sled.
+    pub records_bytes: u64,
+}
+
 /// A received snapshot, complete or partial.
 #[derive(Debug)]
 pub struct ReceivedSnapshot {
@@ -85,6 +97,8 @@ pub struct ReceivedSnapshot {
     dir: Option<PathBuf>,
     /// The key versions, if there is a directory.
     versions: Option<VersionFile>,
+    /// Whether a checkpoint can link the files, and needs no copy.
+    has_links: bool,
     /// Whether the files are complete and synced.
     is_durable: bool,
     /// Whether a checkpoint may use the files. They must not be emptied then.
@@ -138,6 +152,7 @@ impl ReceivedSnapshots {
             failure: None,
             dir: None,
             versions: None,
+            has_links: false,
             is_durable: false,
             is_shared: false,
             records: Vec::new(),
@@ -155,6 +170,7 @@ impl ReceivedSnapshots {
                 }
             };
             files::create_directory(dir)?;
+            received_snapshot.has_links = has_links(dir)?;
             received_snapshot.versions = Some(VersionFile::create(dir, false)?);
         }
         Ok(Some(received_snapshot))
@@ -195,6 +211,14 @@ impl ReceivedSnapshot {
     /// The space that their records take in a checkpoint.
     pub fn stored_bytes(&self) -> u64 {
         self.records_bytes + self.versions.as_ref().map_or(0, VersionFile::stored_bytes)
+    }
+
+    /// The space that is needed if `more_bytes` are stored before the installation.
+    pub fn space_needed(&self, more_bytes: u64) -> SpaceNeeded {
+        let data_bytes = self.stored_bytes().saturating_add(more_bytes);
+        let copy_bytes = if self.has_links { 0 } else { data_bytes - self.records_bytes };
+        let versions_bytes = more_bytes.saturating_add(copy_bytes);
+        SpaceNeeded { data_bytes, versions_bytes, records_bytes: self.records_bytes }
     }
 
     /// Whether nothing has been received yet.
@@ -264,6 +288,17 @@ impl ReceivedSnapshot {
     }
 }
 
+/// Whether files in the directory of a snapshot can get a second name in the member's directory.
+fn has_links(dir: &Path) -> io::Result<bool> {
+    let (file, link) = (dir.join("probe"), dir.join("link"));
+    let device = files::create(&file)?.metadata()?.dev();
+    let is_linked = fs::hard_link(&file, &link).is_ok();
+    files::if_there(fs::remove_file(link))?;
+    fs::remove_file(file)?;
+    let member_dir = dir.ancestors().nth(2).and_then(|dir| dir.metadata().ok());
+    Ok(is_linked && member_dir.is_some_and(|dir| dir.dev() == device))
+}
+
 fn not_stored(error: ExtendError) -> SnapshotError {
     SnapshotError::Io(error.to_string())
 }
@@ -282,7 +317,6 @@ impl Drop for ReceivedSnapshot {
 #[cfg(test)]
 mod tests {
     use std::fs::File;
-    use std::os::unix::fs::MetadataExt as _;
 
     use super::super::failpoint::{Operation, PLAN};
     use super::super::snapshot_stream::SnapshotWriter;
@@ -406,6 +440,17 @@ mod tests {
             received_snapshot.verify().expect("and once more");
         }
         assert_eq!(files(), 0);
+    }
+
+    #[test]
+    fn stored_versions_need_more_space_only_without_hard_links() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut received = received_in(&dir.path().join("snap"), &large_values());
+        assert_eq!(received.space_needed(7).versions_bytes, 7);
+        received.has_links = false;
+        let stored_bytes = received.versions.as_ref().unwrap().stored_bytes();
+        assert_eq!(received.space_needed(7).versions_bytes, stored_bytes + 14);
+        assert_eq!(received.space_needed(u64::MAX).versions_bytes, u64::MAX);
     }
 
     #[test]

@@ -131,7 +131,8 @@ fn calls() -> Vec<(&'static str, Vec<Vec<u8>>)> {
     writer.end(b"head", b"the head");
     let data: Vec<Bytes> = std::iter::from_fn(|| writer.take()).collect();
     let bytes: usize = data.iter().map(Bytes::len).sum();
-    let begin = SnapshotBegin { id: 1, index: 9, term: 2, message: "message".into() };
+    let begin =
+        SnapshotBegin { id: 1, index: 9, term: 2, message: "message".into(), stored_bytes: 1 };
     let mut parts = vec![Part::Begin(begin)];
     parts.extend(data.into_iter().map(Part::Data));
     parts.push(Part::End(bytes as u64));

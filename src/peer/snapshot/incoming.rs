@@ -19,7 +19,7 @@ use crate::os::task;
 use crate::pb::kvorumpb::snapshot_chunk::Part;
 use crate::pb::kvorumpb::{SnapshotBegin, SnapshotChunk, SnapshotProgress};
 use crate::storage::received_snapshot::{
-    RECEIVED_SNAPSHOTS_MAX, ReceivedSnapshot, ReceivedSnapshots,
+    RECEIVED_SNAPSHOTS_MAX, ReceivedSnapshot, ReceivedSnapshots, SpaceNeeded,
 };
 use crate::storage::snapshot_stream::SnapshotError;
 
@@ -47,9 +47,8 @@ pub struct Arrived {
 /// Handles a received snapshot. Must not block.
 pub type Deliver = Arc<dyn Fn(Arrived) + Send + Sync>;
 
-/// Whether the disk has enough space for the checkpoint that is created from a snapshot that takes this
-/// number of bytes on it. Called for every chunk, on a thread that may block.
-pub type HasRoom = Arc<dyn Fn(u64) -> bool + Send + Sync>;
+/// Whether the disk has this space. Called before a transfer and for every chunk, on a thread that may block.
+pub type HasRoom = Arc<dyn Fn(SpaceNeeded) -> bool + Send + Sync>;
 
 type Chunks = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
 
@@ -117,7 +116,9 @@ impl Incoming {
                 drop(incoming);
                 sleep(INTERRUPTED_SNAPSHOT_KEPT_MAX).await;
                 if let Some(inner) = inner.upgrade() {
-                    let _ = blocking(move || Incoming { inner }.remove_old()).await;
+                    let remove =
+                        move || Incoming { inner }.remove_idle_for(INTERRUPTED_SNAPSHOT_KEPT_MAX);
+                    let _ = blocking(remove).await;
                 }
             }
         });
@@ -134,7 +135,8 @@ impl Incoming {
         };
         let (incoming, id) = (self.clone(), begin.id);
         let slot = blocking(move || incoming.slot(id)).await??;
-        let received_snapshot = self.take_into(&slot, &mut chunks, progress).await?;
+        let received_snapshot =
+            self.take_into(&slot, begin.stored_bytes, &mut chunks, progress).await?;
         // From here on, another transfer of the same snapshot starts from the beginning.
         self.remove(&slot);
         let received = received_snapshot.len();
@@ -152,6 +154,7 @@ impl Incoming {
     async fn take_into(
         &self,
         slot: &Arc<Slot>,
+        stored_bytes: u64,
         chunks: &mut Chunks,
         progress: &mpsc::Sender<Result<SnapshotProgress, Status>>,
     ) -> Result<ReceivedSnapshot, Status> {
@@ -167,11 +170,9 @@ impl Incoming {
             held = Arc::clone(&slot.received_snapshot).lock_owned() => held,
             _ = attempts.wait_for(|attempts| *attempts != attempt) => return Err(overtaken()),
         };
-        if held.is_none() {
-            let inner = Arc::clone(&self.inner);
-            let begun = blocking(move || inner.received_snapshots.begin()).await?;
-            *held = begun.map_err(|error| disk(&error))?;
-        }
+        let (incoming, own) = (self.clone(), Arc::clone(slot));
+        held = blocking(move || incoming.admit(&own, &mut held, stored_bytes).map(|()| held))
+            .await??;
         let received = held.as_ref().ok_or_else(too_many)?.len();
         tracing::info!(received, "receiving a snapshot");
         let _ = progress.send(Ok(SnapshotProgress { received, done: false })).await;
@@ -217,6 +218,46 @@ impl Incoming {
         }
     }
 
+    /// Begins or resumes a snapshot that takes about `stored_bytes`, if the rest of it fits on the disk. Blocks
+    /// on disk I/O.
+    fn admit(
+        &self,
+        slot: &Arc<Slot>,
+        held: &mut Option<ReceivedSnapshot>,
+        stored_bytes: u64,
+    ) -> Result<(), Status> {
+        if held.is_none() {
+            *held = self.inner.received_snapshots.begin().map_err(|error| disk(&error))?;
+        }
+        let received_snapshot = held.as_ref().ok_or_else(too_many)?;
+        let more_bytes = stored_bytes.saturating_sub(received_snapshot.stored_bytes());
+        self.check_room(received_snapshot, more_bytes).inspect_err(|_| self.give_up(slot, held))
+    }
+
+    /// If there is no room, removes the snapshots without a sender, so that the next attempt has their space.
+    fn check_room(
+        &self,
+        received_snapshot: &ReceivedSnapshot,
+        more_bytes: u64,
+    ) -> Result<(), Status> {
+        let needed = received_snapshot.space_needed(more_bytes);
+        if (self.inner.has_room)(needed) {
+            return Ok(());
+        }
+        self.remove_idle_for(Duration::ZERO);
+        Err(Status::resource_exhausted(format!(
+            "kvorum: the member that fell behind has too little disk space for a snapshot of {} MiB \
+             or more, and for its raft log: free space there",
+            needed.data_bytes.div_ceil(1 << 20)
+        )))
+    }
+
+    /// Frees the space of partial data, which would otherwise be kept for a while.
+    fn give_up(&self, slot: &Arc<Slot>, held: &mut Option<ReceivedSnapshot>) {
+        *held = None;
+        self.remove(slot);
+    }
+
     /// Blocks on disk I/O.
     fn append(
         &self,
@@ -225,17 +266,9 @@ impl Incoming {
         data: Bytes,
     ) -> Result<(), Status> {
         let received_snapshot = held.as_mut().ok_or_else(too_many)?;
-        let appended =
-            if (self.inner.has_room)(received_snapshot.stored_bytes() + data.len() as u64) {
-                received_snapshot.append(data).map_err(|error| disk(&error))
-            } else {
-                Err(no_room())
-            };
-        appended.inspect_err(|_| {
-            // The partial data uses disk space, and would otherwise be kept for a while.
-            *held = None;
-            self.remove(slot);
-        })
+        self.check_room(received_snapshot, data.len() as u64)
+            .and_then(|()| received_snapshot.append(data).map_err(|error| disk(&error)))
+            .inspect_err(|_| self.give_up(slot, held))
     }
 
     /// Returns the slot of a snapshot, or creates one. Blocks on disk I/O.
@@ -268,11 +301,10 @@ impl Incoming {
         self.inner.slots.lock().retain(|other| !Arc::ptr_eq(other, slot));
     }
 
-    /// Removes partial snapshots whose transfer was not resumed in time. Blocks on disk I/O.
-    fn remove_old(&self) {
+    /// Removes partial snapshots whose transfer was not resumed within `time`. Blocks on disk I/O.
+    fn remove_idle_for(&self, time: Duration) {
         let is_old = |slot: &mut Arc<Slot>| {
-            slot.received_snapshot.try_lock().is_ok()
-                && slot.touched.lock().elapsed() >= INTERRUPTED_SNAPSHOT_KEPT_MAX
+            slot.received_snapshot.try_lock().is_ok() && slot.touched.lock().elapsed() >= time
         };
         // Their files are removed after the lock is released.
         let _old: Vec<_> = self.inner.slots.lock().extract_if(.., is_old).collect();
@@ -325,13 +357,6 @@ fn invalid_message() -> Status {
 
 fn disk(error: &io::Error) -> Status {
     Status::unavailable(format!("cannot keep the snapshot: {error}"))
-}
-
-fn no_room() -> Status {
-    Status::resource_exhausted(
-        "kvorum: the member that fell behind has too little disk space for a snapshot: free space \
-         there",
-    )
 }
 
 fn too_many() -> Status {

@@ -23,6 +23,8 @@
 //!   The number of received snapshots is limited (`RECEIVED_SNAPSHOTS_MAX`): the oldest one
 //!   without an active sender is removed to make room. If there are two attempts with the same id,
 //!   the earlier one is ended and the later one resumes from there.
+//! * **Disk space**: `begin` has an estimate of the size, so that the receiver can refuse before any data
+//!   is sent. It also checks each chunk, because the estimate may be too low or missing.
 //! * **Memory**: at most [`CHUNKS_IN_FLIGHT`] chunks wait at the sender, in addition to the data in
 //!   the transport's windows.
 //!
@@ -39,6 +41,7 @@ use tokio::time::{Instant, sleep_until};
 
 pub use self::incoming::{Arrived, Deliver, HasRoom, INTERRUPTED_SNAPSHOT_KEPT_MAX, Incoming};
 pub use self::sender::{SendError, send};
+use crate::pb::kvorumpb::SnapshotBegin;
 use crate::values::ReadError;
 
 /// Maximum number of chunks, of up to 320 KiB each, that wait to be sent.
@@ -73,6 +76,10 @@ pub trait SnapshotSource: Send + 'static {
     fn index(&self) -> u64;
     /// The term of that entry.
     fn term(&self) -> u64;
+    /// About how much disk space it takes at the receiver; 0 if that is unknown.
+    fn stored_bytes(&self) -> u64 {
+        0
+    }
     /// Number of bytes returned so far.
     fn offset(&self) -> u64;
     /// Starts again at offset 0.
@@ -88,6 +95,12 @@ pub trait SnapshotSource: Send + 'static {
     fn chunk(&mut self) -> impl Future<Output = Result<Option<Bytes>, SnapshotLost>> + Send {
         async { self.next_chunk() }
     }
+}
+
+/// The first message of a transfer.
+pub(super) fn begin_of(snapshot: &impl SnapshotSource, message: Bytes) -> SnapshotBegin {
+    let (id, index, term) = (snapshot.id(), snapshot.index(), snapshot.term());
+    SnapshotBegin { id, index, term, message, stored_bytes: snapshot.stored_bytes() }
 }
 
 /// Waits for the next non-empty chunk. Returns `None` at the end.

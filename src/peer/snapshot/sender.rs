@@ -7,10 +7,12 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use super::{CHUNKS_IN_FLIGHT, STALL_MAX, SnapshotLost, SnapshotSource, Throttle, next_data};
+use super::{
+    CHUNKS_IN_FLIGHT, STALL_MAX, SnapshotLost, SnapshotSource, Throttle, begin_of, next_data,
+};
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::snapshot_chunk::Part;
-use crate::pb::kvorumpb::{SnapshotBegin, SnapshotChunk, SnapshotProgress};
+use crate::pb::kvorumpb::{SnapshotChunk, SnapshotProgress};
 
 /// Why sending a snapshot failed.
 #[derive(Debug, thiserror::Error)]
@@ -38,10 +40,17 @@ pub enum SendError {
 }
 
 impl SendError {
+    /// Whether the receiver has no room for the snapshot. It keeps nothing of it then.
+    pub fn is_lack_of_room(&self) -> bool {
+        matches!(self, SendError::Refused(status) if status.code() == Code::ResourceExhausted)
+    }
+
     /// Whether another attempt with the same snapshot may succeed.
     pub fn may_be_resumed(&self) -> bool {
         match self {
-            SendError::Refused(status) => status.code() != Code::DataLoss,
+            SendError::Refused(status) => {
+                status.code() != Code::DataLoss && !self.is_lack_of_room()
+            }
             SendError::Stalled | SendError::Ended => true,
             SendError::Mismatch | SendError::Forgotten | SendError::Lost(_) => false,
         }
@@ -70,12 +79,7 @@ where
     <T::ResponseBody as tonic::codegen::Body>::Error: Into<tonic::codegen::StdError> + Send,
 {
     let (chunks, queue) = mpsc::channel(CHUNKS_IN_FLIGHT);
-    let begin = SnapshotBegin {
-        id: snapshot.id(),
-        index: snapshot.index(),
-        term: snapshot.term(),
-        message,
-    };
+    let begin = begin_of(snapshot, message);
     let mut call = Call { chunks, progress: None };
     call.push(Part::Begin(begin)).await?;
     let answered = timeout(STALL_MAX, client.snapshot(ReceiverStream::new(queue))).await;

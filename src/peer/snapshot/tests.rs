@@ -17,6 +17,7 @@ use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::snapshot_chunk::Part;
 use crate::pb::kvorumpb::{SnapshotBegin, SnapshotChunk, SnapshotProgress};
 use crate::storage::Table;
+use crate::storage::received_snapshot::SpaceNeeded;
 use crate::storage::snapshot_stream::SnapshotWriter;
 
 /// A snapshot of `len` records in small chunks. It can be lost during the transfer.
@@ -183,9 +184,9 @@ async fn a_snapshot_arrives_and_is_done_when_it_is_in_force() {
 async fn a_snapshot_is_refused_and_given_up_when_the_disk_has_no_room_for_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let runtime = std::thread::current().id();
-    let has_room = move |bytes| {
+    let has_room = move |needed: SpaceNeeded| {
         assert_ne!(std::thread::current().id(), runtime, "the disk is asked on another thread");
-        bytes <= 950
+        needed.data_bytes <= 950
     };
     let deliver = |_| panic!("it is not whole");
     let incoming = Incoming::open(Some(dir.path()), Arc::new(has_room), Arc::new(deliver));
@@ -195,6 +196,21 @@ async fn a_snapshot_is_refused_and_given_up_when_the_disk_has_no_room_for_it() {
     sender.push(Part::Data(vec![0; 950].into()));
     assert_eq!(sender.received().await, Err(Code::ResourceExhausted));
     assert_eq!(std::fs::read_dir(dir.path()).expect("the directory").count(), 0);
+}
+
+#[tokio::test]
+async fn a_snapshot_that_is_too_large_is_refused_at_once_and_interrupted_ones_are_removed() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let has_room = Arc::new(|needed: SpaceNeeded| needed.data_bytes < 1 << 20);
+    let incoming = Incoming::open(Some(dir.path()), has_room, Arc::new(drop)).expect("opened");
+    ByHand::begin(&incoming, 1).interrupted_after(Made::new(1, 1).bytes).await;
+    for stored_bytes in [1 << 20, u64::MAX] {
+        let part = Some(Part::Begin(SnapshotBegin { id: 2, stored_bytes, ..Default::default() }));
+        let mut progress = incoming.receive(tokio_stream::once(Ok(SnapshotChunk { part })));
+        let error = SendError::from(progress.next().await.unwrap().expect_err("no room"));
+        assert!(error.is_lack_of_room() && !error.may_be_resumed(), "{error}");
+        assert_eq!(std::fs::read_dir(dir.path()).expect("the directory").count(), 0);
+    }
 }
 
 /// After a new snapshot, the receiver has less to catch up with than after the old one.

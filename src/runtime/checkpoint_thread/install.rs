@@ -69,7 +69,7 @@ impl CheckpointThread {
         if self.shared.shortage.set_checkpoint_waits(false) {
             tracing::info!("the disk has enough space for the snapshot again");
         }
-        self.shared.published.checkpoint_bytes.send_replace(next.size_uncompressed()?);
+        self.shared.published.set_checkpoint_bytes(next.size_uncompressed()?, next.size_on_disk()?);
         // Closes the old store, so that its space can be freed.
         self.replace_storage(next);
         self.reopen = false;
@@ -166,7 +166,9 @@ impl CheckpointThread {
         let mut next = self.generations.begin()?;
         let Identity { cluster_id, member_id } = self.shared.identity;
         // The space that was required is an estimate.
-        let spare_bytes = space::log_spare_bytes(self.reserve_bytes());
+        let reserve_bytes =
+            space::reserve_bytes_at(self.directory.as_deref(), received_snapshot.stored_bytes());
+        let spare_bytes = space::log_spare_bytes(reserve_bytes);
         let (checked, is_full) = (Cell::new(Instant::now()), Cell::new(false));
         let must_end = || {
             if checked.get().elapsed() >= SPACE_POLL {
@@ -191,7 +193,7 @@ impl CheckpointThread {
     fn has_room(&self, received_snapshot: &ReceivedSnapshot) -> bool {
         let directory = self.directory.as_deref();
         directory
-            .is_none_or(|at| space::has_room_for_snapshot(at, received_snapshot.stored_bytes()))
+            .is_none_or(|at| space::has_room_for_snapshot(at, received_snapshot.space_needed(0)))
     }
 
     /// Waits until the disk may have space. Raft has already decided to install the snapshot, so

@@ -359,7 +359,9 @@ impl CheckpointThread {
             "checkpoint is durable"
         );
         if let Some(storage) = &self.storage {
-            self.shared.published.checkpoint_bytes.send_replace(storage.size_uncompressed()?);
+            self.shared
+                .published
+                .set_checkpoint_bytes(storage.size_uncompressed()?, storage.size_on_disk()?);
         }
         if reason != CheckpointReason::Dirty {
             self.shared.metrics.debugging_snap_save_total_duration_seconds.observe(took);

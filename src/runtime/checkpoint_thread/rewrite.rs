@@ -322,10 +322,10 @@ impl CheckpointThread {
         }
         self.mark_if_ahead(rest);
         records::fill(next.as_mut(), rest)?;
-        let size_bytes = next.size_uncompressed()?;
+        let (size_bytes, stored_bytes) = (next.size_uncompressed()?, next.size_on_disk()?);
         // Nothing may fail after this: the caller would go on with the old checkpoint.
         self.generations.switch()?;
-        self.shared.published.checkpoint_bytes.send_replace(size_bytes);
+        self.shared.published.set_checkpoint_bytes(size_bytes, stored_bytes);
         self.overhead_bytes = size_bytes.saturating_sub(space::rewritten_bytes(*written_bytes));
         self.durable_index = rest.head.applied_index;
         self.durable_revision = rest.head.revision;

@@ -55,7 +55,6 @@ use crate::runtime::raft_thread::RaftThread;
 use crate::runtime::shared::Shared;
 use crate::runtime::space;
 use crate::runtime::{lag_watch, space_watch};
-use crate::snapshot::transfer::OutgoingSnapshots;
 use crate::startup::recover::{Place, Recovery};
 use crate::trace::{Export, Tracer};
 use crate::values::ReadCache;
@@ -127,8 +126,7 @@ impl Member {
             election_timeout: limits.election_timeout,
             recovered_commit,
         };
-        let snapshots =
-            Arc::new(OutgoingSnapshots::new(Arc::clone(&shared.state), Arc::clone(&shared.pins)));
+        let snapshots = Arc::new(shared.outgoing_snapshots());
         let network = Network {
             outbox: Box::new(PeerOutbox::new(
                 peers.clone(),

@@ -261,7 +261,7 @@ impl Site {
         if let Kind::Snapshot(mark) = message.kind {
             let (transfer, chunks) = self.run(host).life.send_snapshot(host, message.to, mark);
             let (id, index, term) = (transfer.snapshot, mark.index, mark.term);
-            let begin = SnapshotBegin { id, index, term, message: message.bytes };
+            let begin = SnapshotBegin { id, index, term, message: message.bytes, stored_bytes: 0 };
             let fits = to.filter(|to| self.hosts[*to].defect.is_none()).zip(chunks);
             if !fits
                 .is_some_and(|(to, all)| self.run(to).life.receive_snapshot(transfer, begin, all))

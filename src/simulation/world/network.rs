@@ -37,7 +37,8 @@ impl World {
         match to.zip(chunks.filter(|_| !fails)) {
             Some((to, chunks)) => {
                 let Mark { index, term } = mark;
-                let begin = SnapshotBegin { id: transfer.snapshot, index, term, message };
+                let begin =
+                    SnapshotBegin { id: transfer.snapshot, index, term, message, stored_bytes: 0 };
                 let packet = Packet::Snapshot { transfer, to, begin, chunks };
                 self.schedule(delay, Event::Packet(packet));
             }

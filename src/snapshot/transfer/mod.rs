@@ -55,6 +55,7 @@ pub const RESUME_MAX: Duration = Duration::from_secs(60);
 /// A snapshot of the state as of one moment, produced step by step.
 pub struct Source {
     id: u64,
+    stored_bytes: u64,
     head: CheckpointHead,
     members: Arc<[MemberRecord]>,
     leases: Arc<Vec<Lease>>,
@@ -114,6 +115,7 @@ impl Source {
         let start = held.store().walk();
         Source {
             id,
+            stored_bytes: 0,
             head: held.head(),
             members: held.members().records().into(),
             leases: Arc::new(held.lessor().iter().map(|lease| lease.to_record()).collect()),
@@ -185,6 +187,10 @@ impl SnapshotSource for Source {
         self.head.applied_term
     }
 
+    fn stored_bytes(&self) -> u64 {
+        self.stored_bytes
+    }
+
     fn offset(&self) -> u64 {
         self.progress.offset
     }
@@ -211,6 +217,7 @@ impl SnapshotSource for Source {
     async fn chunk(&mut self) -> Result<Option<Bytes>, SnapshotLost> {
         let restarted = Source {
             id: self.id,
+            stored_bytes: self.stored_bytes,
             head: self.head.clone(),
             members: Arc::clone(&self.members),
             leases: Arc::clone(&self.leases),
@@ -246,6 +253,7 @@ impl SnapshotSource for Source {
 pub struct OutgoingSnapshots {
     state: Arc<StateLock>,
     pins: Arc<Pins>,
+    stored_bytes: Box<dyn Fn() -> u64 + Send + Sync>,
     kept: Mutex<BTreeMap<u64, Kept>>,
 }
 
@@ -267,9 +275,13 @@ impl Kept {
 }
 
 impl OutgoingSnapshots {
-    /// Creates sources from this state.
-    pub fn new(state: Arc<StateLock>, pins: Arc<Pins>) -> OutgoingSnapshots {
-        OutgoingSnapshots { state, pins, kept: Mutex::default() }
+    /// Creates sources from this state. `stored_bytes` returns [`SnapshotSource::stored_bytes`] for it.
+    pub fn new(
+        state: Arc<StateLock>,
+        pins: Arc<Pins>,
+        stored_bytes: Box<dyn Fn() -> u64 + Send + Sync>,
+    ) -> OutgoingSnapshots {
+        OutgoingSnapshots { state, pins, stored_bytes, kept: Mutex::default() }
     }
 
     /// The source for a member: the one whose transfer to this member was interrupted, if its index
@@ -284,7 +296,10 @@ impl OutgoingSnapshots {
         let kept = self.kept.lock().remove(&member).map(|kept| kept.source);
         match kept.filter(|source| source.index() >= first_index && !source.pin.is_lost()) {
             Some(source) => Ok(source),
-            None => Ok(Source::new(getrandom::u64()?, &self.state, &self.pins)),
+            None => Ok(Source {
+                stored_bytes: (self.stored_bytes)(),
+                ..Source::new(getrandom::u64()?, &self.state, &self.pins)
+            }),
         }
     }
 

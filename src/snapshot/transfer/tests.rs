@@ -244,7 +244,8 @@ fn a_source_that_keeps_too_much_is_given_up() {
 async fn an_interrupted_source_is_kept_for_a_while() {
     let state = state_with_everything();
     let pins: Arc<Pins> = Arc::default();
-    let outgoing = Arc::new(OutgoingSnapshots::new(Arc::clone(&state), Arc::clone(&pins)));
+    let outgoing =
+        Arc::new(OutgoingSnapshots::new(Arc::clone(&state), Arc::clone(&pins), Box::new(|| 0)));
     let index = state.blocking_read().applied().index;
     let source = outgoing.source(3, 0).expect("random numbers");
     let id = source.id();

@@ -19,6 +19,7 @@ use kvorum::storage::{Batch, SledStorage, Storage as _, StorageError, Table};
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
+use crate::common::cluster::{Ask as _, Cluster};
 use crate::common::http;
 use crate::common::ports::free_port;
 use crate::common::scrape::Scrape;
@@ -638,4 +639,35 @@ async fn a_member_catches_up_if_the_compressed_data_fits_its_disk() {
     let found = KvClient::new(late.channel()).range(count).await.unwrap().into_inner();
     assert_eq!(found.count, lens.len() as i64);
     assert!(late.log().contains("received a snapshot"), "{}", late.log_tail());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_is_refused_before_its_transfer_until_it_fits_once() {
+    if !disk::is_available("a_snapshot_is_refused_before_its_transfer_until_it_fits_once") {
+        return;
+    }
+    let disk = Disk::tmpfs(40 << 20);
+    let flags = ["--snapshot-count=5", "--snapshot-catchup-entries=1"];
+    let mut cluster = Cluster::new(&kvorum(), 3, &flags, false);
+    cluster[0].spawn();
+    cluster[1].serve();
+    let (leader, mut rng) = (cluster.leader().await, Rng::new(1));
+    let value: Vec<u8> = (0..1 << 17).flat_map(|_| rng.next().to_le_bytes()).collect();
+    for number in 0..20 {
+        let value = value.clone().into();
+        let put = PutRequest { key: number.to_string().into(), value, ..PutRequest::default() };
+        cluster[leader].kv().put(put).await.unwrap();
+    }
+    // Returns when the checkpoint has all data.
+    cluster[leader].maintenance().defragment(DefragmentRequest {}).await.unwrap();
+    fill(&disk.path(), &disk.path().join(OTHER), 16 << 20);
+    let late = &mut cluster[2];
+    late.move_to(&disk.path().join("data"));
+    late.spawn();
+    late.wait_for_log("too little disk space");
+    assert!(!late.log().contains("receiving a snapshot"), "{}", late.log_tail());
+    fs::remove_file(disk.path().join(OTHER)).unwrap();
+    late.wait_until_healthy();
+    assert_eq!(late.log().matches("receiving a snapshot").count(), 1);
+    cluster.equal().await;
 }
