@@ -213,6 +213,9 @@ impl SnapshotReader {
             self.offset += (FRAME_HEADER_BYTES + payload.len()) as u64;
             rest = after;
         }
+        if self.offset > 0 && has_wrong_length(rest) == Some(true) {
+            return Err(self.damaged("wrong frame length"));
+        }
         self.pending =
             if is_continued && rest.len() == pending.len() { pending } else { rest.to_vec() };
         Ok(())
@@ -259,6 +262,20 @@ impl SnapshotReader {
     fn damaged(&self, what: &'static str) -> SnapshotError {
         SnapshotError::Damaged { offset: self.offset, what }
     }
+}
+
+/// Whether the length of an incomplete frame differs from that of its records; `None` if that is not known
+/// yet. All records begin within [`FRAME_BYTES`], so a reader holds no more than that for a damaged length.
+fn has_wrong_length(frame: &[u8]) -> Option<bool> {
+    let number = |at: usize| Some(u32::from_le_bytes(*frame.get(at..)?.first_chunk()?) as usize);
+    let (len, mut end) = (number(0)?, 0);
+    while end < len.min(FRAME_BYTES) {
+        let at = FRAME_HEADER_BYTES + end;
+        end = (end + RECORD_HEADER_BYTES)
+            .saturating_add(number(at + 1)?)
+            .saturating_add(number(at + 5)?);
+    }
+    Some(end != len)
 }
 
 fn check_prefix(prefix: &[u8; PREFIX_BYTES]) -> Result<(), SnapshotError> {
@@ -331,6 +348,14 @@ mod tests {
         }
         assert_eq!(found[4], (Table::Head, b"head".to_vec(), b"the head".to_vec()));
         assert_eq!(read(&snapshot(&[])).expect("a snapshot").len(), 1);
+    }
+
+    #[test]
+    fn a_damaged_frame_length_is_refused_without_waiting_for_that_many_bytes() {
+        let mut bytes = snapshot(&[(b"a", vec![1; FRAME_BYTES / 2]), (b"b", vec![2; CHUNK_BYTES])]);
+        bytes[PREFIX_BYTES + 3] = 0xff;
+        let pushed = SnapshotReader::default().push(&bytes[..CHUNK_BYTES], &mut |_| Ok(()));
+        assert!(pushed.expect_err("refused").to_string().contains("wrong frame length"));
     }
 
     #[test]
