@@ -60,6 +60,7 @@ WRAP(int, sync_file_range, (int fd, off64_t at, off64_t len, unsigned flags), (f
 WRAP(int, ftruncate64, (int fd, off64_t len), (fd, len), fd, NULL, 'c')
 WRAP(int, mkdir, (const char *path, mode_t mode), (path, mode), AT_FDCWD, path, CREATION(path))
 WRAP(int, rename, (const char *from, const char *to), (from, to), AT_FDCWD, to, 'g')
+WRAP(int, linkat, (int in, const char *from, int fd, const char *to, int flags), (in, from, fd, to, flags), fd, to, 'g')
 WRAP(int, rmdir, (const char *path), (path), AT_FDCWD, path, 'c')
 WRAP(int, unlink, (const char *path), (path), AT_FDCWD, path, 'c')
 WRAP(int, unlinkat, (int fd, const char *path, int flags), (fd, path, flags), fd, path, 'c')

@@ -1,5 +1,6 @@
-//! Interrupts a start, a restore, a defragmentation and a rescue at one file operation, including those
-//! of sled. Nothing may be reported as damaged, and the next start must have all data.
+//! Interrupts a start, a restore, a defragmentation, a rescue and the installation of a snapshot at one file
+//! operation, including those of sled. Nothing may be reported as damaged, and the next start must have all
+//! data.
 //!
 //! `interrupted.c` counts the operations and interrupts one. An ordinary run takes a sample of them.
 //! `KVORUM_CRASH_POINTS=1000` takes all.
@@ -23,9 +24,11 @@ use prost::Message as _;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
+use crate::common::member::initial_cluster;
+use crate::common::ports::free_port;
 use crate::common::process::strings;
 use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::soon;
+use crate::common::wait::{soon, until_blocking};
 use crate::crash::disk::{self, Disk};
 use crate::crash::{seeded, setting};
 
@@ -36,6 +39,8 @@ const NEVER: usize = 1 << 30;
 const DISK_BYTES: u64 = 128 << 20;
 /// The key that an interrupted server is asked to write.
 const LATE_KEY: &str = "late";
+/// With a truncated log, only the checkpoint has the first keys.
+const TRUNCATES: [&str; 2] = ["--snapshot-count=10", "--snapshot-catchup-entries=2"];
 
 /// What is interrupted. A server also gets a put.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -50,6 +55,8 @@ enum Job {
     Restore,
     Defragment,
     Rescue,
+    /// A start of one of three members, which is so far behind that it is sent a snapshot.
+    Install,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -115,6 +122,18 @@ fn directory() -> TempDir {
     TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).unwrap()
 }
 
+/// The members of a cluster with these peer ports. The directory of the first one is `data`.
+fn members(directory: &Path, peer_ports: [u16; 3]) -> [TestServer; 3] {
+    let mut members =
+        ["data", "b", "c"].map(|name| TestServer::named(&kvorum(), directory, name, &TRUNCATES));
+    members.iter_mut().zip(peer_ports).for_each(|(member, port)| member.peer_port = port);
+    let cluster = format!("--initial-cluster={}", initial_cluster(&members));
+    for member in &mut members {
+        member.flags.push(cluster.clone());
+    }
+    members
+}
+
 /// A job and what it begins with.
 struct Rig {
     job: Job,
@@ -122,6 +141,8 @@ struct Rig {
     source: TempDir,
     library: PathBuf,
     expected: Data,
+    /// For [`Job::Install`], whose `source` has the directories of all [`members`].
+    peer_ports: [u16; 3],
 }
 
 impl Rig {
@@ -130,15 +151,24 @@ impl Rig {
         let code = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/durability/crash/interrupted.c");
         succeeds(Command::new("cc").args(["-shared", "-fPIC", code, "-ldl", "-o"]).arg(&library));
         let source = directory();
-        // With a truncated log, only the checkpoint has the first keys.
-        let truncates = ["--snapshot-count=10", "--snapshot-catchup-entries=2"];
-        let flags = if job == Job::Repair { &[][..] } else { &truncates };
+        let flags = if job == Job::Repair { &[][..] } else { &TRUNCATES };
         let mut node = TestServer::new(&kvorum(), source.path(), "data", flags);
+        let (peer_ports, mut peers) = ([(); 3].map(|()| free_port()), Vec::new());
+        if job == Job::Install {
+            peers.extend(members(source.path(), peer_ports));
+            node = peers.remove(0);
+            peers.iter_mut().for_each(TestServer::spawn);
+        }
         for life in 0..2 {
             if life > 0 {
                 assert!(node.terminate().success());
             }
-            node.serve();
+            // A member of a cluster misses the second half.
+            match peers.pop_if(|_| life > 0) {
+                Some(peer) => node = peer,
+                None => node.spawn(),
+            }
+            node.wait_until_healthy();
             let grant = pb::LeaseGrantRequest { ttl: 90_000, id: 0 };
             LeaseClient::new(node.channel()).lease_grant(grant).await.unwrap();
             let options = Some(kvorum::pb::authpb::UserAddOptions { no_password: true });
@@ -155,11 +185,15 @@ impl Rig {
         if job == Job::Repair {
             fs::remove_file(node.data_dir().join("member/ckpt-1/db")).unwrap();
         }
-        Rig { job, source, library, expected }
+        Rig { job, source, library, expected, peer_ports }
     }
 
     /// The command line of `job`, with the files below `root`.
     fn arguments(&self, job: Job, root: &Path, node: &TestServer) -> Vec<String> {
+        if self.job == Job::Install {
+            return [node.arguments(), vec![format!("--data-dir={}/data", root.display())]]
+                .concat();
+        }
         let (root, url) = (root.display(), node.client_url());
         let snapshot = self.source.path().join("snapshot");
         let snapshot = snapshot.display();
@@ -192,6 +226,17 @@ impl Rig {
             rustix::fs::syncfs(fs::File::open(&root).unwrap()).unwrap();
         }
         let mut node = TestServer::new(&kvorum(), directory.path(), "kvorum", &[]);
+        let mut peers = Vec::new();
+        if job == Job::Install {
+            peers.extend(members(directory.path(), self.peer_ports));
+            node = peers.remove(0);
+            for peer in &mut peers {
+                let source = self.source.path().join(&peer.name);
+                succeeds(Command::new("cp").arg("-a").arg(source).arg(peer.data_dir()));
+                peer.spawn();
+            }
+            peers.iter_mut().for_each(TestServer::wait_until_healthy);
+        }
         let (trace, tmp) = (directory.path().join("trace"), root.join("tmp"));
         let how = match fault {
             Fault::Kill | Fault::PowerCut => "kill",
@@ -211,7 +256,20 @@ impl Rig {
         node.run(&arguments, &environment);
         let mut is_acknowledged = false;
         let is_server = !matches!(job, Job::Restore | Job::Defragment | Job::Rescue);
-        if is_server && node.healthy_or_ended().is_ok() {
+        let waits_for_space = job == Job::Install
+            && until_blocking("the end of the installation", || {
+                let log = node.log();
+                let waits = fault == Fault::Full
+                    && ["No space left", "not enough disk space"]
+                        .iter()
+                        .any(|text| log.contains(text));
+                (waits || log.contains("installed snapshot") || !node.is_running()).then_some(waits)
+            });
+        if waits_for_space {
+            if node.is_running() {
+                node.signal(Signal::TERM);
+            }
+        } else if is_server && node.healthy_or_ended().is_ok() {
             is_acknowledged = put(&node, LATE_KEY).await;
             if job == Job::Start {
                 let mut maintenance = MaintenanceClient::new(node.channel());
@@ -265,12 +323,17 @@ async fn sweep(job: Job) {
     let rig = Arc::new(Rig::new(job, libraries.path()).await);
     let trace = Arc::clone(&rig).check(Fault::Kill, NEVER).await;
     assert!(trace.contains("/db\n"), "sled is not in {trace}");
+    assert!(job != Job::Install || trace.contains("/incoming-"), "no snapshot is in {trace}");
     let power_cut = disk::is_available("interrupted by a power cut").then_some(Fault::PowerCut);
     let mut failed = Vec::new();
     for fault in [Fault::Full, Fault::FullOnce, Fault::Kill].into_iter().chain(power_cut) {
-        let count = trace.lines().filter(|line| fault.kinds().contains(&line[..1])).count();
+        let counts = |line: &&str| fault.kinds().contains(&line[..1]);
+        // Other jobs cover the start before a snapshot arrives.
+        let start =
+            trace.lines().take_while(|line| job == Job::Install && !line.contains("/incoming-"));
+        let (skipped, count) = (start.filter(counts).count(), trace.lines().filter(counts).count());
         // The last point is after the last operation.
-        let mut points: Vec<usize> = (1..=count + 1).collect();
+        let mut points: Vec<usize> = (skipped + 1..=count + 1).collect();
         while points.len() > setting("KVORUM_CRASH_POINTS", POINTS) {
             points.remove(rng.below(points.len()));
         }
@@ -299,5 +362,6 @@ sweeps!(
     an_interrupted_repair_loses_nothing: Repair,
     an_interrupted_restore_is_complete_or_can_be_repeated: Restore,
     an_interrupted_defragmentation_loses_nothing: Defragment,
-    an_interrupted_rescue_is_complete_or_can_be_repeated: Rescue
+    an_interrupted_rescue_is_complete_or_can_be_repeated: Rescue,
+    an_interrupted_installation_of_a_snapshot_loses_nothing: Install
 );

@@ -14,7 +14,8 @@
 //! ```
 //!
 //! * [`killed`]: SIGKILL under load, during the start, and during checkpoints.
-//! * [`interrupted`]: a kill, a full disk or a power cut at each file operation of a start or a command.
+//! * [`interrupted`]: a kill, a full disk or a power cut at each file operation of a start, a command, or
+//!   the installation of a snapshot.
 //! * [`orderly`]: SIGTERM under load, and how long a start takes.
 //! * [`space`]: SIGKILL during compactions, checkpoints and defragmentations.
 //! * [`snapshot`]: SIGKILL during saves, restores and imports.
