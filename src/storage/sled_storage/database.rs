@@ -42,6 +42,8 @@ const CLEAN_EVERY_MS: u64 = 500;
 const UNFINISHED_EXTENSION: &str = "generating";
 /// How long to wait for sled to close after an error.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
+/// How often a flush in progress is checked for a failed write.
+const FLUSH_POLL: Duration = Duration::from_millis(100);
 
 /// The open database.
 #[derive(Debug)]
@@ -114,6 +116,32 @@ impl Database {
         Err(error)
     }
 
+    /// Waits until sled has passed all writes to the operating system.
+    ///
+    /// If the write of a batch's first record fails, sled notes the error, but does not wake a flush that
+    /// already waits. A second flush finds the error and wakes the first one.
+    pub(super) fn flush(&self) -> Result<(), StorageError> {
+        self.call("flush", |db| {
+            thread::scope(|scope| {
+                let (flushing, ended) = mpsc::sync_channel::<()>(0);
+                let wake = move || {
+                    while ended.recv_timeout(FLUSH_POLL) == Err(mpsc::RecvTimeoutError::Timeout) {
+                        if db.context.global_error().is_err() {
+                            let _ = db.flush();
+                        }
+                    }
+                };
+                // A flush that succeeds does not need the thread.
+                let waker =
+                    thread::Builder::new().name("sled-wake".to_owned()).spawn_scoped(scope, wake);
+                let flushed = db.flush();
+                drop(flushing);
+                let _ = waker.map(thread::ScopedJoinHandle::join);
+                flushed.map(drop)
+            })
+        })
+    }
+
     /// The database, unless an earlier call failed.
     pub(super) fn usable(&self) -> Result<&sled::Db, StorageError> {
         let db = self.db.as_ref().filter(|_| !self.failed.load(Ordering::Relaxed));
@@ -181,6 +209,8 @@ impl Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
+        // sled flushes when it is closed, and could wait forever there. A failure sets `failed`.
+        let _ = self.flush();
         let db = self.db.take();
         if self.has_panicked() {
             mem::forget(db);

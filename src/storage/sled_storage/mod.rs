@@ -172,7 +172,7 @@ impl SledStorage {
     /// the number for [`SledStorage::check_probe`].
     pub(super) fn probe(&mut self) -> Result<u64, StorageError> {
         self.write(Batch::new())?;
-        self.db.call("flush", |db| db.flush())?;
+        self.db.flush()?;
         Ok(self.progress.writes)
     }
 
@@ -448,7 +448,7 @@ impl Storage for SledStorage {
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
-        self.db.call("flush", |db| db.flush())?;
+        self.db.flush()?;
         if let Err(source) = failpoint::reach(Operation::Sync).and_then(|()| self.file.sync_data())
         {
             self.sync_failed = true;

@@ -47,6 +47,8 @@ static int is_interrupted(const char *name, int fd, const char *path, char kind)
 
 static int interrupt(void) {
     if (!strcmp(getenv("INTERRUPT_HOW"), "kill")) kill(getpid(), SIGKILL);
+    // Other threads have time to begin waiting for the operation.
+    usleep(20000);
     errno = ENOSPC;
     return -1;
 }

@@ -346,6 +346,22 @@ async fn sweep(job: Job) {
     assert!(failed.is_empty(), "{failed:?}");
 }
 
+/// sled writes on other threads, and does not report each of their errors to the thread that waits.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_failed_write_of_sled_blocks_a_checkpoint() {
+    let libraries = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let rig = Arc::new(Rig::new(Job::Defragment, libraries.path()).await);
+    let trace = Arc::clone(&rig).check(Fault::FullOnce, NEVER).await;
+    let writes: Vec<_> = trace
+        .lines()
+        .filter_map(|line| line.strip_suffix(" write /data/member/ckpt-2/db"))
+        .collect();
+    assert!(!writes.is_empty(), "{trace}");
+    for write in writes {
+        Arc::clone(&rig).check(Fault::FullOnce, write[2..].parse().unwrap()).await;
+    }
+}
+
 macro_rules! sweeps {
     ($($name:ident: $job:ident),*) => {$(
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
