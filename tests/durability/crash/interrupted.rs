@@ -279,7 +279,9 @@ impl Rig {
         }
         let has_succeeded = node.ended().success();
         let trace = fs::read_to_string(trace).unwrap();
-        let line = trace.lines().find(|line| line[1..].starts_with(&format!(" {at} ")));
+        // The next operation, on another thread, can kill the process before that at `at` is in the trace.
+        let number = |line: &str| line.split(' ').nth(1)?.parse::<usize>().ok();
+        let line = trace.lines().find(|line| number(line) >= Some(at));
         println!("{job:?}, {fault:?} at {}", line.unwrap_or("no operation"));
         assert!(has_succeeded || is_acknowledged || line.is_some(), "it failed without a fault");
         if let Some(before) = disk.take() {
