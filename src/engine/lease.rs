@@ -10,7 +10,7 @@ use tokio::task::coop::consume_budget;
 use super::commit::response;
 use super::{Engine, spans};
 use crate::error::Error;
-use crate::lease::{self, Lease};
+use crate::lease;
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::{Identity, command::Request};
 use crate::peer::{Client, refusal};
@@ -183,10 +183,7 @@ impl Engine {
         ids: &mut Vec<i64>,
     ) -> Result<bool, Error> {
         let listed = self.parts.shared.read(|state| {
-            let next: Box<dyn Iterator<Item = &Lease>> = match ids.last() {
-                None => Box::new(state.lessor().iter()),
-                Some(last) => Box::new(state.lessor().iter_after(*last)),
-            };
+            let next = state.lessor().iter_after(ids.last().copied());
             let before = ids.len();
             next.take(LEASES_PER_STEP)
                 .try_for_each(|lease| {

@@ -280,10 +280,15 @@ impl Expiry {
     /// ids above `after`, ascending. It skips leases with a recent keepalive whose next keepalive
     /// is expected: the next leader gives them the whole TTL, and their next keepalive costs no
     /// write.
-    pub(crate) fn handover(&mut self, now: Duration, after: i64, max: usize) -> Vec<(i64, i64)> {
+    pub(crate) fn handover(
+        &mut self,
+        now: Duration,
+        after: Option<i64>,
+        max: usize,
+    ) -> Vec<(i64, i64)> {
         let is_abandoned =
             |entry: &Entry| !entry.renewed || now >= entry.since.saturating_add(entry.patience());
-        let later = self.entries.range((Excluded(after), Unbounded));
+        let later = self.entries.range((after.map_or(Unbounded, Excluded), Unbounded));
         let ids: Vec<i64> = later
             .filter(|(_, entry)| is_abandoned(entry) && entry.remainder_secs(now).is_some())
             .map(|(id, _)| *id)

@@ -147,9 +147,9 @@ impl Lessor {
     }
 
     /// The leases with ids above `after`, ascending. Use it to iterate over all leases in steps,
-    /// starting with `i64::MIN`. (Only [`Lessor::iter`] returns a lease with id `i64::MIN` itself.)
-    pub fn iter_after(&self, after: i64) -> impl Iterator<Item = &Lease> {
+    /// starting with `None`.
+    pub fn iter_after(&self, after: Option<i64>) -> impl Iterator<Item = &Lease> {
         use std::ops::Bound::{Excluded, Unbounded};
-        self.leases.range((Excluded(after), Unbounded)).map(|(_, lease)| lease)
+        self.leases.range((after.map_or(Unbounded, Excluded), Unbounded)).map(|(_, lease)| lease)
     }
 }

@@ -118,7 +118,8 @@ async fn a_revoked_lease_takes_its_keys_along_in_one_revision() {
 async fn a_lease_that_nobody_renews_goes_on_where_it_was_after_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let mut rig = start_with(Config::for_test(directory.path())).await;
-    let id = rig.grant(100).await;
+    let id = i64::MIN;
+    rig.leases().lease_grant(LeaseGrantRequest { ttl: 100, id }).await.unwrap();
     let mut left = 100;
     for _ in 0..3 {
         let next = left - 2;
@@ -134,5 +135,22 @@ async fn a_lease_that_nobody_renews_goes_on_where_it_was_after_a_restart() {
         assert!((next - 10..=next).contains(&told.ttl), "{} instead of {next}", told.ttl);
         left = told.ttl;
     }
+    rig.server.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn leases_with_any_id_are_listed_and_expire_after_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let list = async |rig: &Rig| {
+        rig.leases().lease_leases(LeaseLeasesRequest {}).await.unwrap().into_inner().leases
+    };
+    let rig = start_with(Config::for_test(directory.path())).await;
+    for id in [i64::MIN, i64::MIN + 1, -1, i64::MAX] {
+        rig.leases().lease_grant(LeaseGrantRequest { ttl: 4, id }).await.unwrap();
+        assert!(list(&rig).await.iter().any(|lease| lease.id == id), "{id}");
+    }
+    soon("the stop", rig.server.shutdown()).await.unwrap();
+    let rig = start_with(Config::for_test(directory.path())).await;
+    until("all leases to expire", || async { list(&rig).await.is_empty().then_some(()) }).await;
     rig.server.shutdown().await.unwrap();
 }

@@ -152,14 +152,14 @@ impl LeaseClock {
             deadlines.term = term;
             deadlines.expiry.promote();
         }
-        let mut after = i64::MIN;
+        let mut after = None;
         let mut step = |state: &StateMachine| {
             let now = self.now();
             let mut deadlines = self.deadlines.lock();
             let mut scheduled = 0;
             for lease in state.lessor().iter_after(after).take(SCHEDULED_PER_STEP) {
                 deadlines.expiry.schedule(lease, now, extend);
-                after = lease.id();
+                after = Some(lease.id());
                 scheduled += 1;
             }
             deadlines.complete = scheduled < SCHEDULED_PER_STEP;
@@ -290,7 +290,7 @@ impl LeaseClock {
 
     async fn commit_all_remainders(&self, proposer: &Proposer) -> Result<(), Error> {
         let _on_their_way = self.remainders.lock().await;
-        let mut after = i64::MIN;
+        let mut after = None;
         loop {
             let (term, left) = {
                 let now = self.now();
@@ -299,7 +299,7 @@ impl LeaseClock {
                 (deadlines.term, left)
             };
             let Some((last, _)) = left.last() else { return Ok(()) };
-            after = *last;
+            after = Some(*last);
             proposer.propose(remainders(term, left)).await?;
         }
     }
