@@ -110,7 +110,8 @@ impl Check<'_> {
             Access::Nothing => Ok(()),
             Access::User => self.authenticated(),
             Access::Root => self.root(),
-            Access::ThisUser(name) if name == self.identity.user => self.authenticated(),
+            // As in etcd, a client without a user may ask for the empty name, which no user has.
+            Access::ThisUser(name) if name == self.identity.user => Ok(()),
             Access::ThisUser(_) => self.root(),
             Access::Role(role) => self.root().or_else(|refused| {
                 let has_role = self.user.is_some_and(|user| has_role(user, role));

@@ -181,7 +181,7 @@ fn each_access_is_for_those_in_its_row() {
         //                             m n e r u P R W E *
         (Access::ThisUser("reader"), " + ? - + ! - + - - +"),
         (Access::ThisUser("nobody"), " + ? - + + - - - - +"),
-        (Access::ThisUser(""), ROOT_ONLY),
+        (Access::ThisUser(""), "       + + - + ! - - - - +"),
         (Access::Role("reader"), "     + ? - + ! - + - - +"),
         (Access::Role("editor"), "     + ? + + ! - - - + +"),
         (Access::Role("root"), ROOT_ONLY),

@@ -323,3 +323,25 @@ async fn users_may_do_what_etcd_allows_them() {
     let reports = run_all(seeds.clone(), |seed| run(seed, ops, &judges.etcd, &kvorum)).await;
     assert!(reports.is_empty(), "{} of the seeds {seeds:?} differ", reports.len());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn empty_names_get_the_answers_of_etcd() {
+    let Some(judges) = judge::find("empty names of users and roles") else { return };
+    let flags = ["--bcrypt-cost=4"];
+    let pair = Pair::start((&judges.etcd, &flags), (&server::kvorum(), &flags)).await;
+    let mut run = Run::new(pair.unwrap());
+    let actors = [Actor::Nobody, Actor::Wrong("wrong"), Actor::User("ann"), Actor::User(ROOT)];
+    // Before and after authentication is enabled.
+    for preparation in [Vec::new(), Steps::new(&mut Rng::new(0)).next.into()] {
+        for step in &preparation {
+            run.take(Actor::Nobody, 0, step).await.unwrap();
+        }
+        for step in &steps::with_empty_names() {
+            for actor in actors {
+                let taken = run.take(actor, 0, step).await;
+                assert!(taken.is_ok(), "{actor:?}: {taken:?}");
+            }
+        }
+    }
+    assert!(run.is_enabled);
+}

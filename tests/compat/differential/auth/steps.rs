@@ -72,7 +72,7 @@ pub(crate) enum Step {
 /// The steps of a run.
 pub(crate) struct Steps {
     /// What comes next, before anything random.
-    next: VecDeque<Step>,
+    pub(crate) next: VecDeque<Step>,
 }
 
 impl Steps {
@@ -108,6 +108,22 @@ impl Steps {
         let step = self.next.pop_front().unwrap_or_else(|| step(rng, known, index));
         (actor(rng, &step), step)
     }
+}
+
+/// Each call that has the name of a user or role, with an empty one.
+pub(crate) fn with_empty_names() -> Vec<Step> {
+    let revoke = |name: &str, role: &str| {
+        auth("UserRevokeRole", &AuthUserRevokeRoleRequest { name: name.into(), role: role.into() })
+    };
+    let methods = "UserAdd UserGet UserDelete UserChangePassword RoleAdd RoleGet RoleDelete \
+                   RoleGrantPermission RoleRevokePermission";
+    let mut steps: Vec<_> = methods.split(' ').map(|method| auth(method, &())).collect();
+    for (user, role) in [("", ""), ("ann", ""), ("", ROOT)] {
+        steps.extend([grant_role(user, role), revoke(user, role)]);
+    }
+    steps.push(grant("", Some(permission(0, RANGES[0]))));
+    steps.push(Step::Login { name: "", password: "" });
+    steps
 }
 
 /// Enables authentication, also if `root` was removed. The first attempts then fail.
