@@ -7,8 +7,8 @@
 //! none, almost no time is lost. gRPC's transport in Go, and therefore etcd, does similarly
 //! (`loopyWriter.run` in internal/transport/controlbuf.go yields when it has little to write).
 //!
-//! The HTTP/2 library flushes after each full frame of a long response. Several such frames are sent
-//! together too, because a copy costs less than a system call that wakes the client.
+//! The HTTP/2 library also flushes after each DATA frame of 256 bytes or more, before it takes the next frame.
+//! Such frames are sent together too, because a copy costs less than a system call that wakes the client.
 
 use std::io;
 use std::pin::Pin;
@@ -29,14 +29,14 @@ pub(super) struct Gather<S> {
     /// Whether a flush has already returned `Pending`.
     yielded: bool,
     is_http2: bool,
-    /// Whether a full frame was written since the last flush.
-    is_frame_full: bool,
+    /// Whether the next flush only ends a DATA frame.
+    ends_frame: bool,
 }
 
 impl<S: AsyncWrite + Unpin> Gather<S> {
     pub(super) fn new(stream: S) -> Gather<S> {
         let gathered = BytesMut::new();
-        Gather { stream, gathered, yielded: false, is_http2: false, is_frame_full: false }
+        Gather { stream, gathered, yielded: false, is_http2: false, ends_frame: false }
     }
 
     /// For the HTTP/2 library, which flushes each time that its connection is polled.
@@ -99,8 +99,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
         if !is_gathered {
             return Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
         }
-        self.is_frame_full = self.is_http2 && length > GATHERED_BYTES_MAX;
-        if self.is_frame_full && self.gathered.is_empty() {
+        // The library passes the payload of such a frame in a slice of its own.
+        self.ends_frame = self.is_http2 && bufs.len() > 1;
+        if length > GATHERED_BYTES_MAX && self.gathered.is_empty() {
             self.gathered.reserve(GATHERED_FRAMES_BYTES_MAX);
         }
         bufs.iter().for_each(|buf| self.gathered.extend_from_slice(buf));
@@ -108,11 +109,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+        self.is_http2 || self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if std::mem::take(&mut self.is_frame_full) {
+        if std::mem::take(&mut self.ends_frame) {
             // The next poll flushes the frame, if no other follows.
             cx.waker().wake_by_ref();
             return Poll::Ready(Ok(()));
@@ -207,12 +208,34 @@ mod tests {
         let mut stream = Gather::for_http2(Wire { room: usize::MAX, ..Wire::default() });
         let frames: Vec<_> = (0..10).map(|number| vec![number; 9 + (16 << 10)]).collect();
         for frame in &frames {
-            stream.write_all(frame).await.unwrap();
+            stream.write_all_buf(&mut bytes::Buf::chain(&frame[..9], &frame[9..])).await.unwrap();
             assert!(flush_once(&mut stream).await);
         }
         stream.flush().await.unwrap();
         assert!(stream.stream.writes == [frames[..8].concat(), frames[8..].concat()]);
         assert!(!stream.gathered.try_reclaim(1));
+    }
+
+    #[tokio::test]
+    async fn frames_of_any_size_that_the_library_has_queued_share_writes() {
+        for size in [30, 255, 256, 300, 2_000, 16_000] {
+            let mut wire = Wire { room: usize::MAX, ..Wire::default() };
+            let (silent, _peer) = tokio::io::duplex(1);
+            let stream = Gather::for_http2(tokio::io::join(silent, &mut wire));
+            let (mut client, mut connection) = h2::client::handshake(stream).await.unwrap();
+            let request = http::Request::post("http://server/").body(()).unwrap();
+            let (_response, mut body) = client.send_request(request, false).unwrap();
+            let frames = 48_000 / size;
+            (0..frames).for_each(|_| body.send_data(vec![0; size].into(), false).unwrap());
+            for _ in 0..2 * frames {
+                assert!(futures_util::FutureExt::now_or_never(&mut connection).is_none());
+            }
+            drop(connection);
+            let bytes = wire.writes.concat().len();
+            assert!(bytes > frames * (9 + size), "{size}: {bytes} bytes");
+            let writes = wire.writes.len();
+            assert!(writes <= bytes.div_ceil(GATHERED_BYTES_MAX), "{size}: {writes} writes");
+        }
     }
 
     #[tokio::test]
