@@ -109,8 +109,10 @@ pub(super) fn encode(message: &eraftpb::Message) -> Outgoing {
     let promise = match message.get_msg_type() {
         _ if message.reject => None,
         MessageType::MsgRequestVoteResponse => Some(Promise::Vote),
-        // The response to a leader of an earlier term has no index.
-        MessageType::MsgAppendResponse if message.index > 0 => Some(Promise::Entries),
+        // An acknowledgement or a receipt. The response to a leader of an earlier term has neither index.
+        MessageType::MsgAppendResponse if message.index > 0 || message.reject_hint > 0 => {
+            Some(Promise::Entries)
+        }
         MessageType::MsgAppend | MessageType::MsgHeartbeat => Some(Promise::Entries),
         _ => None,
     };

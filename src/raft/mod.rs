@@ -41,6 +41,7 @@ mod election;
 mod from_disk;
 mod hand_over;
 mod message;
+mod receipt;
 mod receive;
 mod retention;
 mod types;
@@ -61,6 +62,7 @@ use committed::Committed;
 use election::ElectionTimeout;
 use hand_over::HandOver;
 pub use message::{Kind, Malformed, Outgoing, Promise};
+use receipt::LastReceipt;
 use retention::Retention;
 pub use types::{
     Append, Configuration, Effects, Install, LogRead, Progress, RaftError, ReadReady, Refused,
@@ -70,7 +72,7 @@ use writes::Writes;
 
 /// Maximum size of the entries in one message between members, in bytes. Same value as etcd.
 const MAX_MESSAGE_BYTES: u64 = 1024 * 1024;
-/// Maximum number of unacknowledged messages to one member. Same value as etcd.
+/// Maximum number of appends to one member without an acknowledgement or a [`receipt`]. Same value as etcd.
 const MAX_MESSAGES_IN_FLIGHT: usize = 512;
 /// Maximum size of proposed entries that are not yet committed, in bytes. The engine admits less.
 const MAX_UNCOMMITTED_BYTES: u64 = 256 * 1024 * 1024;
@@ -91,6 +93,7 @@ pub struct Node {
     ticks: u64,
     /// Writes that are not yet on disk, and the messages that wait for them.
     writes: Writes,
+    last_receipt: LastReceipt,
     /// Whether entries were proposed since the last effects.
     has_unsent: bool,
     committed: Committed,
@@ -189,6 +192,7 @@ impl Node {
             role: Role::default(),
             ticks: 0,
             writes: Writes::default(),
+            last_receipt: LastReceipt::default(),
             has_unsent: false,
             committed: Committed::after(applied),
             retention: Retention {

@@ -79,6 +79,7 @@ impl Node {
         let was_sent = self.snapshot_under_way(from);
         let is_probed_already = self.is_probed(from);
         self.note_answer(from, kind);
+        self.note_receipt(&message);
         let said_before = self.raw.raft.msgs.len();
         // Raft returns an error for messages from members it does not know (yet, or any more).
         let _ = self.raw.step(message);
@@ -136,7 +137,7 @@ impl Node {
 
 /// Removes the committed entries from an append that also has later ones. raft-rs (like etcd) would
 /// ignore all of it, and reject the next append. Both responses wait for this member's disk, and so would
-/// its clients. A new leader sends such an append after [`Node::end_probing`].
+/// its clients. A leader sends such an append after this member was unreachable.
 fn skip_committed(append: &mut eraftpb::Message, committed: u64) {
     if let Some(entry) = append.entries.iter().find(|entry| entry.index == committed) {
         (append.index, append.log_term) = (entry.index, entry.term);

@@ -7,6 +7,7 @@ use raft::eraftpb::{self, MessageType};
 
 use super::committed::Committed;
 use super::message::{self, Kind, Outgoing};
+use super::receipt::is_acknowledgement;
 use super::{Append, Effects, Install, Node, RaftError, ReadReady, cache, is_change};
 use crate::log::{Entry, HardState, Mark};
 
@@ -20,9 +21,7 @@ pub(super) struct Writes {
     /// The newest of these writes that changes the term or vote on disk; 0 if there is none.
     hard_state_is_new: bool,
     /// Messages that depend on a write, with the number of that write.
-    pub(super) held: VecDeque<(u64, Vec<Outgoing>)>,
-    /// The last term for which [`Node::end_probing`] has answered.
-    probed_in: u64,
+    pub(super) held: VecDeque<(u64, eraftpb::Message)>,
     /// The term and index of the last acknowledgement, unless it may be lost.
     pub(super) acknowledged: Option<(u64, u64)>,
     /// Messages that no longer have to wait.
@@ -37,7 +36,7 @@ impl Writes {
     /// for that. Sent at once, these would be a quarter of the messages of a single write.
     fn encode(&mut self, message: &eraftpb::Message) -> Outgoing {
         let mut outgoing = message::encode(message);
-        if message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject {
+        if is_acknowledgement(message) {
             let before = self.acknowledged.replace((message.term, message.index));
             if before == self.acknowledged && message.commit >= message.index {
                 outgoing.kind = Kind::Repeated;
@@ -45,6 +44,38 @@ impl Writes {
         }
         outgoing
     }
+
+    /// Holds a message until the last write is on disk.
+    fn hold(&mut self, message: eraftpb::Message) {
+        match self.held.back_mut() {
+            Some((number, last)) if *number == self.unpersisted && replaces(&message, last) => {
+                *last = message;
+            }
+            _ => self.held.push_back((self.unpersisted, message)),
+        }
+    }
+
+    /// Releases the messages that wait for the writes up to `number`. After a long sync, an acknowledgement
+    /// of each write would not fit into the queue for the leader.
+    fn release(&mut self, number: u64) {
+        let is_due = |held: &&(u64, eraftpb::Message)| held.0 <= number;
+        while self.held.front().as_ref().is_some_and(is_due)
+            && let Some((_, message)) = self.held.pop_front()
+        {
+            if !self.held.front().filter(is_due).is_some_and(|(_, next)| replaces(next, &message)) {
+                let outgoing = self.encode(&message);
+                self.released.push(outgoing);
+            }
+        }
+    }
+}
+
+/// Whether both are acknowledgements, and `later` makes `earlier` unnecessary.
+fn replaces(later: &eraftpb::Message, earlier: &eraftpb::Message) -> bool {
+    is_acknowledgement(later)
+        && is_acknowledgement(earlier)
+        && (later.to, later.term) == (earlier.to, earlier.term)
+        && later.index >= earlier.index
 }
 
 impl Node {
@@ -55,7 +86,7 @@ impl Node {
     pub fn effects(&mut self) -> Result<Option<Effects>, RaftError> {
         self.send_proposed();
         let mut released = std::mem::take(&mut self.writes.released);
-        released.extend(self.take_heartbeat_answers());
+        released.extend(self.take_urgent());
         if self.writes.installing.is_some() || !self.raw.has_ready() {
             let snapshots_wanted = self.take_wanted();
             let is_nothing = released.is_empty() && snapshots_wanted.is_empty();
@@ -129,17 +160,14 @@ impl Node {
         // disk. A single voter leads at once, and could forget its term in a crash. It would then
         // lead again in the same term, and a learner would receive two entries with the same index
         // and term.
-        messages.extend(self.end_probing(&later));
-        let now = now.iter().map(message::encode);
-        let later: Vec<_> = later.iter().map(|message| self.writes.encode(message)).collect();
-        if self.writes.promised != 0 && !self.forgets_to_hold() {
-            self.hold(now.chain(later).collect());
-        } else {
-            messages.extend(now);
-            if self.writes.unpersisted == 0 || self.forgets_to_hold() {
-                messages.extend(later);
-            } else {
-                self.hold(later);
+        for (batch, waits_for) in [(now, self.writes.promised), (later, self.writes.unpersisted)] {
+            for message in batch {
+                if waits_for == 0 || self.forgets_to_hold() {
+                    messages.push(self.writes.encode(&message));
+                } else {
+                    messages.extend(self.receipt_for(&message));
+                    self.writes.hold(message);
+                }
             }
         }
         if self.committed.applied_and_logged() > self.raw.raft.raft_log.applied {
@@ -172,11 +200,7 @@ impl Node {
         if let Some((_, index)) = installed {
             self.raw.advance_apply_to(index);
         }
-        while self.writes.held.front().is_some_and(|(held, _)| *held <= number) {
-            self.writes
-                .released
-                .extend(self.writes.held.pop_front().into_iter().flat_map(|(_, held)| held));
-        }
+        self.writes.release(number);
         if self.may_campaign()
             && let Some((until, message)) = self.told_to_lead.take()
             && self.ticks <= until
@@ -187,46 +211,19 @@ impl Node {
         }
     }
 
-    /// Takes the responses to heartbeats, which are sent at once. They depend only on the term
-    /// being on disk. Until it is, they are dropped, because the next heartbeat gets a new
-    /// response. If they waited, a hanging disk or the installation of a snapshot would let them
-    /// pile up, and would delay reads that need nothing else.
-    fn take_heartbeat_answers(&mut self) -> Vec<Outgoing> {
-        let is_answer = |message: &mut eraftpb::Message| {
-            message.get_msg_type() == MessageType::MsgHeartbeatResponse
-        };
+    /// Takes the messages that reads need, which are sent at once: requests for a read index, and responses
+    /// to heartbeats. A response depends only on the term being on disk. Until it is, responses are dropped,
+    /// because the next heartbeat gets a new one.
+    fn take_urgent(&mut self) -> Vec<Outgoing> {
+        use MessageType::{MsgHeartbeatResponse, MsgReadIndex};
         let is_written =
             self.writes.promised == 0 && self.term() == self.raw.store().hard_state.term;
-        let answers = self.raw.raft.msgs.extract_if(.., is_answer);
-        answers.filter(|_| is_written).map(|answer| message::encode(&answer)).collect()
-    }
-
-    /// A new leader sends a member no further entries until it has acknowledged the first ones. With a
-    /// slow disk, the member's clients would wait as long. So it acknowledges at once what is committed
-    /// and on its disk. That cannot help to commit anything, so it need not wait for the term either.
-    fn end_probing(&mut self, held: &[eraftpb::Message]) -> Option<Outgoing> {
-        let (term, logged) = (self.term(), self.logged());
-        let accepted = held.iter().find(|message| {
-            message.get_msg_type() == MessageType::MsgAppendResponse
-                && !message.reject
-                && message.term == term
-        })?;
-        let is_first = std::mem::replace(&mut self.writes.probed_in, term) < term;
-        // The leader continues after `logged`, and must still have these entries.
-        let is_near =
-            (1..=self.retention.catch_up_entries / 2).contains(&(self.committed() - logged));
-        if !is_first || !is_near || logged >= accepted.index || self.writes.installing.is_some() {
-            return None;
-        }
-        let answer = eraftpb::Message { index: logged, commit: logged, ..accepted.clone() };
-        Some(message::encode(&answer))
-    }
-
-    /// Holds messages until the last write is on disk.
-    fn hold(&mut self, messages: Vec<Outgoing>) {
-        if !messages.is_empty() {
-            self.writes.held.push_back((self.writes.unpersisted, messages));
-        }
+        let messages = &mut self.raw.raft.msgs;
+        messages
+            .extract_if(.., |one| matches!(one.msg_type, MsgHeartbeatResponse | MsgReadIndex))
+            .filter(|one| is_written || one.msg_type == MsgReadIndex)
+            .map(|one| message::encode(&one))
+            .collect()
     }
 
     fn forgets_to_hold(&self) -> bool {

@@ -20,8 +20,8 @@ use crate::metrics::Metrics;
 use crate::raft::LogRead;
 
 /// Maximum appends synced together. They are in memory anyway; the limit keeps the first of them
-/// from waiting for a very long write.
-const APPENDS_PER_SYNC: usize = 1024;
+/// from waiting for a very long write. A slow disk falls further behind if more arrive during one sync.
+const APPENDS_PER_SYNC: usize = 16 * 1024;
 
 /// Everything the log thread works with.
 pub(crate) struct LogThread {

@@ -13,6 +13,7 @@ mod hand_over_tests;
 mod last_voter_tests;
 mod random_turns_tests;
 mod script_tests;
+mod slow_disk_tests;
 
 const RESUME_TICKS: u64 = 40;
 

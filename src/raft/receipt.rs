@@ -1,0 +1,80 @@
+//! Keeps the leader sending entries to a follower whose disk is slow.
+//!
+//! Raft sends a follower one append at first, and later [`MAX_MESSAGES_IN_FLIGHT`], before it waits for an
+//! acknowledgement. That waits for the follower's disk, and so would the follower's clients. A *receipt* is
+//! sent at once, and names the last entry that has arrived. It never counts for a commit, so it need not
+//! wait until the term is on disk either.
+//!
+//! It is an acknowledgement of index 0, which has no effect on a leader that does not know receipts.
+//! `reject_hint` has the last entry that has arrived, and `commit` has [`Node::logged`].
+
+use raft::eraftpb::{Message, MessageType};
+use raft::{ProgressState, StateRole};
+
+use super::message::{self, Outgoing};
+use super::{MAX_MESSAGES_IN_FLIGHT, Node};
+
+/// A follower sends a receipt for the first append of each tick and term, which may be a probe, and then
+/// after this many appends.
+const APPENDS_PER_RECEIPT: usize = MAX_MESSAGES_IN_FLIGHT / 4;
+/// A follower sends no receipt while this many messages wait for its disk, about one for each write. The
+/// leader then sends one append per heartbeat.
+pub(super) const HELD_MESSAGES_MAX: usize = 16 * 1024;
+
+/// The last receipt of a follower.
+#[derive(Debug, Default)]
+pub(super) struct LastReceipt {
+    term_and_tick: (u64, u64),
+    appends_since: usize,
+}
+
+pub(super) fn is_acknowledgement(message: &Message) -> bool {
+    message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject
+}
+
+impl Node {
+    /// The receipt for a message that waits for the disk, if one is due.
+    pub(super) fn receipt_for(&mut self, held: &Message) -> Option<Outgoing> {
+        let (term, logged) = (self.term(), self.logged());
+        let is_ahead = is_acknowledgement(held) && held.term == term && held.index > logged;
+        let is_busy =
+            self.writes.installing.is_some() || self.writes.held.len() >= HELD_MESSAGES_MAX;
+        if !is_ahead || is_busy {
+            return None;
+        }
+        let (last, term_and_tick) = (&mut self.last_receipt, (term, self.ticks));
+        last.appends_since += 1;
+        if last.term_and_tick == term_and_tick && last.appends_since < APPENDS_PER_RECEIPT {
+            return None;
+        }
+        *last = LastReceipt { term_and_tick, appends_since: 0 };
+        let receipt = Message { index: 0, reject_hint: held.index, commit: logged, ..held.clone() };
+        Some(message::encode(&receipt))
+    }
+
+    /// Continues to send entries, if the message is a receipt for this leader.
+    pub(super) fn note_receipt(&mut self, message: &Message) {
+        let raft = &mut self.raw.raft;
+        let (logged, arrived) = (message.commit, message.reject_hint);
+        let is_receipt = is_acknowledgement(message)
+            && (logged + 1..=raft.raft_log.last_index()).contains(&arrived);
+        if !is_receipt || raft.state != StateRole::Leader || message.term != raft.term {
+            return;
+        }
+        let Some(progress) = raft.mut_prs().get_mut(message.from) else { return };
+        let was_paused = progress.is_paused();
+        match progress.state {
+            ProgressState::Replicate => progress.ins.free_to(arrived),
+            ProgressState::Probe if arrived >= progress.next_idx => {
+                // After a lost message, raft continues here. From index 0 it would need a snapshot.
+                progress.maybe_update(logged);
+                progress.become_replicate();
+                progress.optimistic_update(arrived);
+            }
+            ProgressState::Probe | ProgressState::Snapshot => return,
+        }
+        if was_paused {
+            raft.send_append(message.from);
+        }
+    }
+}
