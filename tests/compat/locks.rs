@@ -178,9 +178,12 @@ async fn embedded_and_go_contenders_never_hold_one_lock_together() {
             wait("the refusal of a late write", &|now| now.refused == of_members).await;
         }
         let since = record.lock().held.len();
+        // All of them together take many seconds of processor time, so each has its own time limit.
+        for count in since..since + HAND_OVERS_PER_FAULT {
+            wait("the next hand-over", &|now| now.held.len() > count).await;
+        }
         wait("hand-overs among all contenders", &|now| {
-            let has_held = |one| now.held[since..].iter().any(|held| held.contender == one);
-            now.held.len() >= since + HAND_OVERS_PER_FAULT && (0..=GO).all(has_held)
+            (0..=GO).all(|one| now.held[since..].iter().any(|held| held.contender == one))
         })
         .await;
     }
