@@ -75,11 +75,11 @@ groups of compare
   put                puts by 10 to 1,000 clients on 1 to 1,000 connections
   small              gets, transactions, leases and watches with 10,000 keys
   lists              lists and memory with 50,000 and 100,000 keys of 1 KiB
-  watch              1,000 watchers at 50,000 events/s
+  watch              1,000 watchers at 50,000 events/s, and the watches of an unknown client
   cluster            three members
   million            1,000,000 keys of 1 KiB: memory, starts, and puts during a compaction
   kubernetes         5,000 nodes and 150,000 pods, as synthetic objects
-  slow-disk          250 ms on the leader's disk; the kvorum library in this program, without etcd
+  slow-disk          of the leader and of a follower; the kvorum library in this program, without etcd
   beyond-memory      more values than memory; one round; needs permission to create a cgroup
 
 commands for a running server

@@ -23,6 +23,8 @@ pub struct Connection {
     requests: SendRequest<Bytes>,
     authority: String,
     token: Option<HeaderValue>,
+    /// Whether its streams have the `user-agent` of a gRPC library, or none.
+    is_known: bool,
 }
 
 /// The URL of a method.
@@ -65,12 +67,17 @@ impl Connection {
             // Each call in flight gets its own error.
             let _closed = connection.await;
         });
-        Ok(Connection { requests, authority: endpoint.to_owned(), token: None })
+        Ok(Connection { requests, authority: endpoint.to_owned(), token: None, is_known: true })
     }
 
     /// Calls as the user that `token` is for.
     pub fn with_token(self, token: &str) -> Result<Connection, Failure> {
         Ok(Connection { token: Some(token.parse()?), ..self })
+    }
+
+    /// Calls as a gRPC library that kvorum knows, or as an unknown client.
+    pub fn known(self, is_known: bool) -> Connection {
+        Connection { is_known, ..self }
     }
 
     /// The URL of `method`, such as `etcdserverpb.KV/Put`, on this server.
@@ -136,7 +143,7 @@ impl Connection {
         headers.insert(http::header::TE, HeaderValue::from_static("trailers"));
         let grpc = HeaderValue::from_static("application/grpc");
         headers.insert(http::header::CONTENT_TYPE, grpc);
-        if !is_last {
+        if !is_last && self.is_known {
             // kvorum puts several messages into one frame for gRPC libraries, which this client stands for.
             let agent = HeaderValue::from_static("kvorum-bench (like grpc-go/1)");
             headers.insert(http::header::USER_AGENT, agent);

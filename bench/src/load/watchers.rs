@@ -40,11 +40,12 @@ pub struct Watchers {
 }
 
 impl Watchers {
-    /// Connects to the server with this endpoint and process ID. It has no watchers yet.
-    pub async fn connect(endpoint: &str, pid: u32) -> Result<Watchers, Failure> {
+    /// Connects to the server with this endpoint and process ID. It has no watchers yet. For `is_known`
+    /// see [`Connection::known`].
+    pub async fn connect(endpoint: &str, pid: u32, is_known: bool) -> Result<Watchers, Failure> {
         let mut connections = Vec::new();
         for _ in 0..CONNECTIONS {
-            connections.push(Connection::open(endpoint).await?);
+            connections.push(Connection::open(endpoint).await?.known(is_known));
         }
         Ok(Watchers {
             endpoint: endpoint.to_owned(),

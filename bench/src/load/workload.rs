@@ -75,6 +75,8 @@ pub struct Load {
     pub keys: usize,
     pub val_size: usize,
     pub serializable: bool,
+    /// See [`Connection::known`].
+    pub is_known: bool,
 }
 
 impl Load {
@@ -91,6 +93,7 @@ impl Load {
             keys: USUAL_KEYS,
             val_size: VALUE_BYTES,
             serializable: false,
+            is_known: true,
         }
     }
 
@@ -141,7 +144,7 @@ pub async fn run(load: &Load, pids: &[u32]) -> Result<Outcome, Failure> {
     }
     let mut connections = Vec::new();
     for endpoint in load.endpoints.iter().cycle().take(load.conns) {
-        connections.push(Connection::open(endpoint).await?);
+        connections.push(Connection::open(endpoint).await?.known(load.is_known));
     }
     let (clients, first) = (load.clients, load.first);
     let shared = Rc::new(Shared {

@@ -20,6 +20,8 @@ pub const MIX: &str = "as Kubernetes mixes, 100 clients";
 pub const RENEWALS: &str = "lease keepalive, 100 clients";
 pub const WATCHED: &str = "put to 1,000 watchers";
 pub const EVENTS: &str = "put to event, 1,000 watchers at 50,000 events/s";
+pub const WATCHED_UNKNOWN: &str = "put to 1,000 watchers, unknown client";
+pub const EVENTS_UNKNOWN: &str = "put to event, 10,000 watchers, unknown client";
 
 const WATCHERS: usize = 1_000;
 
@@ -60,13 +62,26 @@ pub async fn small(plan: &Plan, side: usize, figures: &mut Figures) -> Result<()
     run_all(&server, &runs, figures).await
 }
 
-/// The time from a put to its events, with [`WATCHERS`] watchers.
+/// The time from a put to its events, with [`WATCHERS`] watchers. Then the watches of an unknown client, which
+/// gets each message in a frame of its own.
 pub async fn watch(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), Failure> {
     let server = plan.server(side).await?;
-    let mut watchers = Watchers::connect(server.endpoint(), server.pid()).await?;
+    let mut watchers = Watchers::connect(server.endpoint(), server.pid(), true).await?;
     watchers.grow_to(plan.scaled(WATCHERS)).await?;
     // The first events allocate buffers.
     watchers.run(Duration::ZERO).await?;
     figures.run(EVENTS, watchers.run(plan.duration).await?)?;
-    figures.memory("memory, 1,000 watchers", &[server.pid()])
+    figures.memory("memory, 1,000 watchers", &[server.pid()])?;
+    drop((watchers, server));
+
+    let server = plan.server(side).await?;
+    let mut watchers = Watchers::connect(server.endpoint(), server.pid(), false).await?;
+    watchers.grow_to(plan.scaled(10 * WATCHERS)).await?;
+    watchers.run(Duration::ZERO).await?;
+    figures.run(EVENTS_UNKNOWN, watchers.run(plan.duration).await?)?;
+    drop((watchers, server));
+
+    let server = plan.server(side).await?;
+    let load = Load { conns: 10, is_known: false, ..plan.load(server.endpoint(), Kind::Watch, 1) };
+    run_all(&server, &[(WATCHED_UNKNOWN, load)], figures).await
 }

@@ -1,4 +1,5 @@
-//! The latency of puts when the disk of the leader becomes slow, and when leadership moves.
+//! The latency of puts when the disk of the leader becomes slow, when leadership moves, and when the disk
+//! of a follower is slow.
 //!
 //! The three members are those of [`in_process`](crate::servers::in_process), with real syncs. So this measures
 //! the library that the benchmark was built with, and not the program of `--kvorum`.
@@ -17,9 +18,12 @@ pub const DELAYED: [&str; 2] = [
     "puts to the leader with 250 ms on its disk",
     "puts to a follower with 250 ms on the leader's disk",
 ];
+pub const FOLLOWER: &str = "puts to a follower with 2 s on its disk";
 pub const MOVED: &str = "time until leadership moves";
 
 const DELAY_MS: u64 = 250;
+/// More puts arrive during one such sync than raft sends without an acknowledgement.
+const FOLLOWER_DELAY_MS: u64 = 2_000;
 /// Puts per second of each of the two clients.
 const RATE: usize = 250;
 /// How long leadership may take to move.
@@ -58,6 +62,10 @@ pub async fn measure(plan: &Plan, figures: &mut Figures) -> Result<(), Failure> 
         moved = (leader(&mut cluster).await? != first).then(|| begun.elapsed());
     }
     finish(DELAYED, puts).await;
+
+    cluster.ask(&format!("delay-disk {first} {FOLLOWER_DELAY_MS}"), "delayed").await?;
+    figures
+        .paced(FOLLOWER, Puts::alone(endpoints[first], 2 * RATE, None, 2 * plan.duration).await?);
     cluster.ask(&format!("delay-disk {first} 0"), "delayed").await?;
     cluster.ask("end", "ended").await?;
     figures.time(MOVED, moved.ok_or_else(|| format!("the same leader after {MOVE_TIMEOUT:?}"))?);

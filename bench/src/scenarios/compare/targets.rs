@@ -113,9 +113,12 @@ impl Group {
                 ];
                 lists::SIZES.iter().flat_map(of).chain(compressed).collect()
             }
-            Group::Watch => {
-                vec![(single::EVENTS, P99, AtMost(0.8)), (single::EVENTS, Cpu, AtMost(0.5))]
-            }
+            Group::Watch => vec![
+                (single::EVENTS, P99, AtMost(0.8)),
+                (single::EVENTS, Cpu, AtMost(0.5)),
+                (single::EVENTS_UNKNOWN, P50, AtMost(1.0)),
+                (single::WATCHED_UNKNOWN, Rate, AtLeast(1.35)),
+            ],
             Group::Cluster => {
                 let mut targets = runs(&[
                     (throughput::PUT_1, 0.9, 0.85),
@@ -137,11 +140,11 @@ impl Group {
                 (kubernetes::REQUESTS, Rate, AtLeast(1.4)),
                 (kubernetes::MEMORY, Amount, AtMost(0.3)),
             ],
-            // A put that waits for the slow disk takes 250 ms, and two thirds of the puts come before
-            // leadership moves. The p99 has no limit, because it rises to 200 ms in some runs.
+            // A put that waits for the slow disk takes 250 ms. One that waits for a heartbeat takes up to 100 ms.
             Group::SlowDisk => vec![
-                (slow_disk::DELAYED[0], P50, Below(25.0)),
-                (slow_disk::DELAYED[1], P50, Below(25.0)),
+                (slow_disk::DELAYED[0], P99, Below(100.0)),
+                (slow_disk::DELAYED[1], P99, Below(100.0)),
+                (slow_disk::FOLLOWER, P99, Below(50.0)),
                 (slow_disk::MOVED, Amount, Works),
             ],
             Group::BeyondMemory => vec![

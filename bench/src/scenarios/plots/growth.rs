@@ -146,7 +146,7 @@ impl Sweep {
                 }
             }
             Sweep::Watchers => {
-                let mut watchers = Watchers::connect(server.endpoint(), server.pid()).await?;
+                let mut watchers = Watchers::connect(server.endpoint(), server.pid(), true).await?;
                 for (count, figures) in steps {
                     watchers.grow_to(count).await?;
                     figures.run(EVENTS, watchers.run(plan.duration).await?)?;
