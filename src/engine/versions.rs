@@ -20,6 +20,7 @@
 //! time. If a later entry has set the versions, the command changes nothing, and its sender decides
 //! again.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -153,7 +154,12 @@ impl Engine {
             versions_set_at: state.versions_set_at,
             applied_index: state.applied.index,
             level: Level::OWN.0,
-            is_ready: self.parts.shared.published.has_caught_up(),
+            continues_without: self
+                .parts
+                .shared
+                .published
+                .continues_without
+                .load(Ordering::Relaxed),
         }
     }
 

@@ -443,9 +443,9 @@ pub struct MembersResponse {
     /// its level is 2 if it has a server_version, otherwise 1.
     #[prost(uint32, tag = "8")]
     pub level: u32,
-    /// Whether the receiver has been ready for clients since its start.
-    #[prost(bool, tag = "9")]
-    pub is_ready: bool,
+    /// A member that has left with --force-new-cluster while the others had a majority, or 0.
+    #[prost(fixed64, tag = "9")]
+    pub continues_without: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmRequest {

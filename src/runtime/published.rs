@@ -23,6 +23,8 @@ use crate::state::StateMachine;
 pub(crate) struct Published {
     /// A peer that has left with `--force-new-cluster`, until this member has decided to continue; or 0.
     pub forced_peer: watch::Sender<u64>,
+    /// The last peer for which it has decided that, or 0.
+    pub continues_without: AtomicU64,
     /// The current leader, as far as this member knows.
     pub role: watch::Sender<Role>,
     /// The highest index whose entry is applied and visible.
@@ -65,6 +67,7 @@ impl Published {
     pub(crate) fn new(applied: u64, applied_term: u64, boot_clock: BootClock) -> Published {
         Published {
             forced_peer: watch::Sender::new(0),
+            continues_without: AtomicU64::new(0),
             boot_clock,
             role: watch::Sender::new(Role::default()),
             applied: watch::Sender::new(applied),

@@ -222,7 +222,10 @@ async fn a_member_that_is_forced_by_mistake_does_not_stop_the_majority() {
     cluster[2].terminate();
     cluster[2].spawn_with(&[FORCE]);
     (0..2).for_each(|at| cluster[at].wait_for_log("continuing without the forced member"));
-    (0..2).for_each(|at| cluster[at].restart());
+    (0..2).for_each(|at| cluster[at].kill());
+    cluster[0].spawn();
+    cluster[1].serve();
+    cluster[0].wait_until_healthy();
     cluster[0].put("late", "v").await.unwrap();
     replace(&mut cluster, 2, id).await;
     assert!(has(&cluster, 2, "late").await);

@@ -120,12 +120,6 @@ impl Member {
             election_timeout: limits.election_timeout,
         };
         membership.connect(&mut None);
-        let forced = ForcedWatch {
-            shared: shared.clone(),
-            peers: peers.clone(),
-            election_timeout: limits.election_timeout,
-            recovered_commit,
-        };
         let snapshots = Arc::new(shared.outgoing_snapshots());
         let network = Network {
             outbox: Box::new(PeerOutbox::new(
@@ -152,6 +146,12 @@ impl Member {
         tracing::info!(value_cache_bytes, "created the value cache");
         let read_cache = Arc::new(ReadCache::new(read_cache_bytes));
         let assembled = assemble(shared.clone(), durable, network, settings)?;
+        let forced = ForcedWatch {
+            shared: shared.clone(),
+            peers: peers.clone(),
+            proposer: Arc::clone(&assembled.proposer),
+            recovered_commit,
+        };
 
         let signal = watch::Sender::new(false);
         let hub = assembled.hub_handle;
