@@ -84,7 +84,10 @@ impl LogThread {
                 LogTask::Truncate(to) => truncate = Some(to),
                 LogTask::KeepAfter(mark) => {
                     writer.kept_after = mark;
-                    truncate = truncate.or(writer.postponed.filter(|_| mark.is_none()));
+                    let due = writer
+                        .postponed
+                        .filter(|to| mark.is_none_or(|kept| kept.index >= to.index));
+                    truncate = truncate.or(due);
                 }
                 LogTask::Read(read) => reads.push(read),
                 LogTask::Install { start, hard_state, number, done } => {

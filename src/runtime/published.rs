@@ -123,11 +123,14 @@ impl Published {
     }
 
     /// About how much disk space a snapshot of the state takes: the part of the checkpoint that is not
-    /// compacted.
-    pub(crate) fn snapshot_stored_bytes(&self) -> u64 {
+    /// compacted. `at_least` assumes that the compacted part is not compressed, instead of like the rest.
+    pub(crate) fn snapshot_stored_bytes(&self, at_least: bool) -> u64 {
         let all_bytes = u128::from(*self.checkpoint_bytes.borrow()).max(1);
         let stored_bytes = u128::from(self.checkpoint_stored_bytes.load(Ordering::Relaxed));
-        (stored_bytes * all_bytes.min(self.size_bytes().into()) / all_bytes) as u64
+        let compacted_bytes = all_bytes.saturating_sub(self.size_bytes().into());
+        let less =
+            if at_least { compacted_bytes } else { stored_bytes * compacted_bytes / all_bytes };
+        stored_bytes.saturating_sub(less) as u64
     }
 
     /// Sets the size of the checkpoint without compression, and on disk.
@@ -222,5 +225,20 @@ impl Published {
     pub(super) fn set_applied(&self, index: u64, term: u64) {
         self.applied_term.store(term, Ordering::Relaxed);
         self.applied.send_replace(index);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_size_of_a_snapshot_leaves_out_all_that_compacted_data_can_take() {
+        let published = Published::new(0, 0, BootClock::System);
+        published.set_checkpoint_bytes(300, 40);
+        for (in_use, sizes) in [(300, [40, 40]), (270, [36, 10]), (150, [20, 0])] {
+            published.set_size(in_use);
+            assert_eq!([false, true].map(|least| published.snapshot_stored_bytes(least)), sizes);
+        }
     }
 }

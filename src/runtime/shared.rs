@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::fatal::FatalCell;
 use super::lease_keys::LeaseKeys;
@@ -25,6 +26,10 @@ thread_local! {
     /// commands of this run.
     pub(crate) static REUSES_BOOT: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
+
+/// One of this many snapshots names the lowest size that it can have, so that an estimate that is too high does
+/// not keep it from a member forever. A prime number, because several members can ask in turns.
+const LOWEST_ESTIMATE_EVERY: u64 = 7;
 
 /// One member's shared data. Clones are handles to the same data.
 #[derive(Clone)]
@@ -108,7 +113,11 @@ impl Shared {
     /// Creates the snapshots of this member for others.
     pub(crate) fn outgoing_snapshots(&self) -> OutgoingSnapshots {
         let published = Arc::clone(&self.published);
-        let stored_bytes = Box::new(move || published.snapshot_stored_bytes());
+        let count = AtomicU64::new(1);
+        let stored_bytes = Box::new(move || {
+            let number = count.fetch_add(1, Ordering::Relaxed);
+            published.snapshot_stored_bytes(number.is_multiple_of(LOWEST_ESTIMATE_EVERY))
+        });
         OutgoingSnapshots::new(Arc::clone(&self.state), Arc::clone(&self.pins), stored_bytes)
     }
 

@@ -26,6 +26,7 @@ const STEPS_AT_ONCE: usize = 4;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Held {
     bytes: u64,
+    bytes_max: u64,
     /// The revision up to which `bytes` was counted.
     counted_to: Revision,
 }
@@ -33,11 +34,17 @@ pub(crate) struct Held {
 impl Held {
     /// Starts counting for a reader that has pinned this revision.
     pub(crate) fn from(pinned: i64) -> Held {
-        Held { bytes: 0, counted_to: Revision::new(pinned, 0) }
+        Held { bytes: 0, bytes_max: HELD_BYTES_MAX, counted_to: Revision::new(pinned, 0) }
+    }
+
+    /// Raises the limit for a member that receives this much data. It has no other way to catch up. If it is
+    /// faster than the writes, at most that data and as much new data are compacted meanwhile.
+    pub(crate) fn for_member(self, data_bytes: u64) -> Held {
+        Held { bytes_max: self.bytes_max.max(2 * data_bytes), ..self }
     }
 
     /// Counts the versions compacted since the last call, and returns whether the total is more
-    /// than [`HELD_BYTES_MAX`]. Call this after each step of the reader. Counts nothing during a write.
+    /// than the limit. Call this after each step of the reader. Counts nothing during a write.
     pub(crate) fn is_too_much(&mut self, state: &StateLock) -> bool {
         for _ in 0..STEPS_AT_ONCE {
             let from = self.counted_to;
@@ -48,7 +55,7 @@ impl Held {
                 break;
             }
         }
-        self.bytes > HELD_BYTES_MAX
+        self.bytes > self.bytes_max
     }
 
     /// Sets the count.
@@ -107,5 +114,7 @@ mod tests {
         compact();
         assert!(held.is_too_much(&state));
         assert!(held.is_too_much(&state), "and stays so");
+        assert!(held.for_member(VALUE_BYTES).is_too_much(&state));
+        assert!(!held.for_member(HELD_BYTES_MAX).is_too_much(&state));
     }
 }

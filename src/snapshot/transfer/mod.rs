@@ -121,7 +121,7 @@ impl Source {
             leases: Arc::new(held.lessor().iter().map(|lease| lease.to_record()).collect()),
             auth: held.auth().rows().into(),
             pin: Arc::new(pins.pin(start.floor())),
-            held: Held::from(start.floor()),
+            held: Held::from(start.floor()).for_member(held.store().size_in_use_bytes()),
             progress: Progress::new(start.clone()),
             start,
             state: Arc::clone(state),
