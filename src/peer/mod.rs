@@ -215,7 +215,9 @@ impl Peers {
     /// Call this before queueing anything that another member will rely on. Each peer then learns the ID of
     /// this member's directory before it gets another message. Never blocks.
     pub(crate) fn promise(&self) {
-        if !self.shared.directories.has_promised().swap(true, Ordering::SeqCst) {
+        // Each append and acknowledgement comes here, so the usual case only reads.
+        let has_promised = self.shared.directories.has_promised();
+        if !has_promised.load(Ordering::SeqCst) && !has_promised.swap(true, Ordering::SeqCst) {
             self.links.read().values().for_each(Link::wake);
         }
     }
