@@ -2,6 +2,9 @@
 //!
 //! tokio compiles about 200 functions for each type of future, and 100 for each blocking closure. Every
 //! build checks and links them again. Boxed, all tasks with the same output share them.
+//!
+//! Each crate that awaits an `async fn` also compiles it again, with everything that it awaits. So large futures
+//! that the program, tests or users reach are returned in a box, from a function that is neither `async` nor generic.
 
 use std::any::Any;
 

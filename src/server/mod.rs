@@ -50,6 +50,7 @@ mod version_tests;
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -224,7 +225,16 @@ impl Server {
         Server::start_with(config, sockets, Start::WhenReady).await
     }
 
-    pub(crate) async fn start_with(
+    /// [Boxed](task).
+    pub(crate) fn start_with(
+        config: Config,
+        sockets: OpenSockets,
+        start: Start,
+    ) -> BoxFuture<'static, Result<Server, StartError>> {
+        Box::pin(Server::open(config, sockets, start))
+    }
+
+    async fn open(
         config: Config,
         sockets: OpenSockets,
         start: Start,

@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 #[cfg(target_os = "linux")]
 use socket2::SockRef;
@@ -140,12 +141,18 @@ pub(crate) async fn send_http1(
 ///
 /// # Errors
 /// There is no answer, or it has more than 16 MiB.
-pub async fn get(url: &str, tls: Option<ClientTls>, path: &str) -> io::Result<(u16, Bytes)> {
-    let request = http::Request::get(path).body(axum::body::Body::empty());
-    let response = send_http1(url, tls, request.map_err(io::Error::other)?).await?;
-    let status = response.status().as_u16();
-    let body = axum::body::to_bytes(response.into_body(), BODY_BYTES_MAX).await;
-    Ok((status, body.map_err(io::Error::other)?))
+pub fn get<'a>(
+    url: &'a str,
+    tls: Option<ClientTls>,
+    path: &'a str,
+) -> BoxFuture<'a, io::Result<(u16, Bytes)>> {
+    Box::pin(async move {
+        let request = http::Request::get(path).body(axum::body::Body::empty());
+        let response = send_http1(url, tls, request.map_err(io::Error::other)?).await?;
+        let status = response.status().as_u16();
+        let body = axum::body::to_bytes(response.into_body(), BODY_BYTES_MAX).await;
+        Ok((status, body.map_err(io::Error::other)?))
+    })
 }
 
 fn channel_to(

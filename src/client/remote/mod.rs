@@ -7,6 +7,7 @@ mod paging;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::uri::PathAndQuery;
 use parking_lot::Mutex;
 use prost::Message;
@@ -196,9 +197,15 @@ impl Session<'_> {
     ///
     /// # Errors
     /// The server has refused it, or the connection has failed.
-    pub async fn call(&self, method: &'static str, request: Bytes) -> Result<Bytes, Status> {
-        let (mut grpc, request) = self.prepare(request).await?;
-        Ok(grpc.unary(request, PathAndQuery::from_static(method), Encoded).await?.into_inner())
+    pub fn call(
+        &self,
+        method: &'static str,
+        request: Bytes,
+    ) -> BoxFuture<'_, Result<Bytes, Status>> {
+        Box::pin(async move {
+            let (mut grpc, request) = self.prepare(request).await?;
+            Ok(grpc.unary(request, PathAndQuery::from_static(method), Encoded).await?.into_inner())
+        })
     }
 
     /// Sends a request and returns the stream of its responses.

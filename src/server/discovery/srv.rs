@@ -25,6 +25,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use crate::config::{Config, Url};
@@ -122,8 +123,9 @@ pub async fn client_urls(domain: &str, name: &str) -> Result<Vec<String>, String
     failed.filter(|_| urls.is_empty()).map_or(Ok(urls), Err)
 }
 
-async fn srv_records(service: String) -> Result<Vec<(String, u16)>, String> {
-    Resolver::of_system().await.service(&service).await
+/// [Boxed](crate::os::task).
+fn srv_records(service: String) -> BoxFuture<'static, Result<Vec<(String, u16)>, String>> {
+    Box::pin(async move { Resolver::of_system().await.service(&service).await })
 }
 
 impl Search {

@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use super::arguments::{Argument, InvalidAction, Target, Words};
 use crate::testing::cluster::Cluster;
@@ -83,8 +84,11 @@ macro_rules! actions {
                 match self {$(Action::$variant { .. } => Meets::$meets,)+}
             }
 
-            pub(super) async fn take_effect(self, $cluster: &Cluster) -> Result<(), Error> {
-                match self {$(Action::$variant $(($($unnamed),+))? $({$($named),+})? => $effect,)+}
+            /// [Boxed](crate::os::task).
+            pub(super) fn take_effect(self, $cluster: &Cluster) -> BoxFuture<'_, Result<(), Error>> {
+                Box::pin(async move {
+                    match self {$(Action::$variant $(($($unnamed),+))? $({$($named),+})? => $effect,)+}
+                })
             }
         }
     };

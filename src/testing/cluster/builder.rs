@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 
 use super::Cluster;
@@ -190,6 +191,15 @@ impl Builder {
     /// [`Error::Members`], [`Error::Io`], [`Error::Program`], [`Error::Start`], [`Error::Ended`],
     /// [`Error::NoLeader`], [`Error::Invalid`], [`Error::Request`].
     pub async fn start(self) -> Result<Cluster, Error> {
+        self.start_boxed().await
+    }
+
+    /// [Boxed](crate::os::task).
+    fn start_boxed(self) -> BoxFuture<'static, Result<Cluster, Error>> {
+        Box::pin(self.start_members())
+    }
+
+    async fn start_members(self) -> Result<Cluster, Error> {
         if !(1..=MEMBERS_MAX).contains(&self.members) {
             return Err(Error::Members { members: self.members, most: MEMBERS_MAX });
         }

@@ -8,7 +8,7 @@ mod watch;
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, Write as _};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -192,9 +192,9 @@ impl Client {
         self.endpoints.get(self.at.get().0)
     }
 
-    /// Runs a future of a command.
+    /// Runs a future of a command. With `dyn`, futures with the same output share tokio's code.
     pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
-        self.runtime.block_on(future)
+        self.runtime.block_on(pin!(future) as Pin<&mut dyn Future<Output = T>>)
     }
 
     /// Sends a request to a method, such as `/etcdserverpb.KV/Put`, and waits for the response.
@@ -203,7 +203,9 @@ impl Client {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        self.block_on(self.send(method, request))
+        let (is_repeatable, request) =
+            (REPEATABLE.contains(&method), request.encode_to_vec().into());
+        decode(self.block_on(self.send_encoded(method, is_repeatable, request, usize::MAX))?)
     }
 
     /// [`Client::call`] within [`Client::block_on`].
