@@ -53,7 +53,7 @@ use crate::state::TRUSTS_STALE_LEADERS;
 use crate::storage::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS, FORGETS_READERS};
 
 /// The default for `KVORUM_SIM_SEEDS`.
-const SEEDS: Range<u64> = 0..60;
+const SEEDS: Range<u64> = 0..120;
 
 /// In every other seed, a checkpoint can be rewritten when it is larger than this: a few records.
 const SMALL_FLOOR_BYTES: u64 = 1 << 10;
