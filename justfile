@@ -1,6 +1,12 @@
 # `just check` does not change source files. `just fix` does.
 
-# Run the checks of CI, except clients, kubernetes-storage and readme.
+# With the same settings everywhere, go finds most packages in its cache.
+go_settings := 'CGO_ENABLED=0 GOFLAGS="${GOFLAGS:-} -buildvcs=false -trimpath"'
+# With the directory and the settings of the workspace, the packages outside it share its dependencies.
+cargo_outside := "CARGO_TARGET_DIR=$PWD/target CARGO_PROFILE_DEV_OPT_LEVEL=0 cargo"
+kvorum := '"${CARGO_TARGET_DIR:-target}/debug/kvorum"'
+
+# Run the lints for Rust and the README's tests. Do this before each submission.
 check: fmt lint features doc deny test
 
 # Check the formatting (rustfmt.toml).
@@ -21,12 +27,62 @@ doc:
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 
 # Check the licences, advisories and sources of dependencies (deny.toml).
-deny:
-    cargo deny check
+deny *checks:
+    cargo deny check {{checks}}
 
-# Run all tests.
-test:
-    cargo test --workspace
+# Run the linters and type checkers for Python, C, JavaScript and Go.
+lint-others:
+    {{go_settings}} tests/lint.sh
+
+# Run the README's tests, which need only Rust and a C compiler. Each test-* recipe takes such filters too.
+test *filters:
+    tests/run.sh test {{filters}}
+
+# Compare kvorum with etcd, and use it with etcd's tools. Needs Go.
+test-etcd *filters: judges
+    tests/run.sh test-etcd {{filters}}
+
+# Use kvorum with other programs. Needs Go, curl, openssl, logrotate, fish, zsh, and etcd 3.4 in /usr/bin.
+test-tools *filters: judges
+    tests/run.sh test-tools {{filters}}
+
+# Test full disks, power cuts, DNS and containers. Needs root, loop devices, Go and openssl.
+test-root *filters: judges
+    tests/run.sh test-root {{filters}}
+
+# Run the examples, one at a time because they compile. Needs Go, Python, Node.js and protoc.
+test-examples *filters: build-third-party
+    {{cargo_outside}} test --locked --manifest-path tests/third-party/Cargo.toml --lib
+    RUST_TEST_THREADS=1 tests/run.sh test-examples {{filters}}
+
+# Run the examples with Kubernetes. Needs Go, and a kube-apiserver in TEST_ASSET_KUBE_APISERVER, beside a kubectl.
+test-envtest *filters: build-envtest
+    RUST_TEST_THREADS=2 tests/run.sh test-envtest {{filters}}
+
+# Run `etcdctl check perf`. Takes two minutes, and needs an idle machine.
+check-perf: judges
+    tests/run.sh check-perf
+
+# Build the tests and their kvorum.
+build-tests:
+    cargo test --workspace --no-run
+
+# Build the packages with the crate etcd-client, which needs protoc.
+build-third-party:
+    for package in third-party chaos; do {{cargo_outside}} test --locked --no-run --manifest-path tests/$package/Cargo.toml || exit 1; done
+
+# Build the earlier releases from the git history. Needs protoc.
+build-releases:
+    tests/upgrade.sh --no-run
+
+# Build the tests in examples/envtest.
+build-envtest:
+    {{go_settings}} go test -C examples/envtest -vet=off -c -o "$PWD/target/envtest/" ./...
+
+# Build all that is in Go: etcd, Kubernetes' storage tests, and the dependencies of the examples.
+build-go: judges build-envtest
+    tests/kubernetes/build.sh target/kubernetes storage
+    for example in go bugs/go; do {{go_settings}} go list -C examples/$example -test -export ./... >/dev/null || exit 1; done
 
 # Fix formatting and lints, and update generated files.
 fix:
@@ -41,10 +97,18 @@ fix:
 readme:
     tests/readme.sh
 
+# The same commands with the kvorum of the tests, without an installation. Needs root.
+readme-commands: build-tests
+    tests/readme.sh {{kvorum}}
+
 # Build the packages for Python, Node.js and Go, and test them in empty projects.
-clients:
-    cargo build
-    tests/clients.sh "${CARGO_TARGET_DIR:-target}/debug/kvorum"
+clients: build-tests
+    {{go_settings}} tests/clients.sh {{kvorum}}
+    {{go_settings}} tests/set-repository.sh {{kvorum}}
+
+# Run the example in Java. Needs a JDK 17 and Maven.
+java: build-tests
+    tests/java.sh {{kvorum}}
 
 # Install the packages from a clone with the manual's commands, and run its tests. Builds kvorum four times.
 install-test:
@@ -62,7 +126,7 @@ release *target:
 release-test: readme
     packaging/test.sh
     tests/clients.sh "${CARGO_TARGET_DIR:-target}/release-artifacts"
-    cargo test --test project package -- --ignored
+    tests/run.sh release-test
 
 # Build the release again in another directory, and compare the checksums. Takes ten minutes.
 release-reproducible: release
@@ -155,15 +219,15 @@ upgrade *commits:
     tests/upgrade.sh {{commits}}
 
 # Run the storage tests of Kubernetes. `just kubernetes-storage -test.run=TestList` runs some.
-kubernetes-storage *flags:
-    cargo build
-    tests/kubernetes/storage.sh target/debug/kvorum {{flags}}
+kubernetes-storage *flags: build-tests
+    tests/kubernetes/storage.sh {{kvorum}} {{flags}}
 
 # Inject faults into a kvorum cluster and check its consistency. docs/chaos.md lists the flags.
 chaos *flags:
     cargo build --release
     cargo run --manifest-path tests/chaos/Cargo.toml --target-dir target/chaos --example kvorum-chaos -- --server target/release/kvorum {{flags}}
 
-# Test that the chaos checks detect errors, and report none for etcd.
-chaos-test: judges
-    cargo test --manifest-path tests/chaos/Cargo.toml --target-dir target/chaos
+# Test that the chaos checks detect errors, and report none in short runs of etcd and kvorum. Needs Go and protoc.
+chaos-test: judges build-tests
+    {{cargo_outside}} test --locked --manifest-path tests/chaos/Cargo.toml
+    {{cargo_outside}} run --locked --manifest-path tests/chaos/Cargo.toml --example kvorum-chaos -- --server {{kvorum}} --duration 20

@@ -1,9 +1,13 @@
 #!/bin/sh
 # Builds the released commits, or the commits given, from the git history into target/upgrade, and
 # upgrades a cluster from each of them. A program that is there already is not built again.
+#
+#     tests/upgrade.sh [--no-run] [COMMIT…]
 set -eu
 
 cd "$(dirname "$0")/.."
+runs=yes
+[ "${1:-}" != --no-run ] || { runs= && shift; }
 [ $# -gt 0 ] || set -- 33c6825 2844bf6 5e64a32 995dd34
 out=$PWD/target/upgrade
 
@@ -15,8 +19,9 @@ for commit; do
         mkdir -p "$out/source"
         # With the current time on all files, cargo does not take them for those of the last build.
         git archive "$commit" | tar -xm -C "$out/source"
-        cargo build --locked --bin kvorum --manifest-path "$out/source/Cargo.toml" --target-dir "$out/build"
+        CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
+            cargo build --locked --bin kvorum --manifest-path "$out/source/Cargo.toml" --target-dir "$out/build"
         cp "$out/build/debug/kvorum" "$program"
     fi
-    KVORUM_UPGRADE_FROM=$program cargo test --test cluster upgrade
+    [ -z "$runs" ] || KVORUM_UPGRADE_FROM=$program tests/run.sh upgrade
 done

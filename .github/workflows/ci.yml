@@ -1,5 +1,5 @@
-# Checks each pull request and each push to main: `.ci/run`, the links of the documentation, the rules of
-# deny.toml, and the files of a release for all four targets.
+# Checks each pull request and each push to main: `.ci/run`, the advisories of dependencies, and the files of a
+# release for all four targets.
 name: ci
 
 on:
@@ -28,12 +28,14 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
+          # The test of upgrades builds the earlier releases.
+          fetch-depth: 0
       - uses: ./.github/actions/rust
       - uses: actions/setup-go@v7
         with:
           go-version: "1.26"
           cache: false
-      # .ci/run installs kube-apiserver with it.
+      # .ci/run installs just, cargo-deny and kube-apiserver with it.
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
@@ -47,19 +49,6 @@ jobs:
       - name: Run .ci/run as root
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" CI=true .ci/run
 
-  doc:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v7
-        with:
-          persist-credentials: false
-      - uses: ./.github/actions/rust
-      - run: cargo doc --locked --workspace --no-deps
-        env:
-          RUSTDOCFLAGS: -D warnings
-
-  # .ci/run skips this check if cargo-deny is not installed.
   deny:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
@@ -73,7 +62,7 @@ jobs:
           environment-name: deny
           create-args: cargo-deny
           init-shell: none
-      - run: cargo deny --locked check
+      - run: cargo deny --locked check advisories
         shell: micromamba-shell {0}
 
   build:

@@ -124,8 +124,9 @@ async fn transcript(url: &str) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: just test-etcd"]
 async fn responses_have_the_frames_and_fields_of_etcd() {
-    let Some(judges) = judge::find("responses_have_the_frames_and_fields_of_etcd") else { return };
+    let judges = judge::find();
     let (etcd, ours) = (TestServer::start(&judges.etcd, &[]), TestServer::start(&kvorum(), &[]));
     let cluster = Cluster::start(1).await.unwrap();
     let expected = transcript(&etcd.client_url()).await;

@@ -91,7 +91,8 @@ async fn each_form_of_a_message_gets_its_status() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: just test-etcd"]
 async fn etcd_gives_the_same_statuses() {
-    let Some(judges) = judge::find("etcd_gives_the_same_statuses") else { return };
+    let judges = judge::find();
     check(&TestServer::start(&judges.etcd, &[])).await;
 }

@@ -45,9 +45,9 @@ const REQUESTS: &[(&str, &str)] = &[
 ];
 
 #[test]
+#[ignore = "needs etcd: just test-etcd"]
 fn plain_endpoints_answer_as_etcd_does_on_both_listeners() {
-    let test = "plain_endpoints_answer_as_etcd_does_on_both_listeners";
-    let Some(judges) = judge::find(test) else { return };
+    let judges = judge::find();
     let metrics = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
     let urls = metrics.clone().map(|address| format!("--listen-metrics-urls=http://{address}"));
     let etcd = TestServer::start(&judges.etcd, &[&urls[0]]);
@@ -156,10 +156,10 @@ fn peer_port_zero_is_accepted() {
     assert_eq!(started.terminate().code(), Some(0));
 }
 
+judge::also_with_etcd!(the_integration_tests_of_kubernetes_start_it);
 /// Kubernetes' `test/integration/framework`: clients over a unix socket below the data
 /// directory, an advertised URL that nobody can reach, one dash before `log-level`.
-#[test]
-fn the_integration_tests_of_kubernetes_start_it() {
+fn the_integration_tests_of_kubernetes_start_it(judges: Option<judge::Judges>) {
     let directory = TempDir::new().unwrap();
     let data = directory.path().join("data");
     std::fs::create_dir(&data).unwrap();
@@ -189,7 +189,7 @@ fn the_integration_tests_of_kubernetes_start_it() {
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
     assert!(answer.ends_with(r#"{"health":"true","reason":""}"#), "{answer}");
 
-    if let Some(judges) = judge::find("the_integration_tests_of_kubernetes_start_it") {
+    if let Some(judges) = judges {
         let endpoint = format!("unix://{}", socket.display());
         let put = Command::new(&judges.etcdctl)
             .args(["--endpoints", &endpoint, "put", "k", "v"])
@@ -203,10 +203,10 @@ fn the_integration_tests_of_kubernetes_start_it() {
     }
 }
 
+judge::also_with_etcd!(one_port_takes_both_schemes_and_a_socket_may_be_anywhere);
 /// As etcd's clients are served where some have certificates already: one port, both schemes; and a
 /// socket below a folder with a space, which a URL has as `%20`.
-#[test]
-fn one_port_takes_both_schemes_and_a_socket_may_be_anywhere() {
+fn one_port_takes_both_schemes_and_a_socket_may_be_anywhere(judges: Option<judge::Judges>) {
     let directory = TempDir::new().unwrap();
     let socket = directory.path().join("my data").join("Dönér.sock");
     std::fs::create_dir(socket.parent().unwrap()).unwrap();
@@ -230,7 +230,7 @@ fn one_port_takes_both_schemes_and_a_socket_may_be_anywhere() {
         http::get(&address, "/health").ok().filter(|answer| answer.status == 200)
     });
     assert!(UnixStream::connect(&socket).is_ok(), "nobody listens on {}", socket.display());
-    if let Some(judges) = judge::find("one_port_takes_both_schemes_and_a_socket_may_be_anywhere") {
+    if let Some(judges) = judges {
         for scheme in ["http", "https"] {
             let endpoint = format!("{scheme}://{address}");
             let put = Command::new(&judges.etcdctl)

@@ -235,10 +235,9 @@ async fn alerts_and_dashboards_made_for_etcd_find_what_they_ask_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: just test-etcd"]
 async fn every_metric_of_etcd_is_here_with_its_type_and_labels() {
-    let Some(judges) = judge::find("every_metric_of_etcd_is_here_with_its_type_and_labels") else {
-        return;
-    };
+    let judges = judge::find();
     let etcd = TestServer::start(&judges.etcd, &["--metrics=extensive"]);
     let kvorum = TestServer::start(&kvorum(), &["--metrics=extensive"]);
     traffic(&etcd).await;

@@ -173,6 +173,7 @@ async fn fill_and_recover(program: &Path) -> Vec<(&'static str, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_full_database_refuses_and_recovers_as_etcd_does() {
     let ours = fill_and_recover(&kvorum()).await;
     let answer = |what: &str| &ours.iter().find(|(name, _)| *name == what).unwrap().1;
@@ -183,9 +184,7 @@ async fn a_full_database_refuses_and_recovers_as_etcd_does() {
     for allowed in ["read", "delete", "compact", "put"] {
         assert_eq!(answer(allowed), "ok", "{allowed}");
     }
-    let Some(judges) = judge::find("a_full_database_refuses_and_recovers_as_etcd_does") else {
-        return;
-    };
+    let judges = judge::find();
     assert_eq!(ours, fill_and_recover(&judges.etcd).await);
 }
 
@@ -324,16 +323,12 @@ async fn told_quota(program: &Path, flag: &str) -> (i64, f64) {
     (status.unwrap().into_inner().db_size_quota, metric)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_quota_is_told_as_by_etcd_also_when_there_is_none() {
-    let judges = judge::find("the_quota_is_told_as_by_etcd_also_when_there_is_none");
+judge::also_with_etcd!(async the_quota_is_told_as_by_etcd_also_when_there_is_none);
+async fn the_quota_is_told_as_by_etcd_also_when_there_is_none(judges: Option<judge::Judges>) {
+    let program = judge::etcd_or_kvorum(judges);
     for (quota, told) in [(0, 2_147_483_648_i64), (-1, -1), (-7, -7), (3_000_000, 3_000_000)] {
         let flag = format!("--quota-backend-bytes={quota}");
-        let expected = (told, told as f64);
-        assert_eq!(told_quota(&kvorum(), &flag).await, expected, "{flag}");
-        if let Some(judges) = &judges {
-            assert_eq!(told_quota(&judges.etcd, &flag).await, expected, "{flag}");
-        }
+        assert_eq!(told_quota(&program, &flag).await, (told, told as f64), "{flag}");
     }
 }
 
@@ -354,10 +349,9 @@ async fn largest_value(clients: &mut Clients, mut fits: usize, mut too_large: us
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: just test-etcd"]
 async fn requests_are_too_large_from_the_same_byte_on() {
-    let Some(judges) = judge::find("requests_are_too_large_from_the_same_byte_on") else {
-        return;
-    };
+    let judges = judge::find();
     const LIMIT: usize = 100_000;
     let mut found = Vec::new();
     let flags = [format!("--max-request-bytes={LIMIT}")];
@@ -417,10 +411,9 @@ async fn large_keys_and_values_come_back_as_they_were() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: just test-etcd"]
 async fn transactions_have_as_many_operations_as_in_etcd() {
-    let Some(judges) = judge::find("transactions_have_as_many_operations_as_in_etcd") else {
-        return;
-    };
+    let judges = judge::find();
     for (flags, limit) in [(&[][..], 128), (&["--max-txn-ops=5"], 5)] {
         let mut found = Vec::new();
         for program in [&judges.etcd, &kvorum()] {

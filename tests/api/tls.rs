@@ -96,18 +96,9 @@ const MUTUAL: [&str; 4] = [
     "--client-cert-auth",
 ];
 
-/// Both ages of etcdctl, as far as they are there.
-fn etcdctls(test: &str) -> Vec<PathBuf> {
-    let judges = judge::find(test).map(|judges| judges.etcdctl);
-    judges.into_iter().chain(judge::old_etcdctl()).collect()
-}
-
-fn has_curl(test: &str) -> bool {
-    let there = Command::new("curl").arg("--version").output().is_ok();
-    if !there {
-        common::skip(test, "there is no curl");
-    }
-    there
+/// etcdctl 3.7 and 3.4.
+fn etcdctls() -> [PathBuf; 2] {
+    [judge::find().etcdctl, judge::old_etcdctl()]
 }
 
 fn text(output: &Output) -> String {
@@ -115,15 +106,14 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn etcdctl_needs_a_certificate_under_mutual_tls() {
     let home = Home::new();
     let _started = home.start(&home.url("https"), &MUTUAL);
     let stranger = Ca::new("stranger");
     home.issue(&stranger, "stranger");
     let endpoint = home.url("https");
-    for (round, etcdctl) in
-        etcdctls("etcdctl_needs_a_certificate_under_mutual_tls").iter().enumerate()
-    {
+    for (round, etcdctl) in etcdctls().iter().enumerate() {
         let run = |files: &[&str], command: &[&str]| {
             let endpoint = ["--endpoints", &endpoint, "--command-timeout=10s", "--dial-timeout=1s"];
             home.run(etcdctl, &[&endpoint, files, command].concat())
@@ -187,11 +177,8 @@ fn snapshots_are_saved_under_mutual_tls() {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn curl_speaks_both_versions_of_http_on_the_port_of_grpc() {
-    let test = "curl_speaks_both_versions_of_http_on_the_port_of_grpc";
-    if !has_curl(test) {
-        return;
-    }
     let home = Home::new();
     let _started = home.start(&home.url("https"), &MUTUAL);
     let url = home.url("https");
@@ -324,11 +311,8 @@ async fn renewed_certificates_are_used_without_a_restart() {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn a_ca_alone_demands_client_certificates_as_in_etcd() {
-    let test = "a_ca_alone_demands_client_certificates_as_in_etcd";
-    if !has_curl(test) {
-        return;
-    }
     let home = Home::new();
     let _started =
         home.start(&home.url("https"), &[SERVER[0], SERVER[1], "--trusted-ca-file=ca.pem"]);
@@ -375,11 +359,8 @@ fn without_a_ca_file_the_cas_of_the_system_count() {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn of_those_that_the_ca_has_signed_only_the_allowed_come_in() {
-    let test = "of_those_that_the_ca_has_signed_only_the_allowed_come_in";
-    if !has_curl(test) {
-        return;
-    }
     let home = Home::new();
     let peers = format!("https://127.0.0.1:{}", free_port());
     let listen = format!("--listen-peer-urls={peers}");
@@ -409,11 +390,8 @@ fn of_those_that_the_ca_has_signed_only_the_allowed_come_in() {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn auto_tls_makes_a_certificate_and_keeps_it() {
-    let test = "auto_tls_makes_a_certificate_and_keeps_it";
-    if !has_curl(test) {
-        return;
-    }
     let home = Home::new();
     let url = home.url("https");
     let fixtures = home.path("data/fixtures/client");
@@ -429,7 +407,7 @@ fn auto_tls_makes_a_certificate_and_keeps_it() {
         assert_eq!(health.as_deref(), Some(r#"{"health":"true","reason":""}"#));
         let pem = std::fs::read_to_string(&certificate).unwrap();
         assert_eq!(*kept.get_or_insert_with(|| pem.clone()), pem, "another one after a restart");
-        for etcdctl in etcdctls(test) {
+        for etcdctl in etcdctls() {
             let flags = ["--endpoints", &url, "--insecure-skip-tls-verify"];
             let flags = [&flags[..], &["--insecure-transport=false", "put", "k", "v"]].concat();
             assert_eq!(text(&home.run(etcdctl, &flags)), "OK\n");
@@ -439,11 +417,8 @@ fn auto_tls_makes_a_certificate_and_keeps_it() {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn versions_of_tls_are_limited_as_asked() {
-    let test = "versions_of_tls_are_limited_as_asked";
-    if !has_curl(test) {
-        return;
-    }
     let home = Home::new();
     let url = home.url("https");
     let health = format!("{url}/health");
@@ -481,8 +456,8 @@ fn metrics_and_health_without_tls_while_clients_need_it() {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn http_has_ports_of_its_own_when_it_is_given_some() {
-    let test = "http_has_ports_of_its_own_when_it_is_given_some";
     let home = Home::new();
     let port = free_port();
     let separate = format!("--listen-client-http-urls=http://127.0.0.1:{port}");
@@ -498,7 +473,7 @@ fn http_has_ports_of_its_own_when_it_is_given_some() {
     // The clients' port has gRPC alone.
     assert_eq!(get(home.port, "/health").unwrap().status, 415);
     assert_eq!(range(home.port).unwrap().status, 415);
-    for etcdctl in etcdctls(test) {
+    for etcdctl in etcdctls() {
         let run = |port: u16| {
             let endpoint = format!("127.0.0.1:{port}");
             let flags = ["--endpoints", &endpoint, "--command-timeout=2s", "put", "k", "v"];
@@ -510,11 +485,8 @@ fn http_has_ports_of_its_own_when_it_is_given_some() {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn a_socket_file_serves_curl_and_etcdctl() {
-    let test = "a_socket_file_serves_curl_and_etcdctl";
-    if !has_curl(test) {
-        return;
-    }
     let home = Home::new();
     let socket = home.path("etcd.sock");
     let url = format!("unix://{}", socket.display());
@@ -529,8 +501,7 @@ fn a_socket_file_serves_curl_and_etcdctl() {
         let health = home.curl(&["--unix-socket", path, "http://localhost/health"]);
         assert_eq!(health.as_deref(), Some(r#"{"health":"true","reason":""}"#));
         // That of 3.4 names the socket's path as the authority, slashes and all.
-        let clients = judge::find(test).map(|judges| judges.etcdctl.clone());
-        for etcdctl in clients.into_iter().chain(judge::old_etcdctl()) {
+        for etcdctl in etcdctls() {
             let output = home.run(etcdctl, &["--endpoints", &url, "put", "k", "v"]);
             assert_eq!(text(&output), "OK\n", "{output:?}");
         }

@@ -162,8 +162,9 @@ fn watchers(server: &TestServer) -> f64 {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: just test-etcd"]
 async fn conversations_are_the_same_as_with_etcd() {
-    let Some(judges) = judge::find("conversations_are_the_same_as_with_etcd") else { return };
+    let judges = judge::find();
     let servers = [judges.etcd, kvorum()].map(|program| TestServer::start(&program, &[]));
     for server in &servers {
         post(server, "/v3/kv/put", &json!({ "key": "Zm9v", "value": "YmFy" }));
@@ -194,8 +195,9 @@ async fn conversations_are_the_same_as_with_etcd() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: just test-etcd"]
 async fn tokens_are_read_and_checked_as_in_etcd() {
-    let Some(judges) = judge::find("tokens_are_read_and_checked_as_in_etcd") else { return };
+    let judges = judge::find();
     let servers = [judges.etcd, kvorum()].map(|program| TestServer::start(&program, &[]));
     let mut answers = Vec::new();
     for server in &servers {
@@ -251,8 +253,9 @@ async fn tokens_are_read_and_checked_as_in_etcd() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: just test-etcd"]
 async fn handshakes_are_checked_as_other_requests_are() {
-    let Some(judges) = judge::find("handshakes_are_checked_as_other_requests_are") else { return };
+    let judges = judge::find();
     let flags = ["--host-whitelist=127.0.0.1", "--cors=http://shop.example:8080"];
     let servers = [judges.etcd, kvorum()].map(|program| TestServer::start(&program, &flags));
     let cases: &[(&str, &str, Headers<'_>, &str)] = &[

@@ -119,8 +119,8 @@ async fn steps(program: &Path, members: usize) -> Vec<String> {
     said
 }
 
-async fn compare(test: &str, members: usize) {
-    let Some(judges) = judge::find(test) else { return };
+async fn compare(members: usize) {
+    let judges = judge::find();
     let kvorum = server::kvorum();
     let (theirs, ours) = tokio::join!(steps(&judges.etcd, members), steps(&kvorum, members));
     assert_eq!(theirs, ours);
@@ -130,19 +130,22 @@ async fn compare(test: &str, members: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: just test-etcd"]
 async fn one_member_is_downgraded_as_in_etcd() {
-    compare("one_member_is_downgraded_as_in_etcd", 1).await;
+    compare(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: just test-etcd"]
 async fn three_members_are_downgraded_as_in_etcd() {
-    compare("three_members_are_downgraded_as_in_etcd", 3).await;
+    compare(3).await;
 }
 
 /// A member of 3.7 would keep the cluster from getting to 3.6.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: just test-etcd"]
 async fn nobody_joins_during_a_downgrade() {
-    let Some(judges) = judge::find("nobody_joins_during_a_downgrade") else { return };
+    let judges = judge::find();
     for program in [&judges.etcd, &server::kvorum()] {
         let mut cluster = Cluster::of(program, &[]).await;
         reached(&cluster, &at("3.7", "")).await;
@@ -168,8 +171,9 @@ async fn nobody_joins_during_a_downgrade() {
 
 /// The peer port tells whether a downgrade is enabled.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: just test-etcd"]
 async fn the_peer_port_answers_as_etcds() {
-    let Some(judges) = judge::find("the_peer_port_answers_as_etcds") else { return };
+    let judges = judge::find();
     let mut answers = Vec::new();
     for program in [&judges.etcd, &server::kvorum()] {
         let mut cluster = Cluster::new(program, 1, &[], false);
@@ -209,9 +213,9 @@ fn restored(judges: &Judges, file: &Path) -> TestServer {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: just test-etcd"]
 async fn the_data_moves_to_etcd_3_6_and_after_a_cancel_to_3_7() {
-    let test = "the_data_moves_to_etcd_3_6_and_after_a_cancel_to_3_7";
-    let Some(all) = judge::find_minors(test, &["v3.6"]) else { return };
+    let all = judge::find_minors(&["v3.6"]);
     let (newer, older) = (&all[0].1, &all[1].1);
     let cluster = Cluster::start(&[]).await;
     let directory = tempfile::tempdir().unwrap();

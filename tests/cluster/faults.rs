@@ -267,9 +267,9 @@ async fn alone(program: &std::path::Path) -> Vec<String> {
 
 // etcd #11639: MemberList was not linearizable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_member_without_a_majority_answers_as_etcd() {
-    let test = "a_member_without_a_majority_answers_as_etcd";
-    let Some(judges) = judge::find(test) else { return };
+    let judges = judge::find();
     let program = server::kvorum();
     let (etcd, kvorum) = tokio::join!(alone(&judges.etcd), alone(&program));
     // In etcd's /readyz, the timeout of the check races with that of its read.
@@ -317,12 +317,11 @@ async fn in_flight(program: &std::path::Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_write_whose_leader_is_lost_times_out_as_on_etcd() {
     let kvorum = in_flight(&server::kvorum()).await;
     assert_eq!(kvorum, "Unavailable etcdserver: request timed out");
-    let Some(judges) = judge::find("a_write_whose_leader_is_lost_times_out_as_on_etcd") else {
-        return;
-    };
+    let judges = judge::find();
     assert_eq!(in_flight(&judges.etcd).await, kvorum);
 }
 

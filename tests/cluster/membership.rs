@@ -240,8 +240,8 @@ fn none() -> Said {
     Said { out: String::new(), err: String::new(), code: None }
 }
 
-async fn compare(test: &str, is_encrypted: bool) {
-    let Some(judges) = judge::find(test) else { return };
+async fn compare(is_encrypted: bool) {
+    let judges = judge::find();
     let program = server::kvorum();
     let (etcd, kvorum) =
         tokio::join!(life(&judges.etcd, is_encrypted), life(&program, is_encrypted));
@@ -253,12 +253,13 @@ async fn compare(test: &str, is_encrypted: bool) {
 
 // etcd #20874: with auth, a follower cannot promote.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn members_come_and_go_as_on_etcd() {
-    compare("members_come_and_go_as_on_etcd", false).await;
+    compare(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn members_come_and_go_as_on_etcd_when_all_connections_need_certificates() {
-    let test = "members_come_and_go_as_on_etcd_when_all_connections_need_certificates";
-    compare(test, true).await;
+    compare(true).await;
 }

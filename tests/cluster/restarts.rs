@@ -73,11 +73,11 @@ async fn watched_over_alone(program: &std::path::Path) -> Vec<(u16, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_member_that_waits_for_the_others_tells_its_health_as_etcd() {
     let kvorum = watched_over_alone(&server::kvorum()).await;
     assert_eq!(kvorum[0], (200, "ok\n".to_owned()));
-    let test = "a_member_that_waits_for_the_others_tells_its_health_as_etcd";
-    let Some(judges) = judge::find(test) else { return };
+    let judges = judge::find();
     assert_eq!(watched_over_alone(&judges.etcd).await, kvorum);
 }
 

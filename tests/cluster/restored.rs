@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use kvorum::pb::etcdserverpb as pb;
 
 use crate::common::cluster::{Ask as _, Cluster, get, put};
-use crate::common::judge;
 use crate::common::server::{self, TestServer};
 use crate::common::wait::until;
 
@@ -110,11 +109,8 @@ async fn hash_at(member: &TestServer, revision: i64) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn what_a_follower_or_a_learner_saves_under_load_is_restored() {
-    let test = "what_a_follower_or_a_learner_saves_under_load_is_restored";
-    if judge::find(test).is_none() {
-        return;
-    }
     let mut cluster = Cluster::start(&[]).await;
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
@@ -150,10 +146,8 @@ async fn what_a_follower_or_a_learner_saves_under_load_is_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn certificates_and_signed_tokens_work_after_a_restart_and_a_restore() {
-    if judge::find("certificates and signed tokens after a restore").is_none() {
-        return;
-    }
     let flags = ["--bcrypt-cost=4", "--auth-token=jwt,sign-method=ES256,priv-key=server.key"];
     let mut source = Cluster::encrypted(&server::kvorum(), &flags).await;
     for line in [

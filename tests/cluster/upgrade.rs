@@ -83,13 +83,10 @@ async fn serve(cluster: &Cluster, running: &[usize], written: &Written, token: O
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the earlier releases: just upgrade"]
 async fn three_members_are_upgraded_under_load() {
-    let Some(earlier) = std::env::var_os("KVORUM_UPGRADE_FROM").map(PathBuf::from) else {
-        // Also in CI, which has no time to build the releases.
-        return eprintln!(
-            "skipped the upgrade: KVORUM_UPGRADE_FROM is not set; run `just upgrade`"
-        );
-    };
+    let earlier =
+        PathBuf::from(std::env::var_os("KVORUM_UPGRADE_FROM").expect("run `just upgrade`"));
     let mut cluster = Cluster::of(&earlier, FLAGS).await;
     cluster[0].leases().lease_grant(LeaseGrantRequest { id: 7, ttl: 3600 }).await.unwrap();
     let token = match enable_auth(&cluster[0]).await {

@@ -25,9 +25,9 @@ fn of_peers(scrape: &Scrape) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn metrics_tell_who_leads_and_who_is_connected_as_on_etcd() {
-    let test = "metrics_tell_who_leads_and_who_is_connected_as_on_etcd";
-    let Some(judges) = judge::find(test) else { return };
+    let judges = judge::find();
     let mut etcd = Cluster::of(&judges.etcd, &[]).await;
     let mut kvorum = Cluster::start(&[]).await;
     for cluster in [&mut etcd, &mut kvorum] {
@@ -125,13 +125,10 @@ async fn the_gateway_of_every_member_speaks_for_the_cluster() {
 
 /// The commands of docs/cluster.md, and the script beside the files, on the usual ports.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root: just test-root"]
 async fn the_documents_commands_make_a_cluster_and_kill_its_leader() {
-    let test = "the_documents_commands_make_a_cluster_and_kill_its_leader";
-    let Some(judges) = judge::find(test) else { return };
-    let ports = [2379, 2380, 12379, 12380, 22379, 22380, 32379, 32380];
-    if ports.iter().any(|port| std::net::TcpListener::bind(("127.0.0.1", *port)).is_err()) {
-        return eprintln!("skipped {test}: a port of {ports:?} is taken");
-    }
+    let judges = judge::find();
+    let Some(_) = crate::common::namespaces::enter(&[]) else { return };
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let directory = tempfile::TempDir::new().unwrap();
     std::os::unix::fs::symlink(root.join("config"), directory.path().join("config")).unwrap();
@@ -226,9 +223,9 @@ async fn the_documents_commands_make_a_cluster_and_kill_its_leader() {
 
 /// A learner is no place for clients: `/readyz` says so.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn health_of_a_learner_is_told_as_on_etcd() {
-    let test = "health_of_a_learner_is_told_as_on_etcd";
-    let Some(judges) = judge::find(test) else { return };
+    let judges = judge::find();
     let learn = async |program: &Path| {
         let mut cluster = Cluster::of(program, &[]).await;
         cluster[0].put("k", "v").await.unwrap();

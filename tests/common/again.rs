@@ -10,7 +10,7 @@ pub(crate) fn name() -> String {
 /// The command that runs this test alone.
 pub(crate) fn command() -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", &name(), "--nocapture"]);
+    command.args(["--exact", &name(), "--include-ignored", "--nocapture"]);
     command
 }
 

@@ -349,8 +349,7 @@ impl Cluster {
 
     /// Runs etcdctl against these endpoints.
     pub(crate) async fn etcdctl_at(&self, endpoints: &str, arguments: &[&str]) -> Said {
-        let etcdctl = judge::find("tests of a cluster").map(|judges| judges.etcdctl);
-        let mut command = Command::new(etcdctl.expect("who needs it has asked for it"));
+        let mut command = Command::new(judge::find().etcdctl);
         command.args(["--endpoints", endpoints, "--command-timeout=20s"]).args(arguments);
         if self.is_encrypted {
             command.args(["--cacert=ca.pem", "--cert=client.pem", "--key=client.key"]);

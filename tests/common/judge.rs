@@ -2,19 +2,16 @@
 //! `tests/judge/go.mod`. Tests of data that moves between versions also use those of
 //! `tests/judge/v3.5` and so on.
 //!
-//! They are searched in `$KVORUM_JUDGE_DIR`, or else in `target/judge`, and built there if Go is
-//! available. Older minor versions have their own directories below it. Without the judges, a test
-//! that needs them prints the reason and passes. With `CI=true` it fails, so that a comparison that
-//! no longer runs is noticed.
+//! They are in `$KVORUM_JUDGE_DIR`, or else in `target/judge`, where `just judges` builds them. Older minor
+//! versions have their own directories below it.
 //!
 //! `$KVORUM_ETCDCTL` replaces the client in all tests: `own` is kvorum's etcdctl, anything else is a
 //! path.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
-use std::sync::{Mutex, PoisonError};
 
-use super::{server, skip};
+use super::server;
 
 /// Where the judges are.
 pub(crate) struct Judges {
@@ -28,24 +25,50 @@ pub(crate) struct Judges {
     pub(crate) etcdutl: PathBuf,
 }
 
-/// The judges, or `None` after printing why `test` is skipped.
-///
-/// # Panics
-///
-/// If there are none and `CI=true`.
-pub(crate) fn find(test: &str) -> Option<Judges> {
-    Some(find_minors(test, &[])?.remove(0).1)
+/// Declares two tests that call this function: `alone` with `None`, and `with_etcd` with the judges.
+macro_rules! also_with_etcd {
+    (async $check:ident) => {
+        $crate::common::judge::also_with_etcd!($check, tokio::test(flavor = "multi_thread"), async, await);
+    };
+    ($check:ident) => {
+        $crate::common::judge::also_with_etcd!($check, test);
+    };
+    ($check:ident, $test:meta $(, $async:ident, $await:ident)?) => {
+        mod $check {
+            #[$test]
+            $($async)? fn alone() {
+                super::$check(None)$(.$await)?;
+            }
+
+            #[$test]
+            #[ignore = "needs etcd: just test-etcd"]
+            $($async)? fn with_etcd() {
+                super::$check(Some($crate::common::judge::find()))$(.$await)?;
+            }
+        }
+    };
+}
+pub(crate) use also_with_etcd;
+
+/// The judges of the newest version.
+pub(crate) fn find() -> Judges {
+    judges(&directory())
 }
 
-/// As [`find`], of the judges' own version and of the minors given (`v3.5`): each with its name.
-pub(crate) fn find_minors<'a>(test: &str, minors: &[&'a str]) -> Option<Vec<(&'a str, Judges)>> {
-    match locate(minors) {
-        Ok(judges) => Some(judges),
-        Err(why) => {
-            skip(test, &why);
-            None
-        }
-    }
+/// Those of [`find`], and those of these minor versions (`v3.5`): each with its name.
+pub(crate) fn find_minors<'a>(minors: &[&'a str]) -> Vec<(&'a str, Judges)> {
+    let minors = minors.iter().map(|minor| (*minor, judges(&directory().join(minor))));
+    std::iter::once(("v3.7", find())).chain(minors).collect()
+}
+
+/// The etcd of the judges, or kvorum without them.
+pub(crate) fn etcd_or_kvorum(judges: Option<Judges>) -> PathBuf {
+    judges.map_or_else(server::kvorum, |judges| judges.etcd)
+}
+
+/// The etcdctl of the judges, or kvorum's without them.
+pub(crate) fn etcdctl_or_own(judges: Option<Judges>) -> PathBuf {
+    judges.map_or_else(own_etcdctl, |judges| judges.etcdctl)
 }
 
 /// The exit code with which kvorum says what one of etcd's tools said with `status`. A missing argument is
@@ -54,17 +77,17 @@ pub(crate) fn usual_code(status: ExitStatus) -> Option<i32> {
     status.code().map(|code| if code == 128 { 2 } else { code })
 }
 
-/// An etcd 3.4 as distributions package it, if this machine has one: old enough
-/// to differ from the judge.
-pub(crate) fn old_etcd() -> Option<PathBuf> {
-    let path = Path::new("/usr/bin/etcd");
-    version_of(path, "--version")?.contains("3.4.").then(|| path.to_owned())
+/// Where Debian 12 and Ubuntu 24.04 have etcd 3.4, which is old enough to differ from the judge.
+pub(crate) const OLD_ETCD: &str = "/usr/bin/etcd";
+
+/// [`OLD_ETCD`].
+pub(crate) fn old_etcd() -> PathBuf {
+    old(OLD_ETCD, "--version")
 }
 
 /// The etcdctl that goes with [`old_etcd`].
-pub(crate) fn old_etcdctl() -> Option<PathBuf> {
-    let path = Path::new("/usr/bin/etcdctl");
-    version_of(path, "version")?.contains("3.4.").then(|| path.to_owned())
+pub(crate) fn old_etcdctl() -> PathBuf {
+    old("/usr/bin/etcdctl", "version")
 }
 
 /// The kvorum under test by the name `etcdctl`.
@@ -79,40 +102,23 @@ pub(crate) fn own_etcdctl() -> PathBuf {
     link
 }
 
-fn version_of(program: &Path, argument: &str) -> Option<String> {
-    let output = Command::new(program).arg(argument).env("ETCDCTL_API", "3").output().ok()?;
-    String::from_utf8(output.stdout).ok()
+fn old(program: &str, argument: &str) -> PathBuf {
+    let output = Command::new(program).arg(argument).env("ETCDCTL_API", "3").output();
+    let is_old =
+        output.as_ref().is_ok_and(|said| String::from_utf8_lossy(&said.stdout).contains("3.4."));
+    assert!(
+        is_old,
+        "{program} is not of etcd 3.4: install etcd-server and etcd-client. {output:?}"
+    );
+    program.into()
 }
 
-fn locate<'a>(minors: &[&'a str]) -> Result<Vec<(&'a str, Judges)>, String> {
-    let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let directory = match std::env::var_os("KVORUM_JUDGE_DIR") {
-        Some(directory) => PathBuf::from(directory),
-        None => {
-            static BUILDING: Mutex<()> = Mutex::new(());
-            let _alone = BUILDING.lock().unwrap_or_else(PoisonError::into_inner);
-            let directory = target_directory().join("judge");
-            let build = manifest.join("tests/judge/build.sh");
-            let output = Command::new(&build)
-                .arg(&directory)
-                .args(minors)
-                .output()
-                .map_err(|error| format!("{} does not run: {error}", build.display()))?;
-            if !output.status.success() {
-                return Err(format!(
-                    "tests/judge/build.sh failed (is Go installed?): {}",
-                    String::from_utf8_lossy(&output.stderr).trim()
-                ));
-            }
-            directory
-        }
-    };
-    let newest = ("v3.7", directory.clone());
-    let minors = minors.iter().map(|minor| (*minor, directory.join(minor)));
-    std::iter::once(newest).chain(minors).map(|(name, at)| Ok((name, judges(&at)?))).collect()
+fn directory() -> PathBuf {
+    let usual = || Path::new(env!("CARGO_MANIFEST_DIR")).join("target/judge");
+    std::env::var_os("KVORUM_JUDGE_DIR").map_or_else(usual, PathBuf::from)
 }
 
-fn judges(directory: &Path) -> Result<Judges, String> {
+fn judges(directory: &Path) -> Judges {
     let original_etcdctl = directory.join("etcdctl");
     let etcdctl = match std::env::var_os("KVORUM_ETCDCTL").filter(|path| !path.is_empty()) {
         None => original_etcdctl.clone(),
@@ -126,19 +132,7 @@ fn judges(directory: &Path) -> Result<Judges, String> {
         etcdutl: directory.join("etcdutl"),
     };
     for program in [&judges.etcd, &judges.original_etcdctl, &judges.etcdctl, &judges.etcdutl] {
-        if !program.is_file() {
-            return Err(format!(
-                "{} is missing; tests/judge/build.sh builds it",
-                program.display()
-            ));
-        }
+        assert!(program.is_file(), "{} is missing: run `just judges`", program.display());
     }
-    Ok(judges)
-}
-
-/// `target/`, wherever cargo was told to put it: the test binary is in
-/// `target/<profile>/deps/`.
-fn target_directory() -> PathBuf {
-    let test = std::env::current_exe().expect("the test knows its own path");
-    test.ancestors().nth(3).expect("a test binary is three levels below target/").to_owned()
+    judges
 }

@@ -5,7 +5,7 @@
 //! * [`member`]: such a process of kvorum or etcd, with free ports and a data directory.
 //! * [`server`]: starts it, waits until it is healthy, and connects to it.
 //! * [`cluster::Cluster`]: several of them.
-//! * [`judge`]: finds or builds the etcd that kvorum is compared with.
+//! * [`judge`]: finds the etcd that kvorum is compared with.
 //! * [`grpc`]: calls any method of `proto/` with encoded messages, and shows any message as JSON.
 //! * [`http`]: a small HTTP/1.1 client.
 //! * [`accepted`]: intended differences from etcd.
@@ -15,18 +15,24 @@
 //! * [`wait`]: waits for a condition, with a limit.
 //! * [`scrape`]: reads `/metrics`.
 //! * [`again`], [`namespaces`]: run a test in a process, or a network, of its own.
-//! * [`apart`]: builds the packages that are not in the workspace.
 //!
 //! The benchmarks include [`member`], [`ports`], [`process`] and [`wait`], so these use no other module.
+//!
+//! A test that needs more than Rust and a C compiler is ignored, and its reason names the command that
+//! runs it (`tests/runner.sh`). It fails if something is missing.
 //!
 //! Nothing here sleeps for a fixed time. Everything polls a condition, and names the condition if
 //! it does not become true.
 
-#![allow(dead_code, reason = "every test binary uses a part of this")]
+#![allow(
+    dead_code,
+    unused_macros,
+    unused_imports,
+    reason = "every test binary uses a part of this"
+)]
 
 pub(crate) mod accepted;
 pub(crate) mod again;
-pub(crate) mod apart;
 pub(crate) mod ca;
 pub(crate) mod cluster;
 pub(crate) mod grpc;
@@ -41,12 +47,6 @@ pub(crate) mod process;
 pub(crate) mod scrape;
 pub(crate) mod server;
 pub(crate) mod wait;
-
-/// Says that `test` does not run because of `why`; under CI that is a failure.
-pub(crate) fn skip(test: &str, why: &str) {
-    assert!(std::env::var("CI").as_deref() != Ok("true"), "{test} cannot run: {why}");
-    eprintln!("skipped {test}: {why}");
-}
 
 /// The position of the last byte that is not zero. Log segments end with megabytes of zeros, which a
 /// debug build skips much faster in pages.

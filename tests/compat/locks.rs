@@ -121,8 +121,9 @@ async fn hold(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn embedded_and_go_contenders_never_hold_one_lock_together() {
-    let Some(judges) = judge::find("a lock together with etcd's Go client") else { return };
+    let judges = judge::find();
     let number = |name| std::env::var(name).ok().map(|number| number.parse::<u64>().unwrap());
     let seed = number("KVORUM_LOCK_SEED").unwrap_or_else(|| getrandom::u64().unwrap() % 1_000_000);
     let hand_overs = number("KVORUM_LOCK_HAND_OVERS").unwrap_or(400) as usize;
@@ -213,8 +214,9 @@ async fn embedded_and_go_contenders_never_hold_one_lock_together() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn etcdctl_shares_locks_and_elections_with_the_library() {
-    let Some(judges) = judge::find("locks together with etcdctl") else { return };
+    let judges = judge::find();
     let server = Server::start(Config::in_memory()).await.unwrap();
     let (client, url) = (server.client(), server.client_urls()[0].as_str());
     let endpoints = format!("--endpoints={}", url.trim_end_matches('/'));

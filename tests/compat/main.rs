@@ -8,11 +8,9 @@
 #[path = "../common/mod.rs"]
 mod common;
 
-mod chaos;
 mod differential;
 mod examples;
 mod locks;
 mod member_faults;
 mod replace;
 mod snapshot_files;
-mod third_party;

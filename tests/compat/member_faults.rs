@@ -1,7 +1,6 @@
-//! Causes each fault of members on etcd, and on kvorum with etcd's errors. Clients must meet the same errors and
-//! effects.
+//! Causes each fault of members on etcd, and on kvorum with etcd's errors. On both, clients must get the results
+//! of [`FAULTS`].
 
-use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -24,46 +23,114 @@ use crate::common::wait::until;
 const TIMING: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=2000"];
 /// Longer than twice the members' timeout for a request. In etcd, a read can wait for the one before it.
 const PATIENCE: Duration = Duration::from_secs(22);
-/// The faults at a time. Each has six members, and more would take the processors from other tests.
-const AT_ONCE: usize = 2;
-/// On a busy machine, etcd has elections that no fault has caused.
-const ATTEMPTS: usize = 3;
+/// The clusters at a time. More would take the processors from other tests.
+const AT_ONCE: usize = 4;
 const TTL_SECS: i64 = 3600;
 /// How much of its TTL a lease has used before the fault.
 const USED: Duration = Duration::from_secs(4);
 
-/// The actions, with m1 as the leader, and the indexes of the members that get requests meanwhile.
-const FAULTS: &[(&[&str], &[usize])] = &[
-    (&["kill m1"], &[0, 1]),
-    (&["pause m1"], &[0, 1]),
-    (&["isolate m1"], &[0, 1]),
-    (&["isolate m2"], &[0, 1]),
-    (&["stop m1"], &[0, 1]),
-    (&["move-leader m2"], &[0, 1]),
-    (&["no-leader 1h"], &[1]),
-    (&["kill all", "restart all"], &[1]),
+const OK: &str = "ok";
+const DOWN: &str = "no connection";
+const SILENT: &str = "no answer";
+const TIMEOUT: &str = "Unavailable etcdserver: request timed out";
+const CHANGED: &str = "Unavailable etcdserver: leader changed";
+const DEADLINE: &str = "DeadlineExceeded context deadline exceeded";
+const INVALID: &str = "Unauthenticated etcdserver: invalid auth token";
+
+/// The allowed results of a put, a get and a renewal at one member.
+type Allowed = [&'static [&'static str]; 3];
+
+struct Fault {
+    /// m1 is the leader before them.
+    actions: &'static [&'static str],
+    /// Whether they cause an election.
+    elects: bool,
+    /// The indexes of the members that get requests meanwhile, with their results.
+    requests: &'static [(usize, Allowed)],
+    /// The result of a read at m1 afterwards, with a token from before.
+    old_token: &'static str,
+}
+
+const FAULTS: &[Fault] = &[
+    Fault {
+        actions: &["kill m1"],
+        elects: true,
+        requests: &[(0, [&[DOWN]; 3]), (1, [&[TIMEOUT], &[CHANGED], &[OK]])],
+        old_token: INVALID,
+    },
+    Fault {
+        actions: &["pause m1"],
+        elects: true,
+        requests: &[(0, [&[SILENT]; 3]), (1, [&[TIMEOUT], &[CHANGED], &[TIMEOUT]])],
+        old_token: OK,
+    },
+    Fault {
+        actions: &["isolate m1"],
+        elects: true,
+        // etcd renews at the new leader only if its call to the old one fails in time.
+        requests: &[
+            (0, [&[TIMEOUT], &[TIMEOUT], &[OK]]),
+            (1, [&[TIMEOUT], &[CHANGED], &[TIMEOUT, OK]]),
+        ],
+        old_token: OK,
+    },
+    Fault {
+        actions: &["isolate m2"],
+        elects: false,
+        requests: &[(0, [&[OK]; 3]), (1, [&[TIMEOUT]; 3])],
+        old_token: OK,
+    },
+    Fault {
+        actions: &["stop m1"],
+        elects: true,
+        requests: &[(0, [&[DOWN]; 3]), (1, [&[OK]; 3])],
+        old_token: INVALID,
+    },
+    Fault {
+        actions: &["move-leader m2"],
+        elects: true,
+        requests: &[(0, [&[OK]; 3]), (1, [&[OK]; 3])],
+        old_token: OK,
+    },
+    Fault {
+        actions: &["no-leader 1h"],
+        elects: true,
+        requests: &[(1, [&[DEADLINE], &[TIMEOUT], &[TIMEOUT]])],
+        old_token: OK,
+    },
+    Fault {
+        actions: &["kill all", "restart all"],
+        elects: true,
+        requests: &[(1, [&[INVALID]; 3])],
+        old_token: INVALID,
+    },
 ];
+
+/// A busy machine can cause an election that is not part of the fault. These results are then allowed too.
+const AT_ANOTHER_ELECTION: [&str; 3] = [OK, TIMEOUT, CHANGED];
 
 /// A result as clients tell it from others. Whether a timeout names the lost leader depends on the time of the
 /// election.
 async fn result<T>(call: impl Future<Output = Result<T, Status>>) -> String {
     match timeout(PATIENCE, call).await {
-        Ok(Ok(_)) => "ok".to_owned(),
-        Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
-            "no connection".to_owned()
-        }
+        Ok(Ok(_)) => OK.to_owned(),
+        Ok(Err(status)) if std::error::Error::source(&status).is_some() => DOWN.to_owned(),
         Ok(Err(status)) => {
             format!("{:?} {}", status.code(), status.message().split(',').next().unwrap())
         }
-        Err(_) => "no answer".to_owned(),
+        Err(_) => SILENT.to_owned(),
     }
 }
 
-async fn observe(builder: Builder, (actions, members): (&[&str], &[usize])) -> Vec<String> {
+/// Returns the results that are not allowed.
+async fn wrong_results(builder: Builder, fault: &Fault) -> Vec<String> {
     let cluster = builder.flags(TIMING).root_password("secret").start().await.unwrap();
-    if cluster.leader().await.unwrap() != 0 {
-        cluster.move_leader(0).await.unwrap();
-    }
+    let choose_leader = async || {
+        if cluster.leader().await.unwrap() != 0 {
+            cluster.move_leader(0).await.unwrap();
+        }
+    };
+    choose_leader().await;
     let endpoints = cluster.add_client("app").await.unwrap();
     let connect = |member: usize| {
         let channel = Channel::from_shared(endpoints[member].clone()).unwrap().connect_lazy();
@@ -76,7 +143,8 @@ async fn observe(builder: Builder, (actions, members): (&[&str], &[usize])) -> V
         first.call::<LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", grant).await.unwrap().id
     };
     let (renewed, idle, token) = (grant().await, grant().await, old.log_in().await.unwrap());
-    let remotes: Vec<_> = members.iter().map(|member| (*member, connect(*member))).collect();
+    let remotes: Vec<_> =
+        fault.requests.iter().map(|(member, _)| (*member, connect(*member))).collect();
     for (_, remote) in &remotes {
         remote.call::<()>(RANGE, get("a".into())).await.unwrap();
     }
@@ -86,9 +154,10 @@ async fn observe(builder: Builder, (actions, members): (&[&str], &[usize])) -> V
         .await
         .unwrap();
     sleep(USED).await;
+    choose_leader().await;
 
     let faulted = cluster.report().length();
-    for action in actions {
+    for action in fault.actions {
         cluster.apply(&action.parse().unwrap()).await.unwrap();
     }
     let during = join_all(remotes.iter().map(async |(member, remote)| {
@@ -108,16 +177,14 @@ async fn observe(builder: Builder, (actions, members): (&[&str], &[usize])) -> V
             result(renew),
         );
         // Which of both ends a renewal depends on when the member notices the loss of its leader.
-        let renew = renew.replace("no leader", "request timed out");
-        [("put", put), ("get", get), ("renewal", renew)]
-            .map(|(call, how)| format!("{call} at m{}: {how}", member + 1))
+        [put, get, renew.replace("no leader", "request timed out")]
     }));
-    let mut seen = during.await.concat();
+    let during = during.await;
 
     cluster.quiet().await.unwrap();
     let last = connect(2);
-    // A paused leader may read a write before or after it learns of its successor.
-    for member in members.iter().filter(|_| actions != ["pause m1"]) {
+    let mut applied = Vec::new();
+    for (member, _) in fault.requests {
         // On a busy machine, another election can end this read.
         let read = || async {
             match last.call(RANGE, get(format!("{member}"))).await {
@@ -126,50 +193,56 @@ async fn observe(builder: Builder, (actions, members): (&[&str], &[usize])) -> V
             }
         };
         let found: RangeResponse = until("a read after the fault", read).await;
-        seen.push(format!("the put at m{} was applied: {}", member + 1, found.count == 1));
+        applied.push(found.count == 1);
     }
     // A member that has just been connected again may still learn of its leader.
     let serializable = RangeRequest { serializable: true, ..get("a".into()) }.encode_to_vec();
-    seen.push(format!(
-        "the old token at m1: {}",
-        result(token.call(RANGE, serializable.into())).await
-    ));
+    let old_token = result(token.call(RANGE, serializable.into())).await;
     let request = LeaseTimeToLiveRequest { id: idle, keys: false };
     let left: LeaseTimeToLiveResponse =
         last.call("/etcdserverpb.Lease/LeaseTimeToLive", request).await.unwrap();
-    let leader = cluster.report().leaders().last().unwrap().at;
-    let since_leader = (cluster.report().length() - leader).as_secs() as i64;
-    let is_new = leader > faulted && left.ttl + since_leader >= TTL_SECS - 1;
-    seen.push(format!("the new leader has given the lease its whole TTL: {is_new}"));
-    seen
-}
+    let report = cluster.report();
+    let elections = report.leaders().iter().filter(|leader| leader.at > faulted).count();
+    let since_leader = (report.length() - report.leaders().last().unwrap().at).as_secs() as i64;
+    let name = format!("{:?} on {}, with {elections} elections", fault.actions, report.program());
+    println!("{name}: {during:?}");
 
-/// What clients meet differently, unless an attempt shows no difference.
-async fn differences(etcd: &Path, fault: (&[&str], &[usize])) -> Vec<String> {
-    let mut found = Vec::new();
-    for _ in 0..ATTEMPTS {
-        let (etcd, own) = tokio::join!(
-            observe(Cluster::builder().program(etcd), fault),
-            observe(Cluster::builder().etcd_errors(), fault)
-        );
-        println!("{:?}: {etcd:#?}", fault.0);
-        let pairs = etcd.into_iter().zip(own).filter(|(etcd, own)| etcd != own);
-        found = pairs
-            .map(|(etcd, own)| format!("{:?}: etcd: {etcd}; kvorum: {own}", fault.0))
-            .collect();
-        if found.is_empty() {
-            break;
+    let had_another_election = elections > usize::from(fault.elects);
+    let mut wrong = Vec::new();
+    let mut check = |is_allowed: bool, what: String| {
+        wrong.extend((!is_allowed).then(|| format!("{name}: {what}")))
+    };
+    for (((member, allowed), results), is_applied) in fault.requests.iter().zip(during).zip(applied)
+    {
+        for ((call, allowed), result) in ["put", "get", "renewal"].iter().zip(allowed).zip(&results)
+        {
+            let is_allowed = allowed.contains(&result.as_str())
+                || had_another_election && AT_ANOTHER_ELECTION.contains(&result.as_str());
+            check(is_allowed, format!("the {call} at m{}: {result}", member + 1));
         }
+        // A paused leader may read a write before or after it learns of its successor.
+        let may_be_late = had_another_election || fault.actions == ["pause m1"];
+        let is_allowed = if results[0] == OK { is_applied } else { !is_applied || may_be_late };
+        check(is_allowed, format!("the put at m{} was applied: {is_applied}", member + 1));
     }
-    found
+    check(old_token == fault.old_token, format!("the old token at m1: {old_token}"));
+    check(elections > 0 || !fault.elects, "there is no new leader".to_owned());
+    let has_whole_ttl = left.ttl + since_leader >= TTL_SECS - 1;
+    check(
+        elections == 0 || has_whole_ttl,
+        "the new leader has not given the lease its whole TTL".to_owned(),
+    );
+    wrong
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: just test-etcd"]
 async fn clients_meet_the_same_faults_of_members_as_on_etcd() {
-    let Some(judges) = judge::find("clients_meet_the_same_faults_of_members_as_on_etcd") else {
-        return;
-    };
-    let differences = stream::iter(FAULTS).map(|fault| differences(&judges.etcd, *fault));
-    let differences = differences.buffer_unordered(AT_ONCE).concat().await;
-    assert!(differences.is_empty(), "{differences:#?}");
+    let etcd = judge::find().etcd;
+    let runs = FAULTS.iter().flat_map(|fault| {
+        [Cluster::builder().program(&etcd), Cluster::builder().etcd_errors()]
+            .map(|builder| wrong_results(builder, fault))
+    });
+    let wrong = stream::iter(runs).buffer_unordered(AT_ONCE).concat().await;
+    assert!(wrong.is_empty(), "{wrong:#?}");
 }

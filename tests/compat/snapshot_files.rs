@@ -197,11 +197,9 @@ fn restored_by(restorer: &Path, program: &Path, file: &Path) -> TestServer {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: just test-etcd"]
 async fn every_etcd_serves_what_kvorum_saved() {
-    let Some(all) = judge::find_minors("every_etcd_serves_what_kvorum_saved", &["v3.5", "v3.6"])
-    else {
-        return;
-    };
+    let all = judge::find_minors(&["v3.5", "v3.6"]);
     let mut rng = Rng::new(seed());
     let server = TestServer::start(&server::kvorum(), &[]);
     let compacted = traffic(server.channel(), &mut rng, 300).await;
@@ -278,10 +276,9 @@ async fn blobs_are_as_etcd_sends_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: just test-etcd"]
 async fn kvorum_saves_as_etcdctl_does_from_either_server() {
-    let Some(judges) = judge::find("kvorum_saves_as_etcdctl_does_from_either_server") else {
-        return;
-    };
+    let judges = judge::find();
     let directory = tempfile::tempdir().unwrap();
     let mut rng = Rng::new(seed());
     for program in [&server::kvorum(), &judges.etcd] {
@@ -305,8 +302,9 @@ async fn kvorum_saves_as_etcdctl_does_from_either_server() {
 }
 
 #[test]
+#[ignore = "needs etcd: just test-etcd"]
 fn saving_fails_as_etcdctl_does() {
-    let Some(judges) = judge::find("saving_fails_as_etcdctl_does") else { return };
+    let judges = judge::find();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("db");
     let path = file.to_str().unwrap();
@@ -401,9 +399,9 @@ fn users_and_roles(judges: &Judges, etcd: &TestServer) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_round_trip_changes_nothing() {
-    let test = "a_round_trip_changes_nothing";
-    let Some(all) = judge::find_minors(test, &["v3.5", "v3.6"]) else { return };
+    let all = judge::find_minors(&["v3.5", "v3.6"]);
     let mut rng = Rng::new(seed());
     let (kvorum, keys) = (server::kvorum(), keys_added());
     let quota = ["--quota-backend-bytes", "8589934592"];

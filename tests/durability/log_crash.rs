@@ -41,7 +41,7 @@ fn entry(index: u64) -> Entry {
 #[test]
 #[ignore = "started by `killed_at_any_moment`"]
 fn writer() {
-    let Some(dir) = std::env::var_os(WRITER_DIR) else { return };
+    let dir = std::env::var_os(WRITER_DIR).expect("`killed_at_any_moment` starts this");
     let (mut log, found) = open(Path::new(&dir)).unwrap();
     let mut start = found.start.index;
     let mut last = start + found.entries.len() as u64;

@@ -304,9 +304,9 @@ fn the_timing_shows_in_metrics_and_log() {
 }
 
 #[test]
+#[ignore = "needs etcd: just test-etcd"]
 fn timing_that_cannot_work_is_refused_in_etcds_words() {
-    let test = "timing_that_cannot_work_is_refused_in_etcds_words";
-    let Some(judges) = judge::find(test) else { return };
+    let judges = judge::find();
     let directory = TempDir::new().unwrap();
     for flags in [
         &["--heartbeat-interval=100", "--election-timeout=499"][..],

@@ -2,8 +2,6 @@
 
 use std::process::Command;
 
-use crate::common;
-
 /// Command lines, and what a shell offers at their end.
 const CASES: &[(&str, &[&str])] = &[
     ("kvorum snap", &["snapshot"]),
@@ -86,9 +84,6 @@ fn offers(shell: &str, arguments: &[&str], line: &str) -> Vec<String> {
 }
 
 fn check(shell: &str, arguments: &[&str]) {
-    if Command::new(shell).arg("--version").output().is_err() {
-        return common::skip(shell, "the shell is not installed");
-    }
     for (line, expected) in CASES {
         let mut offers = offers(shell, arguments, line);
         offers.sort_unstable();
@@ -109,11 +104,13 @@ fn bash_completes_commands_flags_and_values() {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn fish_completes_commands_flags_and_values() {
     check("fish", &["--no-config", "-c", FISH]);
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn zsh_completes_commands_flags_and_values() {
     check("zsh", &["-f", "-c", ZSH]);
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::until_blocking;
-use crate::common::{http, judge, skip};
+use crate::common::{http, judge};
 
 /// Each of these makes the server log a line.
 fn cause_a_line(server: &TestServer) {
@@ -71,11 +71,8 @@ fn a_log_whose_directory_is_gone_costs_nothing_but_the_log() {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn logrotate_needs_no_help() {
-    let name = "logrotate_needs_no_help";
-    if Command::new("logrotate").arg("--version").output().is_err() {
-        return skip(name, "logrotate is not installed");
-    }
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("log");
     let server = server_with_log(&log);
@@ -150,8 +147,8 @@ fn rotated_by(program: &Path, settings: &str, expected: &[&str]) {
     assert!(!fs::read_to_string(directory.path().join("a.log")).unwrap().contains("an old line"));
 }
 
-#[test]
-fn a_full_log_is_rotated_as_by_etcd() {
+judge::also_with_etcd!(a_full_log_is_rotated_as_by_etcd);
+fn a_full_log_is_rotated_as_by_etcd(judges: Option<judge::Judges>) {
     let all = [
         "a.log",
         "a-NOW.log",
@@ -172,19 +169,16 @@ fn a_full_log_is_rotated_as_by_etcd() {
             ],
         ),
     ];
-    let judge = judge::find("a_full_log_is_rotated_as_by_etcd");
+    let program = judge::etcd_or_kvorum(judges);
     for (settings, expected) in cases {
-        rotated_by(&kvorum(), settings, expected);
-        if let Some(judge) = &judge {
-            rotated_by(&judge.etcd, settings, expected);
-        }
+        rotated_by(&program, settings, expected);
     }
     // More days than there were.
     rotated_by(&kvorum(), r#"{"maxsize":1,"maxage":9223372036854775807}"#, &all);
 }
 
-#[test]
-fn settings_that_etcd_refuses_are_refused_with_its_words() {
+judge::also_with_etcd!(settings_that_etcd_refuses_are_refused_with_its_words);
+fn settings_that_etcd_refuses_are_refused_with_its_words(judges: Option<judge::Judges>) {
     let directory = tempfile::tempdir().unwrap();
     let file = |name: &str| directory.path().join(name).display().to_string();
     let single =
@@ -197,22 +191,19 @@ fn settings_that_etcd_refuses_are_refused_with_its_words() {
         (file("a"), "{\"maxsize\":\"1\"}", "invalid log rotation config: "),
         (file("a"), "[]", "invalid log rotation config: "),
     ];
-    let judge = judge::find("settings_that_etcd_refuses_are_refused_with_its_words");
-    let programs = [Some(kvorum()), judge.map(|judge| judge.etcd)];
-    for program in programs.iter().flatten() {
-        for (outputs, settings, expected) in &cases {
-            let output = Command::new(program)
-                .current_dir(directory.path())
-                .args(["--listen-peer-urls=http://127.0.0.1:0", "--enable-log-rotation"])
-                .args(["--listen-client-urls=http://127.0.0.1:0"])
-                .args(["--advertise-client-urls=http://127.0.0.1:0"])
-                .arg(format!("--log-outputs={outputs}"))
-                .arg(format!("--log-rotation-config-json={settings}"))
-                .output()
-                .unwrap();
-            let said = String::from_utf8_lossy(&output.stderr);
-            assert_eq!(output.status.code(), Some(1), "{said}");
-            assert!(said.contains(expected), "{} {settings}: {said}", program.display());
-        }
+    let program = &judge::etcd_or_kvorum(judges);
+    for (outputs, settings, expected) in &cases {
+        let output = Command::new(program)
+            .current_dir(directory.path())
+            .args(["--listen-peer-urls=http://127.0.0.1:0", "--enable-log-rotation"])
+            .args(["--listen-client-urls=http://127.0.0.1:0"])
+            .args(["--advertise-client-urls=http://127.0.0.1:0"])
+            .arg(format!("--log-outputs={outputs}"))
+            .arg(format!("--log-rotation-config-json={settings}"))
+            .output()
+            .unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{said}");
+        assert!(said.contains(expected), "{} {settings}: {said}", program.display());
     }
 }

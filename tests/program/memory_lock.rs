@@ -5,11 +5,9 @@
 use std::fs;
 use std::process::Command;
 
-use rustix::process::{Resource, geteuid, getrlimit};
-use rustix::thread::{CapabilitySet, capabilities};
+use rustix::process::geteuid;
 
 use crate::common::server::{TestServer, kvorum};
-use crate::common::skip;
 
 /// What a line of `/proc/PID/status` says, in KiB.
 fn status_kib(pid: u32, name: &str) -> u64 {
@@ -19,12 +17,8 @@ fn status_kib(pid: u32, name: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "needs root: just test-root"]
 fn all_memory_is_locked() {
-    let is_allowed = getrlimit(Resource::Memlock).maximum.is_none()
-        || capabilities(None).unwrap().effective.contains(CapabilitySet::IPC_LOCK);
-    if !is_allowed {
-        return skip("all_memory_is_locked", "this user may not lock memory");
-    }
     let server = TestServer::start(&kvorum(), &["--memory-mlock"]);
     let (locked, used) = (status_kib(server.pid(), "VmLck"), status_kib(server.pid(), "VmRSS"));
     assert!(locked >= used && used > 0, "{locked} of {used} KiB");

@@ -193,62 +193,54 @@ fn a_damaged_single_member_is_rescued() {
     assert_eq!(shell.ok("etcdctl get k"), "k\nv\n");
 }
 
-/// A shell for kvorum, and one for etcd if there is one.
-fn both(test: &str) -> impl Iterator<Item = (TestServer, Shell)> {
-    [kvorum()].into_iter().chain(judge::find(test).map(|judges| judges.etcd)).map(|program| {
-        let server =
-            TestServer::start(&program, &["--heartbeat-interval=10", "--election-timeout=100"]);
-        let shell = Shell::new(&server.client_url());
-        (server, shell)
-    })
+/// A server, which is etcd if there are judges, and its shell.
+fn either(judges: Option<judge::Judges>) -> (TestServer, Shell) {
+    let flags = ["--heartbeat-interval=10", "--election-timeout=100"];
+    let server = TestServer::start(&judge::etcd_or_kvorum(judges), &flags);
+    let shell = Shell::new(&server.client_url());
+    (server, shell)
 }
 
-#[test]
-fn an_earlier_value_is_found_and_written_again() {
+judge::also_with_etcd!(an_earlier_value_is_found_and_written_again);
+fn an_earlier_value_is_found_and_written_again(judges: Option<judge::Judges>) {
     let [find, put_back] = scripts("An earlier value of a key");
     let page = include_str!("../../docs/operations.md");
     let example = page.split_once("```text\n").unwrap().1.split_once("```").unwrap().0;
-    for (_server, mut shell) in both("kvorum history") {
-        shell.set("KEY", "/app/config").set("REVISION", 2).ok(
-            r#"etcdctl put $KEY '{"replicas":1}'; etcdctl put $KEY '{"replicas":0}'; etcdctl put /app/password hunter2
-               etcdctl put /app/$'\e' $'\e\n'; etcdctl put other v; etcdctl del $KEY; etcdctl put other w"#,
-        );
-        assert_eq!(shell.ok(find), example);
-        let all = shell.ok("kvorum history --prefix /app/");
-        assert!(
-            all.contains("(hidden)") && !all.contains("hunter2") && !all.contains('\x1b'),
-            "{all}"
-        );
-        assert!(shell.ok("kvorum history --show-secrets /app/password").contains("hunter2"));
-        shell.ok(put_back);
-        assert_eq!(shell.ok("etcdctl get --print-value-only $KEY"), "{\"replicas\":1}\n");
-        let lines =
-            shell.ok("etcdctl compaction 5 >/dev/null; kvorum history $KEY -w json 2>/dev/null");
-        let changes = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-        let changes: Value =
-            changes.map(|line| json!([line["revision"], line["change"]])).collect();
-        assert_eq!(changes, json!([[3, "added"], [7, "deleted"], [9, "added"]]));
-        assert_eq!(shell.ok("kvorum history $KEY --rev=7").matches("revision").count(), 2);
-        shell.expect("kvorum history /app/", 0, "No versions found");
-    }
+    let (_server, mut shell) = either(judges);
+    shell.set("KEY", "/app/config").set("REVISION", 2).ok(
+        r#"etcdctl put $KEY '{"replicas":1}'; etcdctl put $KEY '{"replicas":0}'; etcdctl put /app/password hunter2
+           etcdctl put /app/$'\e' $'\e\n'; etcdctl put other v; etcdctl del $KEY; etcdctl put other w"#,
+    );
+    assert_eq!(shell.ok(find), example);
+    let all = shell.ok("kvorum history --prefix /app/");
+    assert!(all.contains("(hidden)") && !all.contains("hunter2") && !all.contains('\x1b'), "{all}");
+    assert!(shell.ok("kvorum history --show-secrets /app/password").contains("hunter2"));
+    shell.ok(put_back);
+    assert_eq!(shell.ok("etcdctl get --print-value-only $KEY"), "{\"replicas\":1}\n");
+    let lines =
+        shell.ok("etcdctl compaction 5 >/dev/null; kvorum history $KEY -w json 2>/dev/null");
+    let changes = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let changes: Value = changes.map(|line| json!([line["revision"], line["change"]])).collect();
+    assert_eq!(changes, json!([[3, "added"], [7, "deleted"], [9, "added"]]));
+    assert_eq!(shell.ok("kvorum history $KEY --rev=7").matches("revision").count(), 2);
+    shell.expect("kvorum history /app/", 0, "No versions found");
 }
 
-#[test]
-fn top_finds_the_same_keys_and_writes_on_kvorum_and_etcd() {
-    for (_server, shell) in both("kvorum top") {
-        shell.ok(r"(echo; seq -f 'put /registry/pods/%g v' 100; echo) | etcdctl txn
-                   head -c 90000 /dev/zero | etcdctl put /dumps/$'\e[2J'");
-        let _writer = shell.start("while etcdctl put /leases/a v; do :; done");
-        let found = until_blocking("a write in the interval", || {
-            Some(top(&shell, ""))
-                .filter(|top| top["prefixes"][0]["writes_per_second"].as_f64() > Some(0.0))
-        });
-        assert_eq!(found["members"][0]["role"], "leader");
-        assert_eq!(row(&found, "prefixes", "prefix", "/registry/pods/")["keys"], 100);
-        assert_eq!(found["largest_keys"][0]["key"], r"/dumps/\u{1b}[2J");
-        assert_eq!(found["most_written_keys"][0]["key"], "/leases/a");
-        assert_eq!(top(&shell, "--prefix=/reg --interval=100ms")["prefixes"][0]["keys"], 100);
-    }
+judge::also_with_etcd!(top_finds_the_same_keys_and_writes_on_kvorum_and_etcd);
+fn top_finds_the_same_keys_and_writes_on_kvorum_and_etcd(judges: Option<judge::Judges>) {
+    let (_server, shell) = either(judges);
+    shell.ok(r"(echo; seq -f 'put /registry/pods/%g v' 100; echo) | etcdctl txn
+               head -c 90000 /dev/zero | etcdctl put /dumps/$'\e[2J'");
+    let _writer = shell.start("while etcdctl put /leases/a v; do :; done");
+    let found = until_blocking("a write in the interval", || {
+        Some(top(&shell, ""))
+            .filter(|top| top["prefixes"][0]["writes_per_second"].as_f64() > Some(0.0))
+    });
+    assert_eq!(found["members"][0]["role"], "leader");
+    assert_eq!(row(&found, "prefixes", "prefix", "/registry/pods/")["keys"], 100);
+    assert_eq!(found["largest_keys"][0]["key"], r"/dumps/\u{1b}[2J");
+    assert_eq!(found["most_written_keys"][0]["key"], "/leases/a");
+    assert_eq!(top(&shell, "--prefix=/reg --interval=100ms")["prefixes"][0]["keys"], 100);
 }
 
 #[test]

@@ -102,35 +102,30 @@ async fn everything(store: &impl Store) -> (i64, Vec<KeyValue>) {
     (header.unwrap().revision, kvs.collect())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn nothing_differs_after_random_changes_and_a_reset() {
-    let etcd = judge::find("a reset of etcd").map(|judges| (judges.etcd, 2));
-    for (program, seeds) in [(kvorum(), 8)].into_iter().chain(etcd) {
-        let server = TestServer::start(&program, &["--unsafe-no-fsync"]);
-        let channel = server.channel();
-        for seed in 0..seeds {
-            eprintln!("{}: seed {seed}", program.display());
-            let mut rng = Rng::new(seed);
+judge::also_with_etcd!(async nothing_differs_after_random_changes_and_a_reset);
+async fn nothing_differs_after_random_changes_and_a_reset(judges: Option<judge::Judges>) {
+    let (program, seeds) = judges.map_or((kvorum(), 8), |judges| (judges.etcd, 2));
+    let server = TestServer::start(&program, &["--unsafe-no-fsync"]);
+    let channel = server.channel();
+    for seed in 0..seeds {
+        eprintln!("{}: seed {seed}", program.display());
+        let mut rng = Rng::new(seed);
+        change(&channel, &mut rng).await;
+        ok(&server, "state save file");
+        let saved = SavedState::read(server.directory().join("file")).unwrap();
+        let expected = everything(&channel).await.1;
+        for round in 0..3 {
             change(&channel, &mut rng).await;
-            ok(&server, "state save file");
-            let saved = SavedState::read(server.directory().join("file")).unwrap();
-            let expected = everything(&channel).await.1;
-            for round in 0..3 {
-                change(&channel, &mut rng).await;
-                let is_same = everything(&channel).await.1 == expected;
-                assert_eq!(saved.diff(&channel).await.unwrap().changes.is_empty(), is_same);
-                if round == 0 {
-                    ok(&server, "state reset file");
-                } else {
-                    let (saved, channel) = (saved.clone(), channel.clone());
-                    tokio::spawn(async move { saved.reset(&channel).await })
-                        .await
-                        .unwrap()
-                        .unwrap();
-                }
-                assert_eq!(everything(&channel).await.1, expected);
-                assert_eq!(saved.diff(&channel).await.unwrap().changes, []);
+            let is_same = everything(&channel).await.1 == expected;
+            assert_eq!(saved.diff(&channel).await.unwrap().changes.is_empty(), is_same);
+            if round == 0 {
+                ok(&server, "state reset file");
+            } else {
+                let (saved, channel) = (saved.clone(), channel.clone());
+                tokio::spawn(async move { saved.reset(&channel).await }).await.unwrap().unwrap();
             }
+            assert_eq!(everything(&channel).await.1, expected);
+            assert_eq!(saved.diff(&channel).await.unwrap().changes, []);
         }
     }
 }

@@ -85,7 +85,7 @@ fn example(document: &str) -> &str {
 }
 
 #[test]
-#[ignore = "it compiles for minutes: `just release-test` runs it"]
+#[ignore = "compiles for minutes: just release-test"]
 fn a_new_project_embeds_the_package_without_its_features() {
     let project = Path::new(env!("CARGO_TARGET_TMPDIR")).join("embedder");
     let package = project.join("package");

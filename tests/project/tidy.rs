@@ -335,7 +335,7 @@ fn documents_name_flags_and_constants_that_exist() {
 
 #[test]
 fn the_readmes_commands_are_what_ci_runs() {
-    let (readme, ci) = (document("README.md"), document(".ci/run"));
+    let readme = document("README.md");
     let (_, commands) = quoted(&readme);
     for command in ["cargo run --release", "cargo test --workspace"] {
         assert!(
@@ -343,10 +343,31 @@ fn the_readmes_commands_are_what_ci_runs() {
             "README.md does not give the command `{command}`"
         );
     }
-    assert!(
-        ci.lines().any(|line| line.starts_with("if ! cargo test --workspace --no-fail-fast ")),
-        ".ci/run runs others"
-    );
+    assert!(document(".ci/run").contains("\nstep test "), ".ci/run runs others");
+    assert!(document("tests/run.sh").contains(" cargo test --workspace --no-fail-fast "));
+}
+
+#[test]
+fn each_ignored_test_names_the_recipe_that_runs_it() {
+    /// These take minutes, and CONTRIBUTING.md lists them.
+    const NOT_IN_CI: [&str; 2] = ["check-perf", "release-test"];
+    let (recipes, ci) = (document("justfile") + &document("tests/upgrade.sh"), document(".ci/run"));
+    let steps = ci.lines().filter_map(|line| line.strip_prefix("steps "));
+    let steps: Vec<&str> = steps.flat_map(str::split_whitespace).collect();
+    let mut found = Vec::new();
+    for source in everything() {
+        for rest in source.text.lines().filter_map(|line| line.trim().strip_prefix("#[ignore")) {
+            let recipe = rest.strip_suffix("\"]").and_then(|reason| reason.rsplit_once(": just "));
+            let runs = recipe.is_some_and(|(_, recipe)| {
+                recipes.contains(&format!("tests/run.sh {recipe}"))
+                    && (NOT_IN_CI.contains(&recipe) || steps.contains(&recipe))
+            });
+            if !runs && !rest.contains("started by") {
+                found.push(format!("{}: no step of .ci/run runs #[ignore{rest}", source.path));
+            }
+        }
+    }
+    none(&found);
 }
 
 // The checks themselves, on what must not pass.

@@ -18,11 +18,11 @@ const TOKENS: usize = 30;
 const WRITES: usize = 200;
 
 /// A cluster with authentication, and etcdctl.
-async fn start(test: &str, flags: &[&str]) -> Option<(Cluster, PathBuf)> {
-    let program = judge::find(test)?.etcdctl;
+async fn start(flags: &[&str]) -> (Cluster, PathBuf) {
+    let program = judge::find().etcdctl;
     let cluster = Cluster::start(&[&[CHEAP][..], flags].concat()).await;
     set_up(&program, &cluster[0]);
-    Some((cluster, program))
+    (cluster, program)
 }
 
 async fn write(member: &TestServer, token: &str) -> Result<(), Status> {
@@ -63,8 +63,8 @@ async fn leader(cluster: &mut Cluster) -> usize {
 }
 
 /// Also while the leader dies, and after all members were started again.
-async fn tokens_are_valid_everywhere(test: &str, flags: &[&str]) {
-    let Some((mut cluster, program)) = start(test, flags).await else { return };
+async fn tokens_are_valid_everywhere(flags: &[&str]) {
+    let (mut cluster, program) = start(flags).await;
     for number in 0..TOKENS {
         let token = login(&cluster[number % 3], "app").await.unwrap();
         for other in [1, 2] {
@@ -103,23 +103,26 @@ async fn tokens_are_valid_everywhere(test: &str, flags: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_simple_token_is_valid_at_once_on_every_member() {
-    tokens_are_valid_everywhere("simple tokens", &[]).await;
+    tokens_are_valid_everywhere(&[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_signed_token_is_valid_at_once_on_every_member() {
     let directory = tempfile::tempdir().unwrap();
     let key = directory.path().join("key");
     std::fs::write(&key, "of all members").unwrap();
     let option = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display());
-    tokens_are_valid_everywhere("signed tokens", &[&option]).await;
+    tokens_are_valid_everywhere(&[&option]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_member_that_is_behind_accepts_a_new_users_token() {
     let short_log = ["--snapshot-count=50", "--snapshot-catchup-entries=5"];
-    let Some((mut cluster, program)) = start("tokens behind", &short_log).await else { return };
+    let (mut cluster, program) = start(&short_log).await;
     let behind = (leader(&mut cluster).await + 1) % 3;
     let other = (behind + 1) % 3;
     let add = async |cluster: &Cluster, name: &str| {

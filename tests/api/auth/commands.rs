@@ -18,7 +18,7 @@ use crate::auth::users::{CHEAP, etcdctl, set_up};
 use crate::common::ca::Ca;
 use crate::common::ports::free_port;
 use crate::common::server::{self, TestServer};
-use crate::common::{self, http, judge};
+use crate::common::{http, judge};
 
 /// Asks the gateway. Returns the status and the answer without its header.
 fn ask(server: &TestServer, path: &str, token: &str, body: &Value) -> (u16, Value) {
@@ -50,8 +50,9 @@ fn use_token(server: &TestServer, token: &str) -> [(u16, Value); 3] {
 }
 
 #[test]
+#[ignore = "needs etcd: just test-etcd"]
 fn a_simple_token_outlives_a_restart_and_ends_with_authentication() {
-    let Some(judges) = judge::find("simple tokens") else { return };
+    let judges = judge::find();
     let mut server = TestServer::start(&server::kvorum(), &[CHEAP]);
     set_up(&judges.etcdctl, &server);
     let token = login(&server);
@@ -102,8 +103,9 @@ fn write_key(method: &str, directory: &Path) -> String {
 }
 
 #[test]
+#[ignore = "needs etcd: just test-etcd"]
 fn etcd_and_kvorum_accept_each_others_signed_tokens() {
-    let Some(judges) = judge::find("signed tokens") else { return };
+    let judges = judge::find();
     for method in ["RS256", "ES512", "EdDSA", "HS256"] {
         let directory = tempfile::tempdir().unwrap();
         let option = write_key(method, directory.path());
@@ -221,12 +223,9 @@ fn answers_to_certificates(program: &Path, client: &Path) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn a_certificate_names_the_user_and_the_gateway_refuses_it() {
-    let test = "a_certificate_names_the_user_and_the_gateway_refuses_it";
-    let Some(judges) = judge::find(test) else { return };
-    if Command::new("curl").arg("--version").output().is_err() {
-        return common::skip(test, "there is no curl");
-    }
+    let judges = judge::find();
     let etcd = answers_to_certificates(&judges.etcd, &judges.etcdctl);
     let kvorum = answers_to_certificates(&server::kvorum(), &judges.etcdctl);
     for (etcd, kvorum) in etcd.iter().zip(&kvorum) {

@@ -41,8 +41,9 @@ fn run(program: &Path, directory: &Path, line: &str) {
 }
 
 #[test]
+#[ignore = "needs etcd: just test-etcd"]
 fn users_move_with_snapshots_in_both_directions() {
-    let Some(judges) = judge::find_minors("users in snapshots", &["v3.6", "v3.5"]) else { return };
+    let judges = judge::find_minors(&["v3.6", "v3.5"]);
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
     let client = &judges[0].1.etcdctl;
@@ -107,9 +108,9 @@ enum End {
 }
 
 #[test]
+#[ignore = "needs etcd: just test-etcd"]
 fn the_users_of_an_etcd_are_served_from_its_directory() {
-    let test = "users in data directories";
-    let Some(judges) = judge::find_minors(test, &["v3.6", "v3.5"]) else { return };
+    let judges = judge::find_minors(&["v3.6", "v3.5"]);
     let client = &judges[0].1.etcdctl;
     for (minor, judges) in &judges {
         for end in [End::Stopped, End::Killed, End::PowerCut] {

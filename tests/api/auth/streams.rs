@@ -9,7 +9,7 @@ use tonic::Code;
 use crate::auth::rig::{Caller, range, refused, txn};
 use crate::auth::users::CHEAP;
 use crate::common::judge;
-use crate::common::server::{TestServer, kvorum};
+use crate::common::server::TestServer;
 
 /// More than servers and connections buffer for a client that does not read: 40 MiB.
 const TXNS: usize = 32;
@@ -44,10 +44,7 @@ async fn ends_with_the_error(program: &Path) {
     refused(end, Code::InvalidArgument, "etcdserver: revision of auth store is old");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_streamed_range_ends_when_a_role_changes() {
-    if let Some(judges) = judge::find("a streamed range of etcd") {
-        ends_with_the_error(&judges.etcd).await;
-    }
-    ends_with_the_error(&kvorum()).await;
+judge::also_with_etcd!(async a_streamed_range_ends_when_a_role_changes);
+async fn a_streamed_range_ends_when_a_role_changes(judges: Option<judge::Judges>) {
+    ends_with_the_error(&judge::etcd_or_kvorum(judges)).await;
 }

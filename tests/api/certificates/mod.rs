@@ -126,9 +126,9 @@ fn start_both(judge: &Path, pki: &Pki, flags: &[&str]) -> [Server; 2] {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn clients_are_accepted_as_in_etcd() {
-    let test = "clients_are_accepted_as_in_etcd";
-    let (Some(judges), Some(pki)) = (judge::find(test), Pki::new(test)) else { return };
+    let (judges, pki) = (judge::find(), Pki::new());
     let clients = clients::create(&pki);
     pki.issue("server", "root", PLAIN);
     let flags = ["--cert-file=server.crt", "--key-file=server.key", "--trusted-ca-file=roots.crt"];
@@ -145,9 +145,9 @@ fn clients_are_accepted_as_in_etcd() {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn hostnames_are_allowed_as_in_etcd() {
-    let test = "hostnames_are_allowed_as_in_etcd";
-    let (Some(judges), Some(pki)) = (judge::find(test), Pki::new(test)) else { return };
+    let (judges, pki) = (judge::find(), Pki::new());
     pki.issue("root", "root", Content { extensions: "basicConstraints=CA:TRUE\n", ..PLAIN });
     pki.issue("server", "root", PLAIN);
     let flags = [
@@ -201,9 +201,9 @@ fn starts(program: &Path, pki: &Pki, name: &str, key: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn servers_start_with_the_same_files_as_etcd() {
-    let test = "servers_start_with_the_same_files_as_etcd";
-    let (Some(judges), Some(pki)) = (judge::find(test), Pki::new(test)) else { return };
+    let (judges, pki) = (judge::find(), Pki::new());
     pki.issue("root", "root", Content { extensions: "basicConstraints=CA:TRUE\n", ..PLAIN });
     let names = "subjectAltName=IP:127.0.0.1\n";
     let critical = "1.2.3=critical,DER:0500\n";
@@ -268,9 +268,9 @@ fn servers_start_with_the_same_files_as_etcd() {
 
 /// Certificates of servers are verified by clients: etcdctl, and the `snapshot save` of kvorum.
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn servers_are_verified_as_by_etcdctl() {
-    let test = "servers_are_verified_as_by_etcdctl";
-    let (Some(judges), Some(pki)) = (judge::find(test), Pki::new(test)) else { return };
+    let (judges, pki) = (judge::find(), Pki::new());
     let ca = "basicConstraints=CA:TRUE\n";
     pki.issue("root", "root", Content { extensions: ca, ..PLAIN });
     pki.issue("stranger", "stranger", Content { extensions: ca, ..PLAIN });

@@ -9,10 +9,10 @@ use std::thread::JoinHandle;
 
 use crate::certificates::Server;
 use crate::certificates::pki::{Content, PLAIN, Pki};
+use crate::common::judge;
 use crate::common::ports::free_port;
 use crate::common::process::{Process, messages, strings};
 use crate::common::server::kvorum;
-use crate::common::{judge, skip};
 
 const HOSTS: &str = "127.0.0.1 localhost\n127.0.0.7 n7.members.test\n";
 
@@ -98,8 +98,8 @@ impl Drop for Dns {
     }
 }
 
-fn create(test: &str) -> Option<Pki> {
-    let pki = Pki::new(test)?;
+fn create() -> Pki {
+    let pki = Pki::new();
     pki.issue("root", "root", Content { extensions: "basicConstraints=CA:TRUE\n", ..PLAIN });
     pki.issue("server", "root", Content { extensions: "subjectAltName=IP:127.0.0.1\n", ..PLAIN });
     for (name, names, ..) in CLIENTS {
@@ -109,16 +109,13 @@ fn create(test: &str) -> Option<Pki> {
         };
         pki.issue(name, "root", Content { extensions: &extensions, ..PLAIN });
     }
-    Some(pki)
+    pki
 }
 
 #[test]
+#[ignore = "needs root: just test-root"]
 fn peers_connect_from_the_addresses_in_their_certificates_as_in_etcd() {
-    let test = "peers_connect_from_the_addresses_in_their_certificates_as_in_etcd";
-    if !rustix::process::geteuid().is_root() {
-        return skip(test, "only root can give a server another hosts file");
-    }
-    let (Some(judges), Some(pki)) = (judge::find(test), create(test)) else { return };
+    let (judges, pki) = (judge::find(), create());
     let dns = Dns::start();
     pki.write("hosts", HOSTS);
     pki.write("resolv.conf", format!("nameserver {}\n", dns.address));
@@ -173,9 +170,9 @@ fn start_two(pki: &Pki, host: &str, server: &str, client: &str, more: &[&str]) -
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn members_on_one_machine_need_no_other_names() {
-    let test = "members_on_one_machine_need_no_other_names";
-    let Some(pki) = create(test) else { return };
+    let pki = create();
     for (host, certificate) in
         [("127.0.0.1", "address"), ("localhost", "localhost"), ("127.0.0.1", "address-mapped")]
     {
@@ -186,9 +183,9 @@ fn members_on_one_machine_need_no_other_names() {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn a_member_with_the_names_of_another_machine_is_refused_with_the_reason() {
-    let test = "a_member_with_the_names_of_another_machine_is_refused_with_the_reason";
-    let Some(pki) = create(test) else { return };
+    let pki = create();
     let [first, _second] = start_two(&pki, "127.0.0.1", "address", "other-address", &[]);
     first.wait_for_log("rejected connection on peer endpoint");
     let log = messages(&first.log());

@@ -5,8 +5,6 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::common;
-
 /// openssl keeps a list of what it signed. The list is used only for revocation lists. These get an
 /// extension, because without any their version would be 1.
 const CONFIG: &str = "[ca]\ndefault_ca = d\n[d]\ndatabase = index.txt\nserial = serial\n\
@@ -41,18 +39,13 @@ pub(crate) struct Pki {
 }
 
 impl Pki {
-    /// `None` if there is no openssl.
-    pub(crate) fn new(test: &str) -> Option<Pki> {
-        if Command::new("openssl").arg("version").output().is_err() {
-            common::skip(test, "there is no openssl");
-            return None;
-        }
+    pub(crate) fn new() -> Pki {
         let pki = Pki { directory: TempDir::new().unwrap() };
         std::fs::create_dir(pki.path("issued")).unwrap();
         pki.write("ca.cnf", CONFIG);
         pki.write("weak.cnf", WEAK);
         pki.write("index.txt", "");
-        Some(pki)
+        pki
     }
 
     pub(crate) fn directory(&self) -> &Path {

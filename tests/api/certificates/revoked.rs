@@ -74,8 +74,8 @@ const FLAGS: [&str; 8] = [
     "--peer-client-cert-auth",
 ];
 
-fn create(test: &str) -> Option<Pki> {
-    let pki = Pki::new(test)?;
+fn create() -> Pki {
+    let pki = Pki::new();
     let ca = Content { extensions: "basicConstraints=CA:TRUE\n", ..PLAIN };
     let leaf = Content { extensions: "basicConstraints=CA:FALSE\n", ..PLAIN };
     for (name, issuer, content) in [
@@ -99,7 +99,7 @@ fn create(test: &str) -> Option<Pki> {
         pki.revoke(name, issuer, revoked, options);
     }
     pki.write("two.pem", pki.read("nobody.pem") + &pki.read("leaf.pem"));
-    Some(pki)
+    pki
 }
 
 fn start(judge: &Path, pki: &Pki, list: &str, more: &[&str]) -> [Server; 2] {
@@ -120,9 +120,9 @@ fn names(refused: &[(&'static str, String)]) -> Vec<&'static str> {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn revoked_certificates_are_refused_as_in_etcd() {
-    let test = "revoked_certificates_are_refused_as_in_etcd";
-    let (Some(judges), Some(pki)) = (judge::find(test), create(test)) else { return };
+    let (judges, pki) = (judge::find(), create());
     let mut found = Vec::new();
     let lists = LISTS.map(|(name, ..)| format!("{name}.crl"));
     for list in lists.iter().map(String::as_str).chain(["leaf.pem", "two.pem"]) {
@@ -147,9 +147,9 @@ fn revoked_certificates_are_refused_as_in_etcd() {
 
 /// GHSA-3wh4: with a port of its own for HTTP, older versions of etcd ignored the list for gRPC.
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn the_list_is_also_used_if_http_has_its_own_port() {
-    let test = "the_list_is_also_used_if_http_has_its_own_port";
-    let (Some(judges), Some(pki)) = (judge::find(test), create(test)) else { return };
+    let (judges, pki) = (judge::find(), create());
     for program in [&judges.etcd, &kvorum()] {
         let http_port = free_port();
         let flags = [
@@ -167,9 +167,9 @@ fn the_list_is_also_used_if_http_has_its_own_port() {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn a_changed_list_is_used_without_a_restart() {
-    let test = "a_changed_list_is_used_without_a_restart";
-    let (Some(judges), Some(pki)) = (judge::find(test), create(test)) else { return };
+    let (judges, pki) = (judge::find(), create());
     let replace = |content: &[u8]| {
         pki.write("next", content);
         std::fs::rename(pki.path("next"), pki.path("list")).unwrap();

@@ -256,8 +256,9 @@ async fn spans_of(program: &Path) -> Vec<Span> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: just test-etcd"]
 async fn calls_have_etcds_spans() {
-    let Some(judges) = judge::find("calls_have_etcds_spans") else { return };
+    let judges = judge::find();
     let (theirs, all) = (spans_of(&judges.etcd).await, spans_of(&kvorum()).await);
     let (own, ours): (Vec<Span>, Vec<Span>) = all.into_iter().partition(Span::is_own);
     let methods = calls().into_iter().map(|(method, _)| method).chain(OTHERS);

@@ -23,20 +23,18 @@ const NOT_KEPT: Guarantee = Guarantee::LeaseNeverEarly;
 const BROKEN: i32 = 1;
 
 /// The program, and whether it is forgiven what etcd does not keep.
-fn server() -> Option<(PathBuf, bool)> {
+fn server() -> (PathBuf, bool) {
     if let Some(server) = env::var_os("KVORUM_CHAOS_SERVER") {
-        return Some((server.into(), false));
+        return (server.into(), false);
     }
     let etcd = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/judge/etcd");
-    etcd.is_file().then_some((etcd, true))
+    assert!(etcd.is_file(), "{} is missing: run `just judges`", etcd.display());
+    (etcd, true)
 }
 
 #[test]
 fn etcd_keeps_its_promises() {
-    let Some((server, is_forgiven)) = server() else {
-        eprintln!("skipped: there is no etcd in target/judge");
-        return;
-    };
+    let (server, is_forgiven) = server();
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("etcd-{}", std::process::id()));
     // Cargo has no variable with the path of an example, and `--test` does not build it.
     let mut campaign = Command::new(env!("CARGO"));

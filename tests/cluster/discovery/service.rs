@@ -26,13 +26,12 @@ fn flags(services: &[&str]) -> [String; 2] {
     [format!("--discovery-endpoints={}", services.join(",")), "--discovery-token=t".to_owned()]
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn members_find_each_other_at_etcd_and_at_kvorum() {
+judge::also_with_etcd!(async members_find_each_other_at_etcd_and_at_kvorum);
+async fn members_find_each_other_at_etcd_and_at_kvorum(judges: Option<judge::Judges>) {
     let directory = TempDir::new().unwrap();
     let ports = [0; 3].map(|_| free_port());
     let own = kvorum();
-    let etcd =
-        judge::find("members_find_each_other_at_etcd_and_at_kvorum").map(|judges| judges.etcd);
+    let etcd = judges.map(|judges| judges.etcd);
     let mut pairs: Vec<(&Path, &Path)> = vec![(&own, &own)];
     if let Some(etcd) = &etcd {
         pairs.extend([(etcd.as_path(), own.as_path()), (own.as_path(), etcd.as_path())]);

@@ -42,6 +42,7 @@ fn expected(urls: Vec<String>) -> Vec<(String, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root: just test-root"]
 async fn members_find_each_other_in_dns() {
     let Some(directory) = dns::enter() else { return };
     let dns = Dns::start(&directory, "");
@@ -58,10 +59,8 @@ async fn members_find_each_other_in_dns() {
     assert!(own[0].log().contains("ignored the --discovery-* flags"));
     drop(own);
 
-    if let Some(judges) = judge::find("DNS") {
-        let mut etcd = members(&judges.etcd, &directory.join("etcd"), &ports, &flags);
-        assert_eq!(start(&mut etcd).await, found);
-    }
+    let mut etcd = members(&judge::find().etcd, &directory.join("etcd"), &ports, &flags);
+    assert_eq!(start(&mut etcd).await, found);
 }
 
 /// Which certificates members accept from each other.
@@ -105,12 +104,12 @@ fn with_tls(program: &Path, directory: &Path, ports: [u16; 3], case: &Case) -> V
     members
 }
 
-/// kvorum, and etcd if there is one.
-fn programs() -> Vec<PathBuf> {
-    std::iter::once(kvorum()).chain(judge::find("DNS").map(|judges| judges.etcd)).collect()
+fn programs() -> [PathBuf; 2] {
+    [kvorum(), judge::find().etcd]
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root: just test-root"]
 async fn certificates_are_for_the_domain_unless_there_is_a_ca_for_peers() {
     let Some(directory) = dns::enter() else { return };
     let dns = Dns::start(&directory, "");
@@ -126,6 +125,7 @@ async fn certificates_are_for_the_domain_unless_there_is_a_ca_for_peers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root: just test-root"]
 async fn a_member_with_data_verifies_host_names_whatever_the_domain() {
     let Some(directory) = dns::enter() else { return };
     let dns = Dns::start(&directory, "");
@@ -143,6 +143,7 @@ async fn a_member_with_data_verifies_host_names_whatever_the_domain() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root: just test-root"]
 async fn without_name_servers_this_machine_is_asked() {
     let Some(directory) = dns::enter() else { return };
     let dns = Dns::start_unnamed(&directory);
@@ -154,6 +155,7 @@ async fn without_name_servers_this_machine_is_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root: just test-root"]
 async fn a_member_waits_for_its_record() {
     let Some(directory) = dns::enter() else { return };
     // As in a container of Kubernetes.
@@ -184,6 +186,7 @@ async fn a_member_waits_for_its_record() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root: just test-root"]
 async fn the_first_name_server_of_a_file_from_windows_is_used() {
     let Some(directory) = dns::enter() else { return };
     let dns = Dns::start(&directory, "");

@@ -151,8 +151,9 @@ async fn faults_meet_only_their_client_in_one_process() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn faults_meet_only_their_client_with_etcd() {
-    let Some(judges) = judge::find("faults_meet_only_their_client_with_etcd") else { return };
+    let judges = judge::find();
     faults_meet_only_their_client(Cluster::builder().program(&judges.etcd)).await;
 }
 
@@ -316,10 +317,9 @@ async fn errors_when_the_leader_is_lost(builder: Builder) -> [Option<String>; 2]
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_lost_leader_causes_etcds_errors_only_on_request() {
-    let Some(judges) = judge::find("a_lost_leader_causes_etcds_errors_only_on_request") else {
-        return;
-    };
+    let judges = judge::find();
     let (etcd, same, own) = tokio::join!(
         errors_when_the_leader_is_lost(Cluster::builder().program(&judges.etcd)),
         errors_when_the_leader_is_lost(Cluster::builder().etcd_errors()),

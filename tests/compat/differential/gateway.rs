@@ -383,8 +383,9 @@ fn ask(side: &Side, case: &Case, tokens: &mut BTreeMap<String, String>) -> std::
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn the_gateway_answers_as_etcd_answers() {
-    let Some(judges) = judge::find("the gateway differential") else { return };
+    let judges = judge::find();
     let wire = Wire::new();
     let left = Side::start(&wire, &judges.etcd, &["--bcrypt-cost=4"]).await;
     let right = Side::start(&wire, &server::kvorum(), &["--bcrypt-cost=4"]).await;

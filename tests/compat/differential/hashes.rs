@@ -120,8 +120,9 @@ async fn hash_at(server: &TestServer, revision: i64) -> Result<(u32, i64, i64), 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn hash_kv_is_etcds_at_every_revision_after_compactions_and_restarts() {
-    let Some(judges) = judge::find("the comparison of hashes") else { return };
+    let judges = judge::find();
     let mut etcd = TestServer::start(&judges.etcd, &[]);
     let mut kvorum = TestServer::start(&server::kvorum(), &[]);
     let (mut newest, mut compared) = (1, 0);

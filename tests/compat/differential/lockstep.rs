@@ -30,7 +30,7 @@ pub(crate) fn arguments(program: &Path, more: &[&str]) -> Vec<String> {
     let max_txn_ops = format!("--max-txn-ops={MAX_TXN_OPS}");
     let mut arguments =
         vec!["--heartbeat-interval=10", "--election-timeout=100", max_txn_ops.as_str()];
-    if Some(program) != crate::common::judge::old_etcd().as_deref() {
+    if program != Path::new(crate::common::judge::OLD_ETCD) {
         arguments.push("--unsafe-no-fsync");
     }
     arguments.extend(more);

@@ -8,10 +8,10 @@
 //! `common/mask.rs` and `lockstep.rs`, or listed with their reasons in `common/accepted.rs`.
 //!
 //! ```text
-//! cargo test --test compat differential                                    20 seeds
-//! KVORUM_DIFF_SEEDS=0..200 KVORUM_DIFF_OPS=500 cargo test --test compat differential::random
-//! KVORUM_DIFF_SEEDS=0..100 cargo test --test compat differential::auth      with users and roles: [`auth`]
-//! KVORUM_TEST_BINARY=/usr/bin/etcd cargo test --test compat differential   another program than kvorum
+//! just test-etcd differential                                    20 seeds
+//! KVORUM_DIFF_SEEDS=0..200 KVORUM_DIFF_OPS=500 just test-etcd differential::random
+//! KVORUM_DIFF_SEEDS=0..100 just test-etcd differential::auth      with users and roles: [`auth`]
+//! KVORUM_TEST_BINARY=/usr/bin/etcd just test-etcd differential   another program than kvorum
 //! ```
 
 mod accept;
@@ -39,7 +39,7 @@ use lockstep::Pair;
 use report::Report;
 
 /// Seeds of an ordinary run, and operations of each.
-const SEEDS: Range<u64> = 0..10;
+const SEEDS: Range<u64> = 0..20;
 const OPS: usize = 300;
 /// Mismatches shown; beyond, they are counted.
 const MISMATCHES_SHOWN: usize = 10;
@@ -102,8 +102,9 @@ async fn run_all<F: Future<Output = Result<(), String>>>(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn random_operations_are_answered_as_etcd_answers_them() {
-    let Some(judges) = judge::find("the random differential") else { return };
+    let judges = judge::find();
     let kvorum = server::kvorum();
     let (seeds, ops) = (seeds(SEEDS), ops());
     let reports =
@@ -112,26 +113,32 @@ async fn random_operations_are_answered_as_etcd_answers_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn etcd_agrees_with_itself() {
-    let Some(judges) = judge::find("the differential of etcd with itself") else { return };
+    let judges = judge::find();
     let etcd = judges.etcd.as_path();
     let reports = run_all(1_000..1_003, |seed| run(seed, 200, (etcd, &[]), (etcd, &[]))).await;
     assert!(reports.is_empty(), "the comparison takes etcd for different from itself");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn the_comparison_sees_a_difference() {
-    let Some(judges) = judge::find("the differential of unequal servers") else { return };
+    let judges = judge::find();
     let etcd = judges.etcd.as_path();
     // The later of a flag given twice holds.
     let smaller = format!("--max-txn-ops={}", generate::MAX_TXN_OPS - 1);
     let smaller = [smaller.as_str()];
     let reports = run_all(0..3, |seed| run(seed, 300, (etcd, &[]), (etcd, &smaller))).await;
     assert!(!reports.is_empty(), "a server with another limit is not told apart");
-    if let Some(old) = judge::old_etcd() {
-        let reports = run_all(0..3, |seed| run(seed, 300, (etcd, &[]), (&old, &[]))).await;
-        assert_eq!(reports.len(), 3, "etcd 3.4 is not told apart");
-    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs other programs: just test-tools"]
+async fn the_comparison_sees_that_etcd_3_4_differs() {
+    let (etcd, old) = (&judge::find().etcd, judge::old_etcd());
+    let reports = run_all(0..3, |seed| run(seed, 300, (etcd, &[]), (&old, &[]))).await;
+    assert_eq!(reports.len(), 3, "etcd 3.4 is not told apart");
 }
 
 #[test]

@@ -117,8 +117,9 @@ async fn compare(left: &Path, right: &Path) -> Result<(), Mismatch> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn nested_transactions_are_etcds() {
-    let Some(judges) = judge::find("the differential of nested transactions") else { return };
+    let judges = judge::find();
     let kvorum = server::kvorum();
     let compared = compare(&judges.etcd, &kvorum);
     let compared = tokio::time::timeout(Duration::from_secs(60), compared).await;

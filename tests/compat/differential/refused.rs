@@ -100,8 +100,9 @@ async fn answers(program: &Path) -> Vec<(String, Vec<Value>)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_watcher_that_compaction_ended_stays_until_the_client_cancels_it() {
-    let Some(judges) = judge::find("the differential of compacted watchers") else { return };
+    let judges = judge::find();
     let kvorum = server::kvorum();
     let (etcd, kvorum) = tokio::join!(answers(&judges.etcd), answers(&kvorum));
     for ((etcd, kvorum), (_, count)) in etcd.iter().zip(&kvorum).zip(requests()) {

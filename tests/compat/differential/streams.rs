@@ -140,8 +140,9 @@ async fn compare_all(left: &Path, right: &Path) -> Result<(), Mismatch> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_streamed_range_is_split_as_etcd_splits_it() {
-    let Some(judges) = judge::find("the differential of streamed ranges") else { return };
+    let judges = judge::find();
     let kvorum = server::kvorum();
     let compared = compare_all(&judges.etcd, &kvorum);
     let compared = tokio::time::timeout(Duration::from_secs(120), compared).await;

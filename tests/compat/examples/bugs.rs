@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 
-use super::{common, go, python};
+use super::{common, go, printed, python};
 
 /// A program ends when its bug shows. On a slow machine, that can be in a later round of the mix.
 const BUG_SECONDS: &str = "150";
@@ -33,13 +33,8 @@ const IN_PYTHON: &[Bug] = &[
 ];
 
 #[test]
+#[ignore = "needs other languages and protoc: just test-examples"]
 fn run_exposes_the_bugs_in_go_and_their_twins_pass() {
-    if !go::is_installed("the bugs in Go") {
-        return;
-    }
-    let root = printed(go::go().args(["env", "GOROOT"]).current_dir(sources("go")));
-    let gofmt = Path::new(root.trim()).join("bin/gofmt");
-    assert_eq!(printed(Command::new(gofmt).arg("-l").arg(sources("go"))), "", "run gofmt");
     // Kept between runs, so that go need not link it again.
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("bugs-example");
     printed(go::go().args(["build", "-o"]).arg(&program).current_dir(sources("go")));
@@ -53,8 +48,9 @@ fn run_exposes_the_bugs_in_go_and_their_twins_pass() {
 }
 
 #[test]
+#[ignore = "needs other languages and protoc: just test-examples"]
 fn run_exposes_the_bugs_in_python_and_their_twins_pass() {
-    let Some(environment) = python::environment("the bugs in Python") else { return };
+    let environment = python::environment();
     let program = |name: &str| {
         let script = sources("python").join(format!("{name}.py"));
         // With -B, Python leaves nothing in the source.
@@ -66,13 +62,6 @@ fn run_exposes_the_bugs_in_python_and_their_twins_pass() {
 
 fn sources(language: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/bugs").join(language)
-}
-
-/// The standard output of a command that must succeed.
-fn printed(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// Runs all these bugs at the same time, and then each one's twin. `program` returns a command line.

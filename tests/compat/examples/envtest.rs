@@ -6,19 +6,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{common, go, run};
+use super::{common, run};
 
 /// Where envtest finds the kube-apiserver.
 const KUBE_APISERVER: &str = "TEST_ASSET_KUBE_APISERVER";
 
-/// The directory of the kube-apiserver, or `None` after printing that `what` is skipped.
-fn assets(what: &str) -> Option<PathBuf> {
-    let assets =
-        env::var_os(KUBE_APISERVER).and_then(|path| Some(Path::new(&path).parent()?.to_owned()));
-    if assets.is_none() {
-        common::skip(what, &format!("set {KUBE_APISERVER} to a kube-apiserver, beside a kubectl"));
-    }
-    assets
+/// The directory of the kube-apiserver.
+fn assets() -> PathBuf {
+    let path = env::var_os(KUBE_APISERVER);
+    let path = path
+        .unwrap_or_else(|| panic!("set {KUBE_APISERVER} to a kube-apiserver, beside a kubectl"));
+    Path::new(&path).parent().unwrap().to_owned()
 }
 
 /// Runs a command in a directory of `examples`. It must leave no temporary file.
@@ -35,62 +33,45 @@ fn run_in(example: &str, command: impl Fn() -> Command) -> (bool, String) {
     result
 }
 
-#[test]
-fn envtest_runs_on_kvorum_with_resets_faults_and_explore() {
-    const WHAT: &str = "the example with envtest";
-    if assets(WHAT).is_none() || !go::is_installed(WHAT) {
-        return;
-    }
-    let (passed, output) = run_in("envtest", || {
-        let mut command = go::test();
+/// Runs the tests of a package in Go, which `just build-envtest` has built.
+fn go_test(example: &str, flags: &[&str]) -> (bool, String) {
+    let name = example.rsplit('/').next().unwrap();
+    run_in(example, || {
+        let mut command =
+            Command::new(format!("{}/target/envtest/{name}.test", env!("CARGO_MANIFEST_DIR")));
+        command.args(["-test.v", "-test.timeout=20m"]).args(flags);
         command.env("TEST_ASSET_ETCD", common::server::kvorum());
         command
-    });
+    })
+}
+
+#[test]
+#[ignore = "needs Go and a kube-apiserver: just test-envtest"]
+fn envtest_runs_on_kvorum_with_resets_and_faults() {
+    let (passed, output) = go_test("envtest", &[]);
     assert!(passed, "{output}");
 
-    // Linking takes longer than the second run.
-    let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("controller.test");
-    let (is_built, output) = run_in("envtest/controller", || {
-        let mut command = go::go();
-        command.args(["test", "-vet=off", "-c", "-o"]).arg(&program);
-        command
-    });
-    assert!(is_built, "{output}");
-    let test = |flags: &[&str]| {
-        run_in("envtest/controller", || {
-            let mut command = Command::new(&program);
-            command.arg("-test.timeout=10m").args(flags);
-            command
-        })
-    };
-    let (passed, output) = test(&[]);
-    assert!(passed, "{output}");
+    let test = |flags: &[&str]| go_test("envtest/controller", flags);
+    let (passed, output) = test(&["-members"]);
+    assert!(passed && !output.contains("--- SKIP"), "{output}");
     let (_, output) = test(&["-test.run=StaleCache", "-test.count=3", "-trusts-cache"]);
     for line in ["--- FAIL", "the test has changed:", "(Widget default/lamp, last written by "] {
         assert_eq!(output.matches(line).count(), 3, "{line}: {output}");
     }
     assert!(output.matches("(ConfigMap default/lamp-").count() >= 6, "{output}");
-
-    // A test of its own would compile the same packages at the same time.
-    let (passed, output) = run_in("envtest/explore", || {
-        let mut command = go::go();
-        command.args([
-            "test",
-            "-vet=off",
-            "-count=1",
-            "-timeout=10m",
-            "-v",
-            "-run=TestExplore",
-            ".",
-        ]);
-        command
-    });
-    assert!(passed && output.contains("--- PASS: TestExplore"), "{output}");
 }
 
 #[test]
+#[ignore = "needs Go and a kube-apiserver: just test-envtest"]
+fn explore_finds_the_bugs_of_controllers_and_their_twins_pass() {
+    let (passed, output) = go_test("envtest/explore", &[]);
+    assert!(passed && output.contains("--- PASS: TestChild"), "{output}");
+}
+
+#[test]
+#[ignore = "needs Go and a kube-apiserver: just test-envtest"]
 fn the_script_starts_a_control_plane_that_can_be_reset() {
-    let Some(assets) = assets("the script for Kubernetes") else { return };
+    let assets = assets();
     let script = r#"set -e; state=$(dirname "$KUBECONFIG")/state; kvorum state save "$state"
         kubectl create namespace shop; kubectl delete namespace shop --wait=false
         kvorum state diff "$state" || kvorum state reset "$state"; kubectl create namespace shop"#;
@@ -106,8 +87,9 @@ fn the_script_starts_a_control_plane_that_can_be_reset() {
 }
 
 #[test]
+#[ignore = "needs Go and a kube-apiserver: just test-envtest"]
 fn a_control_plane_loses_its_leader_and_collects_garbage() {
-    let Some(assets) = assets("kvorum kubernetes") else { return };
+    let assets = assets();
     let script = r#"set -e; kubectl get widgets; kubectl create namespace shop
         kubectl -n shop create deployment web --image=none --replicas=2
         until [ "$(kubectl -n shop get pods -o name | wc -l)" = 2 ]; do sleep 0.2; done

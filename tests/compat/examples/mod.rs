@@ -21,7 +21,6 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use crate::common;
-use crate::common::apart;
 
 /// The comment at the end of a line that reacts to the loss of the lock, in every language.
 const REACTION: &str = "stop when the lock is lost";
@@ -87,13 +86,10 @@ fn without_reaction(text: &str) -> String {
     text.split_inclusive('\n').filter(|line| !line.trim_end().ends_with(REACTION)).collect()
 }
 
-/// Runs a command that installs what an example needs. The error says why that is impossible.
-fn install(command: &mut Command) -> Result<(), String> {
+/// The standard output of a command that must succeed.
+fn printed(command: &mut Command) -> String {
     let output =
-        command.output().map_err(|error| format!("{command:?} does not start: {error}"))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let printed = [output.stdout, output.stderr].concat();
-    Err(format!("{command:?} fails: {}", String::from_utf8_lossy(&printed)))
+        command.output().unwrap_or_else(|error| panic!("{command:?} does not start: {error}"));
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }

@@ -5,9 +5,10 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use super::{check, common, install};
+use super::{check, printed};
 
 #[test]
+#[ignore = "needs other languages and protoc: just test-examples"]
 fn the_node_service_stops_when_its_lock_is_lost() {
     // Kept between runs: only the first one downloads the packages.
     let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join("node-example");
@@ -22,9 +23,7 @@ fn the_node_service_stops_when_its_lock_is_lost() {
     }
     let mut npm = Command::new("npm");
     npm.args(["install", "--ignore-scripts", "--no-audit", "--no-fund"]).current_dir(&packages);
-    if let Err(why) = install(&mut npm) {
-        return common::skip("the service for Node.js", &why);
-    }
+    printed(&mut npm);
     check("node", |copy| {
         symlink(packages.join("node_modules"), copy.join("node_modules")).unwrap();
         let mut command = Command::new("npm");

@@ -6,7 +6,6 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use super::apart;
 use crate::common::ports::free_port;
 use crate::common::process::Process;
 use crate::common::wait::until_blocking;
@@ -14,12 +13,10 @@ use crate::common::wait::until_blocking;
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 #[test]
+#[ignore = "needs other languages and protoc: just test-examples"]
 fn the_replicated_service_counts_on_after_its_elected_process_is_killed() {
-    let Some(mut build) = apart::cargo("build", "third-party") else { return };
-    build.arg("--example=replicated");
-    apart::succeeds(build);
-    let program =
-        Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("debug/examples/replicated");
+    // `just build-third-party` builds it.
+    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/debug/examples/replicated");
     let directory = tempfile::tempdir().unwrap();
     let members = NAMES.map(|name| format!("{name}=http://127.0.0.1:{}", free_port())).join(",");
     let log = |index: usize| directory.path().join(NAMES[index]);

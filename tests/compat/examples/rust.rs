@@ -2,17 +2,16 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
-use super::{apart, check};
+use super::check;
 
 /// The package that builds the example. Its dependencies are built for other tests anyway.
 const PACKAGE: &str = "third-party";
 
 #[test]
+#[ignore = "needs other languages and protoc: just test-examples"]
 fn the_rust_service_stops_when_its_lock_is_lost() {
-    if apart::cargo_in_place("test").is_none() {
-        return;
-    }
     let kvorum = Path::new(env!("CARGO_MANIFEST_DIR"));
     let package = kvorum.join("tests").join(PACKAGE);
     let manifest = fs::read_to_string(package.join("Cargo.toml")).unwrap();
@@ -22,8 +21,10 @@ fn the_rust_service_stops_when_its_lock_is_lost() {
     check("rust", |copy| {
         fs::write(copy.join("Cargo.toml"), &manifest).unwrap();
         fs::copy(package.join("Cargo.lock"), copy.join("Cargo.lock")).unwrap();
-        let mut command = apart::cargo_in_place("test").unwrap();
-        command.args(["--test", "example"]);
+        // `just build-third-party` has built the dependencies there, without the variable of tests/runner.sh.
+        let mut command = Command::new(env!("CARGO"));
+        command.args(["test", "--locked", "--test", "example", "--target-dir"]);
+        command.arg(kvorum.join("target")).env_remove("RUSTC_BOOTSTRAP");
         command
     });
 }

@@ -29,8 +29,9 @@ use container::Container;
 const NAMES: &[&str] = &["localhost", "127.0.0.1", "10.0.0.1"];
 
 #[test]
+#[ignore = "needs root: just test-root"]
 fn products_start_kvorum_in_the_place_of_etcd() {
-    let Some(judges) = judge::find("the start lines of products") else { return };
+    let judges = judge::find();
     let Some(directory) = container::enter() else { return };
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/replace");
     let mut tested = 0;

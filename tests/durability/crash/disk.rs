@@ -1,13 +1,11 @@
 //! File systems for tests: small ones that can be filled, and images that can be copied as a power
-//! failure would leave them. Needs root and loop devices. Without these, [`is_available`] prints
-//! that and the tests are skipped.
+//! failure would leave them. Needs root and loop devices.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::Once;
 
-use crate::common::skip;
 use crate::common::wait::{PATIENCE, POLL};
 
 /// Images go to memory when it has more free space than this.
@@ -72,6 +70,8 @@ impl Disk {
     }
 
     fn directory() -> Disk {
+        static CLEANED: Once = Once::new();
+        CLEANED.call_once(clean_up_after_others);
         let prefix = format!("{MARK}{}-", std::process::id());
         // Memory, if there is enough: a loop device on it is faster, and as forgetful.
         let space = rustix::fs::statvfs("/dev/shm");
@@ -113,29 +113,6 @@ impl Drop for Disk {
             unmount(&self.path());
         }
     }
-}
-
-/// Whether tests with disks of their own can run here. If not, says why `test` is skipped; under
-/// CI that is a failure.
-pub(crate) fn is_available(test: &str) -> bool {
-    static PROBED: OnceLock<Option<String>> = OnceLock::new();
-    let probed = PROBED.get_or_init(|| {
-        clean_up_after_others();
-        if !rustix::process::geteuid().is_root() {
-            return Some("only root can mount".to_owned());
-        }
-        // Whatever is missing (a kernel module, a device node, a capability) shows here.
-        std::panic::catch_unwind(|| drop((Disk::ext4(32 << 20), Disk::tmpfs(1 << 20)))).err().map(
-            |panic| match panic.downcast_ref::<String>() {
-                Some(message) => message.clone(),
-                None => "mounting does not work".to_owned(),
-            },
-        )
-    });
-    if let Some(why) = probed {
-        skip(test, why);
-    }
-    probed.is_none()
 }
 
 /// Unmounts what tests that were killed have left mounted.

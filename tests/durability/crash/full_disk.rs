@@ -25,7 +25,7 @@ use crate::common::ports::free_port;
 use crate::common::scrape::Scrape;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::{PATIENCE, POLL, until_blocking};
-use crate::crash::disk::{self, Disk};
+use crate::crash::disk::Disk;
 use crate::crash::history::{Changes, History, PREFIX};
 use crate::crash::load::{Load, Mix};
 use crate::crash::{SMALL_CACHE, seeded, watcher};
@@ -66,19 +66,15 @@ struct Rig {
 }
 
 impl Rig {
-    fn new(test: &str, disk: impl FnOnce() -> Disk) -> Option<Rig> {
-        if !disk::is_available(test) {
-            return None;
-        }
+    fn new(test: &str, disk: Disk) -> Rig {
         let rng = seeded(test);
         let directory = tempfile::tempdir().unwrap();
-        let disk = disk();
         let flags = ["--snapshot-count=200", "--snapshot-catchup-entries=10", SMALL_CACHE];
         let mut node = TestServer::new(&kvorum(), directory.path(), "data", &flags);
         node.move_to(&disk.path().join("data"));
         let history = Arc::new(History::new());
         let follower = tokio::spawn(watcher::follow(node.channel(), Arc::clone(&history)));
-        Some(Rig { node, history, follower, rng, disk, leave_bytes: 0, _directory: directory })
+        Rig { node, history, follower, rng, disk, leave_bytes: 0, _directory: directory }
     }
 
     async fn load_for(&mut self, time: Duration, mix: Mix) {
@@ -214,8 +210,9 @@ fn grow(disk: &Path, mut file: File, leave_bytes: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root: just test-root"]
 async fn what_takes_space_is_refused_until_there_is_some() {
-    let Some(mut rig) = Rig::new("outside", || Disk::ext4(DISK_BYTES)) else { return };
+    let mut rig = Rig::new("outside", Disk::ext4(DISK_BYTES));
     rig.node.serve();
     rig.load_for(Duration::from_millis(500), Mix::Everything).await;
     for leave_bytes in [4 << 20, 3 << 20] {
@@ -253,8 +250,9 @@ async fn what_takes_space_is_refused_until_there_is_some() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root: just test-root"]
 async fn a_disk_filled_by_writing_is_emptied_by_defragmenting() {
-    let Some(mut rig) = Rig::new("inside", || Disk::ext4(FILLED_DISK_BYTES)) else { return };
+    let mut rig = Rig::new("inside", Disk::ext4(FILLED_DISK_BYTES));
     rig.node.serve();
     let mix = Mix::Fill(FILL_VALUE_BYTES);
     let load = Load::start(&rig.node.channel(), &rig.history, mix, &mut rig.rng);
@@ -273,8 +271,9 @@ async fn a_disk_filled_by_writing_is_emptied_by_defragmenting() {
 /// Another program takes all there is while the checkpoint is written anew: the one before
 /// goes on counting, whoever asked is told, and nobody has to restart anything.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root: just test-root"]
 async fn a_disk_filled_during_defragmentation_loses_nothing() {
-    let Some(mut rig) = Rig::new("defragmenting", || Disk::ext4(FILLED_DISK_BYTES)) else { return };
+    let mut rig = Rig::new("defragmenting", Disk::ext4(FILLED_DISK_BYTES));
     rig.node.serve();
     // So much that writing it takes a while, and so little that it would fit twice.
     let load = Load::start(&rig.node.channel(), &rig.history, Mix::Fill(64 << 10), &mut rig.rng);
@@ -317,8 +316,9 @@ async fn a_disk_filled_during_defragmentation_loses_nothing() {
 
 /// ramfs reports zero blocks, of which zero are free, as many file systems in user space do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root: just test-root"]
 async fn a_file_system_that_does_not_say_its_size_is_not_full() {
-    let Some(mut rig) = Rig::new("without a size", Disk::ramfs) else { return };
+    let mut rig = Rig::new("without a size", Disk::ramfs());
     let stat = rustix::fs::statvfs(rig.disk.path()).unwrap();
     assert_eq!((stat.f_blocks, stat.f_bavail), (0, 0));
     rig.node.serve();
@@ -336,11 +336,9 @@ async fn a_file_system_that_does_not_say_its_size_is_not_full() {
 /// A checkpoint of less than `REWRITE_FLOOR_BYTES` is usually not rewritten. When the disk is short of
 /// space it is, and the space is there for new writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root: just test-root"]
 async fn a_compaction_frees_space_on_an_almost_full_disk() {
     const VALUE_BYTES: usize = 64 << 10;
-    if !disk::is_available("a_compaction_frees_space_on_an_almost_full_disk") {
-        return;
-    }
     let disk = Disk::tmpfs(128 << 20);
     let directory = tempfile::tempdir().unwrap();
     let mut node = TestServer::new(&kvorum(), directory.path(), "data", &[]);
@@ -374,10 +372,8 @@ async fn a_compaction_frees_space_on_an_almost_full_disk() {
 /// Small disks serve small data, however often it is written: neither the log nor old versions fill
 /// them as long as clients compact.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root: just test-root"]
 async fn a_small_disk_serves_small_data() {
-    if !disk::is_available("a_small_disk_serves_small_data") {
-        return;
-    }
     for disk in [Disk::tmpfs(50 << 20), Disk::tmpfs(16 << 20)] {
         let total_bytes =
             rustix::fs::statvfs(disk.path()).map(|stat| stat.f_blocks * stat.f_frsize);
@@ -451,20 +447,23 @@ async fn full_at_once(mut rig: Rig) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root: just test-root"]
 async fn a_disk_full_at_once_loses_nothing() {
-    let Some(rig) = Rig::new("at once", || Disk::ext4(DISK_BYTES)) else { return };
+    let rig = Rig::new("at once", Disk::ext4(DISK_BYTES));
     full_at_once(rig).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root: just test-root"]
 async fn a_memory_disk_full_at_once_loses_nothing() {
-    let Some(rig) = Rig::new("at once in memory", || Disk::tmpfs(DISK_BYTES)) else { return };
+    let rig = Rig::new("at once in memory", Disk::tmpfs(DISK_BYTES));
     full_at_once(rig).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root: just test-root"]
 async fn a_server_started_on_a_full_disk_says_so_or_serves() {
-    let Some(mut rig) = Rig::new("started full", || Disk::ext4(DISK_BYTES)) else { return };
+    let mut rig = Rig::new("started full", Disk::ext4(DISK_BYTES));
     rig.node.serve();
     rig.load_for(Duration::from_millis(1500), Mix::Everything).await;
     rig.node.kill();
@@ -491,10 +490,8 @@ async fn a_server_started_on_a_full_disk_says_so_or_serves() {
 /// sled itself runs into the end of the disk: nothing that was synced is lost, and once
 /// there is space the same process goes on with the same file.
 #[test]
+#[ignore = "needs root: just test-root"]
 fn a_checkpoint_that_ran_into_the_end_of_its_disk_is_opened_anew() {
-    if !disk::is_available("a_checkpoint_that_ran_into_the_end_of_its_disk_is_opened_anew") {
-        return;
-    }
     for disk in [Disk::tmpfs(48 << 20), Disk::ext4(64 << 20)] {
         let path = disk.path().join("checkpoint");
         let mut storage = SledStorage::open(&path).unwrap();
@@ -537,10 +534,8 @@ fn a_checkpoint_that_ran_into_the_end_of_its_disk_is_opened_anew() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root: just test-root"]
 async fn a_restore_says_what_to_do_and_leaves_nothing() {
-    if !disk::is_available("a_restore_says_what_to_do_and_leaves_nothing") {
-        return;
-    }
     let directory = tempfile::tempdir().unwrap();
     let at = |name: &str| directory.path().join(name);
     let mut node = TestServer::new(&kvorum(), directory.path(), "data", &[]);
@@ -597,11 +592,9 @@ async fn a_restore_says_what_to_do_and_leaves_nothing() {
 
 /// The data is larger than the disk, but its checkpoint is not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root: just test-root"]
 async fn a_member_catches_up_if_the_compressed_data_fits_its_disk() {
     const DISK_MIB: usize = 24;
-    if !disk::is_available("a_member_catches_up_if_the_compressed_data_fits_its_disk") {
-        return;
-    }
     let disk = Disk::tmpfs((DISK_MIB as u64) << 20);
     let directory = tempfile::tempdir().unwrap();
     let flags = ["--snapshot-count=5", "--snapshot-catchup-entries=1", SMALL_CACHE];
@@ -642,10 +635,8 @@ async fn a_member_catches_up_if_the_compressed_data_fits_its_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root: just test-root"]
 async fn a_snapshot_is_refused_before_its_transfer_until_it_fits_once() {
-    if !disk::is_available("a_snapshot_is_refused_before_its_transfer_until_it_fits_once") {
-        return;
-    }
     let disk = Disk::tmpfs(40 << 20);
     let flags = ["--snapshot-count=5", "--snapshot-catchup-entries=1"];
     let mut cluster = Cluster::new(&kvorum(), 3, &flags, false);

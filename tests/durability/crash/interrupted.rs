@@ -29,7 +29,7 @@ use crate::common::ports::free_port;
 use crate::common::process::strings;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::{soon, until_blocking};
-use crate::crash::disk::{self, Disk};
+use crate::crash::disk::Disk;
 use crate::crash::{seeded, setting};
 
 /// The operations that an ordinary run interrupts, for each job and each fault.
@@ -318,7 +318,7 @@ impl Rig {
     }
 }
 
-async fn sweep(job: Job) {
+async fn sweep(job: Job, faults: &[Fault]) {
     let mut rng = seeded(&format!("{job:?}"));
     // /dev/shm may not allow programs.
     let libraries = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -326,9 +326,8 @@ async fn sweep(job: Job) {
     let trace = Arc::clone(&rig).check(Fault::Kill, NEVER).await;
     assert!(trace.contains("/db\n"), "sled is not in {trace}");
     assert!(job != Job::Install || trace.contains("/incoming-"), "no snapshot is in {trace}");
-    let power_cut = disk::is_available("interrupted by a power cut").then_some(Fault::PowerCut);
     let mut failed = Vec::new();
-    for fault in [Fault::Full, Fault::FullOnce, Fault::Kill].into_iter().chain(power_cut) {
+    for &fault in faults {
         let counts = |line: &&str| fault.kinds().contains(&line[..1]);
         // Other jobs cover the start before a snapshot arrives.
         let start =
@@ -366,9 +365,19 @@ async fn no_failed_write_of_sled_blocks_a_checkpoint() {
 
 macro_rules! sweeps {
     ($($name:ident: $job:ident),*) => {$(
-        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-        async fn $name() {
-            sweep(Job::$job).await;
+        mod $name {
+            use super::{Fault, Job, sweep};
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn after_a_kill_or_a_full_disk() {
+                sweep(Job::$job, &[Fault::Full, Fault::FullOnce, Fault::Kill]).await;
+            }
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "needs root: just test-root"]
+            async fn after_a_power_cut() {
+                sweep(Job::$job, &[Fault::PowerCut]).await;
+            }
         }
     )*};
 }

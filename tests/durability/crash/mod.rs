@@ -1,7 +1,8 @@
 //! Crashes of the real binary with real sockets and real disks. Afterwards all acknowledged writes
 //! are there, and a watcher continues without a gap.
 //!
-//! `cargo test --test durability crash` runs a few rounds of each. Variables change that:
+//! `just test crash` runs a few rounds of each, and `just test-root crash` of those with disks of their own.
+//! Variables change that:
 //!
 //! ```text
 //! KVORUM_CRASH_ROUNDS=200              rounds of kill -9

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::until;
-use crate::crash::disk::{self, Disk};
+use crate::crash::disk::Disk;
 use crate::crash::history::History;
 use crate::crash::killed::arguments;
 use crate::crash::load::{Load, Mix};
@@ -20,10 +20,8 @@ const ROUNDS: u64 = 2;
 const DISK_BYTES: u64 = 512 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root: just test-root"]
 async fn a_power_cut_loses_nothing_acknowledged() {
-    if !disk::is_available("a_power_cut_loses_nothing_acknowledged") {
-        return;
-    }
     let rounds = setting("KVORUM_CRASH_ROUNDS_POWER", ROUNDS);
     let mut rng = seeded("power");
     let directory = tempfile::tempdir().unwrap();

@@ -140,7 +140,7 @@ struct Rig {
 }
 
 impl Rig {
-    async fn new() -> Rig {
+    async fn new(judges: Option<Judges>) -> Rig {
         let mut rng = seeded("snapshot");
         let directory = tempfile::Builder::new().prefix("kvorum-test-").tempdir().unwrap();
         let mut source =
@@ -152,7 +152,6 @@ impl Rig {
         let none = Duration::ZERO;
         let took = Took { save: none, restore: none, import: none };
         let acknowledged = Arc::new(AtomicU64::new(0));
-        let judges = judge::find("kills of an import");
         let (saved, etcds, within) = (hash, hash, 0);
         let mut rig = Rig {
             directory,
@@ -442,10 +441,10 @@ fn wal_flag(wal: Option<&Path>) -> Vec<String> {
     wal.map(|wal| format!("--wal-dir={}", wal.display())).into_iter().collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_moved_is_there_as_a_whole_or_not_at_all() {
+judge::also_with_etcd!(async what_is_moved_is_there_as_a_whole_or_not_at_all);
+async fn what_is_moved_is_there_as_a_whole_or_not_at_all(judges: Option<Judges>) {
     let rounds = setting("KVORUM_CRASH_ROUNDS_SNAPSHOT", ROUNDS);
-    let mut rig = Rig::new().await;
+    let mut rig = Rig::new(judges).await;
     let Took { save, restore, import } = rig.took;
     println!("unkilled: save {save:?}, restore {restore:?}, import {import:?}");
     let mut counted = 0;

@@ -70,10 +70,9 @@ async fn stop(server: Server) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn an_etcd_refuses_a_members_directory_and_changes_nothing() {
-    let Some(judges) = judge::find_minors("etcd on kvorum's directory", &["v3.6", "v3.5"]) else {
-        return;
-    };
+    let judges = judge::find_minors(&["v3.6", "v3.5"]);
     for (minor, judges) in judges {
         for (ours, theirs) in [(None, None), (Some("log"), Some("log")), (Some("log"), None)] {
             let what = format!("etcd {minor}, log in {ours:?}, etcd's in {theirs:?}");
@@ -131,8 +130,9 @@ async fn the_guard_comes_back_at_the_next_start_and_is_no_condition_for_one() {
 
 /// An etcd that is told of another log finds none there, and begins, where there is no marker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn what_an_etcd_has_served_in_between_is_not_passed_over() {
-    let Some(judges) = judge::find("etcd beside kvorum's log") else { return };
+    let judges = judge::find();
     let dir = tempfile::tempdir().unwrap();
     let mistake = Mistake::new(dir.path(), None, Some("another"));
     let server = mistake.start().await;

@@ -69,6 +69,7 @@ fn content(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_first_start_that_fails_leaves_no_trace() {
     let dir = tempfile::tempdir().unwrap();
     let in_use = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -93,7 +94,7 @@ async fn a_first_start_that_fails_leaves_no_trace() {
     soon("a shutdown", server.shutdown()).await.unwrap();
 
     // An etcd's data is not touched either.
-    let Some(judges) = judge::find("an etcd's directory at a failed start") else { return };
+    let judges = judge::find();
     let saved = dir.path().join("saved");
     let server = soon("a start", Server::start(client_config(&config))).await.expect("it starts");
     let endpoints = format!("--endpoints={}", server.client_urls()[0]);

@@ -199,13 +199,13 @@ struct Stage {
 }
 
 impl Stage {
-    fn new(test: &str) -> Option<Stage> {
-        let judges = judge::find(test)?;
+    fn new(test: &str) -> Stage {
+        let judges = judge::find();
         let seed = std::env::var("KVORUM_RESTORE_SEED").ok().and_then(|seed| seed.parse().ok());
         let seed = seed.unwrap_or_else(|| getrandom::u64().unwrap() % 1_000_000);
         eprintln!("{test}: KVORUM_RESTORE_SEED={seed}");
         let directory = tempfile::Builder::new().prefix("kvorum-test-").tempdir().unwrap();
-        Some(Stage { directory, judges, rng: Rng::new(seed) })
+        Stage { directory, judges, rng: Rng::new(seed) }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -258,8 +258,9 @@ impl Stage {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn what_etcd_saved_is_served_with_every_revision_and_lease() {
-    let Some(mut stage) = Stage::new("restore") else { return };
+    let mut stage = Stage::new("restore");
     let mut etcd = stage.etcd("etcd", &[]);
     fill(&etcd, &mut stage.rng).await;
     let etcdctl = stage.judges.etcdctl.clone();
@@ -322,9 +323,10 @@ fn in_common(data_dir: &Path) -> (u64, Mark, u64, u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn three_members_are_restored_from_one_file_whoever_restores_them() {
-    let Some(mut stage) = Stage::new("three members") else { return };
-    let Some(minors) = judge::find_minors("three members", &["v3.5"]) else { return };
+    let mut stage = Stage::new("three members");
+    let minors = judge::find_minors(&["v3.5"]);
     let (hash, ..) = stage.saved("saved").await;
     let names = ["a", "b", "c"];
     let programs = [server::kvorum(), minors[0].1.etcdutl.clone(), minors[1].1.etcdutl.clone()];
@@ -367,8 +369,9 @@ async fn three_members_are_restored_from_one_file_whoever_restores_them() {
 
 /// That members differ is not so of those that are made from one file; that space is short is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn the_corrupt_alarm_is_not_restored() {
-    let Some(stage) = Stage::new("alarms") else { return };
+    let stage = Stage::new("alarms");
     let etcd = stage.etcd("etcd", &[]);
     let mut maintenance = MaintenanceClient::new(etcd.channel());
     for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
@@ -389,8 +392,9 @@ async fn the_corrupt_alarm_is_not_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn revisions_are_bumped_and_marked_compacted_as_by_etcdutl() {
-    let Some(mut stage) = Stage::new("bump") else { return };
+    let mut stage = Stage::new("bump");
     let (_, last, _) = stage.saved("saved").await;
     let bump = ["--bump-revision", "1000000", "--mark-compacted"];
     stage.restore(&[&["saved", "--data-dir", "ours"][..], &bump].concat());
@@ -429,8 +433,9 @@ fn member_id(stage: &Stage, node: &Node) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_stopped_etcds_directory_is_opened() {
-    let Some(mut stage) = Stage::new("import") else { return };
+    let mut stage = Stage::new("import");
     let mut etcd = stage.etcd("data", &[]);
     fill(&etcd, &mut stage.rng).await;
     let hash = etcd.hash_kv(0).await;
@@ -462,9 +467,10 @@ async fn a_stopped_etcds_directory_is_opened() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_directory_that_etcdutl_restored_is_opened_with_a_log_elsewhere_too() {
-    let Some(mut stage) = Stage::new("import of restored") else { return };
-    let Some(minors) = judge::find_minors("import of restored", &["v3.6", "v3.5"]) else { return };
+    let mut stage = Stage::new("import of restored");
+    let minors = judge::find_minors(&["v3.6", "v3.5"]);
     let hash = stage.saved("saved").await;
     let restored = ["snapshot", "restore", "saved", "--data-dir"];
     for (minor, judges) in &minors {
@@ -484,8 +490,9 @@ async fn a_directory_that_etcdutl_restored_is_opened_with_a_log_elsewhere_too() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn one_of_several_members_that_have_written_is_refused_and_may_go_on_alone() {
-    let Some(stage) = Stage::new("one of two members") else { return };
+    let stage = Stage::new("one of two members");
     let urls = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
     let cluster = format!("a={},b={}", urls[0], urls[1]);
     let flags = |name, url| {
@@ -518,8 +525,9 @@ async fn one_of_several_members_that_have_written_is_refused_and_may_go_on_alone
 
 /// The log no longer has the entries between an old database and its first snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_database_that_is_older_than_the_log_is_refused() {
-    let Some(mut stage) = Stage::new("old database") else { return };
+    let mut stage = Stage::new("old database");
     let snapshots = ["--snapshot-count=100"];
     let mut etcd = stage.etcd("data", &snapshots);
     etcd.started.terminate();
@@ -538,9 +546,10 @@ async fn a_database_that_is_older_than_the_log_is_refused() {
 
 /// An etcd commits its database every 100 ms, or when it is stopped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn what_a_killed_etcd_had_yet_to_apply_is_applied() {
-    let Some(mut stage) = Stage::new("killed") else { return };
-    let Some(minors) = judge::find_minors("killed", &["v3.6", "v3.5"]) else { return };
+    let mut stage = Stage::new("killed");
+    let minors = judge::find_minors(&["v3.6", "v3.5"]);
     // Its database is written at a compaction, when it is stopped, and not before.
     let lazy = ["--backend-batch-interval=1h", "--backend-batch-limit=1000000"];
     for (minor, judges) in &minors {
@@ -597,9 +606,10 @@ async fn what_a_killed_etcd_had_yet_to_apply_is_applied() {
 
 /// Its database is there then, and no log; with the command line corrected an etcd begins there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn what_an_etcd_left_whose_first_start_failed_is_no_data() {
-    let Some(stage) = Stage::new("failed") else { return };
-    let Some(minors) = judge::find_minors("failed", &["v3.6", "v3.5"]) else { return };
+    let stage = Stage::new("failed");
+    let minors = judge::find_minors(&["v3.6", "v3.5"]);
     for (minor, judges) in minors {
         let fails = ["--initial-cluster-state=existing"];
         let mut etcd = Node::spawn(&judges.etcd, stage.directory.path(), minor, &fails);
@@ -616,8 +626,9 @@ async fn what_an_etcd_left_whose_first_start_failed_is_no_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn what_cannot_be_restored_is_refused_as_by_etcdutl() {
-    let Some(mut stage) = Stage::new("refusals") else { return };
+    let mut stage = Stage::new("refusals");
     stage.saved("saved").await;
     fs::create_dir(stage.path("full")).unwrap();
     fs::write(stage.path("full/file"), "").unwrap();
@@ -708,8 +719,9 @@ fn as_default(file: &Path, data_dir: &Path, skip_hash_check: bool) -> Restore {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn a_start_and_a_restore_exclude_each_other() {
-    let Some(mut stage) = Stage::new("start and restore") else { return };
+    let mut stage = Stage::new("start and restore");
     stage.saved("saved").await;
     let (file, data_dir) = (stage.path("saved"), stage.path("data"));
     let alone = Bootstrap {
@@ -858,8 +870,9 @@ fn mutate(bytes: &mut Vec<u8>, number: u64, rng: &mut Rng) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn mutated_files_are_refused_or_can_be_served() {
-    let Some(mut stage) = Stage::new("mutated files") else { return };
+    let mut stage = Stage::new("mutated files");
     stage.saved("saved").await;
     let original = fs::read(stage.path("saved")).unwrap();
     let (file, data_dir) = (stage.path("mutated"), stage.path("data"));
@@ -904,8 +917,9 @@ async fn mutated_files_are_refused_or_can_be_served() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn mutated_directories_are_refused_and_stay_as_they_were() {
-    let Some(mut stage) = Stage::new("mutated directories") else { return };
+    let mut stage = Stage::new("mutated directories");
     stage.saved("saved").await;
     let restored = ["snapshot", "restore", "saved", "--data-dir", "one"];
     stage.succeeds(&stage.judges.etcdutl, &restored);

@@ -83,6 +83,7 @@ async fn unread(server: &TestServer, range: RangeRequest) -> impl Sized + use<> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root: just test-root"]
 async fn a_response_needs_its_size_and_is_refused_if_that_is_not_free() {
     let Some(directory) = namespaces::enter(&[]) else { return };
     let mut server = TestServer::start(&kvorum(), &["--value-cache-bytes=1"]);

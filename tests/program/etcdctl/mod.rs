@@ -2,12 +2,10 @@
 //! text and exit code. The same steps then compare kvorum's etcdctl with the original, both against
 //! kvorum.
 //!
-//! Two versions of etcdctl run the same table of [`STEPS`]: the judge's (3.7) and, if it is
-//! installed, the 3.4 of Linux distributions. The steps run in order, each on both servers. Values
+//! Two versions of etcdctl run the same table of [`STEPS`]: the judge's (3.7) and
+//! the 3.4 of Linux distributions. The steps run in order, each on both servers. Values
 //! that belong to one server (IDs, addresses, sizes, times) are masked before the comparison.
 //! [`users`] has the steps for users and roles.
-//!
-//! `KVORUM_SLOW_TESTS=1` adds `check perf`, which takes a minute per client.
 
 mod restarts;
 mod scripts;
@@ -487,22 +485,25 @@ fn compare_sides(names: [&str; 2], mut sides: [Side; 2], old: bool, steps: &[Ste
 }
 
 #[test]
+#[ignore = "needs etcd: just test-etcd"]
 fn etcdctl_sees_no_difference() {
-    let Some(judges) = judge::find("etcdctl") else { return };
+    let judges = judge::find();
     compare(&judges.etcdctl, &judges.etcd, false, STEPS);
 }
 
 #[test]
+#[ignore = "needs etcd: just test-etcd"]
 fn kvorums_etcdctl_is_like_the_original() {
-    let Some(judges) = judge::find("kvorum's etcdctl") else { return };
+    let judges = judge::find();
     // The original stores the first word. kvorum's refuses the command.
     let steps = STEPS.iter().filter(|step| !step.line.ends_with("with spaces"));
     compare_clients(&judges.original_etcdctl, &steps.copied().collect::<Vec<_>>());
 }
 
 #[test]
+#[ignore = "needs etcd: just test-etcd"]
 fn kvorums_etcdctl_is_like_the_original_for_users_and_roles() {
-    let Some(judges) = judge::find("kvorum's etcdctl with users") else { return };
+    let judges = judge::find();
     // The original leaves the leases of `lock` and `elect` until they expire. kvorum's revokes them.
     let mut steps = users::steps();
     steps.retain(|step| !step.line.ends_with("lease list"));
@@ -510,34 +511,32 @@ fn kvorums_etcdctl_is_like_the_original_for_users_and_roles() {
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn old_etcdctl_sees_no_difference() {
-    let Some(judges) = judge::find("etcdctl 3.4") else { return };
-    let Some(etcdctl) = judge::old_etcdctl() else {
-        eprintln!("skipped etcdctl 3.4: this machine has none in /usr/bin");
-        return;
-    };
+    let judges = judge::find();
+    let etcdctl = judge::old_etcdctl();
     compare(&etcdctl, &judges.etcd, true, STEPS);
 }
 
 #[test]
+#[ignore = "needs etcd: just test-etcd"]
 fn etcdctl_sees_no_difference_in_users_and_roles() {
-    let Some(judges) = judge::find("etcdctl with users") else { return };
+    let judges = judge::find();
     compare(&judges.etcdctl, &judges.etcd, false, &users::steps());
 }
 
 #[test]
+#[ignore = "needs other programs: just test-tools"]
 fn old_etcdctl_sees_no_difference_in_users_and_roles() {
-    let Some(judges) = judge::find("etcdctl 3.4 with users") else { return };
-    let Some(etcdctl) = judge::old_etcdctl() else {
-        eprintln!("skipped etcdctl 3.4: this machine has none in /usr/bin");
-        return;
-    };
+    let judges = judge::find();
+    let etcdctl = judge::old_etcdctl();
     compare(&etcdctl, &judges.etcd, true, &users::steps());
 }
 
 #[test]
+#[ignore = "needs etcd: just test-etcd"]
 fn a_request_beyond_the_limit_of_the_client_is_refused_as_by_the_original() {
-    let Some(judges) = judge::find("the limit of etcdctl") else { return };
+    let judges = judge::find();
     let server = TestServer::start(&server::kvorum(), &[]);
     let [original, own] = [judges.original_etcdctl, judge::own_etcdctl()].map(|etcdctl| {
         let put = ["--max-request-bytes=9", "put", "key", "value", "--endpoints"];
@@ -549,12 +548,9 @@ fn a_request_beyond_the_limit_of_the_client_is_refused_as_by_the_original() {
 }
 
 #[test]
+#[ignore = "needs etcd, and two minutes of an idle machine: just check-perf"]
 fn etcdctl_check_perf_passes() {
-    if std::env::var_os("KVORUM_SLOW_TESTS").is_none() {
-        eprintln!("skipped etcdctl check perf: it takes a minute; set KVORUM_SLOW_TESTS=1");
-        return;
-    }
-    let Some(judges) = judge::find("etcdctl check perf") else { return };
+    let judges = judge::find();
     let server = TestServer::start(&server::kvorum(), &[]);
     for etcdctl in [judges.etcdctl, judge::own_etcdctl()] {
         let output = Command::new(etcdctl)

@@ -220,8 +220,8 @@ fn certificates_are_named_as_the_cause_and_need_no_name_for_a_probe() {
     shell.expect(probe, 1, "is unhealthy");
 }
 
-#[test]
-fn files_are_checked_restored_defragmented_and_hashed() {
+judge::also_with_etcd!(files_are_checked_restored_defragmented_and_hashed);
+fn files_are_checked_restored_defragmented_and_hashed(judges: Option<judge::Judges>) {
     let (mut server, mut shell) = single(&[]);
     shell.set("DATA", server.data_dir().display());
     shell.ok("for n in 1 2 3 4; do head -c 1000000 /dev/urandom | etcdctl put k; done; etcdctl put k precious; etcdctl put l v
@@ -229,7 +229,7 @@ fn files_are_checked_restored_defragmented_and_hashed() {
     let online = shell.ok("etcdctl endpoint hashkv | cut -d' ' -f2-");
     let hash = format!("{}, 7\n", online.trim_end());
     assert_eq!(shell.ok("etcdutl hashkv s.db"), hash);
-    if let Some(judges) = judge::find("etcdutl hashkv") {
+    if let Some(judges) = judges {
         for arguments in [
             "version",
             "hashkv c.db -w json",

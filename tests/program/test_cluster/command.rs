@@ -59,11 +59,9 @@ fn names(members: &Value, is_wanted: impl Fn(&Value) -> bool) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "needs etcd: just test-etcd"]
 fn etcdctl_reaches_the_cluster_after_the_leader_was_killed() {
-    let Some(judges) = judge::find("etcdctl_reaches_the_cluster_after_the_leader_was_killed")
-    else {
-        return;
-    };
+    let judges = judge::find();
     let cluster = TestCluster::start("3");
     let endpoints = cluster.ready["endpoints"].as_array().unwrap();
     let endpoints: Vec<&str> = endpoints.iter().map(|url| url.as_str().unwrap()).collect();
@@ -236,14 +234,11 @@ fn nothing_is_left_however_the_cluster_ends() {
     nothing_is_left(&[], 1);
 }
 
-#[test]
-fn nothing_is_left_of_members_that_are_processes() {
-    let test = "nothing_is_left_of_members_that_are_processes";
-    let etcd = judge::find(test).map(|judges| judges.etcd);
-    for program in [Some(kvorum()), etcd].into_iter().flatten() {
-        // The member and the process that watches it, too.
-        nothing_is_left(&["--program", program.to_str().unwrap()], 3);
-    }
+judge::also_with_etcd!(nothing_is_left_of_members_that_are_processes);
+fn nothing_is_left_of_members_that_are_processes(judges: Option<judge::Judges>) {
+    let program = judge::etcd_or_kvorum(judges);
+    // The member and the process that watches it, too.
+    nothing_is_left(&["--program", program.to_str().unwrap()], 3);
 }
 
 /// Starts a cluster of one member with these arguments, and ends it in each way. Besides its own

@@ -67,10 +67,9 @@ fn the_exit_code_tells_what_was_found() {
 }
 
 #[test]
+#[ignore = "needs etcd: just test-etcd"]
 fn etcd_confirms_a_report() {
-    let Some(etcd) = judge::find("etcd_confirms_a_report").map(|judges| judges.etcd) else {
-        return;
-    };
+    let etcd = judge::find().etcd;
     let (directory, program) =
         (tempfile::tempdir().unwrap(), format!("--program={}", etcd.display()));
     let output = with_script(

@@ -1,6 +1,6 @@
 //! A test cluster whose members are processes. The same tests run with kvorum and with etcd.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use kvorum::client::Event;
@@ -18,10 +18,6 @@ use super::soon_gone;
 
 /// Longer than an election takes.
 const SILENCE: Duration = Duration::from_millis(600);
-
-fn etcd(test: &str) -> Option<PathBuf> {
-    judge::find(test).map(|judges| judges.etcd)
-}
 
 /// Writes a key on a member. It may have to try again, because leaders change.
 async fn put(cluster: &Cluster, member: usize, key: &str) {
@@ -44,7 +40,9 @@ async fn arrives(cluster: &Cluster, member: usize, key: &str) {
     .await;
 }
 
-async fn a_leader_that_fails_is_replaced(program: &Path) {
+judge::also_with_etcd!(async a_leader_that_fails_is_replaced);
+async fn a_leader_that_fails_is_replaced(judges: Option<judge::Judges>) {
+    let program = judge::etcd_or_kvorum(judges);
     let cluster = Cluster::builder().program(program).start().await.unwrap();
     let old = cluster.leader().await.unwrap();
     put(&cluster, old, "first").await;
@@ -87,18 +85,9 @@ async fn a_leader_that_fails_is_replaced(program: &Path) {
     cluster.shutdown().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_fails_is_replaced_with_kvorum() {
-    a_leader_that_fails_is_replaced(&kvorum()).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_fails_is_replaced_with_etcd() {
-    let Some(etcd) = etcd("a_leader_that_fails_is_replaced_with_etcd") else { return };
-    a_leader_that_fails_is_replaced(&etcd).await;
-}
-
-async fn the_network_and_the_members_change(program: &Path) {
+judge::also_with_etcd!(async the_network_and_the_members_change);
+async fn the_network_and_the_members_change(judges: Option<judge::Judges>) {
+    let program = judge::etcd_or_kvorum(judges);
     let cluster = Cluster::builder().program(program).start().await.unwrap();
     // One direction: a member hears nobody, and the others hear it.
     let leader = cluster.leader().await.unwrap();
@@ -156,17 +145,6 @@ async fn the_network_and_the_members_change(program: &Path) {
     cluster.shutdown().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_network_and_the_members_change_with_kvorum() {
-    the_network_and_the_members_change(&kvorum()).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_network_and_the_members_change_with_etcd() {
-    let Some(etcd) = etcd("the_network_and_the_members_change_with_etcd") else { return };
-    the_network_and_the_members_change(&etcd).await;
-}
-
 #[tokio::test]
 async fn a_program_that_does_not_start_is_explained() {
     let start = async |program: &Path, name: &'static str| {
@@ -195,12 +173,13 @@ fn etcds_errors_are_refused_with_a_kvorum_named_etcd() {
     assert!(!output.status.success() && error.contains("it is kvorum"), "{error}");
 }
 
-#[test]
-fn a_report_names_the_program() {
+judge::also_with_etcd!(a_report_names_the_program);
+fn a_report_names_the_program(judges: Option<judge::Judges>) {
     let directory = tempfile::tempdir().unwrap();
-    let etcd = etcd("a_report_names_the_program");
-    let programs =
-        [(Some(kvorum()), "kvorum "), (etcd, "etcd 3.7."), (None, "kvorum 0.1.0 in one process")];
+    let programs = match judges {
+        Some(judges) => vec![(Some(judges.etcd), "etcd 3.7.")],
+        None => vec![(Some(kvorum()), "kvorum "), (None, "kvorum 0.1.0 in one process")],
+    };
     for (program, title) in programs {
         let mut command = std::process::Command::new(kvorum());
         command.args(["test-cluster", "--schedule=at 100ms: kill leader; end at 1s"]);

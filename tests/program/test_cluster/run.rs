@@ -225,34 +225,29 @@ fn signals_reach_the_command_and_nothing_is_left() {
     }
 }
 
-#[test]
-fn members_have_flags_tls_and_authentication() {
-    let etcd = judge::find("members_have_flags_tls_and_authentication").map(|judges| judges.etcd);
-    let program = etcd.map(|etcd| format!("--program={}", etcd.display()));
-    for last in ["--errors=etcd"].into_iter().chain(program.as_deref()) {
-        let directory = tempfile::tempdir().unwrap();
-        let script = r#"ctl put a 1; act compact; act fail-request too-many-requests --prefix 'b c'
-            for refused in "ctl put b\ c 1" "ETCDCTL_USER= ctl get a" "ctl put a $(printf %02000d 0)"; do
-                (eval "$refused") 2>&1 | grep '^Error'
-            done"#;
-        let flags = [
-            "--members=1",
-            "--start=request",
-            "--tls",
-            "--root-password=p w",
-            "--member-flags=--max-request-bytes 1000",
-            last,
-        ];
-        let output = run(directory.path(), &flags, script);
-        let printed = text(&output.stdout);
-        let errors: Vec<&str> =
-            printed.lines().filter_map(|line| line.strip_prefix("Error: etcdserver: ")).collect();
-        assert!(
-            matches!(errors[..], ["too many requests", _, "request is too large"]),
-            "{output:?}"
-        );
-        assert!(text(&output.stderr).contains("requests, 3 failed"), "{output:?}");
-    }
+judge::also_with_etcd!(members_have_flags_tls_and_authentication);
+fn members_have_flags_tls_and_authentication(judges: Option<judge::Judges>) {
+    let program = judges.map(|judges| format!("--program={}", judges.etcd.display()));
+    let last = program.as_deref().unwrap_or("--errors=etcd");
+    let directory = tempfile::tempdir().unwrap();
+    let script = r#"ctl put a 1; act compact; act fail-request too-many-requests --prefix 'b c'
+        for refused in "ctl put b\ c 1" "ETCDCTL_USER= ctl get a" "ctl put a $(printf %02000d 0)"; do
+            (eval "$refused") 2>&1 | grep '^Error'
+        done"#;
+    let flags = [
+        "--members=1",
+        "--start=request",
+        "--tls",
+        "--root-password=p w",
+        "--member-flags=--max-request-bytes 1000",
+        last,
+    ];
+    let output = run(directory.path(), &flags, script);
+    let printed = text(&output.stdout);
+    let errors: Vec<&str> =
+        printed.lines().filter_map(|line| line.strip_prefix("Error: etcdserver: ")).collect();
+    assert!(matches!(errors[..], ["too many requests", _, "request is too large"]), "{output:?}");
+    assert!(text(&output.stderr).contains("requests, 3 failed"), "{output:?}");
 }
 
 #[test]

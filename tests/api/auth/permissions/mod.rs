@@ -211,8 +211,9 @@ async fn kvorum_allows_each_identity_what_the_table_says() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: just test-etcd"]
 async fn etcd_allows_each_identity_what_the_table_says() {
-    let Some(judges) = judge::find("the table of permissions on etcd") else { return };
+    let judges = judge::find();
     let directory = tempfile::tempdir().unwrap();
     let (key, auth_token) = key_file(directory.path());
     let flags = ["--bcrypt-cost=4", &format!("--auth-token={auth_token}")];

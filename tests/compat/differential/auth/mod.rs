@@ -5,7 +5,7 @@
 //! seeds use simple tokens, which remain valid until the user's password changes.
 //!
 //! ```text
-//! KVORUM_DIFF_SEEDS=0..100 cargo test --test compat differential::auth
+//! KVORUM_DIFF_SEEDS=0..100 just test-etcd differential::auth
 //! ```
 
 mod steps;
@@ -317,16 +317,18 @@ async fn run(seed: u64, ops: usize, left: &Path, right: &Path) -> Result<(), Str
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn users_may_do_what_etcd_allows_them() {
-    let Some(judges) = judge::find("the differential of users and roles") else { return };
+    let judges = judge::find();
     let (kvorum, seeds, ops) = (server::kvorum(), seeds(SEEDS), ops());
     let reports = run_all(seeds.clone(), |seed| run(seed, ops, &judges.etcd, &kvorum)).await;
     assert!(reports.is_empty(), "{} of the seeds {seeds:?} differ", reports.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn empty_names_get_the_answers_of_etcd() {
-    let Some(judges) = judge::find("empty names of users and roles") else { return };
+    let judges = judge::find();
     let flags = ["--bcrypt-cost=4"];
     let pair = Pair::start((&judges.etcd, &flags), (&server::kvorum(), &flags)).await;
     let mut run = Run::new(pair.unwrap());

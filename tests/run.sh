@@ -1,0 +1,35 @@
+#!/usr/bin/env bash
+# Runs a group of tests, and prints the time of each test.
+#
+#     tests/run.sh test [FILTER…]      the tests that are not ignored, as `cargo test --workspace` does
+#     tests/run.sh RECIPE [FILTER…]    the ignored tests whose reason ends with `just RECIPE`
+#
+# RUST_TEST_NOCAPTURE=1 shows what tests print. The recipes of the justfile build what a group needs, and then call
+# this script.
+set -euo pipefail
+
+if [ "$1" != --program ]; then
+    cd "$(dirname "${BASH_SOURCE[0]}")/.."
+    group=$1 targets=()
+    shift
+    [ "$group" = test ] || targets=(--tests)
+    log=$(mktemp)
+    trap 'rm "$log"' EXIT
+    # cargo calls this script again for each test program.
+    runner="target.'cfg(all())'.runner=['$PWD/tests/run.sh','--program','$group']"
+    cargo test --workspace --no-fail-fast "${targets[@]}" --config "$runner" -- "$@" | tee "$log"
+    grep -q '^test result: ok\. [1-9]' "$log" || { echo "error: no test has run: check the name of the group, and the filter" >&2 && exit 1; }
+    exit
+fi
+
+group=$2 program=$3
+shift 3
+# Only a nightly Rust, or this variable, lets a test program print times.
+timed=(env RUSTC_BOOTSTRAP=1 "$program" -Zunstable-options --report-time)
+[ "$group" != test ] || exec "${timed[@]}" "$@"
+
+mapfile -t ignored < <("$program" --list --ignored "$@" | sed -n 's/: test$//p')
+[ ${#ignored[@]} -gt 0 ] || exit 0
+# A list has no reasons. A run of only the ignored tests prints them, and runs nothing.
+mapfile -t chosen < <("$program" --exact "${ignored[@]}" | sed -n "s/^test \([^ ]*\) .*: just $group\$/\1/p")
+[ ${#chosen[@]} = 0 ] || exec "${timed[@]}" --ignored --exact "${chosen[@]}"
