@@ -46,7 +46,7 @@ test-etcd *filters: judges
 test-tools *filters: judges
     tests/run.sh test-tools {{filters}}
 
-# Test full disks, power cuts, DNS and containers. Needs root, loop devices, Go and openssl.
+# Test full disks, power cuts, DNS and containers. Needs root, loop devices, mkfs.ext4, ip, Go, curl and openssl.
 test-root *filters: judges
     tests/run.sh test-root {{filters}}
 
@@ -55,7 +55,7 @@ test-examples *filters: build-third-party
     {{cargo_outside}} test --locked --manifest-path tests/third-party/Cargo.toml --lib
     RUST_TEST_THREADS=1 tests/run.sh test-examples {{filters}}
 
-# Run the examples with Kubernetes. Needs Go, and a kube-apiserver in TEST_ASSET_KUBE_APISERVER, beside a kubectl.
+# Run the examples with Kubernetes. Needs Go, and a kube-apiserver in TEST_ASSET_KUBE_APISERVER, beside Kubernetes' other programs.
 test-envtest *filters: build-envtest
     RUST_TEST_THREADS=2 tests/run.sh test-envtest {{filters}}
 

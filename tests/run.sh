@@ -4,14 +4,14 @@
 #     tests/run.sh test [FILTER…]      the tests that are not ignored, as `cargo test --workspace` does
 #     tests/run.sh RECIPE [FILTER…]    the ignored tests whose reason ends with `just RECIPE`
 #
-# RUST_TEST_NOCAPTURE=1 shows what tests print. The recipes of the justfile build what a group needs, and then call
-# this script.
+# The recipes of the justfile build what a group needs, and then call this script.
 set -euo pipefail
 
 if [ "$1" != --program ]; then
     cd "$(dirname "${BASH_SOURCE[0]}")/.."
     group=$1 targets=()
     shift
+    [[ " $*" != *" -"* ]] || { echo "error: give only parts of names. RUST_TEST_NOCAPTURE=1 shows the output" >&2 && exit 2; }
     [ "$group" = test ] || targets=(--tests)
     log=$(mktemp)
     trap 'rm "$log"' EXIT
@@ -28,8 +28,10 @@ shift 3
 timed=(env RUSTC_BOOTSTRAP=1 "$program" -Zunstable-options --report-time)
 [ "$group" != test ] || exec "${timed[@]}" "$@"
 
-mapfile -t ignored < <("$program" --list --ignored "$@" | sed -n 's/: test$//p')
+list=$("$program" --list --ignored "$@")
+mapfile -t ignored < <(sed -n 's/: test$//p' <<<"$list")
 [ ${#ignored[@]} -gt 0 ] || exit 0
 # A list has no reasons. A run of only the ignored tests prints them, and runs nothing.
-mapfile -t chosen < <("$program" --exact "${ignored[@]}" | sed -n "s/^test \([^ ]*\) .*: just $group\$/\1/p")
+reasons=$("$program" --exact "${ignored[@]}")
+mapfile -t chosen < <(sed -n "s/^test \([^ ]*\) .*: just $group\$/\1/p" <<<"$reasons")
 [ ${#chosen[@]} = 0 ] || exec "${timed[@]}" --ignored --exact "${chosen[@]}"

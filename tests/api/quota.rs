@@ -172,9 +172,8 @@ async fn fill_and_recover(program: &Path) -> Vec<(&'static str, String)> {
     steps
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: just test-etcd"]
-async fn a_full_database_refuses_and_recovers_as_etcd_does() {
+judge::also_with_etcd!(async a_full_database_refuses_and_recovers_as_etcd_does);
+async fn a_full_database_refuses_and_recovers_as_etcd_does(judges: Option<judge::Judges>) {
     let ours = fill_and_recover(&kvorum()).await;
     let answer = |what: &str| &ours.iter().find(|(name, _)| *name == what).unwrap().1;
     let refused = "ResourceExhausted: etcdserver: mvcc: database space exceeded";
@@ -184,8 +183,9 @@ async fn a_full_database_refuses_and_recovers_as_etcd_does() {
     for allowed in ["read", "delete", "compact", "put"] {
         assert_eq!(answer(allowed), "ok", "{allowed}");
     }
-    let judges = judge::find();
-    assert_eq!(ours, fill_and_recover(&judges.etcd).await);
+    if let Some(judges) = judges {
+        assert_eq!(ours, fill_and_recover(&judges.etcd).await);
+    }
 }
 
 /// The quota is about what is held, so what compaction freed can be used at once.

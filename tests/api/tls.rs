@@ -456,8 +456,17 @@ fn metrics_and_health_without_tls_while_clients_need_it() {
 }
 
 #[test]
-#[ignore = "needs other programs: just test-tools"]
 fn http_has_ports_of_its_own_when_it_is_given_some() {
+    check_separate_ports(&[judge::own_etcdctl()]);
+}
+
+#[test]
+#[ignore = "needs other programs: just test-tools"]
+fn etcdctl_cannot_use_the_ports_of_http() {
+    check_separate_ports(&etcdctls());
+}
+
+fn check_separate_ports(etcdctls: &[PathBuf]) {
     let home = Home::new();
     let port = free_port();
     let separate = format!("--listen-client-http-urls=http://127.0.0.1:{port}");
@@ -473,11 +482,11 @@ fn http_has_ports_of_its_own_when_it_is_given_some() {
     // The clients' port has gRPC alone.
     assert_eq!(get(home.port, "/health").unwrap().status, 415);
     assert_eq!(range(home.port).unwrap().status, 415);
-    for etcdctl in etcdctls() {
+    for etcdctl in etcdctls {
         let run = |port: u16| {
             let endpoint = format!("127.0.0.1:{port}");
             let flags = ["--endpoints", &endpoint, "--command-timeout=2s", "put", "k", "v"];
-            home.run(&etcdctl, &flags)
+            home.run(etcdctl, &flags)
         };
         assert_eq!(text(&run(home.port)), "OK\n");
         assert_eq!(text(&run(port)), "");

@@ -316,13 +316,13 @@ async fn in_flight(program: &std::path::Path) -> String {
     format!("{:?} {}", refused.code(), refused.message())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd: just test-etcd"]
-async fn a_write_whose_leader_is_lost_times_out_as_on_etcd() {
+judge::also_with_etcd!(async a_write_whose_leader_is_lost_times_out_as_on_etcd);
+async fn a_write_whose_leader_is_lost_times_out_as_on_etcd(judges: Option<judge::Judges>) {
     let kvorum = in_flight(&server::kvorum()).await;
     assert_eq!(kvorum, "Unavailable etcdserver: request timed out");
-    let judges = judge::find();
-    assert_eq!(in_flight(&judges.etcd).await, kvorum);
+    if let Some(judges) = judges {
+        assert_eq!(in_flight(&judges.etcd).await, kvorum);
+    }
 }
 
 /// While the leader stands still the others elect one and go on; when it wakes it neither

@@ -72,13 +72,15 @@ async fn watched_over_alone(program: &std::path::Path) -> Vec<(u16, String)> {
     answers
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd: just test-etcd"]
-async fn a_member_that_waits_for_the_others_tells_its_health_as_etcd() {
+judge::also_with_etcd!(async a_member_that_waits_for_the_others_tells_its_health_as_etcd);
+async fn a_member_that_waits_for_the_others_tells_its_health_as_etcd(
+    judges: Option<judge::Judges>,
+) {
     let kvorum = watched_over_alone(&server::kvorum()).await;
     assert_eq!(kvorum[0], (200, "ok\n".to_owned()));
-    let judges = judge::find();
-    assert_eq!(watched_over_alone(&judges.etcd).await, kvorum);
+    if let Some(judges) = judges {
+        assert_eq!(watched_over_alone(&judges.etcd).await, kvorum);
+    }
 }
 
 /// It serves clients only once it knows again what it knew to be committed.

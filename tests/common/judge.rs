@@ -48,6 +48,7 @@ macro_rules! also_with_etcd {
         }
     };
 }
+#[allow(unused_imports, reason = "not every test binary uses it")]
 pub(crate) use also_with_etcd;
 
 /// The judges of the newest version.

@@ -19,17 +19,12 @@
 //! The benchmarks include [`member`], [`ports`], [`process`] and [`wait`], so these use no other module.
 //!
 //! A test that needs more than Rust and a C compiler is ignored, and its reason names the command that
-//! runs it (`tests/runner.sh`). It fails if something is missing.
+//! runs it (`tests/run.sh`). It fails if something is missing.
 //!
 //! Nothing here sleeps for a fixed time. Everything polls a condition, and names the condition if
 //! it does not become true.
 
-#![allow(
-    dead_code,
-    unused_macros,
-    unused_imports,
-    reason = "every test binary uses a part of this"
-)]
+#![allow(dead_code, unused_macros, reason = "every test binary uses a part of this")]
 
 pub(crate) mod accepted;
 pub(crate) mod again;

@@ -106,8 +106,9 @@ const FAULTS: &[Fault] = &[
     },
 ];
 
-/// A busy machine can cause an election that is not part of the fault. These results are then allowed too.
-const AT_ANOTHER_ELECTION: [&str; 3] = [OK, TIMEOUT, CHANGED];
+/// A busy machine can cause an election that is not part of the fault. A request that gets one of these results
+/// otherwise may then also get [`TIMEOUT`] or [`CHANGED`].
+const WITH_A_MAJORITY: [&str; 2] = [OK, CHANGED];
 
 /// A result as clients tell it from others. Whether a timeout names the lost leader depends on the time of the
 /// election.
@@ -180,6 +181,9 @@ async fn wrong_results(builder: Builder, fault: &Fault) -> Vec<String> {
         [put, get, renew.replace("no leader", "request timed out")]
     }));
     let during = during.await;
+    let elections =
+        || cluster.report().leaders().iter().filter(|leader| leader.at > faulted).count();
+    let elections_during = elections();
 
     cluster.quiet().await.unwrap();
     let last = connect(2);
@@ -202,12 +206,12 @@ async fn wrong_results(builder: Builder, fault: &Fault) -> Vec<String> {
     let left: LeaseTimeToLiveResponse =
         last.call("/etcdserverpb.Lease/LeaseTimeToLive", request).await.unwrap();
     let report = cluster.report();
-    let elections = report.leaders().iter().filter(|leader| leader.at > faulted).count();
+    let elections = elections();
     let since_leader = (report.length() - report.leaders().last().unwrap().at).as_secs() as i64;
     let name = format!("{:?} on {}, with {elections} elections", fault.actions, report.program());
     println!("{name}: {during:?}");
 
-    let had_another_election = elections > usize::from(fault.elects);
+    let had_another_election = elections_during > usize::from(fault.elects);
     let mut wrong = Vec::new();
     let mut check = |is_allowed: bool, what: String| {
         wrong.extend((!is_allowed).then(|| format!("{name}: {what}")))
@@ -217,7 +221,9 @@ async fn wrong_results(builder: Builder, fault: &Fault) -> Vec<String> {
         for ((call, allowed), result) in ["put", "get", "renewal"].iter().zip(allowed).zip(&results)
         {
             let is_allowed = allowed.contains(&result.as_str())
-                || had_another_election && AT_ANOTHER_ELECTION.contains(&result.as_str());
+                || had_another_election
+                    && allowed.iter().any(|one| WITH_A_MAJORITY.contains(one))
+                    && [TIMEOUT, CHANGED].contains(&result.as_str());
             check(is_allowed, format!("the {call} at m{}: {result}", member + 1));
         }
         // A paused leader may read a write before or after it learns of its successor.
@@ -227,6 +233,10 @@ async fn wrong_results(builder: Builder, fault: &Fault) -> Vec<String> {
     }
     check(old_token == fault.old_token, format!("the old token at m1: {old_token}"));
     check(elections > 0 || !fault.elects, "there is no new leader".to_owned());
+    check(
+        fault.elects || elections == elections_during,
+        "the return of a member has caused an election".to_owned(),
+    );
     let has_whole_ttl = left.ttl + since_leader >= TTL_SECS - 1;
     check(
         elections == 0 || has_whole_ttl,

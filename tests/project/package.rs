@@ -39,6 +39,8 @@ fn cargo(directory: &Path) -> Command {
     let mut cargo = Command::new(env!("CARGO"));
     // The packages that the tests need are already downloaded.
     cargo.current_dir(directory).env("CARGO_NET_OFFLINE", "true");
+    // tests/run.sh sets it, and it would allow nightly features.
+    cargo.env_remove("RUSTC_BOOTSTRAP");
     cargo
 }
 

@@ -21,7 +21,7 @@ fn the_rust_service_stops_when_its_lock_is_lost() {
     check("rust", |copy| {
         fs::write(copy.join("Cargo.toml"), &manifest).unwrap();
         fs::copy(package.join("Cargo.lock"), copy.join("Cargo.lock")).unwrap();
-        // `just build-third-party` has built the dependencies there, without the variable of tests/runner.sh.
+        // `just build-third-party` has built the dependencies there, without the variable of tests/run.sh.
         let mut command = Command::new(env!("CARGO"));
         command.args(["test", "--locked", "--test", "example", "--target-dir"]);
         command.arg(kvorum.join("target")).env_remove("RUSTC_BOOTSTRAP");

@@ -1,8 +1,8 @@
 //! Crashes of the real binary with real sockets and real disks. Afterwards all acknowledged writes
 //! are there, and a watcher continues without a gap.
 //!
-//! `just test crash` runs a few rounds of each, and `just test-root crash` of those with disks of their own.
-//! Variables change that:
+//! `just test crash` runs a few rounds of each; `just test-root crash` and `just test-etcd crash` run those that
+//! need disks of their own, or etcd. Variables change that:
 //!
 //! ```text
 //! KVORUM_CRASH_ROUNDS=200              rounds of kill -9

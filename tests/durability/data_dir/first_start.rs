@@ -68,9 +68,8 @@ fn content(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     files_below(dir).into_iter().map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd: just test-etcd"]
-async fn a_first_start_that_fails_leaves_no_trace() {
+judge::also_with_etcd!(async a_first_start_that_fails_leaves_no_trace);
+async fn a_first_start_that_fails_leaves_no_trace(judges: Option<judge::Judges>) {
     let dir = tempfile::tempdir().unwrap();
     let in_use = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = url(&format!("http://{}", in_use.local_addr().unwrap()));
@@ -94,7 +93,7 @@ async fn a_first_start_that_fails_leaves_no_trace() {
     soon("a shutdown", server.shutdown()).await.unwrap();
 
     // An etcd's data is not touched either.
-    let judges = judge::find();
+    let Some(judges) = judges else { return };
     let saved = dir.path().join("saved");
     let server = soon("a start", Server::start(client_config(&config))).await.expect("it starts");
     let endpoints = format!("--endpoints={}", server.client_urls()[0]);
