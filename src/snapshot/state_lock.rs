@@ -2,8 +2,8 @@
 //!
 //! | Caller | Uses |
 //! |---|---|
-//! | Needs no key and no lease | [`StateLock::outline`], which never waits for a write |
-//! | An async task | [`StateLock::read`]: during a long write, its thread runs other tasks |
+//! | Needs no key and no lease | `StateLock::outline`, which never waits for a write |
+//! | An async task | `StateLock::read`: during a long write, its thread runs other tasks |
 //! | A thread that may block | [`StateLock::blocking_read`], [`StateLock::write`] |
 //!
 //! A task that waits has no place in the queue of the lock. So a future that is not polled cannot stop
@@ -46,7 +46,7 @@ pub struct StateLock {
     stop: Option<Box<dyn Fn(Violation) -> Error + Send + Sync>>,
 }
 
-/// The state, for a change. Dropping this publishes the new [`Outline`].
+/// The state, for a change. Dropping this publishes the new `Outline`.
 pub struct WriteGuard<'a> {
     state: RwLockWriteGuard<'a, StateMachine>,
     /// Dropped after `state`.
