@@ -3,12 +3,15 @@
 # upgrades a cluster from each of them. A program that is there already is not built again.
 #
 #     tests/upgrade.sh [--no-run] [COMMIT…]
+#
+# With KVORUM_UPGRADE=newest, it takes only the last of them.
 set -eu
 
 cd "$(dirname "$0")/.."
 runs=yes
 [ "${1:-}" != --no-run ] || { runs= && shift; }
 [ $# -gt 0 ] || set -- 33c6825 2844bf6 5e64a32 995dd34
+[ "${KVORUM_UPGRADE:-}" != newest ] || shift $(($# - 1))
 out=$PWD/target/upgrade
 
 for commit; do
