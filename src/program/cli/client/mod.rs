@@ -203,9 +203,7 @@ impl Client {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        let (is_repeatable, request) =
-            (REPEATABLE.contains(&method), request.encode_to_vec().into());
-        decode(self.block_on(self.send_encoded(method, is_repeatable, request, usize::MAX))?)
+        self.block_on(self.send(method, request))
     }
 
     /// [`Client::call`] within [`Client::block_on`].
