@@ -67,6 +67,7 @@ impl Resolver {
     }
 
     /// The names of an address. Without a line in `/etc/hosts`, a loopback address is `localhost`.
+    #[cfg(feature = "tls")]
     pub(crate) async fn names(&self, address: IpAddr) -> Answer<String> {
         let listed = self.hosts().filter(|(other, _)| *other == address);
         let listed: Vec<String> = listed.map(|(_, name)| name.to_owned()).collect();
@@ -82,6 +83,7 @@ impl Resolver {
     }
 
     /// The hosts and ports in the SRV records of a service.
+    #[cfg(feature = "discovery")]
     pub(crate) async fn service(&self, service: &str) -> Answer<(String, u16)> {
         let records = self.search(service, &[RecordType::SRV]).await?;
         let targets = records.iter().filter_map(|record| match record {
