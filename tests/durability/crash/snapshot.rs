@@ -449,11 +449,12 @@ async fn what_is_moved_is_there_as_a_whole_or_not_at_all(judges: Option<Judges>)
     println!("unkilled: save {save:?}, restore {restore:?}, import {import:?}");
     let mut counted = 0;
     for round in 0..rounds {
-        let (what, left) = match round % 4 {
-            0 => ("save", rig.kill_save().await),
-            1 => ("server", rig.kill_server().await),
-            2 => ("restore", rig.kill_restore().await),
-            _ if rig.judges.is_some() => ("import", rig.kill_import().await),
+        // Only an import needs etcd.
+        let (what, left) = match (round % 4, rig.judges.is_some()) {
+            (0, false) => ("save", rig.kill_save().await),
+            (1, false) => ("server", rig.kill_server().await),
+            (2, false) => ("restore", rig.kill_restore().await),
+            (3, true) => ("import", rig.kill_import().await),
             _ => continue,
         };
         counted += 1;
