@@ -26,10 +26,8 @@ KVORUM=$(cd "$(dirname "$1")" && pwd)/$(basename "$1")
 export KVORUM
 unset KVORUM_TEST_CLUSTER
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-if ! grep -qx 'module kvorum' clients/go/go.mod; then
-    echo "skipped: the address of the repository is already set"
-    exit
-fi
+grep -qx 'module kvorum' clients/go/go.mod ||
+    fail "the address of the repository is already set: delete this test, and its line in the justfile"
 gofmt=$(go env -C clients/go GOROOT)/bin/gofmt
 # A shim of a version manager takes longer than the script.
 python=$(python3 -c 'import sys, tomllib; print(sys.executable)') || fail "Python is older than 3.11: install a newer one"

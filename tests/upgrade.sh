@@ -4,14 +4,16 @@
 #
 #     tests/upgrade.sh [--no-run] [COMMIT…]
 #
-# With KVORUM_UPGRADE=newest, it takes only the last of them.
+# With KVORUM_UPGRADE=newest, the default is only the newest release.
 set -eu
 
 cd "$(dirname "$0")/.."
 runs=yes
 [ "${1:-}" != --no-run ] || { runs= && shift; }
-[ $# -gt 0 ] || set -- 33c6825 2844bf6 5e64a32 995dd34
-[ "${KVORUM_UPGRADE:-}" != newest ] || shift $(($# - 1))
+if [ $# = 0 ]; then
+    set -- 33c6825 2844bf6 5e64a32 995dd34
+    [ "${KVORUM_UPGRADE:-}" != newest ] || shift $(($# - 1))
+fi
 out=$PWD/target/upgrade
 
 for commit; do

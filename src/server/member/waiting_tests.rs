@@ -196,7 +196,9 @@ async fn without_fsync_the_thread_of_a_caller_does_not_write_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { unsafe_no_fsync: true, ..Config::on_disk(dir.path()).without_sockets() };
     let server = Server::start(config).await.unwrap();
-    let before = written_here().expect("the kernel counts the writes of a thread");
+    let before = written_here().expect(
+        "there is no /proc/thread-self/io: run this test on a kernel with CONFIG_TASK_IO_ACCOUNTING",
+    );
     for _ in 0..20 {
         // The threads fall asleep.
         sleep(Duration::from_millis(5)).await;
