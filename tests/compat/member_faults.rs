@@ -211,6 +211,7 @@ async fn wrong_results(builder: Builder, fault: &Fault) -> Vec<String> {
     let name = format!("{:?} on {}, with {elections} elections", fault.actions, report.program());
     println!("{name}: {during:?}");
 
+    // A busy machine can cause one. src/raft/tests/scripts/elections checks without a clock that no fault does.
     let had_another_election = elections_during > usize::from(fault.elects);
     let mut wrong = Vec::new();
     let mut check = |is_allowed: bool, what: String| {
@@ -233,10 +234,6 @@ async fn wrong_results(builder: Builder, fault: &Fault) -> Vec<String> {
     }
     check(old_token == fault.old_token, format!("the old token at m1: {old_token}"));
     check(elections > 0 || !fault.elects, "there is no new leader".to_owned());
-    check(
-        fault.elects || elections == elections_during,
-        "the return of a member has caused an election".to_owned(),
-    );
     let has_whole_ttl = left.ttl + since_leader >= TTL_SECS - 1;
     check(
         elections == 0 || has_whole_ttl,
