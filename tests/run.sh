@@ -15,8 +15,8 @@ if [ "$1" != --program ]; then
     [ "$group" = test ] || targets=(--tests)
     log=$(mktemp)
     trap 'rm "$log"' EXIT
-    # cargo calls this script again for each test program.
-    runner="target.'cfg(all())'.runner=['$PWD/tests/run.sh','--program','$group']"
+    # cargo calls this script again for each test program. A runner for the host replaces one that the user has set.
+    runner="target.'$(rustc -vV | sed -n 's/^host: //p')'.runner=['$PWD/tests/run.sh','--program','$group']"
     cargo test --workspace --no-fail-fast "${targets[@]}" --config "$runner" -- "$@" | tee "$log"
     grep -q '^test result: ok\. [1-9]' "$log" || { echo "error: no test has run: check the name of the group, and the filter" >&2 && exit 1; }
     exit
