@@ -1,5 +1,7 @@
 # `just check` does not change source files. `just fix` does.
 
+set positional-arguments
+
 # With the same settings everywhere, go finds most packages in its cache.
 go_settings := 'CGO_ENABLED=0 GOFLAGS="${GOFLAGS:-} -buildvcs=false -trimpath"'
 # With the directory and the settings of the workspace, the packages outside it share its dependencies.
@@ -34,30 +36,33 @@ deny *checks:
 lint-others:
     {{go_settings}} tests/lint.sh
 
-# Run the README's tests, which need only Rust and a C compiler. Each test-* recipe takes such filters too.
+# Run the README's tests, which need only Rust and a C compiler. A filter is a part of the names of tests.
 test *filters:
-    tests/run.sh test {{filters}}
+    tests/run.sh test "$@"
 
 # Compare kvorum with etcd, and use it with etcd's tools. Needs Go.
 test-etcd *filters: judges
-    tests/run.sh test-etcd {{filters}}
+    tests/run.sh test-etcd "$@"
 
 # Use kvorum with other programs. Needs Go, curl, openssl, logrotate, fish, zsh, and etcd 3.4 in /usr/bin.
 test-tools *filters: judges
-    tests/run.sh test-tools {{filters}}
+    tests/run.sh test-tools "$@"
 
 # Test full disks, power cuts, DNS and containers. Needs root, loop devices, mkfs.ext4, ip, Go, curl and openssl.
-test-root *filters: judges
-    tests/run.sh test-root {{filters}}
+test-root *filters: _root judges
+    tests/run.sh test-root "$@"
+
+_root:
+    @[ "$(id -u)" = 0 ] || { echo "error: these tests mount disks: run them as root" >&2; exit 1; }
 
 # Run the examples, one at a time because they compile. Needs Go, Python, Node.js and protoc.
 test-examples *filters: build-third-party
     {{cargo_outside}} test --locked --manifest-path tests/third-party/Cargo.toml --lib
-    RUST_TEST_THREADS=1 tests/run.sh test-examples {{filters}}
+    RUST_TEST_THREADS=1 tests/run.sh test-examples "$@"
 
 # Run the examples with Kubernetes. Needs Go, and a kube-apiserver in TEST_ASSET_KUBE_APISERVER, beside Kubernetes' other programs.
 test-envtest *filters: build-envtest
-    RUST_TEST_THREADS=2 tests/run.sh test-envtest {{filters}}
+    RUST_TEST_THREADS=2 tests/run.sh test-envtest "$@"
 
 # Run `etcdctl check perf`. Takes two minutes, and needs an idle machine.
 check-perf: judges
@@ -193,8 +198,7 @@ contestants: judges
 judges:
     tests/judge/build.sh target/judge v3.5 v3.6
 
-# Test Kubernetes on one and three members: objects, pages, watches, compaction, killed members.
-# Needs root. The first run also builds Kubernetes, which takes ten minutes.
+# Test Kubernetes on one and three members. Needs root. The first run builds Kubernetes, which takes ten minutes.
 kubernetes:
     cargo build --release
     tests/kubernetes/smoke.sh target/release/kvorum

@@ -18,8 +18,11 @@ if [ "$1" != --program ]; then
     # cargo calls this script again for each test program. A runner for the host replaces one that the user has set.
     runner="target.'$(rustc -vV | sed -n 's/^host: //p')'.runner=['$PWD/tests/run.sh','--program','$group']"
     cargo test --workspace --no-fail-fast "${targets[@]}" --config "$runner" -- "$@" | tee "$log"
-    grep -q '^test result: ok\. [1-9]' "$log" || { echo "error: no test has run: check the name of the group, and the filter" >&2 && exit 1; }
-    exit
+    passed=$(awk '/^test result: ok/ { sum += $4 } END { print sum + 0 }' "$log")
+    [ "$passed" = 0 ] || { echo "tests that passed: $passed" && exit; }
+    grep '^test .* ignored, ' "$log" >&2 || true
+    echo "error: no test has run: check the filter. \`just test FILTER\` names the group of an ignored test" >&2
+    exit 1
 fi
 
 group=$2 program=$3

@@ -16,6 +16,7 @@ out=${1:-$here/../../target/judge}
 mkdir -p "$out"
 out=$(cd "$out" && pwd)
 PATH=$PATH:/usr/local/go/bin
+command -v go >/dev/null || { echo "error: there is no go, which builds etcd: install Go 1.21 or newer" >&2 && exit 1; }
 
 # As etcd's own releases are built: static, without cgo.
 export CGO_ENABLED=0 GOFLAGS="${GOFLAGS:-} -buildvcs=false"
