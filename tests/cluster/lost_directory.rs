@@ -268,6 +268,11 @@ async fn the_only_copy_of_a_write_survives_automatic_restarts() {
     let mut cluster =
         Cluster::start(&["--snapshot-count=30", "--snapshot-catchup-entries=30"]).await;
     let (directory, copy) = (cluster[1].data_dir(), cluster.directory.path().join("copy"));
+    let disarm = pb::AlarmRequest {
+        action: pb::alarm_request::AlarmAction::Deactivate.into(),
+        member_id: cluster[0].id().await,
+        alarm: pb::AlarmType::Corrupt.into(),
+    };
     cluster[1].terminate();
     assert!(Command::new("cp").arg("-a").args([&directory, &copy]).status().unwrap().success());
     cluster[1].serve();
@@ -286,7 +291,15 @@ async fn the_only_copy_of_a_write_survives_automatic_restarts() {
     cluster[2].serve();
     for writes in [6, 100] {
         for _ in 0..writes {
-            cluster[2].put("new", "v").await.unwrap();
+            // If the comparison of hashes notices the difference before raft does, it raises the alarm.
+            if let Err(status) = cluster[2].put("new", "v").await {
+                assert_eq!(status.message(), "etcdserver: corrupt cluster");
+                let channel = cluster[2].channel();
+                pb::maintenance_client::MaintenanceClient::new(channel)
+                    .alarm(disarm)
+                    .await
+                    .unwrap();
+            }
         }
         cluster[0].spawn();
         assert_stops(&mut cluster, 0, 1, "Keep this data directory");
