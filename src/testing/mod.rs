@@ -56,8 +56,6 @@ pub mod explore;
 
 pub mod schedule;
 
-mod actions;
-
 mod cluster;
 
 mod members;
@@ -68,10 +66,15 @@ mod report;
 
 pub mod timeline;
 
+mod trace;
+
+mod actions;
+
 mod error;
 mod state;
 mod wait;
 
+pub use self::actions::selector::Selector;
 pub use self::actions::{Action, InvalidAction, Target};
 pub use self::cluster::Cluster;
 pub use self::cluster::builder::{Builder, MEMBERS_MAX};
@@ -79,8 +82,9 @@ pub use self::cluster::settings::Certificates;
 pub use self::cluster::status::MemberStatus;
 pub use self::error::Error;
 pub use self::explore::{Exploration, Explorer};
-pub use self::faults::selector::Selector;
 pub use self::schedule::Schedule;
 pub use self::schedule::run::{HeldRequests, Run};
 pub use self::state::State;
 pub use self::timeline::{READS, Timeline, WRITES};
+#[doc(hidden)]
+pub use self::trace::journal::Journal;

@@ -30,8 +30,8 @@ const LEVELS: &[&[&str]] = &[
 
 /// The modules of `testing`, from the top down.
 const TESTING: &[&str] = &[
-    "explore", "schedule", "actions", "cluster", "members", "faults", "report", "timeline",
-    "error", "state", "wait",
+    "explore", "schedule", "cluster", "members", "faults", "report", "timeline", "trace",
+    "actions", "error", "state", "wait",
 ];
 
 /// A module, modules it never names though they lie below it, and why.
@@ -69,7 +69,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("sled", &["storage"]),
     ("aws_lc_rs", &["auth", "tls"]),
     ("x509_parser", &["auth", "tls"]),
-    ("serde", &["api", "config"]),
+    ("serde", &["api", "config", "testing"]),
     ("prometheus", &["metrics", "server"]),
     ("saphyr_parser", &["config"]),
     (

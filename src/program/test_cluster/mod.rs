@@ -48,6 +48,8 @@ pub(crate) struct Options {
     pub(crate) builder: Builder,
     /// The password that `builder` has.
     pub(crate) root_password: Option<String>,
+    /// Whether `builder` saves traces.
+    pub(crate) saves_traces: bool,
     /// Where to write the addresses, instead of standard output.
     pub(crate) output: Option<PathBuf>,
     /// Faults to cause. Without `runs`, the cluster ends afterwards.

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvorum::testing::{Cluster, Journal};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
@@ -31,11 +32,22 @@ pub(super) struct Output {
     pub(super) is_shown: bool,
     /// `None` if the processes write there themselves, so that they see a terminal.
     kept: Option<Arc<Mutex<VecDeque<u8>>>>,
+    /// Gets what is kept.
+    journal: Journal,
 }
 
 impl Output {
     pub(super) fn new(is_shown: bool, is_kept: bool) -> Output {
-        Output { is_shown, kept: (is_kept || !is_shown).then(Arc::default) }
+        Output {
+            is_shown,
+            kept: (is_kept || !is_shown).then(Arc::default),
+            journal: Journal::default(),
+        }
+    }
+
+    /// The same output, which also goes to the trace of this cluster.
+    pub(super) fn traced(&self, cluster: &Cluster) -> Output {
+        Output { journal: cluster.journal().clone(), ..self.clone() }
     }
 
     /// The last lines. Call this after the end of the processes.
@@ -64,12 +76,14 @@ impl Output {
         mut from: impl Read + Send + 'static,
         mut to: impl Write + Send + 'static,
     ) -> io::Result<()> {
-        let (Output { is_shown, kept }, mut buffer) = (self.clone(), vec![0; SHOWN_BYTES_MAX]);
+        let (Output { is_shown, kept, journal }, mut buffer) =
+            (self.clone(), vec![0; SHOWN_BYTES_MAX]);
         let reader = move || {
             while let (Ok(len @ 1..), Some(kept)) = (from.read(&mut buffer), &kept) {
                 let data = buffer.split_at(len).0;
                 // The output may be a closed pipe. Then nobody waits for the text.
                 let _ = is_shown.then(|| to.write_all(data).and_then(|()| to.flush()));
+                journal.printed(data);
                 let mut kept = kept.lock();
                 let excess = (kept.len() + len).saturating_sub(KEPT_BYTES_MAX);
                 kept.drain(..excess);

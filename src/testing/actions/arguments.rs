@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use crate::config::parse_duration;
 use crate::error::Error;
-use crate::testing::faults::layer::needs_method;
-use crate::testing::faults::selector::{Selector, escaped, unescaped, unknown};
+use crate::testing::actions::occasion::needs_method;
+use crate::testing::actions::selector::{Selector, escaped, unescaped, unknown};
 
 /// Which member an action is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

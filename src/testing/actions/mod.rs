@@ -11,9 +11,10 @@
 //! The options of a [`Selector`] follow as `prefix=/jobs/` or `--prefix /jobs/`. Keys keep their case. Write
 //! spaces, `%`, `,`, `;` and `#` in them as in a URL: `%20`.
 
-mod apply;
 mod arguments;
-mod requests;
+pub(super) mod method;
+pub(super) mod occasion;
+pub(super) mod selector;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -26,9 +27,10 @@ use percent_encoding::percent_decode_str;
 use self::arguments::Words;
 pub use self::arguments::{InvalidAction, Target};
 pub use self::table::Action;
+pub(super) use self::table::Meets;
 use self::table::{ENTRIES, Entry, Until};
 use crate::config::closest;
-use crate::testing::faults::selector::Selector;
+use crate::testing::actions::selector::Selector;
 
 impl Action {
     /// How each action is written, for help texts: `kill MEMBER`, `cut FROM TO`, …
@@ -74,6 +76,16 @@ impl Action {
             | Action::FailRequest(_, requests)
             | Action::DelayRequest(_, requests)
             | Action::LateWrite(requests) => Some(requests),
+            _ => None,
+        }
+    }
+
+    /// The client, if it is a fault of only one.
+    pub(super) fn client(&self) -> Option<&str> {
+        match self {
+            Action::IsolateClient(name)
+            | Action::DelayClient(name, _)
+            | Action::DropConnections(name) => Some(name.as_str()).filter(|name| *name != "all"),
             _ => None,
         }
     }

@@ -21,7 +21,8 @@ use crate::testing::members::directory::Directory;
 use crate::testing::members::own_runtime::OwnRuntime;
 use crate::testing::members::process::Processes;
 use crate::testing::timeline::Timeline;
-use crate::testing::timeline::journal::Journal;
+use crate::testing::trace::file::TraceFile;
+use crate::testing::trace::journal::Journal;
 
 /// The highest number of members at the start of a test cluster.
 pub const MEMBERS_MAX: usize = 9;
@@ -47,6 +48,7 @@ pub struct Builder {
     has_tls: bool,
     root_password: Option<String>,
     server: Option<Box<Config>>,
+    traces: Option<PathBuf>,
 }
 
 impl Default for Builder {
@@ -64,6 +66,7 @@ impl Default for Builder {
             has_tls: false,
             root_password: None,
             server: None,
+            traces: None,
         }
     }
 }
@@ -165,6 +168,12 @@ impl Builder {
         self
     }
 
+    /// Writes all that happens on the cluster to a new file in this directory: `1.jsonl`, `2.jsonl`, …. It has the keys
+    /// and values of the requests. Its format can change in any version.
+    pub fn save_traces(self, directory: impl Into<PathBuf>) -> Builder {
+        Builder { traces: Some(directory.into()), ..self }
+    }
+
     /// For `--errors etcd` with `--program`: the start fails if the program is kvorum, whatever its name.
     #[doc(hidden)]
     pub fn refuse_kvorum(self) -> Builder {
@@ -224,6 +233,9 @@ impl Builder {
             None => None,
         };
         let (names, journal) = (Names::default(), Journal::default());
+        let (what, next) = ("save the trace", "give a directory that you can write to");
+        let trace = self.traces.as_deref().map(TraceFile::create).transpose();
+        let trace = trace.map_err(|error| Error::Io { what, error, next })?;
         let layer = Layer::new(names.clone(), journal.clone());
         layer.change(|rules| rules.has_auth = self.root_password.is_some());
         let settings = Settings {
@@ -285,6 +297,7 @@ impl Builder {
                 && settings.server.is_none(),
             disks: Arc::default(),
             history: journal.record(Timeline::new(settings.program(), String::new(), 1)),
+            _trace: trace.map(|file| journal.record(file)),
             settings,
             changes: Arc::default(),
             acting: Default::default(),

@@ -23,6 +23,9 @@ use crate::testing::faults::network::{ClientRules, Network};
 use crate::testing::members::Member;
 use crate::testing::members::directory::Port;
 use crate::testing::state::State;
+use crate::testing::trace::Event;
+use crate::testing::trace::journal::Journal;
+use crate::testing::trace::seen::Seen;
 use crate::testing::wait::PAUSE;
 
 /// The most named clients of a cluster. Each one has a port for each member.
@@ -153,6 +156,7 @@ impl Cluster {
                 is_closed: AtomicBool::new(false),
                 names: self.names.clone(),
                 network: self.network.clone(),
+                journal: self.journal.clone(),
             });
             let scheme = if url.scheme().is_tls() { "https" } else { "http" };
             let listener = endpoint.listen()?;
@@ -184,6 +188,7 @@ pub(crate) struct Endpoint {
     is_closed: AtomicBool,
     names: Names,
     network: Network,
+    journal: Journal,
 }
 
 impl Endpoint {
@@ -221,6 +226,11 @@ impl Endpoint {
         }
     }
 
+    fn record(&self, seen: Seen) {
+        let (name, member) = (Arc::clone(&self.client), self.member.index());
+        self.journal.write(&Event::Client { name, member, seen });
+    }
+
     /// Carries a connection until it ends.
     async fn carry(self: Arc<Self>, caller: TcpStream) -> io::Result<()> {
         let callee = TcpStream::connect(self.target.clone()).await?;
@@ -230,7 +240,9 @@ impl Endpoint {
         let addresses = (callee.local_addr()?, callee.peer_addr()?);
         let _claim = self.names.claim(addresses, Arc::clone(&self.client));
         self.names.count(&self.client, 1);
+        self.record(Seen::Connected);
         self.network.join_client(Arc::clone(&self.client), caller, callee).await;
+        self.record(Seen::Disconnected);
         self.names.count(&self.client, -1);
         while self.member.state() == State::Paused {
             sleep(CLAIM_AFTER_END).await;

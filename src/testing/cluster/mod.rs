@@ -1,5 +1,6 @@
 //! A running test cluster: its members and named clients, its leader, and the operations on them.
 
+mod apply;
 pub(super) mod builder;
 mod endpoints;
 mod leader;
@@ -7,6 +8,7 @@ mod member_faults;
 mod membership;
 mod observer;
 mod operator;
+mod request_faults;
 pub(super) mod settings;
 pub(super) mod status;
 
@@ -33,7 +35,8 @@ use crate::testing::members::directory::Directory;
 use crate::testing::members::own_runtime::OwnRuntime;
 use crate::testing::state::State;
 use crate::testing::timeline::Timeline;
-use crate::testing::timeline::journal::{Journal, Recording};
+use crate::testing::trace::file::TraceFile;
+use crate::testing::trace::journal::{Journal, Recording};
 
 /// Members with faults on demand, in this process or in processes of their own. See the
 /// [module](super).
@@ -62,7 +65,9 @@ pub struct Cluster {
     pub(super) layer: Arc<Layer>,
     pub(super) journal: Journal,
     /// What has happened since the start.
-    history: Arc<Recording>,
+    history: Arc<Recording<Timeline>>,
+    /// See [`Builder::save_traces`].
+    _trace: Option<Arc<Recording<TraceFile>>>,
     runtime: OwnRuntime,
     directory: Arc<Directory>,
 }
@@ -160,10 +165,15 @@ impl Cluster {
     /// The numbers of the clients' requests and of the faults so far. This is cheaper than a [report](Cluster::report).
     #[doc(hidden)]
     pub fn progress(&self) -> (u64, usize) {
-        self.history.read(|timeline| {
-            let faults = timeline.actions().iter().filter(|action| action.met.is_some()).count();
-            (timeline.clients().iter().map(|client| client.requests).sum(), faults)
-        })
+        let timeline = self.history.reader();
+        let faults = timeline.actions().iter().filter(|action| action.met.is_some()).count();
+        (timeline.clients().iter().map(|client| client.requests).sum(), faults)
+    }
+
+    /// Adds what the program under test does to the trace.
+    #[doc(hidden)]
+    pub fn journal(&self) -> &Journal {
+        &self.journal
     }
 
     /// Creates a directory that is removed with the cluster.

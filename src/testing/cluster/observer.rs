@@ -13,8 +13,8 @@ use crate::testing::faults::named_clients::{Names, UNNAMED};
 use crate::testing::faults::network::Network;
 use crate::testing::members::Member;
 use crate::testing::state::State;
-use crate::testing::timeline::journal::Journal;
-use crate::testing::timeline::{Lane, MemberState};
+use crate::testing::trace::journal::Journal;
+use crate::testing::trace::{self, Event, Lane, Situation};
 
 /// The time between two looks at members and faults.
 const INTERVAL: Duration = Duration::from_millis(10);
@@ -78,15 +78,12 @@ impl Observer {
             let texts = own.into_iter().chain(self.layer.rules.borrow().texts(&name));
             faults.extend(texts.map(|text| (Lane::Client(name.to_string()), text)));
         }
-        self.journal.each(|timeline, at| {
-            for member in &members {
-                let is_leader = member.is_leader && member.state == State::Running;
-                let state = MemberState { at, state: member.state, is_leader, term: member.term };
-                timeline.record_member(&member.name, state);
-            }
-            timeline.record_faults(at, &faults);
-            timeline.record_situation(at, has_fault, &connected);
-        });
+        let members =
+            members.into_iter().map(|MemberStatus { name, state, is_leader, term, .. }| {
+                trace::Member { name, state, is_leader: is_leader && state == State::Running, term }
+            });
+        let members = members.collect();
+        self.journal.write(&Event::Situation(Situation { members, faults, has_fault, connected }));
     }
 
     /// Asks the leader which leases exist, if a client has one.

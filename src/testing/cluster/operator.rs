@@ -10,6 +10,7 @@ use super::membership::in_cluster;
 use crate::pb::etcdserverpb::{StatusRequest, StatusResponse};
 use crate::testing::error::Error;
 use crate::testing::state::State;
+use crate::testing::trace::Event;
 
 /// The name of the file in the cluster's directory.
 const SNAPSHOT: &str = "snapshot.db";
@@ -83,7 +84,7 @@ impl Cluster {
             restored.map_err(|error| Error::Io { what, error, next })?;
         }
         self.layer.change(|rules| rules.compacted = 0);
-        self.journal.each(|timeline, _| timeline.clients.findings.reset());
+        self.journal.write(&Event::Restored);
         self.restart_down().await
     }
 

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use super::mask::{Mask, shown};
-use crate::testing::timeline::trace::Entry;
+use crate::testing::trace::Entry;
 
 /// A value with more fields counts as one.
 const FIELDS_MAX: usize = 1000;

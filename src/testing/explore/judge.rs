@@ -6,16 +6,16 @@
 use std::collections::BTreeSet;
 use std::iter::zip;
 
+use super::calls::Call;
 use super::data::{Difference, Expected, Facts};
 use super::mask::Mask;
 use super::outcome::Symptom;
 use super::plan::{Fault, Plan};
 use super::trial::Trial;
 use crate::error::Error;
-use crate::testing::faults::layer::GAVE_UP;
 use crate::testing::timeline::Finding;
-use crate::testing::timeline::clients::{Held, overlap};
-use crate::testing::timeline::trace::{Call, WATCH};
+use crate::testing::timeline::clients::Held;
+use crate::testing::trace::seen::overlap;
 
 pub(super) const OTHER_DATA: &str = "other-data";
 pub(super) const HANG: &str = "hang";
@@ -66,16 +66,11 @@ pub(super) struct Met<'a> {
 pub(super) fn met<'a>(plan: &Plan, trial: &'a Trial) -> Option<Met<'a>> {
     let Trial { timeline, calls, .. } = trial;
     let action = timeline.actions().iter().find(|action| action.is_scheduled)?;
-    let has_error = |call: &Call, errors: &[Error]| {
-        call.error
-            .as_ref()
-            .is_some_and(|text| errors.iter().any(|error| error.to_string() == *text))
-    };
     let mut spans = timeline.clients().iter().flat_map(|client| &client.spans);
     let has_met = match plan.fault {
         Fault::Cancel => timeline.has_met_clients(),
         Fault::Compact => {
-            calls.iter().any(|call| call.method == WATCH && has_error(call, &[Error::Compacted]))
+            calls.iter().any(|call| call.is_watch() && call.has_error(&[Error::Compacted]))
         }
         Fault::Expire => spans.any(|span| {
             span.kind == Held::Session && span.lost.is_some() && span.to > Some(action.at)
@@ -84,19 +79,13 @@ pub(super) fn met<'a>(plan: &Plan, trial: &'a Trial) -> Option<Met<'a>> {
     };
     let is_it = |call: &Call| {
         let has_failed =
-            has_error(call, &[Error::Timeout, Error::LeaderChanged]) || has_given_up(call);
+            call.has_error(&[Error::Timeout, Error::LeaderChanged]) || call.has_given_up();
         (call.sent..=call.ended).contains(&action.at)
             && plan.point.requests.concerns(&call.client, &call.ranges)
             && (has_failed || [Fault::Cancel, Fault::Compact, Fault::Expire].contains(&plan.fault))
     };
     let (call, later) = calls.split_at(calls.iter().position(is_it)?).1.split_first()?;
     (has_met && timeline.failed_step().is_none()).then_some(Met { call, later })
-}
-
-pub(super) fn has_given_up(call: &Call) -> bool {
-    call.error
-        .as_ref()
-        .is_some_and(|error| error == GAVE_UP || *error == Error::DeadlineExceeded.to_string())
 }
 
 impl Baseline {
@@ -121,10 +110,10 @@ impl Baseline {
         let mut add = |kind, text| {
             let place = match (fault, &met.call.watched) {
                 (Fault::Cancel | Fault::Compact, Some(key)) => {
-                    format!("{WATCH} {}", self.mask.family(key))
+                    format!("watch {}", self.mask.family(key))
                 }
                 (Fault::Expire, _) => "lease".to_owned(),
-                _ => format!("{} {}", met.call.method, self.mask.family(&met.call.key)),
+                _ => format!("{} {}", met.call.name(), self.mask.family(&met.call.key)),
             };
             symptoms.push(Symptom { kind, subject: place.trim_end().to_owned(), text });
         };
@@ -169,9 +158,9 @@ impl Baseline {
         let is_repeated =
             call.is_write && is_unique && own().filter(is_same).any(|one| one.error.is_none());
         // An error that the program has printed is probably why it has failed.
-        let errors = later
-            .iter()
-            .filter_map(|one| Some(one.error.as_ref()?.rsplit(": ").next()?.to_lowercase()));
+        let errors = later.iter().filter_map(|one| {
+            Some(one.error.as_ref()?.to_string().rsplit(": ").next()?.to_lowercase())
+        });
         let words: BTreeSet<String> = errors.chain(ERROR_WORDS.map(str::to_owned)).collect();
         let mentions = |trial: &Trial| {
             let lines = trial
@@ -204,7 +193,7 @@ impl Baseline {
         match fault {
             Fault::Compact | Fault::Expire => false,
             Fault::Cancel => {
-                !is_printed && later.iter().any(|one| one.method == WATCH && one.error.is_none())
+                !is_printed && later.iter().any(|one| one.is_watch() && one.error.is_none())
             }
             _ if call.is_removal() => {
                 !is_printed && own().next().filter(is_same).is_some_and(|one| one.error.is_none())

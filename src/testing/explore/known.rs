@@ -14,8 +14,8 @@ use super::judge::{HANG, LATE_FAILURE, OTHER_DATA};
 use super::outcome::{Report, Symptom};
 use super::plan::Plan;
 use crate::config::decode_text;
+use crate::testing::actions::selector::unknown;
 use crate::testing::error::Error;
-use crate::testing::faults::selector::unknown;
 use crate::testing::timeline::Finding;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;

@@ -28,13 +28,14 @@
 //! | Module | Job |
 //! |---|---|
 //! | `search` | the order of the runs |
-//! | `trial` | one run on a new cluster |
+//! | `trial`, `calls` | one run on a new cluster, and what its trace tells |
 //! | `plan` | which faults to try at which requests |
 //! | `judge` | the symptoms of a run |
 //! | `data`, `mask` | compare keys and values, without what varies |
 //! | `known` | the file with accepted symptoms and earlier failures |
 //! | `outcome`, `render` | the result, and its formats |
 
+mod calls;
 mod data;
 mod judge;
 mod known;

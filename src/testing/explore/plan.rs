@@ -6,18 +6,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::calls::Call;
 use super::mask::Mask;
+use crate::error::Error;
 use crate::testing::actions::Action;
+use crate::testing::actions::Target;
+use crate::testing::actions::method::{Method, Methods};
+use crate::testing::actions::selector::Selector;
 use crate::testing::faults::layer::Point;
 use crate::testing::faults::named_clients::UNNAMED;
-use crate::testing::faults::selector::Selector;
 use crate::testing::schedule::Schedule;
-use crate::testing::timeline::trace::{Call, WATCH};
 
 /// The most groups of similar requests that get faults.
 const GROUPS_MAX: usize = 2000;
 /// A held lease has expired so long after its TTL, and the cluster has noticed that.
 const EXPIRY: Duration = Duration::from_secs(3);
+
+/// A write has had its event after this time.
+const EVENT_TIME: Duration = Duration::from_millis(100);
 
 /// The names of the faults, with their groups. Those that find most bugs come first.
 pub(super) const KINDS: [(&str, &str); 8] = [
@@ -85,7 +91,10 @@ impl Fault {
 impl Plan {
     /// Reads the step of a plan. `None` if no plan has such a step.
     pub(super) fn read(step: &str) -> Option<Plan> {
-        let schedule: Schedule = step.parse().ok()?;
+        Plan::of(step.parse().ok()?)
+    }
+
+    fn of(schedule: Schedule) -> Option<Plan> {
         let (point, action) = schedule.first_request()?;
         let (fault, wait) = match action {
             Action::LoseResponse(_) => (Fault::Lose, None),
@@ -113,7 +122,7 @@ pub(super) fn plans(calls: &[Call], mask: &Mask) -> Vec<Plan> {
     let mut groups = BTreeMap::<_, Vec<usize>>::new();
     // The last kind of each client, and that of a put with a lease until the client's next write.
     let (mut before, mut leased) = (BTreeMap::new(), BTreeMap::new());
-    for (index, call) in calls.iter().enumerate().filter(|(_, call)| call.method != WATCH) {
+    for (index, call) in calls.iter().enumerate().filter(|(_, call)| !call.is_watch()) {
         let kind = (
             &call.client,
             call.method,
@@ -132,7 +141,7 @@ pub(super) fn plans(calls: &[Call], mask: &Mask) -> Vec<Plan> {
         }
         add(Fault::Fail, previous.clone());
         if call.ttl.is_some()
-            && (call.is_write || call.method == "range")
+            && (call.is_write || call.method == Some(Method::Range))
             && !call.is_removal()
             && let Some(holder) = leased.remove(&call.client)
         {
@@ -144,7 +153,7 @@ pub(super) fn plans(calls: &[Call], mask: &Mask) -> Vec<Plan> {
         if call.has_lease {
             leased.insert(&call.client, kind.clone());
         }
-        let is_kv = ["put", "delete-range", "txn"].contains(&call.method);
+        let is_kv = call.method.is_some_and(Method::can_write_keys);
         let faults = [Fault::Lose, Fault::Kill, Fault::Restart]
             .into_iter()
             .chain(is_kv.then_some(Fault::Late));
@@ -171,13 +180,15 @@ pub(super) fn plans(calls: &[Call], mask: &Mask) -> Vec<Plan> {
     let plans = chosen.into_iter().filter_map(|(.., fault, index)| {
         let (call, earlier) = calls.get(..=index)?.split_last()?;
         let point = points.entry(index).or_insert_with(|| point(call, earlier, mask, has_names));
-        Plan::read(&step(fault, point, call, mask))
+        Plan::of(schedule(fault, point, call, mask))
     });
     plans.collect()
 }
 
 fn point(call: &Call, earlier: &[Call], mask: &Mask, has_names: bool) -> Point {
-    let requests = Selector::default().method(call.method).prefix(mask.prefix(&call.key).to_vec());
+    let requests =
+        Selector { methods: Vec::from_iter(call.method.map(Methods::Only)), ..Selector::default() };
+    let requests = requests.prefix(mask.prefix(&call.key).to_vec());
     let requests =
         if has_names && call.client != UNNAMED { requests.client(&call.client) } else { requests };
     let same = earlier
@@ -186,25 +197,31 @@ fn point(call: &Call, earlier: &[Call], mask: &Mask, has_names: bool) -> Point {
     Point { number: same.count() as u64 + 1, requests }
 }
 
-fn step(fault: Fault, point: &Point, call: &Call, mask: &Mask) -> String {
+fn schedule(fault: Fault, point: &Point, call: &Call, mask: &Mask) -> Schedule {
     let watchers = Selector::default()
         .prefix(mask.prefix(call.watched.as_deref().unwrap_or_default()).to_vec());
-    match fault {
-        Fault::Lose => format!("at {point}: lose-response"),
-        Fault::Kill => format!("during {point}: kill leader, restart all"),
-        Fault::Fail if !call.is_write && ["range", "txn"].contains(&call.method) => {
-            format!("at {point}: fail-request leader-changed")
-        }
-        Fault::Fail => format!("at {point}: fail-request request-timed-out"),
-        Fault::Cancel => format!("at {point}: cancel-watch{watchers}"),
-        Fault::Compact => {
-            format!("at {point}: hold-watch{watchers}, after 100ms advance-revision, compact, heal")
-        }
-        Fault::Late => format!("at {point}: late-write"),
+    let (any, is_read) =
+        (Selector::default(), !call.is_write && call.method.is_some_and(Method::can_read_keys));
+    let (first, later) = match fault {
+        Fault::Lose => (Action::LoseResponse(any), vec![]),
+        Fault::Kill => (Action::Kill(Target::Leader), vec![Action::Restart(Target::All)]),
+        Fault::Fail if is_read => (Action::FailRequest(Error::LeaderChanged, any), vec![]),
+        Fault::Fail => (Action::FailRequest(Error::Timeout, any), vec![]),
+        Fault::Cancel => (Action::CancelWatch(watchers), vec![]),
+        Fault::Compact => (
+            Action::HoldWatch(watchers),
+            vec![Action::AdvanceRevision, Action::Compact, Action::Heal],
+        ),
+        Fault::Late => (Action::LateWrite(any), vec![]),
         Fault::Expire => {
-            let seconds = call.ttl.unwrap_or_default().saturating_add(EXPIRY).as_secs();
-            format!("at {point}: delay-request {seconds}s, hold-renewals one")
+            let delay = call.ttl.unwrap_or_default().saturating_add(EXPIRY);
+            (Action::DelayRequest(delay, any), vec![Action::HoldRenewals("one".into())])
         }
-        Fault::Restart => format!("during {point}: restart-command"),
-    }
+        Fault::Restart => (Action::RestartCommand, vec![]),
+    };
+    let pause = if fault == Fault::Compact { EVENT_TIME } else { Duration::ZERO };
+    let actions = [(Duration::ZERO, first)]
+        .into_iter()
+        .chain(later.into_iter().map(|action| (pause, action)));
+    Schedule::at_request(point, [Fault::Kill, Fault::Restart].contains(&fault), actions.collect())
 }

@@ -10,20 +10,24 @@ use std::time::{Duration, Instant};
 use futures_util::{StreamExt as _, stream};
 
 use super::Explorer;
-use super::judge::{self, Baseline, HANG, LATE_FAILURE, Met, OTHER_DATA, has_given_up};
+use super::calls::{BYTES_MAX, CALLS_MAX};
+use super::judge::{self, Baseline, HANG, LATE_FAILURE, Met, OTHER_DATA};
 use super::known::Known;
 use super::outcome::{Exploration, Report, Symptom, Verdict};
 use super::plan::{self, Fault, Plan};
 use super::trial::{self, Subject, Trial};
+use crate::testing::actions::Action;
+use crate::testing::actions::method::Methods;
+use crate::testing::actions::selector::Selector;
 use crate::testing::error::Error;
+use crate::testing::faults::layer::Point;
 use crate::testing::schedule::Schedule;
-use crate::testing::timeline::trace::{BYTES_MAX, CALLS_MAX, WATCH};
 
 /// The number of clean runs without a delay, and the most with the controls.
 const CLEAN_RUNS: usize = 3;
 const CLEAN_RUNS_MAX: usize = 10;
-/// One more clean run has this schedule, so that what depends on the time varies.
-const SLOW: &str = "at the 1st write: delay-request 250ms";
+/// One more clean run has this delay of its first write, so that what depends on the time varies.
+const SLOW: Duration = Duration::from_millis(250);
 /// A control takes so much more time than the fault did, and at most so much.
 const CONTROL_MARGIN: Duration = Duration::from_millis(300);
 const CONTROL_MAX: Duration = Duration::from_secs(5);
@@ -115,8 +119,9 @@ impl<S: Subject> Search<'_, S> {
     async fn record(&self) -> Result<(), Error> {
         let limit = self.explorer.timeout.unwrap_or(self.explorer.budget.max(HANG_AGAIN_AFTER));
         let mut runs = vec![clean(self.run(None, false, limit).await?, 0)?];
-        let slow = SLOW.parse().ok();
-        let more = [slow.as_ref()].into_iter().chain([None; CLEAN_RUNS - 1]);
+        let slow =
+            delay(&Point { requests: Selector::default().of(Methods::Write), number: 1 }, SLOW);
+        let more = [Some(&slow)].into_iter().chain([None; CLEAN_RUNS - 1]);
         let more = stream::iter(more).map(|slow| self.run(slow, slow.is_some(), limit));
         let mut more = more.buffered(self.parallel.get()).collect::<Vec<_>>().await.into_iter();
         let slow =
@@ -151,7 +156,7 @@ impl<S: Subject> Search<'_, S> {
         plans.retain(|plan| texts.insert(plan.schedule.to_string()));
         result.plans =
             plans.iter().map(|plan| (plan.schedule.to_string(), Verdict::Left)).collect();
-        result.requests = shortest.calls.iter().filter(|call| call.method != WATCH).count();
+        result.requests = shortest.calls.iter().filter(|call| !call.is_watch()).count();
         result.program = shortest.timeline.program().to_owned();
         let seconds = shortest.length.as_secs_f64();
         self.say(&format!(
@@ -266,15 +271,9 @@ impl<S: Subject> Search<'_, S> {
         let next = later.iter().find(|one| one.method == call.method && one.error.is_none());
         let lost =
             next.map_or(call.ended, |next| next.sent.max(call.ended)).saturating_sub(call.sent);
-        for delay in [(lost + CONTROL_MARGIN).min(CONTROL_MAX), CONTROL_MARGIN] {
-            let step = format!(
-                "at {}: delay-request {}ms method={}",
-                plan.point,
-                delay.as_millis(),
-                call.method
-            );
-            let run =
-                self.run(step.parse().ok().as_ref(), true, self.limit(plan, HANG_AFTER)).await?;
+        for time in [(lost + CONTROL_MARGIN).min(CONTROL_MAX), CONTROL_MARGIN] {
+            let schedule = delay(&plan.point, time);
+            let run = self.run(Some(&schedule), true, self.limit(plan, HANG_AFTER)).await?;
             // A delay that is longer than the client's timeout is a fault.
             let usual = self.baseline.borrow().runs.iter().map(given_up).max();
             match run.end.code {
@@ -339,8 +338,14 @@ impl<S: Subject> Search<'_, S> {
     }
 }
 
+/// Delays the request at a point.
+fn delay(point: &Point, time: Duration) -> Schedule {
+    let requests = Selector { methods: point.requests.methods.clone(), ..Selector::default() };
+    Schedule::at_request(point, false, vec![(Duration::ZERO, Action::DelayRequest(time, requests))])
+}
+
 fn given_up(run: &Trial) -> usize {
-    run.calls.iter().filter(|call| has_given_up(call)).count()
+    run.calls.iter().filter(|call| call.has_given_up()).count()
 }
 
 /// Checks that a run without faults can be compared with others. So many have passed before it.

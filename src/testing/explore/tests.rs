@@ -1,13 +1,21 @@
-//! Tests of the parts that need no cluster.
+//! Tests of the parts of an exploration.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::calls::Call;
 use super::data::{Expected, Facts};
 use super::known::Known;
 use super::mask::Mask;
 use super::outcome::{Exploration, Report, Symptom, Verdict};
 use super::plan::{Fault, Plan, plans};
-use crate::testing::timeline::trace::{Call, Entry};
+use super::trial::{self, End, TrialReader};
+use crate::testing::Cluster;
+use crate::testing::actions::method::Method;
+use crate::testing::trace::Entry;
+use crate::testing::trace::file::replay;
 
 /// Reads `key=value key=value`.
 fn facts(text: &str) -> Facts {
@@ -59,13 +67,15 @@ fn only_what_is_the_same_in_the_clean_runs_is_compared() {
 #[test]
 fn the_first_and_the_last_of_similar_requests_get_faults() {
     let call = |method, key: String| {
-        let (key, is_write) = (Bytes::from(key), method == "put");
+        let (key, is_write) = (Bytes::from(key), method == Method::Put);
         let (ranges, value) = (vec![(key.clone(), Bytes::new())], is_write.then(Bytes::new));
-        Call { method, key, ranges, is_write, value, ..Call::default() }
+        Call { method: Some(method), key, ranges, is_write, value, ..Call::default() }
     };
     let calls = |id: &str| -> Vec<Call> {
         (0..100)
-            .flat_map(|n| [call("range", "a b".into()), call("put", format!("jobs/{id}{n}x"))])
+            .flat_map(|n| {
+                [call(Method::Range, "a b".into()), call(Method::Put, format!("jobs/{id}{n}x"))]
+            })
             .collect()
     };
     let runs = [calls("7"), calls("8")];
@@ -141,5 +151,37 @@ fn the_text_of_a_test_stays_text() {
                 && !page.contains('\u{1b}'),
             "{page}"
         );
+    }
+}
+
+#[tokio::test]
+async fn a_saved_trace_tells_the_same_as_its_run() {
+    let directory = tempfile::tempdir().unwrap();
+    let builder = Cluster::builder().members(1).save_traces(directory.path());
+    let test = async |cluster: &Arc<Cluster>, _| {
+        let etcd = cluster.connect(0);
+        etcd.put("a", vec![0xff, 0]).await.unwrap_err();
+        etcd.put("b\n", "\"é\"").await.unwrap();
+        Ok(End { code: Some(0), output: "done".to_owned() })
+    };
+    let schedule = "at the 1st put: lose-response".parse().unwrap();
+    let run = trial::run(&builder, &test, Some(&schedule), false, Duration::MAX).await.unwrap();
+    let mut reader = TrialReader::default();
+    replay(&std::fs::read_to_string(directory.path().join("1.jsonl")).unwrap(), &mut reader);
+    for trial in [run, reader.finish()] {
+        let calls = trial.calls.iter().map(|call| {
+            (
+                &call.key[..],
+                call.value.as_deref().unwrap(),
+                call.has_error(&[crate::Error::Timeout]),
+            )
+        });
+        assert_eq!(
+            Vec::from_iter(calls),
+            [(&b"a"[..], &[0xff, 0][..], true), (b"b\n", "\"é\"".as_bytes(), false)]
+        );
+        assert_eq!(trial.timeline.steps(), ["at the 1st put below a: lose-response"]);
+        assert_eq!((trial.end.code, &*trial.end.output), (Some(0), "done"));
+        assert!(trial.data.unwrap().names().any(|name| name == b"a"));
     }
 }

@@ -3,4 +3,3 @@
 pub(super) mod layer;
 pub(super) mod named_clients;
 pub(super) mod network;
-pub(super) mod selector;

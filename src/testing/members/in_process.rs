@@ -196,10 +196,11 @@ impl Member for InProcess {
         // etcd keeps its simple tokens in memory.
         let forgets = has_etcd_errors && config.auth_token.starts_with("simple");
         let forgotten = if forgets { self.seen.lock().last_token } else { 0 };
+        let index = self.identity.index;
         let hooks = Hooks {
             faults: Faults { gate: gate.clone(), disk: self.disk.clone(), has_etcd_errors },
             wire: network.wire(self.identity.index, gate.clone()),
-            layer: Arc::new(move |services| layer.wrap(services, forgotten)),
+            layer: Arc::new(move |services| layer.wrap(services, index, forgotten)),
         };
         let started =
             Server::start_with(config, OpenSockets::default(), Start::InTest(hooks)).await;

@@ -10,10 +10,13 @@ use std::collections::{BTreeSet, VecDeque};
 use std::str::FromStr;
 use std::time::Duration;
 
-use super::Schedule;
+use super::{Schedule, Timed, written};
 use crate::random::Rng;
+use crate::testing::actions::Action::{self, *};
+use crate::testing::actions::Target::{All, Follower, Leader};
+use crate::testing::actions::selector::Selector;
+use crate::testing::actions::selector::unknown;
 use crate::testing::error::Error;
-use crate::testing::faults::selector::unknown;
 
 /// What a fault needs to meet something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,77 +34,121 @@ pub(super) enum Need {
     OwnMembers,
 }
 
-/// A fault: its name, its kind and group in `--faults`, its need, and its actions. `{a|b}` is one of both. A run fills
-/// in `CLIENT`, `WRITE` and `LEASES`.
-type Fault = (&'static str, &'static str, &'static str, Need, &'static str);
+/// A fault of the mix.
+struct Fault {
+    name: &'static str,
+    /// Its names in `--faults`.
+    kind: &'static str,
+    group: &'static str,
+    need: Need,
+    actions: fn(&mut Draw<'_>) -> Timed,
+}
+
+/// What faults need to know of the program under test.
+#[derive(Default)]
+pub(super) struct Program {
+    /// Its named clients.
+    pub(super) clients: Vec<String>,
+    /// The kinds of writes that it repeats.
+    pub(super) writes: Vec<Selector>,
+    pub(super) longest_ttl: Duration,
+}
+
+/// Makes the random choices of a fault.
+struct Draw<'a> {
+    random: &'a mut Rng,
+    program: &'a Program,
+    need: Need,
+}
 
 const SHORT_LEASE: Need = Need::Lease(Duration::from_secs(10));
 /// The need of the first fault of a round, which has more time.
 const LONG_LEASE: Need = Need::Lease(Duration::from_secs(60));
 
-const FAULTS: &[Fault] = &[
-    ("kill", "kill", "members", Need::Nothing, "kill leader, after {1s|2s} restart all"),
-    ("kill all", "kill", "members", Need::Nothing, "kill all, after {1s|3s} restart all"),
-    ("stop", "stop", "members", Need::Nothing, "stop leader, after 500ms restart all"),
-    ("pause", "pause", "members", Need::Nothing, "pause leader, after 3s heal"),
-    ("isolate", "isolate", "members", Need::Followers, "isolate {leader|follower}, after 4s heal"),
-    ("no-leader", "no-leader", "members", Need::Followers, "no-leader 3s, after 3s heal"),
-    ("move", "move-leader", "members", Need::Followers, "move-leader follower"),
-    (
-        "cut off",
-        "isolate-client",
-        "clients",
-        Need::Nothing,
-        "isolate-client CLIENT, after {3s|3s|6s} heal",
-    ),
-    ("slow", "delay-client", "clients", Need::Nothing, "delay-client CLIENT 200ms, after 1s heal"),
-    ("drop", "drop-connections", "clients", Need::Nothing, "drop-connections CLIENT"),
-    ("lose", "lose-response", "requests", Need::Write, "lose-response WRITE"),
-    ("lose three", "lose-response", "requests", Need::Write, "lose-response count=3"),
-    ("late", "delay-request", "requests", Need::Write, "delay-request {1s|3s|6s} WRITE"),
-    (
-        "fail write",
-        "fail-request",
-        "requests",
-        Need::Write,
-        "fail-request {request-timed-out|proposal-dropped} WRITE",
-    ),
-    ("fail read", "fail-request", "requests", Need::Read, "fail-request leader-changed {|count=2}"),
-    (
-        "cancel",
-        "cancel-watch",
-        "watchers",
-        Need::Watcher,
-        "hold-watch, after 1s cancel-watch, heal",
-    ),
-    (
-        "cancel twice",
-        "cancel-watch",
-        "watchers",
-        Need::Watcher,
-        "hold-watch, after 1s cancel-watch count=2, heal",
-    ),
-    ("lag", "delay-watch", "watchers", Need::Watcher, "delay-watch 300ms, after 1s heal"),
-    ("pass", "compact", "watchers", Need::Watcher, "hold-watch, after {1s|3s|6s} compact-watch"),
-    ("compact", "compact", "watchers", Need::Nothing, "compact"),
-    ("lease", "hold-renewals", "sessions", SHORT_LEASE, "hold-renewals {one|LEASES}"),
-    ("token", "expire-tokens", "sessions", Need::Token, "expire-tokens"),
-    (
-        "outage",
-        LONG,
-        LONG,
-        Need::Nothing,
-        "{kill all, after 30s restart all|isolate-client CLIENT, after 30s heal|pause all, after 30s heal}",
-    ),
-    ("revoke", "expire-lease", OPERATOR, Need::Lease(Duration::MAX), "expire-lease {one|all}"),
-    (
-        "restore",
-        "restore-snapshot",
-        OPERATOR,
-        Need::OwnMembers,
-        "save-snapshot, after 2s restore-snapshot",
-    ),
-];
+/// Each entry has the fields of a [`Fault`]. Each action follows its time in milliseconds.
+macro_rules! faults {
+    (|$draw:ident| $($name:literal, $kind:expr, $group:expr, $need:expr => $($ms:expr; $action:expr),+;)+) => {
+        &[$(Fault {
+            name: $name,
+            kind: $kind,
+            group: $group,
+            need: $need,
+            actions: |#[allow(unused_variables, reason = "some faults have no choice")] $draw| {
+                vec![$((Duration::from_millis($ms), $action)),+]
+            },
+        }),+]
+    };
+}
+
+const FAULTS: &[Fault] = faults! { |draw|
+    "kill", "kill", "members", Need::Nothing => 0; Kill(Leader), draw.pick([1000, 2000]); Restart(All);
+    "kill all", "kill", "members", Need::Nothing => 0; Kill(All), draw.pick([1000, 3000]); Restart(All);
+    "stop", "stop", "members", Need::Nothing => 0; Stop(Leader), 500; Restart(All);
+    "pause", "pause", "members", Need::Nothing => 0; Pause(Leader), 3000; Heal;
+    "isolate", "isolate", "members", Need::Followers => 0; Isolate(draw.pick([Leader, Follower])), 4000; Heal;
+    "no-leader", "no-leader", "members", Need::Followers => 0; NoLeader(Duration::from_secs(3)), 3000; Heal;
+    "move", "move-leader", "members", Need::Followers => 0; MoveLeader(Follower);
+    "cut off", "isolate-client", "clients", Need::Nothing
+        => 0; IsolateClient(draw.client()), draw.pick([3000, 3000, 6000]); Heal;
+    "slow", "delay-client", "clients", Need::Nothing
+        => 0; DelayClient(draw.client(), Duration::from_millis(200)), 1000; Heal;
+    "drop", "drop-connections", "clients", Need::Nothing => 0; DropConnections(draw.client());
+    "lose", "lose-response", "requests", Need::Write => 0; LoseResponse(draw.write());
+    "lose three", "lose-response", "requests", Need::Write => 0; LoseResponse(any().count(3));
+    "late", "delay-request", "requests", Need::Write
+        => 0; DelayRequest(Duration::from_secs(draw.pick([1, 3, 6])), draw.write());
+    "fail write", "fail-request", "requests", Need::Write
+        => 0; FailRequest(draw.pick([crate::Error::Timeout, crate::Error::ProposalDropped]), draw.write());
+    "fail read", "fail-request", "requests", Need::Read
+        => 0; FailRequest(crate::Error::LeaderChanged, draw.pick([any(), any().count(2)]));
+    "cancel", "cancel-watch", "watchers", Need::Watcher => 0; HoldWatch(any()), 1000; CancelWatch(any()), 1000; Heal;
+    "cancel twice", "cancel-watch", "watchers", Need::Watcher
+        => 0; HoldWatch(any()), 1000; CancelWatch(any().count(2)), 1000; Heal;
+    "lag", "delay-watch", "watchers", Need::Watcher => 0; DelayWatch(Duration::from_millis(300), any()), 1000; Heal;
+    "pass", "compact", "watchers", Need::Watcher
+        => 0; HoldWatch(any()), draw.pick([1000, 3000, 6000]); CompactWatch(any());
+    "compact", "compact", "watchers", Need::Nothing => 0; Compact;
+    "lease", "hold-renewals", "sessions", SHORT_LEASE => 0; HoldRenewals(draw.leases().into());
+    "token", "expire-tokens", "sessions", Need::Token => 0; ExpireTokens;
+    "outage", LONG, LONG, Need::Nothing => 0; draw.outage(), 30_000; Heal, 30_000; Restart(All);
+    "revoke", "expire-lease", OPERATOR, Need::Lease(Duration::MAX) => 0; ExpireLease(draw.pick(["one", "all"]).into());
+    "restore", "restore-snapshot", OPERATOR, Need::OwnMembers => 0; SaveSnapshot, 2000; RestoreSnapshot;
+};
+
+fn any() -> Selector {
+    Selector::default()
+}
+
+impl Draw<'_> {
+    fn pick<T, const N: usize>(&mut self, choices: [T; N]) -> T {
+        Vec::from(choices).swap_remove(self.random.below(N))
+    }
+
+    /// One of several clients, or all.
+    fn client(&mut self) -> String {
+        let clients = &self.program.clients;
+        let one = clients.get(self.random.below(clients.len() + 1)).filter(|_| clients.len() > 1);
+        one.map_or("all", |name| name).to_owned()
+    }
+
+    /// A rare kind of writes gets as many faults as a frequent one.
+    fn write(&mut self) -> Selector {
+        let writes = &self.program.writes;
+        let one = writes.get(self.random.below(writes.len())).filter(|_| writes.len() > 1);
+        one.cloned().unwrap_or_default()
+    }
+
+    /// One lease, or all if they expire in time.
+    fn leases(&mut self) -> &'static str {
+        let are_short = matches!(self.need, Need::Lease(ttl) if self.program.longest_ttl <= ttl);
+        self.pick(["one", if are_short { "all" } else { "one" }])
+    }
+
+    fn outage(&mut self) -> Action {
+        let client = self.client();
+        self.pick([Kill(All), IsolateClient(client), Pause(All)])
+    }
+}
 
 /// Only a theme has these faults, because one takes a whole round.
 const LONG: &str = "long-outage";
@@ -149,7 +196,9 @@ pub struct Faults(BTreeSet<&'static str>);
 
 impl Default for Faults {
     fn default() -> Faults {
-        Faults(FAULTS.iter().filter(|fault| fault.2 != OPERATOR).map(|fault| fault.1).collect())
+        Faults(
+            FAULTS.iter().filter(|fault| fault.group != OPERATOR).map(|fault| fault.kind).collect(),
+        )
     }
 }
 
@@ -157,11 +206,11 @@ impl Faults {
     /// The groups, each with its kinds.
     pub fn groups() -> Vec<(&'static str, Vec<&'static str>)> {
         let group = |faults: &[Fault]| {
-            let mut kinds: Vec<_> = faults.iter().map(|fault| fault.1).collect();
+            let mut kinds: Vec<_> = faults.iter().map(|fault| fault.kind).collect();
             kinds.dedup();
-            Some((faults.first()?.2, kinds))
+            Some((faults.first()?.group, kinds))
         };
-        FAULTS.chunk_by(|one, other| one.2 == other.2).filter_map(group).collect()
+        FAULTS.chunk_by(|one, other| one.group == other.group).filter_map(group).collect()
     }
 
     /// Whether it has this kind.
@@ -174,7 +223,7 @@ impl FromStr for Faults {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Faults, Error> {
-        let table: Vec<_> = FAULTS.iter().map(|fault| (fault.1, fault.2)).collect();
+        let table: Vec<_> = FAULTS.iter().map(|fault| (fault.kind, fault.group)).collect();
         select(text, &table, Faults::default().0).map(Faults)
     }
 }
@@ -211,7 +260,7 @@ pub(crate) fn select(
 /// Chooses one fault after the other.
 pub(super) struct Mix {
     faults: Vec<&'static Fault>,
-    pub(super) random: Rng,
+    random: Rng,
     seed: u64,
     /// The number of rounds that have ended.
     rounds: u64,
@@ -228,7 +277,7 @@ pub(super) struct Mix {
 impl Mix {
     pub(super) fn new(seed: u64, faults: &Faults) -> Mix {
         Mix {
-            faults: FAULTS.iter().filter(|fault| faults.contains(fault.1)).collect(),
+            faults: FAULTS.iter().filter(|fault| faults.contains(fault.kind)).collect(),
             random: Rng::new(seed),
             seed,
             rounds: 0,
@@ -251,8 +300,9 @@ impl Mix {
     pub(super) fn next(
         &mut self,
         now: Duration,
+        program: &Program,
         has: impl Fn(Need) -> bool,
-    ) -> Option<(String, Need, Duration)> {
+    ) -> Option<(Timed, Need, Duration)> {
         if self.began.is_none() {
             self.begin_round(now);
         }
@@ -260,10 +310,13 @@ impl Mix {
         let is_last = lasted >= ROUND;
         let is_first = self.since_theme.is_none() && !is_last;
         let need = |fault: &Fault| {
-            if is_first && fault.3 == SHORT_LEASE && self.theme == Some(fault) {
+            if is_first
+                && fault.need == SHORT_LEASE
+                && self.theme.is_some_and(|theme| theme.name == fault.name)
+            {
                 LONG_LEASE
             } else {
-                fault.3
+                fault.need
             }
         };
         let is_due = lasted < ROUND_MAX
@@ -272,7 +325,7 @@ impl Mix {
             self.theme.filter(|theme| is_due && has(need(theme))).map(|theme| (theme, need(theme)));
         let fault = match theme {
             None if is_last => None,
-            None => Some(self.other(&has).map(|fault| (fault, fault.3))?),
+            None => Some(self.other(&has).map(|fault| (fault, fault.need))?),
             theme => theme,
         };
         self.since_theme =
@@ -285,8 +338,8 @@ impl Mix {
         if is_last {
             (self.began, self.rounds) = (None, self.rounds + 1);
         }
-        let (actions, need) = fault.map_or(("", Need::Nothing), |(fault, need)| (fault.4, need));
-        Some((self.chosen(actions), need, calm))
+        let Some((fault, need)) = fault else { return Some((Vec::new(), Need::Nothing, calm)) };
+        Some(((fault.actions)(&mut Draw { random: &mut self.random, program, need }), need, calm))
     }
 
     fn names(&self) -> &'static [&'static str] {
@@ -297,39 +350,33 @@ impl Mix {
     }
 
     fn begin_round(&mut self, now: Duration) {
-        let named = |name: &&str| self.faults.iter().copied().find(|fault| fault.0 == *name);
+        let named = |name: &&str| self.faults.iter().copied().find(|fault| fault.name == *name);
         let (theme, first) =
             (self.names().first().and_then(named), self.names().iter().skip(1).filter_map(named));
         let queue: VecDeque<_> = first.collect();
         // The user has asked for the faults of an operator.
-        let is_chosen =
-            |fault: &&&Fault| fault.2 == OPERATOR || fault.2 != LONG && self.random.one_in(2);
+        let is_chosen = |fault: &&&Fault| {
+            fault.group == OPERATOR || fault.group != LONG && self.random.one_in(2)
+        };
         self.subset = self.faults.iter().filter(is_chosen).copied().collect();
         (self.began, self.theme, self.queue, self.since_theme) = (Some(now), theme, queue, None);
     }
 
     /// The next fault that has what it needs. If the subset has none, any will do.
     fn other(&mut self, has: &impl Fn(Need) -> bool) -> Option<&'static Fault> {
-        let short: Vec<_> = self.faults.iter().copied().filter(|fault| fault.2 != LONG).collect();
+        let short: Vec<_> =
+            self.faults.iter().copied().filter(|fault| fault.group != LONG).collect();
         let all = if short.is_empty() { self.faults.clone() } else { short };
         for mut more in [Vec::new(), self.subset.clone(), all] {
-            more.retain(|fault| !self.queue.contains(fault));
+            more.retain(|fault| self.queue.iter().all(|next| next.name != fault.name));
             while !more.is_empty() {
                 self.queue.push_back(more.swap_remove(self.random.below(more.len())));
             }
-            if let Some(index) = self.queue.iter().position(|fault| has(fault.3)) {
+            if let Some(index) = self.queue.iter().position(|fault| has(fault.need)) {
                 return self.queue.remove(index);
             }
         }
         None
-    }
-
-    /// Replaces each `{a|b}` by one of its parts.
-    fn chosen(&mut self, actions: &str) -> String {
-        let parts = actions
-            .split(['{', '}'])
-            .map(|part| self.random.pick(&part.split('|').collect::<Vec<_>>()));
-        parts.collect::<String>().trim_end().to_owned()
     }
 }
 
@@ -342,18 +389,13 @@ impl Schedule {
         let (mut mix, mut text) = (Mix::new(seed, &Faults::default()), String::new());
         let (mut calm, has) = (mix.first_calm(), |need| need != Need::Followers || members > 1);
         let mut now = calm;
-        while let Some((actions, _, after)) = mix.next(now, has).filter(|_| now < LENGTH) {
-            if !actions.is_empty() {
-                let actions =
-                    actions.replace(" WRITE", "").replace("CLIENT", "all").replace("LEASES", "all");
-                text.push_str(&format!(
-                    "after {}ms: {actions}\n",
-                    std::mem::take(&mut calm).as_millis()
-                ));
-                now += format!("at 0s: {actions}")
-                    .parse::<Schedule>()
-                    .expect("a fault is a step")
-                    .end();
+        let program = Program::default();
+        while let Some((actions, _, after)) = mix.next(now, &program, has).filter(|_| now < LENGTH)
+        {
+            if let Some((length, _)) = actions.last() {
+                let pause = std::mem::take(&mut calm).as_millis();
+                text.push_str(&format!("after {pause}ms: {}\n", written(&actions)));
+                now += *length;
             }
             (calm, now) = (calm + after, now + after);
         }
@@ -383,14 +425,9 @@ mod tests {
         let (mut mix, mut text) = (Mix::new(seed, &Faults::default()), String::new());
         let mut now = mix.first_calm();
         while mix.rounds == 0 {
-            let (actions, _, calm) = mix.next(now, |_| true).unwrap();
-            text.push_str(&format!("at {now:?}: {actions}\n"));
-            let pauses =
-                actions.split("after ").skip(1).map(|rest| rest.split(' ').next().unwrap());
-            now += calm
-                + pauses
-                    .map(|pause| crate::config::parse_duration(pause).unwrap())
-                    .sum::<Duration>();
+            let (actions, _, calm) = mix.next(now, &Program::default(), |_| true).unwrap();
+            text.push_str(&format!("at {now:?}: {}\n", written(&actions)));
+            now += calm + actions.last().map_or(Duration::ZERO, |(length, _)| *length);
         }
         text
     }
@@ -400,14 +437,14 @@ mod tests {
         let all: Vec<String> = (0..10).map(|seed| first_round(seed) + "\n").collect();
         for (first, rounds) in all.windows(5).map(<[String]>::concat).enumerate() {
             for fault in [
-                "at 0ns: lose-response WRITE\n",
+                "at 0ns: lose-response\n",
                 "compact-watch",
                 "cancel-watch count=2",
                 "hold-renewals",
                 "expire-tokens",
                 "fail-request leader-changed",
                 ": isolate ",
-                "after 30s",
+                "after 30000ms",
             ] {
                 assert!(rounds.contains(fault), "seed {first} lacks {fault:?}: {rounds}");
             }
@@ -439,15 +476,19 @@ mod tests {
     fn a_mix_has_only_the_selected_faults_that_can_meet_something() {
         for (faults, first) in [
             ("Watchers, -compact", None),
-            ("long-outage", Some("30s")),
+            ("long-outage", Some("30000ms")),
             ("operator", Some("snapshot")),
         ] {
             for seed in 0..5 {
                 let mut mix = Mix::new(seed, &faults.parse().unwrap());
-                let next = mix
-                    .next(Duration::ZERO, |need| [Need::Nothing, Need::OwnMembers].contains(&need));
+                let next = mix.next(Duration::ZERO, &Program::default(), |need| {
+                    [Need::Nothing, Need::OwnMembers].contains(&need)
+                });
                 assert_eq!(next.is_some(), first.is_some(), "{faults}");
-                assert!(next.zip(first).is_none_or(|((actions, ..), part)| actions.contains(part)));
+                assert!(
+                    next.zip(first)
+                        .is_none_or(|((actions, ..), part)| written(&actions).contains(part))
+                );
             }
         }
         let faults: Faults = "+expire-lease -pause".parse().unwrap();

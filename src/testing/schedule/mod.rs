@@ -36,10 +36,9 @@ pub use self::mix::Faults;
 pub(super) use self::mix::select;
 use crate::config::{closest, parse_duration};
 use crate::random::Rng;
-use crate::testing::actions::{Action, InvalidAction, Target};
-use crate::testing::faults::layer::{Point, check_error};
-use crate::testing::faults::selector::READ_METHODS;
-use crate::testing::timeline::met::Meets;
+use crate::testing::actions::method::Methods;
+use crate::testing::actions::{Action, InvalidAction, Meets, Target, occasion};
+use crate::testing::faults::layer::Point;
 
 /// The most actions of a schedule. It limits the memory of a run and the size of its report.
 const MAX_EVENTS: u128 = 10_000;
@@ -59,6 +58,9 @@ pub struct Schedule {
     has_end: bool,
 }
 
+/// Actions, each with its time after the first.
+pub(super) type Timed = Vec<(Duration, Action)>;
+
 /// A step that waits for a request.
 #[derive(Debug, Clone)]
 struct Awaiting {
@@ -67,24 +69,27 @@ struct Awaiting {
     /// Whether its actions follow the effect of the request.
     is_during: bool,
 
-    /// Each with its time after the first.
-    actions: Vec<(Duration, Action)>,
+    actions: Timed,
 }
 
 /// The step with those that follow it.
 impl fmt::Display for Awaiting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}:", if self.is_during { "during" } else { "at" }, self.point)?;
-        let mut before = Duration::ZERO;
-        for (index, (time, action)) in self.actions.iter().enumerate() {
-            f.write_str(if index > 0 { ", " } else { " " })?;
-            match time.saturating_sub(std::mem::replace(&mut before, *time)).as_millis() {
-                0 => write!(f, "{action}")?,
-                pause => write!(f, "after {pause}ms {action}")?,
-            }
-        }
-        Ok(())
+        let word = if self.is_during { "during" } else { "at" };
+        write!(f, "{word} {}: {}", self.point, written(&self.actions))
     }
+}
+
+/// What [`list`] reads.
+fn written(actions: &[(Duration, Action)]) -> String {
+    let mut before = Duration::ZERO;
+    let texts = actions.iter().map(|(time, action)| {
+        match time.saturating_sub(std::mem::replace(&mut before, *time)).as_millis() {
+            0 => action.to_string(),
+            pause => format!("after {pause}ms {action}"),
+        }
+    });
+    texts.collect::<Vec<_>>().join(", ")
 }
 
 /// An action of a [`Schedule`] and its time.
@@ -145,8 +150,7 @@ struct Step {
 
 #[derive(Debug, Clone)]
 enum Actions {
-    /// Each with its time after the first.
-    Listed(Vec<(Duration, Action)>),
+    Listed(Timed),
     /// One of these each time.
     Random(Vec<Choice>),
 }
@@ -205,6 +209,17 @@ impl Schedule {
                 Actions::Listed(actions) => is_fault(actions),
                 Actions::Random(_) => true,
             })
+    }
+
+    /// A schedule with one step, which waits for a request. See [`Awaiting::is_during`].
+    pub(super) fn at_request(point: &Point, is_during: bool, actions: Timed) -> Schedule {
+        let mut step = Awaiting { text: String::new(), point: point.clone(), is_during, actions };
+        step.text = step.to_string();
+        if let Some((_, action)) = step.actions.first_mut().filter(|_| !is_during) {
+            aim(action, point);
+        }
+        let (text, steps, end) = (step.text.clone(), Vec::new(), Duration::ZERO);
+        Schedule { text, seed: 1, steps, awaiting: vec![step], end, has_end: false }
     }
 
     /// The request and the first action of its first step that waits for a request.
@@ -332,10 +347,17 @@ impl Schedule {
                 ));
             }
             let (point, mut actions) = (point?, list(what)?);
-            actions
-                .first_mut()
-                .filter(|_| !is_during)
-                .map_or(Ok(()), |(_, action)| aim(action, &point))?;
+            if let Some((_, action)) = actions.first_mut().filter(|_| !is_during) {
+                if let (Action::FailRequest(error, _), [methods]) =
+                    (&*action, &point.requests.methods[..])
+                    && *methods != Methods::Any
+                {
+                    occasion::check(error, Some(methods)).map_err(|reason| {
+                        reason.replace("leave out the method", "name another request")
+                    })?;
+                }
+                aim(action, &point);
+            }
             self.awaiting.push(Awaiting { text: text.to_owned(), point, is_during, actions });
             *follows_request = true;
             return Ok(true);
@@ -364,21 +386,11 @@ impl Schedule {
 }
 
 /// Lets a fault of requests meet the request at a point. Without a method, it would wait for a write.
-fn aim(action: &mut Action, point: &Point) -> Result<(), String> {
-    let method = point.requests.methods.concat();
-    if let Action::FailRequest(error, _) = action
-        && method != "any"
-    {
-        check_error(error, Some(&method))
-            .map_err(|reason| reason.replace("leave out the method", "name another request"))?;
+fn aim(action: &mut Action, point: &Point) {
+    if let Some(requests) = action.requests().filter(|requests| requests.methods.is_empty()) {
+        let selects_reads = |methods: &&Methods| methods.only_reads() || **methods == Methods::Any;
+        requests.methods.extend(point.requests.methods.iter().filter(selects_reads).cloned());
     }
-    if let Some(requests) = action.requests()
-        && requests.methods.is_empty()
-        && (["read", "any"].contains(&&*method) || READ_METHODS.contains(&&*method))
-    {
-        requests.methods.push(method);
-    }
-    Ok(())
 }
 
 /// A line that is no step.
@@ -578,7 +590,7 @@ fn pieces(text: &str) -> Result<Vec<String>, String> {
 }
 
 /// Reads `kill leader, after 2s restart all`.
-fn list(text: &str) -> Result<Vec<(Duration, Action)>, String> {
+fn list(text: &str) -> Result<Timed, String> {
     let mut time = Duration::ZERO;
     let mut actions = Vec::new();
     for piece in pieces(text)? {

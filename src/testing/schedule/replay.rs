@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::testing::actions::Action;
-use crate::testing::timeline::met::Meets;
+use crate::testing::actions::Meets;
 use crate::testing::timeline::{ActionRecord, Timeline};
 
 /// A fault that the end of a run has cut off lasts so much longer when it is repeated.
@@ -29,10 +29,10 @@ impl Timeline {
         let origin = self.origin.unwrap_or_default();
         let mut reached = self.reached.clone();
         for record in self.actions().iter().filter(|record| record.is_scheduled) {
-            let Ok(mut action) = record.action.parse::<Action>() else { continue };
+            let mut action = record.typed.clone();
             let mut begun = reached.iter_mut().filter(|(at, ..)| *at <= record.at);
             if let Some((.., actions)) =
-                begun.find(|(.., actions)| actions.first() == Some(&record.action))
+                begun.find(|(.., actions)| actions.first() == Some(&action))
             {
                 actions.remove(0);
                 continue;

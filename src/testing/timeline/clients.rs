@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::findings::{Finding, Findings};
-pub(crate) use super::seen::{Interruption, Put, Request, Seen, overlap, quoted, stem};
+
 use super::{MERGE_WITHIN, SLOW};
+use crate::testing::trace::seen::{Request, Seen, quoted};
 
 /// The most entries in each list of a client. Later ones are only counted, or are left out.
 const ENTRIES_MAX: usize = 2000;
@@ -92,33 +93,41 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    pub(super) fn record(&mut self, name: &str, now: Duration, seen: &Seen<'_>) {
+    pub(super) fn record(&mut self, name: &str, now: Duration, seen: &Seen) {
         if !self.all.iter().any(|client| client.name == name) {
             self.all.push(Client { name: name.to_owned(), ..Client::default() });
         }
         self.findings.record(name, now, seen);
         let Some(client) = self.all.iter_mut().find(|client| client.name == name) else { return };
         match *seen {
-            Seen::Call { request, took, error } => client.call(now, request, took, error),
+            Seen::Call { ref request, took, ref error, is_ambiguous } => {
+                let error = error.as_ref().map(ToString::to_string);
+                client.call(
+                    now,
+                    request,
+                    took,
+                    error.as_deref().map(|error| (error, is_ambiguous)),
+                );
+            }
             Seen::Granted { lease, .. } => {
                 client.begin(now, Held::Session, format!("{lease:x}"), lease)
             }
             Seen::Revoked(lease) => {
                 self.all.iter_mut().for_each(|one| one.end(now, false, lease, None))
             }
-            Seen::Locked { key, lease } => client.begin(now, Held::Lock, quoted(key), lease),
-            Seen::Watching { number, range, .. } => {
+            Seen::Locked { ref key, lease } => client.begin(now, Held::Lock, quoted(key), lease),
+            Seen::Watching { number, ref range, .. } => {
                 client.begin(now, Held::Watch, quoted(&range.0), number as i64)
             }
-            Seen::WatchEnded { number, interruption, .. } => {
+            Seen::WatchEnded { number, ref interruption, .. } => {
                 client.end(
                     now,
                     true,
                     number as i64,
-                    interruption.map(|how| how.to_string()).as_deref(),
+                    interruption.as_ref().map(ToString::to_string).as_deref(),
                 );
             }
-            Seen::Wrote { .. } | Seen::Renewed { .. } | Seen::Other => {}
+            _ => {}
         }
     }
 
@@ -155,7 +164,7 @@ impl Client {
         self.ambiguous += u64::from(is_ambiguous);
         self.failed += u64::from(!is_ambiguous);
         let (from, method, has_room) =
-            (now.saturating_sub(took), request.method, self.failures.len() < ENTRIES_MAX);
+            (now.saturating_sub(took), request.method.name(), self.failures.len() < ENTRIES_MAX);
         let is_same = |last: &&mut Failure| {
             (last.method, &*last.error) == (method, error) && from <= last.to + MERGE_WITHIN
         };

@@ -1,41 +1,15 @@
 //! What each fault has met of the clients. A run in which no fault has met anything has tested nothing.
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::Timeline;
-use super::clients::{Interruption, Seen};
 use crate::error::Error;
+use crate::testing::actions::{Action, Meets};
+use crate::testing::trace::seen::{CallError, Interruption, Seen};
 
 /// The most faults that meet the same request.
 const MEETING_MAX: usize = 16;
-
-/// How the texts of these actions begin.
-const COMPACT: &str = "compact";
-const QUIET: &str = "quiet";
-
-/// What the fault of an action meets.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Meets {
-    /// The action is no fault.
-    Nothing,
-    /// The requests, watchers or leases that it selects. It records them itself.
-    Selected,
-    /// All that clients do until the cluster has recovered.
-    Traffic,
-    /// That, and open connections. Requests that it stops cannot be seen.
-    Connections,
-}
-
-/// What a timeline must know of an action.
-#[derive(Clone, Copy)]
-pub(crate) struct Kind<'a> {
-    pub(crate) meets: Meets,
-    /// The client, if it is a fault of only one.
-    pub(crate) client: Option<&'a str>,
-    pub(crate) is_scheduled: bool,
-}
 
 /// What a fault has met.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -88,12 +62,9 @@ impl Timeline {
     }
 
     /// Completes the record of an action that begins.
-    pub(super) fn record_kind(
-        &mut self,
-        index: usize,
-        Kind { meets, client, is_scheduled }: Kind<'_>,
-    ) {
+    pub(super) fn record_kind(&mut self, index: usize, is_scheduled: bool) {
         let Some(action) = self.actions.get_mut(index) else { return };
+        let (meets, client) = (action.typed.meets(), action.typed.client());
         (action.met, action.is_scheduled) =
             ((meets != Meets::Nothing).then(Met::default), is_scheduled);
         if meets != Meets::Nothing {
@@ -103,7 +74,7 @@ impl Timeline {
                 broad,
                 (meets == Meets::Connections).then_some(client),
             );
-        } else if action.action == QUIET {
+        } else if action.typed == Action::Quiet {
             self.meeting.clear();
         }
         if [Meets::Traffic, Meets::Connections].contains(&meets) {
@@ -112,37 +83,27 @@ impl Timeline {
         }
     }
 
-    /// Records that the last action with this text has met something. `first` describes that, and its point.
-    pub(crate) fn record_met(
+    /// Records that the last such action has met something.
+    pub(super) fn record_met(
         &mut self,
         now: Duration,
-        text: &str,
-        first: impl FnOnce() -> (String, Option<String>),
+        action: &Action,
+        what: &str,
+        point: Option<&String>,
     ) {
-        self.clients.findings.note_met(now, text);
-        let action = self.actions.iter_mut().rev().find(|action| action.action == text);
+        self.clients.findings.note_met(now, &action.to_string());
+        let action = self.actions.iter_mut().rev().find(|one| one.typed == *action);
         if let Some(met) = action.and_then(|action| action.met.as_mut()) {
-            met.add(first);
-        }
-    }
-
-    /// Records whether a member or a connection has a fault now, and which clients are connected.
-    pub(crate) fn record_situation(
-        &mut self,
-        now: Duration,
-        has_fault: bool,
-        connected: &[Arc<str>],
-    ) {
-        self.clients.findings.note_situation(now, has_fault, connected);
-        if !self.clients.findings.is_disturbed(now) {
-            self.meeting.clear();
+            met.add(|| (what.to_owned(), point.cloned()));
         }
     }
 
     /// Records what a client has done.
-    pub(crate) fn record_seen(&mut self, client: &str, now: Duration, seen: &Seen<'_>) {
+    pub(super) fn record_seen(&mut self, client: &str, now: Duration, seen: &Seen) {
+        if matches!(seen, Seen::Connected | Seen::Disconnected) {
+            return;
+        }
         self.clients.record(client, now, seen);
-        self.trace.iter_mut().for_each(|trace| trace.record(client, now, seen));
         let what = || match seen {
             Seen::Call { request, .. } => request.to_string(),
             Seen::Renewed { .. } => "a renewal".to_owned(),
@@ -151,12 +112,15 @@ impl Timeline {
         };
         let is_compacted = match seen {
             Seen::WatchEnded { interruption, .. } => *interruption == Some(Interruption::Compacted),
-            Seen::Call { error: Some((error, _)), .. } => *error == Error::Compacted.to_string(),
+            Seen::Call { error, .. } => *error == Some(CallError::Answer(Error::Compacted)),
             _ => false,
         };
         if is_compacted {
-            let action =
-                self.actions.iter_mut().rev().find(|action| action.action.starts_with(COMPACT));
+            let action = self
+                .actions
+                .iter_mut()
+                .rev()
+                .find(|one| matches!(one.typed, Action::Compact | Action::CompactWatch(_)));
             action
                 .and_then(|action| action.met.as_mut())
                 .into_iter()

@@ -13,10 +13,8 @@
 
 pub mod clients;
 mod findings;
-pub(super) mod journal;
 pub(super) mod met;
-mod seen;
-pub(super) mod trace;
+mod reader;
 
 use std::collections::BTreeMap;
 use std::iter::once;
@@ -25,8 +23,10 @@ use std::time::{Duration, SystemTime};
 use self::clients::{Client, Clients};
 pub use self::findings::Finding;
 pub use self::met::Met;
-use self::trace::Trace;
+use crate::testing::actions::Action;
 use crate::testing::state::State;
+pub use crate::testing::trace::Lane;
+use crate::testing::trace::Situation;
 
 /// The kind of requests that write a key.
 pub const WRITES: &str = "writes";
@@ -72,25 +72,16 @@ pub struct Timeline {
     /// The steps whose requests never came.
     pub(crate) unreached: Vec<String>,
     /// The other such steps, unless they have only a fault of requests: their times, texts and actions.
-    pub(crate) reached: Vec<(Duration, String, Vec<String>)>,
-    /// Each request, if somebody needs that.
-    pub(crate) trace: Option<Trace>,
+    pub(crate) reached: Vec<(Duration, String, Vec<Action>)>,
+    situation: Situation,
+    /// The indexes of the actions that have not ended, by their numbers.
+    acting: BTreeMap<u64, usize>,
     /// The command under test, and the end of its output.
     pub(super) command: Option<(String, String)>,
     verdict: Option<Verdict>,
     // Computed when the run has ended.
     leaders: Vec<Leader>,
     kinds: Vec<Kind>,
-}
-
-/// Whom a fault concerns.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Lane {
-    /// The member with this name.
-    Member(String),
-    /// The client with this name.
-    Client(String),
 }
 
 /// A fault that lasted for some time.
@@ -164,6 +155,7 @@ pub struct ActionRecord {
     pub error: Option<String>,
     /// What it has met of the clients. `None` if it is no fault.
     pub met: Option<Met>,
+    pub(crate) typed: Action,
     /// Whether a schedule has caused it, and not a request.
     pub(crate) is_scheduled: bool,
     /// Whether it has had its effect, or has failed.
@@ -257,11 +249,12 @@ pub(crate) struct Counts {
 /// Recording.
 impl Timeline {
     pub(crate) fn new(program: &str, schedule: String, seed: u64) -> Timeline {
-        Timeline { program: program.to_owned(), schedule, seed, ..Timeline::default() }
+        let began = Some(SystemTime::now());
+        Timeline { program: program.to_owned(), schedule, seed, began, ..Timeline::default() }
     }
 
     /// Records what a member does now. States that did not change take no memory.
-    pub(crate) fn record_member(&mut self, name: &str, now: MemberState) {
+    fn record_member(&mut self, name: &str, now: MemberState) {
         let index = self.members.iter().position(|member| member.name == name);
         let index = index.unwrap_or_else(|| {
             self.members.push(Member { name: name.to_owned(), states: Vec::new() });
@@ -275,7 +268,7 @@ impl Timeline {
     }
 
     /// Records the faults that there are now. The others have ended.
-    pub(crate) fn record_faults(&mut self, now: Duration, present: &[(Lane, String)]) {
+    fn record_faults(&mut self, now: Duration, present: &[(Lane, String)]) {
         let mut new: Vec<_> = present.iter().collect();
         self.open_faults.retain(|index| {
             let Some(fault) = self.faults.get_mut(*index) else { return false };
@@ -291,12 +284,7 @@ impl Timeline {
     }
 
     /// Records that an action begins. Returns its index, for [`Timeline::record_effect`].
-    pub(crate) fn record_action(
-        &mut self,
-        at: Duration,
-        action: String,
-        member: Option<String>,
-    ) -> usize {
+    fn record_action(&mut self, at: Duration, action: &Action, member: Option<String>) -> usize {
         if self.actions.len() >= MAX_ENTRIES {
             return MAX_ENTRIES;
         }
@@ -304,7 +292,8 @@ impl Timeline {
         self.actions.push(ActionRecord {
             at,
             took: Duration::ZERO,
-            action,
+            action: action.to_string(),
+            typed: action.clone(),
             member,
             error,
             met: None,
@@ -315,12 +304,7 @@ impl Timeline {
     }
 
     /// Records that an action had its effect, or failed.
-    pub(crate) fn record_effect(
-        &mut self,
-        action: usize,
-        now: Duration,
-        result: Result<(), String>,
-    ) {
+    fn record_effect(&mut self, action: usize, now: Duration, result: Result<(), String>) {
         if let Some(action) = self.actions.get_mut(action) {
             action.took = now.saturating_sub(action.at);
             (action.error, action.has_ended) = (result.err(), true);
@@ -357,6 +341,7 @@ impl Timeline {
     /// Ends the recording.
     pub(crate) fn finish(&mut self, length: Duration) {
         self.length = length;
+        self.advance(length);
         self.clients.finish(length);
         // Writes and reads come first, then the program's own requests.
         let rank =
@@ -682,7 +667,8 @@ pub(crate) mod tests {
     }
 
     fn act(timeline: &mut Timeline, at: u64, action: &str, member: Option<&str>) {
-        let index = timeline.record_action(ms(at), action.to_owned(), member.map(str::to_owned));
+        let index =
+            timeline.record_action(ms(at), &action.parse().unwrap(), member.map(str::to_owned));
         timeline.record_effect(index, ms(at + 1), Ok(()));
     }
 
@@ -864,7 +850,7 @@ pub(crate) mod tests {
     #[test]
     fn an_action_without_an_effect_has_an_error() {
         let mut timeline = Timeline::default();
-        timeline.record_action(ms(1), "kill leader".to_owned(), None);
+        timeline.record_action(ms(1), &"kill leader".parse().unwrap(), None);
         timeline.finish(ms(2));
         assert!(timeline.actions()[0].error.as_ref().unwrap().contains("no effect"));
     }

@@ -62,6 +62,11 @@ pub(crate) const FLAGS: &[Flag] = &[
         "least level of the members' log on standard error: debug, info, warn or error",
     ),
     string(
+        "save-traces",
+        "",
+        "write all that happens on each cluster to a file in this directory, for a bug report about a verdict",
+    ),
+    string(
         "schedule",
         "",
         "faults to cause, such as \"every 10s for 1m: kill leader, after 2s restart all\", or a file or pipe with them; default of run: a random mix",
@@ -149,7 +154,7 @@ pub(crate) const FLAGS: &[Flag] = &[
 ];
 
 /// The flags that shape a new cluster.
-const OF_START: [&str; 8] = [
+const OF_START: [&str; 9] = [
     "members",
     "client-ports",
     "program",
@@ -158,6 +163,7 @@ const OF_START: [&str; 8] = [
     "tls",
     "root-password",
     "log-level",
+    "save-traces",
 ];
 const OF_SCHEDULE: [&str; 3] = ["schedule", "report", "max-unavailable"];
 const OF_RUN: [&str; 14] = [
@@ -353,6 +359,7 @@ fn start(arguments: &Arguments, mode: Mode) -> Result<(), Failure> {
         builder: builder(arguments, members, mode)?
             .client_ports(ports.clone().into_iter().filter(|_| !has_command)),
         root_password,
+        saves_traces: path(arguments, "save-traces").is_some(),
         output: path(arguments, "output"),
         runs: has_command
             .then(|| runs::read(arguments, schedule.as_ref(), ports, is_explored))
@@ -417,6 +424,9 @@ fn builder(arguments: &Arguments, members: usize, mode: Mode) -> Result<Builder,
         (None, Mode::Serve) => builder,
         _ => builder.kvorum_errors(),
     };
+    if let Some(directory) = path(arguments, "save-traces") {
+        builder = builder.save_traces(directory);
+    }
     if arguments.is_set("tls") {
         builder = builder.tls();
     }

@@ -72,7 +72,7 @@ async fn command(
     environment: &Environment<'_>,
     limit: Duration,
 ) -> Result<End, Error> {
-    let (output, mut restart) = (Output::new(false, true), None);
+    let (output, mut restart) = (Output::new(false, true).traced(cluster), None);
     let code = loop {
         let start = |variables| Process::start(&runs.command, variables, &output, false);
         let processes = environment.clients.iter().map(start).collect::<Result<Vec<_>, _>>();

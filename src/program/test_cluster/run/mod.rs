@@ -115,8 +115,10 @@ impl Runner<'_> {
             let seed = runs.seed.wrapping_add(number - 1);
             let title = format!("run {number} of {}, seed {seed}", runs.count);
             say(&title);
-            let output =
-                Output::new(runs.parallel == 1 || runs.count == 1, options.report.is_some());
+            let output = Output::new(
+                runs.parallel == 1 || runs.count == 1,
+                options.report.is_some() || options.saves_traces,
+            );
             let trial = Trial {
                 runner: self,
                 seed,

@@ -117,7 +117,9 @@ impl Running<'_> {
         let (Trial { runner, output, .. }, clients) = (self.trial, &self.environment.clients);
         self.processes.take();
         let has_input = clients.len() == 1 && output.is_shown;
-        let start = |variables| Process::start(&runner.runs.command, variables, output, has_input);
+        let output = output.traced(self.cluster);
+        self.cluster.journal().started();
+        let start = |variables| Process::start(&runner.runs.command, variables, &output, has_input);
         self.processes.replace(clients.iter().map(start).collect::<Result<_, _>>()?);
         Ok(())
     }

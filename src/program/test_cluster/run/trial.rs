@@ -43,8 +43,9 @@ impl Trial<'_> {
         };
         let environment = Environment::new(options, runs, &cluster, slots).await?;
         let (mut timeline, end) = running::run(&self, &cluster, &environment).await?;
-        let verdict = self.judge(&cluster, &mut timeline, end);
         let output = self.output.end().await;
+        cluster.journal().ended(Some(end.0), output.clone());
+        let verdict = self.judge(&cluster, &mut timeline, end);
         let check =
             runs.check.as_ref().map(|check| format!("\n$ {check}  # --check")).unwrap_or_default();
         timeline.set_command(command_line(&runs.command) + &check, &output);

@@ -1,5 +1,7 @@
 //! What a unary call asks for: its keys, and whether it writes.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use crc32c::crc32c;
 
@@ -12,14 +14,14 @@ use crate::pb::etcdserverpb::{
 };
 use crate::pb::v3electionpb::{CampaignRequest, ProclaimRequest, ResignRequest};
 use crate::pb::v3lockpb::{LockRequest, UnlockRequest};
-use crate::testing::faults::selector::READ_METHODS;
-use crate::testing::timeline::clients::{Put, Request as Described};
+use crate::testing::actions::method::{Method, Methods};
+use crate::testing::trace::seen::{Put, Request as Described};
 
 /// A request.
 #[derive(Default)]
-pub(super) struct Call {
+pub(super) struct Call<D = Arc<Described>> {
     /// What the report needs.
-    pub(super) described: Described,
+    pub(super) described: D,
 
     /// Whether it reads or compacts at a revision that it names.
     pub(super) has_revision: bool,
@@ -34,22 +36,21 @@ pub(super) struct Call {
 
 impl Call {
     /// `None` if the frame has no request of this method. The server refuses that.
-    pub(super) fn read(method: &'static str, frame: &Bytes) -> Option<Call> {
-        let mut call = Call::default();
-        (call.described.method, call.described.is_write) =
-            (method, !READ_METHODS.contains(&method));
+    pub(super) fn read(method: Method, frame: &Bytes) -> Option<Call> {
+        let mut call = Call::<Described>::default();
+        (call.described.method, call.described.is_write) = (method, !method.only_reads());
         call.described.checksum = crc32c(frame);
         match method {
-            "range" => {
+            Method::Range => {
                 let range: RangeRequest = decode(frame)?;
                 call.described.is_serializable = range.serializable;
                 call.add(Request::RequestRange(range), None);
             }
-            "put" => call.add(Request::RequestPut(decode::<PutRequest>(frame)?), Some(true)),
-            "delete-range" => {
+            Method::Put => call.add(Request::RequestPut(decode::<PutRequest>(frame)?), Some(true)),
+            Method::DeleteRange => {
                 call.add(Request::RequestDeleteRange(decode::<DeleteRangeRequest>(frame)?), None);
             }
-            "txn" => {
+            Method::Txn => {
                 let txn: TxnRequest = decode(frame)?;
                 call.described.is_write = false;
                 call.described.is_serializable = true;
@@ -62,42 +63,41 @@ impl Call {
                 call.described.swap = is_swap(&txn).then_some(call.described.checksum);
                 call.add_txn(txn, [Some(true), Some(false)]);
             }
-            "compact" => call.number = decode::<CompactionRequest>(frame)?.revision,
-            "lease-revoke" => call.number = decode::<LeaseRevokeRequest>(frame)?.id,
-            "member-list" => {
+            Method::Compact => call.number = decode::<CompactionRequest>(frame)?.revision,
+            Method::LeaseRevoke => call.number = decode::<LeaseRevokeRequest>(frame)?.id,
+            Method::MemberList => {
                 call.described.is_serializable = !decode::<MemberListRequest>(frame)?.linearizable
             }
-            "lock" => {
+            Method::Lock => {
                 let LockRequest { name, lease } = decode(frame)?;
                 call.ask_for_lock(&name, lease);
             }
-            "campaign" => {
+            Method::Campaign => {
                 let CampaignRequest { name, lease, .. } = decode(frame)?;
                 call.ask_for_lock(&name, lease);
             }
-            "unlock" => call.release(decode::<UnlockRequest>(frame)?.key),
-            "resign" => call.release(decode::<ResignRequest>(frame)?.leader?.key),
-            "proclaim" => {
+            Method::Unlock => call.release(decode::<UnlockRequest>(frame)?.key),
+            Method::Resign => call.release(decode::<ResignRequest>(frame)?.leader?.key),
+            Method::Proclaim => {
                 call.described
                     .ranges
                     .push((decode::<ProclaimRequest>(frame)?.leader?.key, Bytes::new()));
             }
             _ => {}
         }
-        call.has_revision |= method == "compact";
-        Some(call)
+        call.has_revision |= method == Method::Compact;
+        let Call { described, has_revision, requires_leader, has_token, lock_lease, number } = call;
+        let described = Arc::new(described);
+        Some(Call { described, has_revision, requires_leader, has_token, lock_lease, number })
     }
 
-    /// Whether `method` of a selector means it: `write`, `read`, `any`, or its own method.
-    pub(super) fn is(&self, method: &str) -> bool {
-        let Described { is_write, method: own, .. } = self.described;
-        match method {
-            "write" => is_write,
-            "read" => !is_write && ["range", "txn"].contains(&own),
-            _ => method == "any" || method == own,
-        }
+    pub(super) fn is(&self, methods: &Methods) -> bool {
+        methods.selects(self.described.method, self.described.is_write)
     }
+}
 
+/// A request that is being read.
+impl Call<Described> {
     /// `branches` has [`Put::branch`] of its two lists.
     fn add_txn(&mut self, txn: TxnRequest, branches: [Option<bool>; 2]) {
         self.described.ranges.extend(txn.compare.into_iter().map(|one| (one.key, one.range_end)));

@@ -15,7 +15,7 @@ use super::Passing;
 use super::call::Call;
 use super::points::Held;
 use crate::os::task;
-use crate::testing::timeline::clients::overlap;
+use crate::testing::trace::seen::overlap;
 
 /// A write of `late-write` waits at most so long for another one.
 const LATE_MAX: Duration = Duration::from_secs(5);

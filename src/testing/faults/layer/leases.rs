@@ -16,7 +16,8 @@ use http_body_util::BodyExt as _;
 use super::Passing;
 use super::wire::{Frames, MESSAGE_BYTES_MAX, decode};
 use crate::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
-use crate::testing::timeline::clients::Seen;
+use crate::testing::actions::Action;
+use crate::testing::trace::seen::Seen;
 
 /// The most leases that are followed.
 const LEASES_MAX: usize = 100_000;
@@ -37,7 +38,7 @@ struct Lease {
     /// The revision at which its client last asked for a lock with it. The holder of a lock has the lowest one.
     locked: Option<i64>,
     /// The action that holds back its renewals.
-    held_by: Option<Arc<str>>,
+    held_by: Option<Arc<Action>>,
 }
 
 impl Leases {
@@ -88,7 +89,7 @@ impl Leases {
     }
 
     /// Holds back the renewals of a lease until it is removed, or until [`Leases::heal`].
-    pub(crate) fn hold(&mut self, id: i64, action: &Arc<str>) {
+    pub(crate) fn hold(&mut self, id: i64, action: &Arc<Action>) {
         self.entry(id).into_iter().for_each(|lease| lease.held_by = Some(Arc::clone(action)));
     }
 
@@ -109,7 +110,7 @@ impl Leases {
         due.collect()
     }
 
-    fn held_by(&self, id: i64) -> Option<Arc<str>> {
+    fn held_by(&self, id: i64) -> Option<Arc<Action>> {
         self.0.get(&id)?.held_by.clone()
     }
 }
@@ -132,7 +133,7 @@ pub(super) async fn pass(passing: Passing, request: Request) -> Response {
             if ttl > 0 {
                 super::quietly(&passing.layer.leases, |leases| leases.note(id, ttl, true));
             }
-            passing.record(&Seen::Renewed { lease: id, exists: ttl > 0 });
+            passing.record(Seen::Renewed { lease: id, exists: ttl > 0 });
         }
         part
     };
@@ -162,7 +163,7 @@ async fn next_request(
     let mut leases = passing.layer.leases.subscribe();
     let action = leases.borrow().held_by(id);
     if let Some(action) = action {
-        passing.layer.met(&action, || format!("a renewal of lease {id:x}"), None);
+        passing.layer.met(&action, format!("a renewal of lease {id:x}"), None);
         // The sender lives as long as `passing`, so this does not fail.
         let _ = leases.wait_for(|leases| leases.held_by(id).is_none()).await;
     }

@@ -37,7 +37,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch::Sender;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, broadcast};
 
-pub(crate) use self::errors::{check as check_error, needs_method};
 use self::late::Late;
 use self::leases::Leases;
 use self::points::Points;
@@ -45,23 +44,23 @@ pub(crate) use self::points::{Held, Point};
 pub(crate) use self::rules::Fault;
 use self::rules::Rules;
 use self::tokens::Tokens;
-pub(crate) use self::unary::GAVE_UP;
+
 pub(crate) use self::wire::failure;
 use super::named_clients::Names;
-use super::selector::{METHODS, Selector};
 use crate::client::remote::WATCH;
 use crate::invariant::Must as _;
-use crate::testing::timeline::clients::Seen;
-use crate::testing::timeline::journal::Journal;
+use crate::testing::actions::Action;
+use crate::testing::actions::method::PATHS;
+use crate::testing::actions::selector::Selector;
+use crate::testing::trace::Event;
+use crate::testing::trace::journal::Journal;
+use crate::testing::trace::seen::Seen;
 use crate::transport::listener::{Connection, Grpc};
 
 /// The header that marks the cluster's own calls.
 pub(crate) const OWN_CALL: &str = "kvorum-test-cluster";
 
 pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-
-/// The action that lets tokens expire.
-const EXPIRE_TOKENS: &str = "expire-tokens";
 
 /// A stream that has not read so many `cancel-watch` actions is cancelled.
 const CANCELS_MAX: usize = 64;
@@ -75,7 +74,7 @@ pub(crate) struct Layer {
     /// The numbers of the watchers that were created, and that have ended.
     watchers: [AtomicU64; 2],
     /// Watchers whose streams must end, and the action that says so.
-    cancels: broadcast::Sender<(Selector, Arc<str>)>,
+    cancels: broadcast::Sender<(Selector, Action)>,
     /// Whether a client has sent a request.
     is_used: Sender<bool>,
     /// All calls wait while this is locked for writing.
@@ -94,6 +93,7 @@ pub(crate) struct Layer {
 struct Passing {
     layer: Arc<Layer>,
     client: Arc<str>,
+    member: usize,
     services: Grpc,
 }
 
@@ -116,8 +116,8 @@ impl Layer {
         })
     }
 
-    /// These services behind the layer. They do not know the tokens up to the number `forgotten`.
-    pub(crate) fn wrap(self: &Arc<Self>, services: Grpc, forgotten: u64) -> Grpc {
+    /// The services of a member behind the layer. They do not know the tokens up to the number `forgotten`.
+    pub(crate) fn wrap(self: &Arc<Self>, services: Grpc, member: usize, forgotten: u64) -> Grpc {
         let layer = Arc::clone(self);
         Arc::new(move |request| {
             if request.headers().contains_key(OWN_CALL) {
@@ -126,8 +126,12 @@ impl Layer {
             layer.is_used.send_if_modified(|is_used| !std::mem::replace(is_used, true));
             let connection = request.extensions().get::<Arc<Connection>>();
             let client = layer.names.of(connection.and_then(|of| of.remote.zip(of.local)));
-            let passing =
-                Passing { layer: Arc::clone(&layer), client, services: Arc::clone(&services) };
+            let passing = Passing {
+                layer: Arc::clone(&layer),
+                client,
+                member,
+                services: Arc::clone(&services),
+            };
             Box::pin(async move { Ok(passing.pass(request, forgotten).await) })
         })
     }
@@ -140,9 +144,9 @@ impl Layer {
     }
 
     /// Ends the streams of these watchers.
-    pub(crate) fn cancel(&self, watchers: Selector, action: &str) {
+    pub(crate) fn cancel(&self, watchers: Selector, action: &Action) {
         // This fails if there is no stream.
-        let _ = self.cancels.send((watchers, action.into()));
+        let _ = self.cancels.send((watchers, action.clone()));
     }
 
     /// Notes that the store is compacted up to this revision.
@@ -152,9 +156,7 @@ impl Layer {
 
     /// Notes that these leases have ended, and that their clients did not ask for it.
     pub(crate) fn expired(&self, ids: &[i64]) {
-        self.journal.each(|timeline, now| {
-            ids.iter().for_each(|id| timeline.clients.record_expiry(now, *id))
-        });
+        ids.iter().for_each(|id| self.journal.write(&Event::Expired(*id)));
         self.leases.send_modify(|leases| ids.iter().for_each(|id| leases.remove(*id)));
     }
 
@@ -182,10 +184,9 @@ impl Layer {
     }
 
     /// Records that the fault of an action has met something.
-    pub(crate) fn met(&self, action: &str, what: impl Fn() -> String, point: Option<&Point>) {
-        self.journal.each(|timeline, now| {
-            timeline.record_met(now, action, || (what(), point.map(Point::to_string)));
-        });
+    pub(crate) fn met(&self, action: &Action, what: String, point: Option<&Point>) {
+        let (action, point) = (action.clone(), point.map(Point::to_string));
+        self.journal.write(&Event::Met { action, what, point });
     }
 }
 
@@ -193,17 +194,21 @@ impl Passing {
     async fn pass(self, mut request: Request, forgotten: u64) -> Response {
         if self.layer.turn.try_read().is_err() {
             // The fault that it waits for may end its connection.
-            self.record(&Seen::Other);
+            self.record(Seen::Other);
             drop(self.layer.turn.read().await);
         }
         let has_expired = self.layer.tokens.lock().check(request.headers_mut(), forgotten);
         if has_expired == Some(true) {
-            self.layer.met(EXPIRE_TOKENS, || format!("a token of client {}", self.client), None);
+            self.layer.met(
+                &Action::ExpireTokens,
+                format!("a token of client {}", self.client),
+                None,
+            );
         }
         let path = request.uri().path();
-        match (METHODS.iter().find(|(known, _)| *known == path), path) {
+        match (PATHS.iter().find(|(known, _)| *known == path), path) {
             (Some((_, method)), _) => {
-                unary::pass(self, method, request, has_expired.is_some()).await
+                unary::pass(self, *method, request, has_expired.is_some()).await
             }
             (_, WATCH) => watch::pass(self, request).await,
             (_, KEEP_ALIVE) => leases::pass(self, request).await,
@@ -216,7 +221,7 @@ impl Passing {
                 response
             }
             _ => {
-                self.record(&Seen::Other);
+                self.record(Seen::Other);
                 self.send(request).await
             }
         }
@@ -227,8 +232,9 @@ impl Passing {
         response
     }
 
-    fn record(&self, seen: &Seen) {
-        self.layer.journal.each(|timeline, now| timeline.record_seen(&self.client, now, seen));
+    fn record(&self, seen: Seen) {
+        let (name, member) = (Arc::clone(&self.client), self.member);
+        self.layer.journal.write(&Event::Client { name, member, seen });
     }
 }
 

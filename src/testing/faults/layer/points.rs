@@ -9,8 +9,9 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::call::Call;
-use crate::testing::faults::selector::{Selector, escaped, unescaped};
-use crate::testing::timeline::clients::stem;
+use crate::testing::actions::method::{Method, Methods};
+use crate::testing::actions::selector::{Selector, escaped, unescaped};
+use crate::testing::trace::seen::stem;
 
 /// The most kinds of requests that are counted with their keys.
 const KINDS_MAX: usize = 4096;
@@ -48,7 +49,7 @@ impl Waiting {
 }
 
 /// A client, a method, and the [stems](stem) of the keys.
-type Kind = (Arc<str>, &'static str, Vec<Bytes>);
+type Kind = (Arc<str>, Method, Vec<Bytes>);
 
 /// See the module documentation.
 #[derive(Default)]
@@ -103,12 +104,10 @@ impl fmt::Display for Point {
             (_, 2) => "nd",
             _ => "rd",
         };
-        write!(
-            f,
-            "the {}{end} {}",
-            self.number,
-            self.requests.methods.concat().replace("any", "request")
-        )?;
+        write!(f, "the {}{end}", self.number)?;
+        for methods in &self.requests.methods {
+            write!(f, " {}", if *methods == Methods::Any { "request" } else { methods.name() })?;
+        }
         self.requests
             .prefixes
             .iter()
@@ -161,7 +160,8 @@ impl Points {
                 && *method == call.described.method
                 && (prefix.is_empty() || stems.iter().any(|stem| stem.starts_with(prefix)))
         });
-        let requests = Selector::default().method(call.described.method).prefix(prefix.to_vec());
+        let requests =
+            Selector::default().of(Methods::Only(call.described.method)).prefix(prefix.to_vec());
         let requests = if names_client { requests.client(client) } else { requests };
         Point { requests, number: same.map(|(_, (count, _))| count).sum() }
     }
@@ -173,7 +173,9 @@ impl Points {
         };
         let kinds = self.counts.iter().filter(|(_, counted)| is_usual(counted));
         let selector = |(_, method, stems): &Kind| {
-            Selector::default().method(method).prefix(stems.first().cloned().unwrap_or_default())
+            Selector::default()
+                .of(Methods::Only(*method))
+                .prefix(stems.first().cloned().unwrap_or_default())
         };
         kinds.map(|(kind, _)| selector(kind)).collect()
     }
@@ -188,7 +190,7 @@ mod tests {
     #[test]
     fn the_point_of_a_request_finds_it_again() {
         let put = |key: &'static str| {
-            Call::read("put", &encode(&PutRequest { key: key.into(), ..Default::default() }))
+            Call::read(Method::Put, &encode(&PutRequest { key: key.into(), ..Default::default() }))
                 .unwrap()
         };
         let calls = ["/Orders/1", "other", "/Orders/all", "/Orders/x2"].map(put);

@@ -6,10 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::call::Call;
-use super::errors::{self, Occasion, is_possible, occasion};
+use super::errors::is_possible;
 use crate::error::Error;
 use crate::random::Rng;
-use crate::testing::faults::selector::{PARTS, Selector};
+use crate::testing::actions::Action;
+use crate::testing::actions::method::Methods;
+use crate::testing::actions::occasion::{Occasion, check, occasion};
+use crate::testing::actions::selector::{PARTS, Selector};
 
 /// The most faults of requests and watchers at a time.
 const RULES_MAX: usize = 1000;
@@ -31,7 +34,7 @@ struct Rule {
     fault: Fault,
     selector: Selector,
     /// The action that has caused it.
-    text: Arc<str>,
+    action: Arc<Action>,
     /// The number of requests that it can still meet.
     left: u32,
     /// Its own numbers, so that other rules do not change which requests it meets.
@@ -57,28 +60,28 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    /// Adds a fault, which the action `text` causes. The error says why that is impossible.
+    /// Adds a fault, which this action causes. The error says why that is impossible.
     pub(crate) fn add(
         &mut self,
         fault: Fault,
         selector: Selector,
-        text: &str,
+        action: &Action,
     ) -> Result<(), String> {
         selector.check_method()?;
         if let Fault::FailRequest(error) = &fault {
-            let methods = selector.methods.iter().map(|method| Some(method.as_str()));
+            let methods = selector.methods.iter().map(Some);
             let mut methods = methods.chain(selector.methods.is_empty().then_some(None));
-            methods.try_for_each(|method| errors::check(error, method))?;
+            methods.try_for_each(|method| check(error, method))?;
         }
         if self.rules.len() >= RULES_MAX {
             return Err(format!("{RULES_MAX} faults of requests have not ended; use heal"));
         }
         let left = selector.count.unwrap_or(if selector.parts.is_some() { u32::MAX } else { 1 });
         self.last += 1;
-        let (number, text) = (self.last, text.into());
+        let (number, action) = (self.last, Arc::new(action.clone()));
         let random = Rng::new(self.seed.wrapping_add(number << 32));
         let rule =
-            Rule { number, fault, selector, text, left, random, stays: false, first_held: None };
+            Rule { number, fault, selector, action, left, random, stays: false, first_held: None };
         self.rules.extend((left > 0).then_some(rule));
         Ok(())
     }
@@ -89,18 +92,18 @@ impl Rules {
     }
 
     /// Lets the fault of this action stay after a `heal`.
-    pub(crate) fn keep(&mut self, text: &str) {
+    pub(crate) fn keep(&mut self, action: &Action) {
         self.rules
             .iter_mut()
             .rev()
-            .filter(|rule| *rule.text == *text)
+            .filter(|rule| *rule.action == *action)
             .take(1)
             .for_each(|rule| rule.stays = true);
     }
 
     /// Ends the faults of this action, or of all.
-    pub(crate) fn end(&mut self, text: Option<&str>) {
-        self.rules.retain(|rule| text.is_some_and(|text| *rule.text != *text));
+    pub(crate) fn end(&mut self, action: Option<&Action>) {
+        self.rules.retain(|rule| action.is_some_and(|action| *rule.action != *action));
     }
 
     pub(crate) fn end_holds(&mut self) {
@@ -108,23 +111,23 @@ impl Rules {
     }
 
     /// `None` if the fault of this action has ended. Otherwise the lowest revision that it has held back.
-    pub(crate) fn find(&self, text: &str) -> Option<Option<i64>> {
-        self.rules.iter().rev().find(|rule| *rule.text == *text).map(|rule| rule.first_held)
+    pub(crate) fn find(&self, action: &Action) -> Option<Option<i64>> {
+        self.rules.iter().rev().find(|rule| *rule.action == *action).map(|rule| rule.first_held)
     }
 
     /// The actions whose faults have not ended, and that can concern this client.
     pub(crate) fn texts(&self, client: &str) -> Vec<String> {
         let rules = self.rules.iter().filter(|rule| rule.selector.has_client(client));
-        rules.map(|rule| rule.text.to_string()).collect()
+        rules.map(|rule| rule.action.to_string()).collect()
     }
 
     /// The first fault that is for this request, and its action. It counts the request.
-    pub(super) fn take(&mut self, client: &str, call: &Call) -> Option<(Fault, Arc<str>)> {
+    pub(super) fn take(&mut self, client: &str, call: &Call) -> Option<(Fault, Arc<Action>)> {
         let index =
             self.rules.iter_mut().position(|rule| rule.meets(client, call, self.has_auth))?;
         let rule = self.rules.get_mut(index)?;
         rule.left -= 1;
-        let found = (rule.fault.clone(), Arc::clone(&rule.text));
+        let found = (rule.fault.clone(), Arc::clone(&rule.action));
         if rule.left == 0 {
             self.rules.remove(index);
         }
@@ -138,7 +141,7 @@ impl Rules {
         client: &str,
         range: &[(Bytes, Bytes)],
         revision: Option<i64>,
-        mut meets: impl FnMut(u64, &Arc<str>),
+        mut meets: impl FnMut(u64, &Arc<Action>),
     ) -> Option<Duration> {
         let mut delay = Some(Duration::ZERO);
         for rule in self.rules.iter_mut().filter(|rule| rule.selector.concerns(client, range)) {
@@ -148,7 +151,7 @@ impl Rules {
                 _ => continue,
             }
             rule.first_held = rule.first_held.into_iter().chain(revision).min();
-            meets(rule.number, &rule.text);
+            meets(rule.number, &rule.action);
         }
         delay
     }
@@ -158,15 +161,17 @@ impl Rule {
     fn meets(&mut self, client: &str, call: &Call, has_auth: bool) -> bool {
         let usual = match &self.fault {
             Fault::FailRequest(error) if is_possible(error, call, has_auth) => {
-                let kind = if occasion(error) == Occasion::Reads { "read" } else { "write" };
-                call.is(kind) || *error == Error::TimeoutWaitAppliedIndex
+                let kind =
+                    if occasion(error) == Occasion::Reads { Methods::Read } else { Methods::Write };
+                call.is(&kind) || *error == Error::TimeoutWaitAppliedIndex
             }
-            Fault::LoseResponse if is_possible(&Error::Timeout, call, has_auth) => call.is("write"),
-            Fault::DelayRequest(_) => call.is("write"),
+            Fault::LoseResponse if is_possible(&Error::Timeout, call, has_auth) => {
+                call.is(&Methods::Write)
+            }
+            Fault::DelayRequest(_) => call.is(&Methods::Write),
             // A late lock could wait for ever.
             Fault::LateWrite
-                if call.is("write")
-                    && ["put", "delete-range", "txn"].contains(&call.described.method) =>
+                if call.is(&Methods::Write) && call.described.method.can_write_keys() =>
             {
                 true
             }
@@ -184,13 +189,16 @@ mod tests {
     use super::super::wire::encode;
     use super::*;
     use crate::pb::etcdserverpb::PutRequest;
+    use crate::testing::actions::method::Method;
 
     #[test]
     fn the_seed_decides_which_requests_a_probability_selects() {
-        let put = Call::read("put", &encode(&PutRequest::default())).unwrap();
+        let put = Call::read(Method::Put, &encode(&PutRequest::default())).unwrap();
         let met = |seed| {
             let mut rules = Rules { seed, ..Rules::default() };
-            rules.add(Fault::LoseResponse, Selector::default().probability(0.5), "").unwrap();
+            rules
+                .add(Fault::LoseResponse, Selector::default().probability(0.5), &Action::Heal)
+                .unwrap();
             (0..64).map(|_| rules.take("a", &put).is_some()).collect::<Vec<_>>()
         };
         assert!(met(1) == met(1) && met(1) != met(2));

@@ -1,5 +1,6 @@
 //! Passes a call with one request and one response on, with its fault, and records its result.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -23,34 +24,39 @@ use crate::error::Error;
 use crate::pb::etcdserverpb::{
     AuthenticateResponse, LeaseGrantResponse, MemberListResponse, PutResponse, TxnResponse,
 };
+use crate::testing::actions::method::Method;
 use crate::testing::faults::named_clients::UNNAMED;
-use crate::testing::timeline::clients::Seen;
-
-/// What a timeline has as the error of a call that got no response.
-pub(crate) const GAVE_UP: &str = "the client gave up, or its connection ended";
+use crate::testing::trace::seen::{CallError, Seen};
 
 /// A call that has not ended. If it is dropped so, its client has given up or is disconnected.
 struct Open<'a> {
     passing: &'a Passing,
     call: &'a Call,
     began: Instant,
-    error: Option<Status>,
+    result: Option<Result<(), Status>>,
 }
 
 impl Drop for Open<'_> {
     fn drop(&mut self) {
-        let request = &self.call.described;
-        let error = self.error.as_ref().map(|error| {
-            let is_unknown = [Code::Cancelled, Code::DeadlineExceeded].contains(&error.code());
-            (error.message(), request.is_write && (is_unknown || error_of(error).is_ambiguous()))
-        });
-        self.passing.record(&Seen::Call { request, took: self.began.elapsed(), error });
+        let (error, is_unknown) = match &self.result {
+            None => (Some(CallError::GaveUp), true),
+            Some(Ok(())) => (None, false),
+            Some(Err(status)) => {
+                let error = error_of(status);
+                let is_late = [Code::Cancelled, Code::DeadlineExceeded].contains(&status.code());
+                let is_unknown = is_late || error.is_ambiguous();
+                (Some(CallError::Answer(error)), is_unknown)
+            }
+        };
+        let (request, took) = (Arc::clone(&self.call.described), self.began.elapsed());
+        let is_ambiguous = request.is_write && is_unknown;
+        self.passing.record(Seen::Call { request, took, error, is_ambiguous });
     }
 }
 
 pub(super) async fn pass(
     passing: Passing,
-    method: &'static str,
+    method: Method,
     request: Request,
     has_token: bool,
 ) -> Response {
@@ -63,13 +69,13 @@ pub(super) async fn pass(
     let request = Request::from_parts(head, frame.into());
     let Some(call) = call else { return passing.send(request).await };
     let call = Call { requires_leader: requires_leader(request.headers()), has_token, ..call };
-    let error = Some(Status::cancelled(GAVE_UP));
-    let mut open = Open { passing: &passing, call: &call, began: Instant::now(), error };
+
+    let mut open = Open { passing: &passing, call: &call, began: Instant::now(), result: None };
     let answered = answer(&passing, &call, request).await;
-    open.error = match &answered {
-        Ok(response) => error_in(response.headers()),
-        Err(status) => Some(status.clone()),
-    };
+    open.result = Some(match &answered {
+        Ok(response) => error_in(response.headers()).map_or(Ok(()), Err),
+        Err(status) => Err(status.clone()),
+    });
     answered.unwrap_or_else(failure)
 }
 
@@ -105,7 +111,7 @@ async fn fault_of(
     let (fault, action) = quietly(&layer.rules, |rules| rules.take(client, call))?;
     let names_client = layer.names.all().len() > 1 && **client != *UNNAMED;
     let point = layer.points.lock().of(client, call, names_client);
-    layer.met(&action, || call.described.to_string(), Some(&point));
+    layer.met(&action, call.described.to_string(), Some(&point));
     Some(fault)
 }
 
@@ -129,10 +135,10 @@ async fn apply(
     request: Request,
     fault: Option<Fault>,
 ) -> Result<Response, Status> {
-    if call.is("lease-revoke") {
+    if call.described.method == Method::LeaseRevoke {
         // Its client has given the lease up, even if this request fails.
         passing.layer.leases.send_modify(|leases| leases.remove(call.number));
-        passing.record(&Seen::Revoked(call.number));
+        passing.record(Seen::Revoked(call.number));
     }
     let of = if request.uri().path().starts_with("/v3") { lock_status } else { status };
     let response = match &fault {
@@ -171,11 +177,14 @@ async fn note_effect(
     is_lost: bool,
 ) -> Result<Response, Status> {
     let method = call.described.method;
-    if method == "compact" {
+    if method == Method::Compact {
         passing.layer.compacted(call.number);
     }
-    let can_write = !call.described.put.is_empty() || method == "txn" && call.described.is_write;
-    if !can_write && !["lease-grant", "member-list", "authenticate"].contains(&method) {
+    let can_write =
+        !call.described.put.is_empty() || method == Method::Txn && call.described.is_write;
+    if !can_write
+        && ![Method::LeaseGrant, Method::MemberList, Method::Authenticate].contains(&method)
+    {
         return Ok(response);
     }
     let (head, body) = response.into_parts();
@@ -186,8 +195,8 @@ async fn note_effect(
     let mut frame = body.to_bytes();
     if can_write {
         let (header, succeeded) = match method {
-            "txn" => decode(&frame).map(|txn: TxnResponse| (txn.header, txn.succeeded)),
-            "put" => decode(&frame).map(|put: PutResponse| (put.header, true)),
+            Method::Txn => decode(&frame).map(|txn: TxnResponse| (txn.header, txn.succeeded)),
+            Method::Put => decode(&frame).map(|put: PutResponse| (put.header, true)),
             _ => Some((None, true)),
         }
         .unwrap_or_default();
@@ -196,18 +205,19 @@ async fn note_effect(
             call.lock_lease.zip(call.described.put.first()).filter(|_| succeeded)
         {
             quietly(&passing.layer.leases, |leases| leases.note_lock(lease, revision));
-            passing.record(&Seen::Locked { key: &first.key, lease });
+            passing.record(Seen::Locked { key: first.key.clone(), lease });
         }
-        passing.record(&Seen::Wrote { request: &call.described, revision, succeeded, is_lost });
-    } else if method == "authenticate" {
+        let request = Arc::clone(&call.described);
+        passing.record(Seen::Wrote { request, revision, succeeded, is_lost });
+    } else if method == Method::Authenticate {
         let login = decode::<AuthenticateResponse>(&frame).unwrap_or_default();
         passing.layer.tokens.lock().add(login.token.as_bytes());
-    } else if method == "lease-grant" {
+    } else if method == Method::LeaseGrant {
         // Nobody knows a lease whose response is lost.
         if let Some(LeaseGrantResponse { id, ttl, .. }) = decode(&frame).filter(|_| !is_lost) {
             quietly(&passing.layer.leases, |leases| leases.note(id, ttl, false));
             passing
-                .record(&Seen::Granted { lease: id, ttl: Duration::from_secs(ttl.unsigned_abs()) });
+                .record(Seen::Granted { lease: id, ttl: Duration::from_secs(ttl.unsigned_abs()) });
         }
     } else if let Some(mut list) = decode::<MemberListResponse>(&frame) {
         for member in &mut list.members {

@@ -26,13 +26,15 @@ use super::rules::Rules;
 use super::wire::{Frames, decode, encode, error_in, trailers};
 use super::{Passing, quietly, requires_leader};
 use crate::api::status::status;
+use crate::client::remote::error_of;
 use crate::error::Error;
 use crate::pb::etcdserverpb::watch_create_request::FilterType;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::pb::mvccpb::Event;
-use crate::testing::faults::selector::Selector;
-use crate::testing::timeline::clients::{Interruption, Seen, quoted};
+use crate::testing::actions::Action;
+use crate::testing::actions::selector::Selector;
+use crate::testing::trace::seen::{Interruption, Seen, quoted};
 
 /// A stream that holds so many bytes reads no more responses, so all its watchers wait.
 const HELD_BYTES_MAX: usize = 16 << 20;
@@ -55,10 +57,10 @@ struct Stream {
     /// The size of the responses in all queues.
     held_bytes: usize,
     rules: watch::Receiver<Rules>,
-    cancels: broadcast::Receiver<(Selector, Arc<str>)>,
+    cancels: broadcast::Receiver<(Selector, Action)>,
     requires_leader: bool,
     /// The error with which it has ended.
-    error: Option<String>,
+    error: Option<Error>,
 }
 
 struct Watcher {
@@ -130,7 +132,7 @@ impl Stream {
                     .values()
                     .find(|one| !one.is_lost && watchers.concerns(client, &one.range))
                 {
-                    layer.met(&action, || one.title(), None);
+                    layer.met(&action, one.title(), None);
                     return Some(Ok(self.end_with(trailers(&self.cancellation()))));
                 }
             }
@@ -161,16 +163,16 @@ impl Stream {
                         Err(error) => return Some(Err(error)),
                     }
                 }
-                watchers = self.cancels.recv() => cancel = Some(watchers.unwrap_or_default()),
+                watchers = self.cancels.recv() => cancel = Some(watchers.unwrap_or_else(|_| all_watchers())),
                 _ = self.rules.changed() => self.rules.mark_changed(),
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
             }
         }
     }
 
-    fn unread_cancel(&mut self) -> Option<(Selector, Arc<str>)> {
+    fn unread_cancel(&mut self) -> Option<(Selector, Action)> {
         match self.cancels.try_recv() {
-            Err(broadcast::error::TryRecvError::Lagged(_)) => Some(Default::default()),
+            Err(broadcast::error::TryRecvError::Lagged(_)) => Some(all_watchers()),
             other => other.ok(),
         }
     }
@@ -182,7 +184,7 @@ impl Stream {
 
     fn end_with(&mut self, last: Frame<Bytes>) -> Frame<Bytes> {
         self.responses = None;
-        self.error = last.trailers_ref().and_then(error_in).map(|error| error.message().to_owned());
+        self.error = last.trailers_ref().and_then(error_in).map(|error| error_of(&error));
         last
     }
 
@@ -226,7 +228,7 @@ impl Stream {
         let number = self.passing.layer.watchers[0].fetch_add(1, Relaxed);
         // They refer to the buffer of all requests.
         let range = (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&range_end));
-        self.passing.record(&Seen::Watching { number, range: &range, after: seen });
+        self.passing.record(Seen::Watching { number, range: range.clone(), after: seen });
         Watcher {
             number,
             range: [range],
@@ -252,7 +254,7 @@ impl Stream {
             return;
         };
         let (mut met, revision) = (Vec::new(), revision_of(response.events.first()));
-        let meets = |number, action: &Arc<str>| {
+        let meets = |number, action: &Arc<Action>| {
             met.extend((number > watcher.met).then(|| (number, Arc::clone(action))))
         };
         let delay =
@@ -262,7 +264,7 @@ impl Stream {
         self.due.extend(watcher.due.map(|due| (due, id)));
         for (number, action) in met {
             watcher.met = number;
-            layer.met(&action, || watcher.title(), None);
+            layer.met(&action, watcher.title(), None);
         }
     }
 
@@ -300,7 +302,7 @@ impl Stream {
     }
 
     /// Lets a watcher get nothing more. Without an interruption, its client has cancelled it.
-    fn end_watcher(&mut self, id: i64, interruption: Option<Interruption<'_>>) {
+    fn end_watcher(&mut self, id: i64, interruption: Option<Interruption>) {
         let Some(watcher) = self.watchers.get_mut(&id).filter(|one| !one.is_lost) else { return };
         watcher.is_lost = true;
         let lacks =
@@ -309,9 +311,9 @@ impl Stream {
         self.passing.layer.watchers[1].fetch_add(1, Relaxed);
         let Watcher { number, seen, is_filtered, range: [range], .. } = &*watcher;
         let seen = (!is_filtered).then_some(*seen);
-        self.passing.record(&Seen::WatchEnded {
+        self.passing.record(Seen::WatchEnded {
             number: *number,
-            range,
+            range: range.clone(),
             seen,
             lacks,
             interruption,
@@ -332,10 +334,15 @@ impl Drop for Stream {
         for id in self.watchers.keys().copied().collect::<Vec<_>>() {
             self.end_watcher(
                 id,
-                Some(error.as_deref().map_or(Interruption::Closed, Interruption::Failed)),
+                Some(error.clone().map_or(Interruption::Closed, Interruption::Failed)),
             );
         }
     }
+}
+
+/// What a stream assumes if it has missed a `cancel-watch`.
+fn all_watchers() -> (Selector, Action) {
+    (Selector::default(), Action::CancelWatch(Selector::default()))
 }
 
 fn revision_of(event: Option<&Bytes>) -> Option<i64> {

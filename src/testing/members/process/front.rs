@@ -88,6 +88,7 @@ impl Front {
         config: &Config,
         remote: Remote,
         layer: &Arc<Layer>,
+        member: usize,
     ) -> io::Result<Front> {
         let tls = url.scheme().is_tls().then(|| Tls::load(client_tls_settings(config)));
         let tls = tls.transpose().map_err(io::Error::other)?;
@@ -112,7 +113,7 @@ impl Front {
                 Ok(failure(crate::api::status::status(error)))
             })
         });
-        let Routes { router, grpc } = Routes::of_grpc(layer.wrap(grpc, 0));
+        let Routes { router, grpc } = Routes::of_grpc(layer.wrap(grpc, member, 0));
         // The process refuses what is too large.
         #[cfg(feature = "gateway")]
         let router =

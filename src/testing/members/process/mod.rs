@@ -156,7 +156,7 @@ impl Process {
         let remote = Remote::new(&identity.client_url, &config).map_err(std::io::Error::other)?;
         let channel = remote.channel()?;
         Ok(Process {
-            front: Front::new(front, &config, remote.clone(), &common.layer)?,
+            front: Front::new(front, &config, remote.clone(), &common.layer, identity.index)?,
             admin: Admin::new(channel.clone(), common.root_password.clone()),
             identity,
             config,

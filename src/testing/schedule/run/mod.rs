@@ -29,6 +29,7 @@ use crate::testing::cluster::status::MemberStatus;
 use crate::testing::state::State;
 use crate::testing::timeline::met::failed;
 use crate::testing::timeline::{MAX_REQUESTS, READS, SLOW, Timeline, WRITES};
+use crate::testing::trace::Event;
 
 /// The time between two requests of a kind to a member. Longer runs have a longer one, so that their
 /// requests fit into a timeline.
@@ -193,10 +194,8 @@ impl<'a> Run<'a> {
         let mut quiet = cluster.layer.quiets.subscribe();
         cluster.layer.change(|rules| rules.seed = schedule.seed());
         cluster.layer.points.lock().reset();
-        cluster.journal.each(|timeline, now| {
-            timeline.origin.get_or_insert(now);
-            timeline.unreached.extend(schedule.awaiting.iter().map(|step| step.text.clone()));
-        });
+        let awaiting = schedule.awaiting.iter().map(|step| step.text.clone()).collect();
+        cluster.journal.write(&Event::Schedule { awaiting });
         let mut awaiting: FuturesUnordered<Work<'_, Option<String>>> = FuturesUnordered::new();
         for step in &schedule.awaiting {
             let request = cluster.layer.points.lock().expect(step.point.clone(), step.is_during);
@@ -242,7 +241,7 @@ impl<'a> Run<'a> {
                     held.take_if(|_| pending.has_begun() || now >= HOLD_MAX);
                     let end = last_effect.max(schedule.end());
                     // A step whose request has come goes on to its end.
-                    let only_waits = || recording.read(|it| it.unreached.len()) >= awaiting.len();
+                    let only_waits = || recording.reader().unreached.len() >= awaiting.len();
                     let is_over = pending.is_over(now) && (awaiting.is_empty() || !waits && only_waits());
                     if is_over && now >= end && now >= last_effect + SETTLE {
                         // Without a majority, nothing gets better.
@@ -429,10 +428,8 @@ impl<'a> Probes<'a> {
 impl Probe<'_> {
     /// Records a request that ends now.
     fn record(&self, cluster: &Cluster, took: Duration, result: &Result<(), String>) {
-        cluster.journal.each(|timeline, now| {
-            let (member, sent) = (self.member.as_deref(), now.saturating_sub(took));
-            timeline.record_request(&self.kind, member, sent, now, result.clone());
-        });
+        let (kind, member, error) = (self.kind.clone(), self.member.clone(), result.clone().err());
+        cluster.journal.write(&Event::Measured { kind, member, took, error });
     }
 }
 

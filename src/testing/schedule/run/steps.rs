@@ -10,10 +10,11 @@ use super::HOLD_MAX;
 use crate::testing::actions::Action;
 use crate::testing::cluster::Cluster;
 use crate::testing::faults::layer::Held;
-use crate::testing::schedule::mix::{Mix, Need};
-use crate::testing::schedule::{Awaiting, list};
+use crate::testing::schedule::Awaiting;
+use crate::testing::schedule::mix::{Mix, Need, Program};
 use crate::testing::state::State;
 use crate::testing::timeline::met::failed;
+use crate::testing::trace::Event;
 use crate::testing::wait::until;
 
 /// Requests wait at most so long for the actions of a step with `during`, and for the next leader.
@@ -44,11 +45,9 @@ pub(super) async fn awaiting(
         _ = quiet.changed() => return None,
     };
     let is_plain = matches!(&step.actions[..], [(_, one)] if !step.is_during && one.clone().requests().is_some());
-    cluster.journal.each(|timeline, now| {
-        drop(timeline.unreached.extract_if(.., |text| *text == step.text).next());
-        let actions = step.actions.iter().map(|(_, action)| action.to_string());
-        timeline.reached.extend((!is_plain).then(|| (now, step.to_string(), actions.collect())));
-    });
+    let actions = step.actions.iter().map(|(_, action)| action.clone());
+    let repeat = (!is_plain).then(|| (step.to_string(), actions.collect()));
+    cluster.journal.write(&Event::Reached { step: step.text.clone(), repeat });
     if !step.is_during {
         return play(cluster, &step.actions, Some(held), &mut quiet).await.err().flatten();
     }
@@ -111,7 +110,7 @@ async fn calm(time: Duration, quiet: &mut Quiet) -> Option<()> {
 pub(super) async fn mixed(cluster: &Cluster, mut mix: Mix, mut quiet: Quiet) -> Option<Infallible> {
     let (began, layer) = (Instant::now(), &cluster.layer);
     // The faults of requests that may have met none yet.
-    let mut waiting: Vec<(Need, String, Instant)> = Vec::new();
+    let mut waiting: Vec<(Need, Action, Instant)> = Vec::new();
     let mut pause = mix.first_calm();
     loop {
         calm(pause, &mut quiet).await?;
@@ -119,26 +118,23 @@ pub(super) async fn mixed(cluster: &Cluster, mut mix: Mix, mut quiet: Quiet) -> 
         let is_taken = |need| {
             waiting.iter().any(|(of, _, since)| *of == need && since.elapsed() < WAITING_MAX)
         };
-        let Some((actions, need, after)) =
-            mix.next(began.elapsed(), |need| !is_taken(need) && has(cluster, need))
+        let Some((actions, need, after)) = mix
+            .next(began.elapsed(), &program(cluster), |need| !is_taken(need) && has(cluster, need))
         else {
             pause = LOOK_INTERVAL;
             continue;
         };
         pause = after;
-        // The end of a round can have no actions.
-        let Ok(actions) = list(&filled(cluster, &mut mix, &actions, need)) else { continue };
         for (_, action, _) in waiting.extract_if(.., |(of, ..)| *of == need) {
             layer.change(|rules| rules.end(Some(&action)));
         }
         let _ = play(cluster, &actions, None, &mut quiet).await;
         match (need, actions.first()) {
             (Need::Write | Need::Read, Some((_, action))) => {
-                let action = action.to_string();
-                layer.change(|rules| rules.keep(&action));
-                until(REQUEST_MAX, || layer.rules.borrow().find(&action).is_none().then_some(()))
+                layer.change(|rules| rules.keep(action));
+                until(REQUEST_MAX, || layer.rules.borrow().find(action).is_none().then_some(()))
                     .await;
-                waiting.push((need, action, Instant::now()));
+                waiting.push((need, action.clone(), Instant::now()));
             }
             // Another fault could give the lease more time.
             (Need::Lease(ttl), _) => {
@@ -171,16 +167,9 @@ fn has(cluster: &Cluster, need: Need) -> bool {
     }
 }
 
-/// Fills in what depends on the program. A rare kind of writes gets as many faults as a frequent one.
-fn filled(cluster: &Cluster, mix: &mut Mix, actions: &str, need: Need) -> String {
-    let mut clients = cluster.names.all();
-    clients.truncate(if clients.len() > 1 { usize::MAX } else { 0 });
-    let client = clients.get(mix.random.below(clients.len() + 1)).map_or("all", |name| name);
+fn program(cluster: &Cluster) -> Program {
     let writes = cluster.layer.points.lock().usual_writes(USUAL_WITHIN);
-    let write = writes.get(mix.random.below(writes.len())).filter(|_| writes.len() > 1);
-    let are_short =
-        matches!(need, Need::Lease(ttl) if cluster.layer.leases.borrow().longest_ttl() <= ttl);
-    let actions =
-        actions.replace("CLIENT", client).replace("LEASES", if are_short { "all" } else { "one" });
-    actions.replace("WRITE", &write.map(ToString::to_string).unwrap_or_default())
+    let longest_ttl = cluster.layer.leases.borrow().longest_ttl();
+    let clients = cluster.names.all().iter().map(ToString::to_string).collect();
+    Program { clients, writes, longest_ttl }
 }

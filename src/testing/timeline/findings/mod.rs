@@ -17,7 +17,7 @@ use std::time::Duration;
 use self::sessions::Sessions;
 use self::watches::Watches;
 use self::writes::Writes;
-use super::seen::{Seen, quoted, stem};
+use crate::testing::trace::seen::{Seen, quoted, stem};
 
 /// The most findings.
 const FINDINGS_MAX: usize = 1000;
@@ -123,9 +123,9 @@ struct Context<'a> {
 type Kind = (&'static str, &'static str);
 
 impl Findings {
-    pub(super) fn record(&mut self, name: &str, now: Duration, seen: &Seen<'_>) {
+    pub(super) fn record(&mut self, name: &str, now: Duration, seen: &Seen) {
         match *seen {
-            Seen::Wrote { request, revision, succeeded, .. } => {
+            Seen::Wrote { ref request, revision, succeeded, .. } => {
                 for put in request.put.iter().filter(|put| put.branch == Some(succeeded)) {
                     self.clients
                         .values_mut()
@@ -184,6 +184,14 @@ impl Findings {
     ) {
         if has_fault {
             self.situation.disturb(now);
+        }
+        self.prolong(now, has_fault, connected);
+    }
+
+    /// The last situation has lasted until now.
+    pub(super) fn prolong(&mut self, now: Duration, has_fault: bool, connected: &[Arc<str>]) {
+        if let Some((_, to)) = self.situation.disturbed.as_mut().filter(|_| has_fault) {
+            *to = now;
         }
         for name in connected {
             self.clients.get_mut(&**name).into_iter().for_each(|client| client.active = now);

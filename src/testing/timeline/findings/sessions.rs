@@ -7,7 +7,8 @@ use bytes::Bytes;
 
 use super::{Cause, Context, FOLLOWED_MAX, Kind, REPAIR_TIME, Repeats};
 use crate::error::Error;
-use crate::testing::timeline::seen::{Request, Seen, quoted, stem};
+use crate::testing::actions::method::Method;
+use crate::testing::trace::seen::{CallError, Request, Seen, quoted, stem};
 
 const NEW_LEASE: &str = "When a lease is not found or a renewal has the TTL 0, grant a new lease and write its keys again";
 pub(super) const USED: Kind = ("dead-lease-used", NEW_LEASE);
@@ -68,7 +69,7 @@ struct LostLock {
 }
 
 impl Sessions {
-    pub(super) fn record(&mut self, context: &mut Context<'_>, seen: &Seen<'_>) {
+    pub(super) fn record(&mut self, context: &mut Context<'_>, seen: &Seen) {
         match *seen {
             Seen::Granted { lease, ttl } => {
                 (self.last_grant, self.missing, self.used) = (context.now, None, None);
@@ -83,14 +84,14 @@ impl Sessions {
             }
             Seen::Renewed { lease, exists: false } => self.refused(context, lease, None),
             Seen::Revoked(_) => self.notice(),
-            Seen::Locked { key, lease } => {
+            Seen::Locked { ref key, lease } => {
                 self.lost_lock = None;
                 self.leases.entry(lease).and_modify(|lease| lease.had_lock = true);
                 if self.locks.len() < FOLLOWED_MAX {
                     self.locks.insert(Bytes::copy_from_slice(key), lease);
                 }
             }
-            Seen::Wrote { request, succeeded, .. } => {
+            Seen::Wrote { ref request, succeeded, .. } => {
                 for put in request.put.iter().filter(|put| put.branch == Some(succeeded)) {
                     self.missing.take_if(|(_, key, _)| *key == put.key);
                     self.leases
@@ -98,15 +99,16 @@ impl Sessions {
                         .and_modify(|one| one.key = Some(Bytes::copy_from_slice(&put.key)));
                 }
             }
-            Seen::Call { request, took, error } => {
+            Seen::Call { ref request, took, ref error, .. } => {
                 for key in &request.deleted {
                     self.locks.remove(key);
                     self.lost_lock.take_if(|lost| lost.key == key);
                 }
-                self.refused_token.take_if(|_| request.method == "authenticate");
+                self.refused_token.take_if(|_| request.method == Method::Authenticate);
                 match error {
                     None => self.succeeded(context, request, context.now.saturating_sub(took)),
-                    Some((error, _)) => self.failed(context, request, error),
+                    Some(CallError::Answer(error)) => self.failed(context, request, error),
+                    Some(CallError::GaveUp) => {}
                 }
             }
             _ => {}
@@ -190,18 +192,16 @@ impl Sessions {
         }
     }
 
-    fn failed(&mut self, context: &mut Context<'_>, request: &Request, error: &str) {
-        match (Error::from_text(error), request.put.iter().find(|put| put.lease != 0)) {
-            (Some(Error::LeaseNotFound), Some(put)) => {
-                self.refused(context, put.lease, Some(&put.key))
-            }
-            (Some(Error::InvalidAuthToken), _) => {
+    fn failed(&mut self, context: &mut Context<'_>, request: &Request, error: &Error) {
+        match (error, request.put.iter().find(|put| put.lease != 0)) {
+            (Error::LeaseNotFound, Some(put)) => self.refused(context, put.lease, Some(&put.key)),
+            (Error::InvalidAuthToken, _) => {
                 if let Some(first) = context.repeat(&mut self.refused_token) {
                     let text = "kept using a token that was refused, for example for KEY, and did not log in again";
                     context.report(
                         TOKEN,
                         &first,
-                        request.key().map_or(request.method.as_bytes(), |key| key),
+                        request.key().map_or(request.method.name().as_bytes(), |key| key),
                         text,
                     );
                 }

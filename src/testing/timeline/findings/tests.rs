@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
-use super::super::seen::{Interruption, Put, Request};
 use super::*;
 use crate::error::Error;
+use crate::testing::actions::method::Method;
+use crate::testing::trace::seen::{CallError, Interruption, Put, Request};
 
 /// The kinds of the findings after these steps, one second apart. See the arms below for their words.
 fn found(steps: &str) -> String {
@@ -15,7 +16,7 @@ fn found(steps: &str) -> String {
         let words: Vec<&str> = step.split(' ').collect();
         let number = |at: usize| words.get(at).map_or(0, |word| word.parse::<i64>().unwrap());
         let key = Bytes::from(words.get(1).map_or("", |key| key).to_owned());
-        let mut record = |seen: Seen<'_>| findings.record("a", now, &seen);
+        let mut record = |seen: Seen| findings.record("a", now, &seen);
         let put = |value: i64, lease| {
             let put = Put {
                 key: key.clone(),
@@ -25,25 +26,25 @@ fn found(steps: &str) -> String {
             };
             Request { put: vec![put], ..Request::default() }
         };
-        let mut write = |request: Request, succeeded, is_lost| {
-            let revision = now.as_secs() as i64;
-            record(Seen::Wrote { request: &request, revision, succeeded, is_lost });
-            record(Seen::Call {
-                request: &request,
-                took: Duration::ZERO,
-                error: is_lost.then_some(("", true)),
-            });
+        let call = |request: Arc<Request>, error: Option<Error>| {
+            let error = error.map(CallError::Answer);
+            Seen::Call { request, took: Duration::ZERO, error, is_ambiguous: false }
+        };
+        let mut write = |request: Request, succeeded, is_lost: bool| {
+            let (request, revision) = (Arc::new(request), now.as_secs() as i64);
+            record(Seen::Wrote { request: Arc::clone(&request), revision, succeeded, is_lost });
+            record(call(request, is_lost.then_some(Error::Timeout)));
         };
         let swap =
             |value| Request { swap: Some(value as u32), has_comparison: true, ..put(value, 0) };
         let ended = |interruption| Seen::WatchEnded {
             number: 0,
-            range: &range,
+            range: range.clone(),
             seen: Some(1),
             lacks: None,
             interruption,
         };
-        let took = Duration::ZERO;
+
         match words[0] {
             "put" | "lost-put" => write(put(number(2), number(3)), true, words[0] != "put"),
             "swap" | "lost-swap" => write(swap(number(2)), true, words[0] != "swap"),
@@ -52,30 +53,23 @@ fn found(steps: &str) -> String {
             "renew" | "renew-dead" => {
                 record(Seen::Renewed { lease: number(1), exists: words[0] == "renew" })
             }
-            "lock" => record(Seen::Locked { key: &key, lease: number(2) }),
-            "unlock" => record(Seen::Call {
-                request: &Request { deleted: vec![key], ..Request::default() },
-                took,
-                error: None,
-            }),
-            "watch" => record(Seen::Watching { number: 0, range: &range, after: number(1) }),
-            "broken" => record(ended(Some(Interruption::Failed("")))),
+            "lock" => record(Seen::Locked { key, lease: number(2) }),
+            "unlock" => {
+                record(call(Arc::new(Request { deleted: vec![key], ..Request::default() }), None))
+            }
+            "watch" => record(Seen::Watching { number: 0, range: range.clone(), after: number(1) }),
+            "broken" => record(ended(Some(Interruption::Failed(Error::Stopped)))),
             "closed" => record(ended(Some(Interruption::Closed))),
             "compacted" => record(ended(Some(Interruption::Compacted))),
-            "list" => record(Seen::Call {
-                request: &Request { read: vec![range.clone()], ..Request::default() },
-                took,
-                error: None,
-            }),
-            "login" => record(Seen::Call {
-                request: &Request { method: "authenticate", ..Request::default() },
-                took,
-                error: None,
-            }),
-            "refused" => {
-                let error = Error::InvalidAuthToken.to_string();
-                record(Seen::Call { request: &put(0, 0), took, error: Some((&error, false)) });
-            }
+            "list" => record(call(
+                Arc::new(Request { read: vec![range.clone()], ..Request::default() }),
+                None,
+            )),
+            "login" => record(call(
+                Arc::new(Request { method: Method::Authenticate, ..Request::default() }),
+                None,
+            )),
+            "refused" => record(call(Arc::new(put(0, 0)), Some(Error::InvalidAuthToken))),
             "expire" => {
                 findings.note_met(now, "expire-lease all");
                 findings.note_expiry(now, number(1));

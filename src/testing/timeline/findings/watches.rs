@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Cause, Context, FOLLOWED_MAX, Kind, REPAIR_TIME, Repeats};
-use crate::testing::timeline::seen::{Interruption, Range, Seen, contains};
+use crate::testing::actions::method::Method;
+use crate::testing::trace::seen::{Interruption, Range, Seen, contains};
 
 pub(super) const ABANDONED: Kind = (
     "watch-abandoned",
@@ -50,9 +51,9 @@ struct Interrupted {
 }
 
 impl Watches {
-    pub(super) fn record(&mut self, context: &mut Context<'_>, seen: &Seen<'_>) {
+    pub(super) fn record(&mut self, context: &mut Context<'_>, seen: &Seen) {
         match *seen {
-            Seen::Watching { range, after, .. } => {
+            Seen::Watching { ref range, after, .. } => {
                 let (count, created) = self.open.entry(range.clone()).or_default();
                 (*count, *created) = (*count + 1, context.now);
                 match self.interrupted.get_mut(range) {
@@ -62,13 +63,16 @@ impl Watches {
                     _ => drop(self.interrupted.remove(range)),
                 }
             }
-            Seen::WatchEnded { range, seen, lacks, interruption, .. } => {
-                self.end(context, range, seen, lacks, interruption);
+            Seen::WatchEnded { ref range, seen, lacks, ref interruption, .. } => {
+                self.end(context, range, seen, lacks, interruption.as_ref());
             }
-            Seen::Call { request, error: None, .. } => {
+            Seen::Call { ref request, error: None, .. } => {
                 // A client knows the keys that it has deleted too.
-                let known =
-                    if request.method == "delete-range" { &request.ranges } else { &request.read };
+                let known = if request.method == Method::DeleteRange {
+                    &request.ranges
+                } else {
+                    &request.read
+                };
                 known.iter().for_each(|range| self.note_read(range));
             }
             _ => {}
@@ -106,7 +110,7 @@ impl Watches {
         range: &Range,
         seen: Option<i64>,
         mut lacks: Option<i64>,
-        interruption: Option<Interruption<'_>>,
+        interruption: Option<&Interruption>,
     ) {
         let reached = self.reached.remove(range).max(seen);
         if let Some((count, _)) = self.open.get_mut(range).filter(|(count, _)| *count > 1) {

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::{Cause, Context, Kind};
-use crate::testing::timeline::seen::{Seen, quoted, stem};
+use crate::testing::trace::seen::{Seen, quoted, stem};
 
 pub(super) const TWICE: Kind = (
     "applied-twice",
@@ -40,8 +40,8 @@ struct Lost {
 }
 
 impl Writes {
-    pub(super) fn record(&mut self, context: &mut Context<'_>, seen: &Seen<'_>) {
-        let Seen::Wrote { request, succeeded, is_lost, .. } = *seen else { return };
+    pub(super) fn record(&mut self, context: &mut Context<'_>, seen: &Seen) {
+        let Seen::Wrote { ref request, succeeded, is_lost, .. } = *seen else { return };
         if let Some(lost) =
             self.lost.as_mut().filter(|lost| lost.swap.is_some() && lost.swap == request.swap)
         {

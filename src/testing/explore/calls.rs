@@ -6,23 +6,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::seen::{Interruption, Range, Seen, overlap, quoted};
+use crate::error::Error;
+use crate::testing::actions::method::Method;
+use crate::testing::trace::Entry;
+use crate::testing::trace::seen::{CallError, Interruption, Range, Seen, overlap, quoted};
 
-/// A trace ends after so many calls, or so many bytes of keys and values.
-pub(crate) const CALLS_MAX: usize = 50_000;
-pub(crate) const BYTES_MAX: usize = 64 << 20;
+/// The list ends after so many calls, or so many bytes of keys and values.
+pub(super) const CALLS_MAX: usize = 50_000;
+pub(super) const BYTES_MAX: usize = 64 << 20;
 /// A write is compared with the ranges of so many watchers, and with the TTLs of so many leases.
 const COMPARED_MAX: usize = 100;
 
-/// The method of the calls that stand for the begin and the interruption of a watcher.
-pub(crate) const WATCH: &str = "watch";
-
 /// See the module documentation.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Trace {
+pub(super) struct Calls {
     /// In the order of their ends.
-    pub(crate) calls: Vec<Call>,
-    pub(crate) written: Vec<Entry>,
+    pub(super) calls: Vec<Call>,
+    pub(super) written: Vec<Entry>,
     bytes: usize,
     watchers: BTreeMap<u64, Range>,
     /// The TTLs of the leases that were not revoked.
@@ -31,55 +31,48 @@ pub(crate) struct Trace {
     compared: BTreeSet<u32>,
 }
 
-/// A key with a value.
-#[derive(Debug, Clone)]
-pub(crate) struct Entry {
-    pub(crate) key: Bytes,
-    pub(crate) value: Bytes,
-    pub(crate) has_lease: bool,
-}
-
 /// A request that has ended.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Call {
-    pub(crate) client: String,
-    pub(crate) sent: Duration,
-    pub(crate) ended: Duration,
-    pub(crate) method: &'static str,
+pub(super) struct Call {
+    pub(super) client: String,
+    pub(super) sent: Duration,
+    pub(super) ended: Duration,
+    /// `None` stands for the begin or the interruption of a watcher.
+    pub(super) method: Option<Method>,
     /// The first key that it writes, or else reads. It may be empty.
-    pub(crate) key: Bytes,
-    pub(crate) ranges: Vec<Range>,
+    pub(super) key: Bytes,
+    pub(super) ranges: Vec<Range>,
     /// The first value that it puts.
-    pub(crate) value: Option<Bytes>,
-    pub(crate) checksum: u32,
-    pub(crate) is_write: bool,
+    pub(super) value: Option<Bytes>,
+    pub(super) checksum: u32,
+    pub(super) is_write: bool,
     /// Whether it is a read that needs no leader.
-    pub(crate) is_local: bool,
+    pub(super) is_local: bool,
     /// Whether it puts a key with a lease.
-    pub(crate) has_lease: bool,
+    pub(super) has_lease: bool,
     /// Whether a comparison has kept it from writing.
-    pub(crate) has_failed_comparison: bool,
-    pub(crate) error: Option<String>,
+    pub(super) has_failed_comparison: bool,
+    pub(super) error: Option<CallError>,
     /// The first key of a watcher for the keys that it writes.
-    pub(crate) watched: Option<Bytes>,
+    pub(super) watched: Option<Bytes>,
     /// The shortest TTL of the leases at its end.
-    pub(crate) ttl: Option<Duration>,
+    pub(super) ttl: Option<Duration>,
 }
 
-impl Trace {
+impl Calls {
     /// Whether calls may be missing.
-    pub(crate) fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.calls.len() >= CALLS_MAX || self.bytes >= BYTES_MAX
     }
 
-    pub(super) fn record(&mut self, client: &str, now: Duration, seen: &Seen<'_>) {
+    pub(super) fn record(&mut self, client: &str, now: Duration, seen: &Seen) {
         if self.is_full() {
             return;
         }
         let call = || Call { client: client.to_owned(), sent: now, ended: now, ..Call::default() };
-        let watch = |range: &Range| Call { method: WATCH, key: range.0.clone(), ..call() };
+        let watch = |range: &Range| Call { key: range.0.clone(), ..call() };
         match *seen {
-            Seen::Call { request, took, error } => {
+            Seen::Call { ref request, took, ref error, .. } => {
                 let keys = request.ranges.iter().map(|(key, end)| key.len() + end.len());
                 self.bytes +=
                     keys.chain(request.put.iter().map(|put| put.value.len())).sum::<usize>();
@@ -89,7 +82,7 @@ impl Trace {
                     watchers.find(|range| overlap(std::slice::from_ref(range), &request.ranges));
                 self.calls.push(Call {
                     sent: now.saturating_sub(took),
-                    method: request.method,
+                    method: Some(request.method),
                     key: request.key().cloned().unwrap_or_default(),
                     ranges: request.ranges.clone(),
                     value: request.put.first().map(|put| put.value.clone()),
@@ -98,13 +91,13 @@ impl Trace {
                     is_local: request.is_serializable && !request.is_write,
                     has_lease: request.put.iter().any(|put| put.lease != 0),
                     has_failed_comparison: self.compared.remove(&request.checksum),
-                    error: error.map(|(error, _)| error.to_owned()),
+                    error: error.clone(),
                     watched: watched.map(|(key, _)| key.clone()),
                     ttl: self.leases.values().rev().take(COMPARED_MAX).min().copied(),
                     ..call()
                 });
             }
-            Seen::Wrote { request, succeeded, .. } => {
+            Seen::Wrote { ref request, succeeded, .. } => {
                 self.compared
                     .extend((!succeeded && !request.writes_otherwise).then_some(request.checksum));
                 for put in request.put.iter().filter(|put| put.branch == Some(succeeded)) {
@@ -117,40 +110,64 @@ impl Trace {
             }
             Seen::Granted { lease, ttl } => drop(self.leases.insert(lease, ttl)),
             Seen::Revoked(lease) => drop(self.leases.remove(&lease)),
-            Seen::Watching { number, range, .. } => {
+            Seen::Watching { number, ref range, .. } => {
                 self.watchers.insert(number, range.clone());
                 self.calls.push(watch(range));
             }
-            Seen::WatchEnded { number, range, interruption, .. } => {
+            Seen::WatchEnded { number, ref range, ref interruption, .. } => {
                 self.watchers.remove(&number);
-                let error = interruption
-                    .filter(|how| *how != Interruption::Closed)
-                    .map(|how| how.to_string());
+                let error = match interruption {
+                    Some(Interruption::Compacted) => Some(CallError::Answer(Error::Compacted)),
+                    Some(Interruption::Failed(error)) => Some(CallError::Answer(error.clone())),
+                    Some(Interruption::Closed) | None => None,
+                };
                 self.calls.extend(error.is_some().then(|| Call { error, ..watch(range) }));
             }
-            Seen::Renewed { .. } | Seen::Locked { .. } | Seen::Other => {}
+            _ => {}
         }
     }
 }
 
 impl Call {
     /// Whether it only removes keys or a lease, as the end of a test does.
-    pub(crate) fn is_removal(&self) -> bool {
-        self.is_write && self.value.is_none() && !["lease-grant", "proclaim"].contains(&self.method)
+    pub(super) fn is_removal(&self) -> bool {
+        self.is_write
+            && self.value.is_none()
+            && !matches!(self.method, Some(Method::LeaseGrant | Method::Proclaim))
+    }
+
+    pub(super) fn is_watch(&self) -> bool {
+        self.method.is_none()
+    }
+
+    pub(super) fn has_error(&self, errors: &[Error]) -> bool {
+        matches!(&self.error, Some(CallError::Answer(error)) if errors.contains(error))
+    }
+
+    pub(super) fn has_given_up(&self) -> bool {
+        self.error == Some(CallError::GaveUp) || self.has_error(&[Error::DeadlineExceeded])
+    }
+
+    /// The name of its method.
+    pub(super) fn name(&self) -> &'static str {
+        self.method.map_or("watch", Method::name)
     }
 }
 
 /// `put "a" = "1": ok`
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.method)?;
+        f.write_str(self.name())?;
         if !self.key.is_empty() {
             write!(f, " {}", quoted(&self.key))?;
         }
         if let Some(value) = self.value.as_ref().filter(|value| !value.is_empty()) {
             write!(f, " = {}", quoted(value))?;
         }
-        let result = if self.has_failed_comparison { "the comparison failed" } else { "ok" };
-        write!(f, ": {}", self.error.as_deref().unwrap_or(result))
+        match &self.error {
+            Some(error) => write!(f, ": {error}"),
+            None if self.has_failed_comparison => f.write_str(": the comparison failed"),
+            None => f.write_str(": ok"),
+        }
     }
 }

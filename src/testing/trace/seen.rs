@@ -1,11 +1,15 @@
-//! What the layer in front of the services tells a timeline about a client.
+//! What the layer in front of the services sees of a client.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
+use super::file::error_text;
 use crate::error::Error;
+use crate::testing::actions::method::Method;
 
 /// Longer keys are shortened in texts and in stems.
 const KEY_CHARS_MAX: usize = 80;
@@ -14,9 +18,9 @@ const KEY_CHARS_MAX: usize = 80;
 pub(crate) type Range = (Bytes, Bytes);
 
 /// A request of a client. Its keys refer to the buffer of the whole request, so copy those that you keep.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Request {
-    pub(crate) method: &'static str,
+    pub(crate) method: Method,
     pub(crate) is_write: bool,
     pub(crate) has_comparison: bool,
     /// Whether it can write if its comparisons fail.
@@ -35,7 +39,7 @@ pub(crate) struct Request {
     pub(crate) deleted: Vec<Bytes>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Put {
     pub(crate) key: Bytes,
     pub(crate) value: Bytes,
@@ -45,16 +49,21 @@ pub(crate) struct Put {
 }
 
 /// What a client has done.
-pub(crate) enum Seen<'a> {
-    /// A call has ended. An error has a text, and says whether a write may have happened.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Seen {
+    /// A connection of a named client has opened, or has ended.
+    Connected,
+    Disconnected,
+    /// A call has ended. `is_ambiguous`: it is a write that has failed, and may have happened.
     Call {
-        request: &'a Request,
+        request: Arc<Request>,
         took: Duration,
-        error: Option<(&'a str, bool)>,
+        error: Option<CallError>,
+        is_ambiguous: bool,
     },
     /// A put or a transaction that can write was applied. `is_lost`: the client gets an error nevertheless.
     Wrote {
-        request: &'a Request,
+        request: Arc<Request>,
         revision: i64,
         succeeded: bool,
         is_lost: bool,
@@ -69,44 +78,61 @@ pub(crate) enum Seen<'a> {
     },
     Revoked(i64),
     Locked {
-        key: &'a Bytes,
+        key: Bytes,
         lease: i64,
     },
     /// A watcher gets the events after a revision.
     Watching {
         number: u64,
-        range: &'a Range,
+        range: Range,
         after: i64,
     },
     /// A watcher has ended. Without an interruption, its client has cancelled it.
     WatchEnded {
         number: u64,
-        range: &'a Range,
+        range: Range,
         /// It got the events up to this revision. `None` if it has asked for no puts.
         seen: Option<i64>,
         /// The revision of an event that was on its way.
         lacks: Option<i64>,
-        interruption: Option<Interruption<'a>>,
+        interruption: Option<Interruption>,
     },
     /// A call of another method.
     Other,
 }
 
+/// Why a call has failed.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) enum CallError {
+    /// It got no response.
+    GaveUp,
+    Answer(#[serde(with = "error_text")] Error),
+}
+
+impl fmt::Display for CallError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            CallError::GaveUp => f.write_str("the client gave up, or its connection ended"),
+            CallError::Answer(error) => error.fmt(f),
+        }
+    }
+}
+
 /// Why a watcher has ended.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Interruption<'a> {
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Interruption {
     Compacted,
     /// Its stream has ended with this error.
-    Failed(&'a str),
+    Failed(#[serde(with = "error_text")] Error),
     /// Its client has closed the stream, or the connection broke.
     Closed,
 }
 
-impl fmt::Display for Interruption<'_> {
+impl fmt::Display for Interruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Interruption::Compacted => Error::Compacted.fmt(f),
-            Interruption::Failed(error) => f.write_str(error),
+            Interruption::Failed(error) => error.fmt(f),
             Interruption::Closed => f.write_str("its stream ended"),
         }
     }
@@ -125,7 +151,7 @@ impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.key() {
             Some(key) => write!(f, "{} {}", self.method, quoted(key)),
-            None => f.write_str(self.method),
+            None => self.method.fmt(f),
         }
     }
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
+use super::method::Methods;
 use crate::config::closest;
 
 /// The bytes of a key that are written as `%20`, because they separate parts of a schedule or a URL.
@@ -12,30 +13,6 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'
 
 /// A probability is a number of this many parts.
 pub(crate) const PARTS: u32 = 1_000_000;
-
-/// The calls that faults of requests can select, and what the cluster calls them.
-pub(crate) const METHODS: &[(&str, &str)] = &[
-    ("/etcdserverpb.KV/Range", "range"),
-    ("/etcdserverpb.KV/RangeStream", "range"),
-    ("/etcdserverpb.KV/Put", "put"),
-    ("/etcdserverpb.KV/DeleteRange", "delete-range"),
-    ("/etcdserverpb.KV/Txn", "txn"),
-    ("/etcdserverpb.KV/Compact", "compact"),
-    ("/etcdserverpb.Lease/LeaseGrant", "lease-grant"),
-    ("/etcdserverpb.Lease/LeaseRevoke", "lease-revoke"),
-    ("/etcdserverpb.Lease/LeaseTimeToLive", "lease-time-to-live"),
-    ("/etcdserverpb.Cluster/MemberList", "member-list"),
-    ("/etcdserverpb.Auth/Authenticate", "authenticate"),
-    ("/v3lockpb.Lock/Lock", "lock"),
-    ("/v3lockpb.Lock/Unlock", "unlock"),
-    ("/v3electionpb.Election/Campaign", "campaign"),
-    ("/v3electionpb.Election/Proclaim", "proclaim"),
-    ("/v3electionpb.Election/Resign", "resign"),
-];
-
-/// The methods that change nothing. A transaction may change nothing too.
-pub(crate) const READ_METHODS: [&str; 4] =
-    ["range", "lease-time-to-live", "member-list", "authenticate"];
 
 /// Which requests or watchers a fault is for. The default is the next write of any client, or all watchers.
 ///
@@ -51,7 +28,7 @@ pub struct Selector {
     // One value of each list must fit, unless the list is empty.
     pub(crate) prefixes: Vec<Bytes>,
     pub(crate) clients: Vec<String>,
-    pub(crate) methods: Vec<String>,
+    pub(crate) methods: Vec<Methods>,
     pub(crate) count: Option<u32>,
     /// Of [`PARTS`].
     pub(crate) parts: Option<u32>,
@@ -85,14 +62,11 @@ impl Selector {
 
     /// Only `write`, `read` or `any` requests, or one method: `range`, `put`, `txn`, `lease-grant`, …
     pub fn method(self, method: &str) -> Selector {
-        let written = letters(method);
-        let known = METHODS.iter().map(|(_, name)| *name).find(|name| letters(name) == written);
-        let method = known.unwrap_or(match written.as_str() {
-            "get" => "range",
-            "del" | "delete" => "delete-range",
-            other => other,
-        });
-        Selector { methods: vec![method.to_owned()], ..self }
+        self.of(Methods::read(method))
+    }
+
+    pub(crate) fn of(self, methods: Methods) -> Selector {
+        Selector { methods: vec![methods], ..self }
     }
 
     /// So many requests. The default is one, or with a probability all until
@@ -146,11 +120,10 @@ impl Selector {
 
     /// Checks that the methods exist.
     pub(crate) fn check_method(&self) -> Result<(), String> {
-        let methods = METHODS.iter().map(|(_, name)| *name);
-        let mut known: Vec<&str> = ["write", "read", "any"].into_iter().chain(methods).collect();
-        known.dedup();
-        let wrong = self.methods.iter().find(|method| !known.contains(&method.as_str()));
-        wrong.map_or(Ok(()), |method| Err(unknown("method", method, &known)))
+        let known = Methods::all();
+        let names: Vec<&str> = known.iter().map(Methods::name).collect();
+        let wrong = self.methods.iter().find(|method| !known.contains(method));
+        wrong.map_or(Ok(()), |method| Err(unknown("method", method.name(), &names)))
     }
 
     pub(crate) fn has_client(&self, client: &str) -> bool {
@@ -174,7 +147,7 @@ impl fmt::Display for Selector {
         let values = [
             self.prefixes.iter().map(|prefix| escaped(prefix)).collect(),
             self.clients.clone(),
-            self.methods.clone(),
+            self.methods.iter().map(|method| method.name().to_owned()).collect(),
             Vec::from_iter(self.count.map(|count| count.to_string())),
             Vec::from_iter(
                 self.parts.map(|parts| (f64::from(parts) / f64::from(PARTS)).to_string()),
@@ -195,11 +168,6 @@ pub(crate) fn escaped(key: &[u8]) -> String {
 /// The key that is written in an action.
 pub(crate) fn unescaped(text: &str) -> Bytes {
     percent_decode_str(text.trim_matches(['"', '\''])).collect()
-}
-
-/// The letters of a name in lower case: `LeaseGrant` and `lease-grant` are the same.
-pub(crate) fn letters(name: &str) -> String {
-    name.to_lowercase().chars().filter(char::is_ascii_alphanumeric).collect()
 }
 
 /// Says that there is no such name, and which ones there are.

@@ -1,18 +1,19 @@
 //! Faults of requests, watchers and leases. [`crate::testing::faults::layer`] carries out the first two.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::table::Action;
 use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use crate::pb::mvccpb::KeyValue;
+use crate::testing::actions::Action;
+use crate::testing::actions::selector::{Selector, escaped};
 use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
 use crate::testing::faults::layer::{Fault, quietly};
-use crate::testing::faults::selector::{Selector, escaped};
 use crate::testing::members::admin::Admin;
 use crate::testing::wait::until;
 
@@ -91,7 +92,7 @@ impl Cluster {
     /// Those of [`Cluster::hold_watch`].
     pub async fn cancel_watch(&self, watchers: Selector) -> Result<(), Error> {
         self.check_client(&watchers)?;
-        let (action, count) = (Action::CancelWatch(watchers.clone()).to_string(), watchers.count);
+        let (action, count) = (Action::CancelWatch(watchers.clone()), watchers.count);
         let watchers = of_watchers(Selector { count: None, ..watchers })?;
         for left in (0..count.unwrap_or(1)).rev() {
             let (before, _) = self.layer.watchers();
@@ -115,7 +116,7 @@ impl Cluster {
         let (watchers, admin) = (of_watchers(watchers)?, self.admin().await?);
         let action = Action::CompactWatch(watchers.clone());
         self.add_fault(Fault::HoldWatch, &action, watchers.clone())?;
-        let (action, began) = (action.to_string(), Instant::now());
+        let began = Instant::now();
         let passes = loop {
             let held = self.layer.rules.borrow().find(&action);
             match held {
@@ -179,7 +180,7 @@ impl Cluster {
         asked.ok_or(Error::Nobody(
             "there is no command to restart; use `kvorum test-cluster run`",
         ))?;
-        self.layer.met(&Action::RestartCommand.to_string(), || "the command".to_owned(), None);
+        self.layer.met(&Action::RestartCommand, "the command".to_owned(), None);
         let _ = done.await;
         Ok(())
     }
@@ -200,9 +201,9 @@ impl Cluster {
     /// Those of [`Cluster::leader`]; [`Error::Request`]; [`Error::NoLease`].
     pub async fn expire_lease(&self, lease: impl Into<Bytes>) -> Result<(), Error> {
         let (lease, admin) = (lease.into(), self.admin().await?);
-        let action = Action::ExpireLease(lease.clone()).to_string();
+        let action = Action::ExpireLease(lease.clone());
         for id in self.leases_named(&admin, &lease).await? {
-            self.layer.met(&action, || format!("lease {id:x}"), None);
+            self.layer.met(&action, format!("lease {id:x}"), None);
             admin.revoke(id).await.map_err(|status| Error::request("expire the lease", &status))?;
             self.layer.expired(&[id]);
         }
@@ -218,7 +219,7 @@ impl Cluster {
         self.check_client(&Selector::default())?;
         let lease = lease.into();
         let ids = self.leases_named(&self.admin().await?, &lease).await?;
-        let action = Action::HoldRenewals(lease).to_string().into();
+        let action = Arc::new(Action::HoldRenewals(lease));
         quietly(&self.layer.leases, |leases| {
             ids.into_iter().for_each(|id| leases.hold(id, &action))
         });
@@ -264,9 +265,7 @@ impl Cluster {
 
     fn add_fault(&self, fault: Fault, action: &Action, selector: Selector) -> Result<(), Error> {
         self.check_client(&selector)?;
-        self.layer
-            .change(|rules| rules.add(fault, selector, &action.to_string()))
-            .map_err(Error::Invalid)
+        self.layer.change(|rules| rules.add(fault, selector, action)).map_err(Error::Invalid)
     }
 
     /// Refuses a fault that no request can meet.

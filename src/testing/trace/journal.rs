@@ -1,0 +1,91 @@
+//! Gives each event of a test cluster its time, and passes it to all readers.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
+
+use super::{Event, Reader, Situation};
+
+/// See the module documentation. Clones are the same.
+#[derive(Clone, Default)]
+pub struct Journal(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    readers: Mutex<Readers>,
+    numbers: AtomicU64,
+}
+
+#[derive(Default)]
+struct Readers {
+    all: Vec<Weak<Recording<dyn Reader>>>,
+    /// The last one that they got.
+    situation: Option<Situation>,
+}
+
+/// A reader that gets events until this value is dropped. Its times count from its begin.
+pub(crate) struct Recording<R: ?Sized> {
+    begin: Instant,
+    reader: Mutex<R>,
+}
+
+impl Journal {
+    /// Passes the current situation, and all later events, to this reader too.
+    pub(crate) fn record<R: Reader + 'static>(&self, mut reader: R) -> Arc<Recording<R>> {
+        let mut readers = self.0.readers.lock();
+        if let Some(situation) = readers.situation.clone() {
+            reader.read(Duration::ZERO, &Event::Situation(situation));
+        }
+        let recording = Arc::new(Recording { begin: Instant::now(), reader: reader.into() });
+        readers.all.retain(|recording| recording.strong_count() > 0);
+        readers.all.push(Arc::<Recording<R>>::downgrade(&recording));
+        recording
+    }
+
+    /// Drops a situation that has not changed.
+    pub(crate) fn write(&self, event: &Event) {
+        let mut readers = self.0.readers.lock();
+        if let Event::Situation(now) = event {
+            if readers.situation.as_ref() == Some(now) {
+                return;
+            }
+            readers.situation = Some(now.clone());
+        }
+        for recording in readers.all.iter().filter_map(Weak::upgrade) {
+            recording.reader().read(recording.elapsed(), event);
+        }
+    }
+
+    /// A number for an action that no other one has.
+    pub(crate) fn next_number(&self) -> u64 {
+        self.0.numbers.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Records that the program under test has started.
+    pub fn started(&self) {
+        self.write(&Event::Started);
+    }
+
+    /// Records what it has printed.
+    pub fn printed(&self, output: &[u8]) {
+        self.write(&Event::Output(String::from_utf8_lossy(output).into_owned()));
+    }
+
+    /// Records its exit code, or that it hangs, and the end of its output.
+    pub fn ended(&self, code: Option<u8>, output: String) {
+        self.write(&Event::Ended { code, output });
+    }
+}
+
+impl<R: ?Sized> Recording<R> {
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.begin.elapsed()
+    }
+
+    /// All events wait while the result exists.
+    pub(crate) fn reader(&self) -> MutexGuard<'_, R> {
+        self.reader.lock()
+    }
+}

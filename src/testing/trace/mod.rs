@@ -1,0 +1,99 @@
+//! The trace of a test cluster: all that happens, as typed events with their times.
+//!
+//! ```text
+//! layer, endpoints, observer, actions, the program ─▶ Journal ─┬─▶ Timeline: reports and findings
+//!                                                              ├─▶ Trial: a run of `explore`
+//!                                                              └─▶ a file
+//! ```
+//!
+//! A [`Reader`] has no clock and no other input, so a saved trace gives it the same result as the run. Readers keep
+//! only what they need, so a run can have any length. Texts in events are for reports; no reader decides by them.
+
+pub(super) mod file;
+pub(super) mod journal;
+pub(super) mod seen;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use self::seen::Seen;
+use crate::testing::actions::Action;
+use crate::testing::state::State;
+
+/// Computes something from the events of a trace, in the order of their times.
+pub(crate) trait Reader: Send {
+    fn read(&mut self, now: Duration, event: &Event);
+}
+
+/// Something that has happened. Members are identified by their indexes.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Event {
+    /// A client has done something at a member.
+    Client { name: Arc<str>, member: usize, seen: Seen },
+    /// A lease has ended, and no client has asked for that.
+    Expired(i64),
+    /// The store has gone back to a snapshot.
+    Restored,
+    /// It lasts until the next one.
+    Situation(Situation),
+    /// An action begins. `member` is the one that `leader` or `follower` means.
+    Action { number: u64, action: Action, member: Option<usize>, is_scheduled: bool },
+    /// The action with this number has had its effect, or has failed.
+    Effect { number: u64, error: Option<String> },
+    /// The fault of the last such action has met something. A fault of requests has the point of its request.
+    Met { action: Action, what: String, point: Option<String> },
+    /// A schedule begins. These steps wait for a request.
+    Schedule { awaiting: Vec<String> },
+    /// The request of such a step has come. `repeat` has the step and its actions, unless it has only a fault of requests.
+    Reached { step: String, repeat: Option<(String, Vec<Action>)> },
+    /// A request with which a schedule measures the cluster has ended.
+    Measured { kind: String, member: Option<String>, took: Duration, error: Option<String> },
+    /// The program under test has started.
+    Started,
+    /// It has printed this.
+    Output(String),
+    /// It has ended with this exit code, or hangs. `output` is the end of what it has printed.
+    Ended { code: Option<u8>, output: String },
+    /// These keys are in the store afterwards.
+    Stored(Vec<Entry>),
+}
+
+/// What the members do, and which faults there are.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Situation {
+    pub(crate) members: Vec<Member>,
+    pub(crate) faults: Vec<(Lane, String)>,
+    /// Whether a member or a connection has a fault, or a member does not follow the leader.
+    pub(crate) has_fault: bool,
+    /// The named clients that have an open connection.
+    pub(crate) connected: Vec<Arc<str>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Member {
+    pub(crate) name: String,
+    pub(crate) state: State,
+    pub(crate) is_leader: bool,
+    pub(crate) term: u64,
+}
+
+/// Whom a fault concerns.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Lane {
+    /// The member with this name.
+    Member(String),
+    /// The client with this name.
+    Client(String),
+}
+
+/// A key with a value.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub(crate) key: Bytes,
+    pub(crate) value: Bytes,
+    pub(crate) has_lease: bool,
+}
