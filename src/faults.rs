@@ -35,12 +35,19 @@ pub struct Gate {
     tasks: watch::Sender<Passage>,
     /// The number of threads that are blocked in [`Gate::wait`] or [`Gate::sleep`].
     blocked: watch::Sender<usize>,
+    /// When it was last opened after it was held.
+    resumed: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Default for Gate {
     fn default() -> Gate {
         let threads = Arc::new((Mutex::new(Passage::Open), Condvar::new()));
-        Gate { threads, tasks: watch::Sender::new(Passage::Open), blocked: watch::Sender::new(0) }
+        Gate {
+            threads,
+            tasks: watch::Sender::new(Passage::Open),
+            blocked: watch::Sender::new(0),
+            resumed: Arc::default(),
+        }
     }
 }
 
@@ -50,6 +57,9 @@ impl Gate {
         let (passage, changed) = &*self.threads;
         let mut passage = passage.lock();
         if *passage != Passage::Closed {
+            if (*passage, to) == (Passage::Held, Passage::Open) {
+                *self.resumed.lock() = Some(Instant::now());
+            }
             *passage = to;
             self.tasks.send_replace(to);
             changed.notify_all();
@@ -99,6 +109,12 @@ impl Gate {
         // A thread that has read its old time waits before this lock is free.
         let _passage = passage.lock();
         changed.notify_all();
+    }
+
+    /// Whether a pause goes on, or has ended within this time.
+    pub(crate) fn was_held(&self, within: Duration) -> bool {
+        let passage = self.threads.0.lock();
+        *passage == Passage::Held || self.resumed.lock().is_some_and(|at| at.elapsed() < within)
     }
 
     /// Whether the gate is closed.

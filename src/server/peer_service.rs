@@ -10,8 +10,9 @@ use tokio_stream::StreamExt as _;
 use tonic::{Status, Streaming};
 
 use crate::config::Config;
-use crate::engine::Engine;
+use crate::engine::{Engine, RaftStatus};
 use crate::error::Error;
+use crate::faults::Gate;
 use crate::metrics::PeerMetrics;
 use crate::os::task;
 use crate::pb::etcdserverpb::*;
@@ -41,6 +42,11 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A further member asks another peer, or asks again.
 pub(super) const PULLS_MAX: usize = 2;
 
+/// A member has read what arrived during a pause within this time after it.
+const AFTER_PAUSE: Duration = Duration::from_secs(1);
+/// No proposer waits for a command with this sequence number.
+const NO_SEQUENCE: u64 = u64::MAX;
+
 /// See the module documentation.
 pub(super) struct PeerService {
     pub(super) engine: Engine,
@@ -54,6 +60,27 @@ pub(super) struct PeerService {
     pub(super) fatal: FatalCell,
     /// `None` for a member in memory.
     pub(super) member_dir: Option<PathBuf>,
+    /// The gate of a test cluster's member with etcd's errors.
+    pub(super) etcd_gate: Option<Gate>,
+}
+
+/// Gives a proposal to the current leader, in any term, as etcd does with those that it reads after a pause. So a
+/// write can be applied after later ones of its client. It is applied at most once, because with etcd's errors no
+/// member proposes a command again in another term.
+async fn pass_on(engine: Engine, raft: Mailbox<RaftInput>, proposal: Proposal, refusals: Refusals) {
+    // This ends, also with an error, when the member knows who leads now.
+    let _ = engine.linearizable_barrier().await;
+    let RaftStatus { leader, is_leader, term, .. } = engine.raft_status();
+    if is_leader {
+        // An error means that this member is stopping.
+        let _ = raft.handle(vec![RaftInput::Forwarded { proposal, term, refusals }]);
+    } else {
+        let (command, traceparent) = (proposal.command, String::new());
+        engine.peers().propose(
+            leader,
+            kvorumpb::Proposal { command, sequence: NO_SEQUENCE, term, traceparent },
+        );
+    }
 }
 
 #[tonic::async_trait]
@@ -124,6 +151,15 @@ impl Receiver for PeerService {
             let change = decoded.request.as_ref().and_then(change_of);
             let proposal =
                 Proposal { command, change, sequence, traced: self.traced(&traceparent) };
+            if self.etcd_gate.as_ref().is_some_and(|gate| gate.was_held(AFTER_PAUSE)) {
+                task::spawn(pass_on(
+                    self.engine.clone(),
+                    self.raft.clone(),
+                    proposal,
+                    refusals.clone(),
+                ));
+                continue;
+            }
             inputs.push(RaftInput::Forwarded { proposal, term, refusals: refusals.clone() });
             sequences.push(sequence);
         }

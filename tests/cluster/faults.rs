@@ -457,3 +457,20 @@ async fn raft_timeouts_keep_the_connection_to_a_silent_member() {
     );
     assert_eq!(found, (true, false, false));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_the_errors_of_etcd_a_paused_leader_passes_a_write_on_late() {
+    let builder = kvorum::testing::Cluster::builder().etcd_errors();
+    // The first put must be sent before the follower gives up its leader.
+    let cluster = builder.flags(["--election-timeout=2000"]).start().await.unwrap();
+    let leader = cluster.leader().await.unwrap();
+    let client = cluster.client(others(leader)[0]);
+    client.put("k", "none").await.unwrap();
+    cluster.pause(leader).await.unwrap();
+    tokio::time::timeout(Duration::from_millis(100), client.put("k", "old")).await.unwrap_err();
+    let new = cluster.wait_for_leader_other_than(leader).await.unwrap();
+    cluster.client(new).put("k", "new").await.unwrap();
+    cluster.resume(leader).await.unwrap();
+    let late = || async { client.get("k").await.ok()?.filter(|found| found.value == "old") };
+    assert_eq!(until("the late write", late).await.version, 3);
+}

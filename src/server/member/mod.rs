@@ -84,6 +84,8 @@ impl Member {
         let found = data::look(&place).await?;
         let (faults, wire) = hooks.map(|Hooks { faults, wire, .. }| (faults, wire)).unzip();
         let has_etcd_errors = faults.as_ref().is_some_and(|faults| faults.has_etcd_errors);
+        let etcd_gate =
+            faults.as_ref().filter(|_| has_etcd_errors).map(|faults| faults.gate.clone());
         let connector = peer_connector(config, found.is_new, wire)?;
         let build = match config.metrics {
             MetricsLevel::Extensive => Metrics::extensive,
@@ -201,6 +203,7 @@ impl Member {
             pulls: Arc::new(Semaphore::new(PULLS_MAX)),
             fatal: shared.fatal.clone(),
             member_dir: place.member_dir(),
+            etcd_gate,
         });
 
         let (checkpoint, log) = (assembled.checkpoint, assembled.log);
