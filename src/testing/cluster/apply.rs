@@ -55,7 +55,18 @@ impl Cluster {
                 self.layer.met(action, format!("a connection of client {client}"), None);
             }
         }
+        let mut up = self.all();
+        up.retain(|one| meets_connections && one.state() != Down);
         let result = self.take_effect(action.clone()).await;
+        for member in up.iter().filter(|one| one.state() == Down) {
+            for client in self.callers_of(member.index()) {
+                self.layer.met(
+                    action,
+                    format!("new connections of client {client} to {}", member.name()),
+                    None,
+                );
+            }
+        }
         if meets_connections
             && action.client().is_none()
             && self.all().iter().all(|one| one.state() != Running)

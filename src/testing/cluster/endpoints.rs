@@ -154,6 +154,7 @@ impl Cluster {
                 target: (host.to_owned(), port),
                 port: Port::reserve_given(own_port)?,
                 is_closed: AtomicBool::new(false),
+                is_used: AtomicBool::new(false),
                 names: self.names.clone(),
                 network: self.network.clone(),
                 journal: self.journal.clone(),
@@ -167,6 +168,20 @@ impl Cluster {
         };
         let next = "check that the port is free, the limit of open files, and that the first client URL has a port";
         open().map_err(|error| Error::Io { what: "open an endpoint for the client", error, next })
+    }
+
+    /// The named clients that are likely to connect to this member: they have done so before, or have not connected
+    /// at all. The system refuses connections to a member that is down, so nobody can see whether they try.
+    pub(super) fn callers_of(&self, member: usize) -> Vec<Arc<str>> {
+        let endpoints = Vec::from_iter(self.endpoints.lock().iter().filter_map(Weak::upgrade));
+        let has_connected = |client: &Arc<str>| {
+            endpoints.iter().any(|one| one.client == *client && one.is_used.load(SeqCst))
+        };
+        let likely = endpoints.iter().filter(|one| {
+            one.member.index() == member
+                && (one.is_used.load(SeqCst) || !has_connected(&one.client))
+        });
+        likely.map(|one| Arc::clone(&one.client)).collect()
     }
 
     /// Whether all endpoints for a member listen.
@@ -186,6 +201,8 @@ pub(crate) struct Endpoint {
     target: (String, u16),
     port: Port,
     is_closed: AtomicBool,
+    /// Whether its client has ever connected.
+    is_used: AtomicBool,
     names: Names,
     network: Network,
     journal: Journal,
@@ -239,6 +256,7 @@ impl Endpoint {
         callee.set_nodelay(true)?;
         let addresses = (callee.local_addr()?, callee.peer_addr()?);
         let _claim = self.names.claim(addresses, Arc::clone(&self.client));
+        self.is_used.store(true, SeqCst);
         self.names.count(&self.client, 1);
         self.record(Seen::Connected);
         self.network.join_client(Arc::clone(&self.client), caller, callee).await;

@@ -78,6 +78,11 @@ fn the_exit_code_tells_whether_the_command_was_tested() {
     let locked = "lease=$(ctl lease grant 600 | cut -d' ' -f2)
         printf 'create(\"lock\") = \"0\"\n\nput lock 1 --lease=%s\n\n\n' $lease | ctl txn
         act expire-lease all; ctl put work 1";
+    // It uses only its first endpoint, and sends no request that another member could see.
+    let refused = |member: &str| {
+        format!("export ETCDCTL_ENDPOINTS=${{ETCDCTL_ENDPOINTS%%,*}}; ctl put a 1; sleep 1; act kill {member}
+        [ {member} != m1 ] || ctl put a 2 --command-timeout=500ms || exit 3")
+    };
     for (flags, script, code, part) in [
         (
             &["--schedule=at 0s: lose-response prefix=b"][..],
@@ -92,6 +97,13 @@ fn the_exit_code_tells_whether_the_command_was_tested() {
             "met put \"a\"",
         ),
         (&[], "true", 125, "sent no request"),
+        (
+            &["--start=request"],
+            &refused("m1"),
+            3,
+            "`kill m1` met new connections of client command to m1",
+        ),
+        (&["--start=request"], &refused("m2"), 125, "`kill m2` met nothing"),
         (&["--seed=0", "--check=\"$KVORUM\" etcdctl put a 1"], "true", 125, "sent no request"),
         (
             &["--ready=true", "--duration=1s", "--quiet-time=0s", "--faults=kill"],
