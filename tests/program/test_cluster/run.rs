@@ -98,12 +98,12 @@ fn the_exit_code_tells_whether_the_command_was_tested() {
         ),
         (&[], "true", 125, "sent no request"),
         (
-            &["--start=request"],
+            &["--members=3", "--start=request"],
             &refused("m1"),
             3,
             "`kill m1` met new connections of client command to m1",
         ),
-        (&["--start=request"], &refused("m2"), 125, "`kill m2` met nothing"),
+        (&["--members=3", "--start=request"], &refused("m2"), 125, "`kill m2` met nothing"),
         (&["--seed=0", "--check=\"$KVORUM\" etcdctl put a 1"], "true", 125, "sent no request"),
         (
             &["--ready=true", "--duration=1s", "--quiet-time=0s", "--faults=kill"],
