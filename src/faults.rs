@@ -122,6 +122,12 @@ impl Gate {
         *self.threads.0.lock() == Passage::Closed
     }
 
+    /// Waits while the gate is held.
+    pub(crate) async fn pass(&self) {
+        // The sender lives as long as `self`, so this does not fail.
+        let _ = self.tasks.subscribe().wait_for(|passage| *passage != Passage::Held).await;
+    }
+
     /// Waits until the gate is closed.
     pub async fn closed(&self) {
         // The sender lives as long as `self`, so this does not fail.
@@ -189,6 +195,7 @@ pub(crate) struct Gated<S> {
     stream: S,
     reads: Side,
     writes: Side,
+    reads_while_held: bool,
 }
 
 /// The gate as one direction of a connection sees it. Each direction may have its own task.
@@ -220,7 +227,13 @@ impl Side {
 impl<S> Gated<S> {
     /// Leads `stream` through the gate.
     pub(crate) fn new(stream: S, gate: &Gate) -> Gated<S> {
-        Gated { stream, reads: Side::new(gate), writes: Side::new(gate) }
+        Gated { stream, reads: Side::new(gate), writes: Side::new(gate), reads_while_held: false }
+    }
+
+    /// Lets the member read during a pause, so that a test cluster sees the requests that wait. To the client this
+    /// is the same, because the system would accept its data too.
+    pub(crate) fn reading(self) -> Gated<S> {
+        Gated { reads_while_held: true, ..self }
     }
 }
 
@@ -230,7 +243,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Gated<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        ready!(self.reads.poll(context))?;
+        if self.reads.poll(context)?.is_pending() && !self.reads_while_held {
+            return Poll::Pending;
+        }
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }

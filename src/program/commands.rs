@@ -74,7 +74,7 @@ const COMMANDS: &[Command] = &[
     Command { path: ETCDCTL, help: "Runs a command of etcdctl, such as put or get", ..PLAIN },
     Command {
         path: "test-cluster",
-        arguments: "[flags] | run|explore [flags] -- COMMAND | ACTION",
+        arguments: "[flags] | run|explore|failover [flags] -- COMMAND | ACTION",
         help: "Starts a cluster for tests, with faults on demand",
         more: test_cluster::more_help,
         flags: &[(test_cluster::FLAGS, "")],

@@ -54,6 +54,9 @@
 // From the top down: a module uses only those after it.
 pub mod explore;
 
+#[doc(hidden)]
+pub mod failover;
+
 pub mod schedule;
 
 mod cluster;
@@ -65,6 +68,8 @@ mod faults;
 mod report;
 
 pub mod timeline;
+
+mod recovery;
 
 mod trace;
 

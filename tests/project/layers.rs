@@ -30,8 +30,8 @@ const LEVELS: &[&[&str]] = &[
 
 /// The modules of `testing`, from the top down.
 const TESTING: &[&str] = &[
-    "explore", "schedule", "cluster", "members", "faults", "report", "timeline", "trace",
-    "actions", "error", "state", "wait",
+    "explore", "failover", "schedule", "cluster", "members", "faults", "report", "timeline",
+    "recovery", "trace", "actions", "error", "state", "wait",
 ];
 
 /// A module, modules it never names though they lie below it, and why.

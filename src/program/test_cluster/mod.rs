@@ -34,7 +34,7 @@ use serde_json::{Value, json};
 
 use self::api::Control;
 pub(crate) use self::report::Report;
-pub(crate) use self::run::{Explore, Runs};
+pub(crate) use self::run::{Explore, Runs, Scenarios, say};
 use super::failure::Failure;
 use super::ready_file::ReadyFile;
 use super::signals::Signals;

@@ -5,12 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kvorum::testing::{Exploration, READS, Timeline, WRITES};
+use kvorum::testing::{READS, Timeline, WRITES};
 
 use super::write_line;
 
 /// Writes a report as text.
-pub(super) type Render<T = Timeline> = fn(&T) -> String;
+pub(crate) type Render<T = Timeline> = fn(&T) -> String;
 
 /// The names of the formats, which are also the extensions of files, with their media types.
 const FORMATS: [(&str, &str, Render); 5] = [
@@ -19,15 +19,6 @@ const FORMATS: [(&str, &str, Render); 5] = [
     ("htm", "text/html; charset=utf-8", Timeline::to_html),
     ("svg", "image/svg+xml", Timeline::to_svg),
     ("text", "text/plain; charset=utf-8", Timeline::to_string),
-];
-
-/// The formats of an exploration.
-const OF_EXPLORATION: [(&str, Render<Exploration>); 5] = [
-    ("json", Exploration::to_json),
-    ("html", Exploration::to_html),
-    ("htm", Exploration::to_html),
-    ("xml", Exploration::to_junit),
-    ("txt", Exploration::to_string),
 ];
 
 /// The format with this name.
@@ -56,13 +47,15 @@ pub(crate) struct Report<T = Timeline> {
     pub(super) render: Render<T>,
 }
 
-impl Report<Exploration> {
-    /// See [`Report::new`].
-    pub(crate) fn of_exploration(path: PathBuf) -> Result<Self, String> {
+impl<T: ToString> Report<T> {
+    /// [`Report::new`] for a result that has these functions for JSON, HTML and JUnit.
+    pub(crate) fn of(path: PathBuf, [json, html, junit]: [Render<T>; 3]) -> Result<Self, String> {
+        let formats =
+            [("json", json), ("html", html), ("htm", html), ("xml", junit), ("txt", T::to_string)];
         let is_it = |(known, _): &(&str, _)| {
             path.extension().is_some_and(|end| end.eq_ignore_ascii_case(known))
         };
-        match OF_EXPLORATION.into_iter().find(is_it) {
+        match formats.into_iter().find(is_it) {
             Some((format, render)) => Ok(Report { path, format, render }),
             None => Err(format!(
                 "--report={}: give file names that end with .html, .json, .xml or .txt",
@@ -110,6 +103,14 @@ impl<T> Report<T> {
                 self.cannot(&error)
             )
         })
+    }
+
+    /// Removes an earlier report. A pipe or a link stays.
+    pub(super) fn remove(&self) {
+        if fs::symlink_metadata(&self.path).is_ok_and(|found| found.is_file()) {
+            // If this fails, so does the writing of the new one.
+            let _ = fs::remove_file(&self.path);
+        }
     }
 
     /// Writes a report that is text already.

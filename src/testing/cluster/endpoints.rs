@@ -245,7 +245,7 @@ impl Endpoint {
 
     fn record(&self, seen: Seen) {
         let (name, member) = (Arc::clone(&self.client), self.member.index());
-        self.journal.write(&Event::Client { name, member, seen });
+        self.journal.write(&Event::Client { name, member, library: None, seen });
     }
 
     /// Carries a connection until it ends.

@@ -78,10 +78,17 @@ impl Observer {
             let texts = own.into_iter().chain(self.layer.rules.borrow().texts(&name));
             faults.extend(texts.map(|text| (Lane::Client(name.to_string()), text)));
         }
-        let members =
-            members.into_iter().map(|MemberStatus { name, state, is_leader, term, .. }| {
-                trace::Member { name, state, is_leader: is_leader && state == State::Running, term }
-            });
+        let members = members.into_iter().map(
+            |MemberStatus { index, name, state, is_leader, term, .. }| {
+                let is_cut = |other: &Arc<dyn Member>| {
+                    other.index() == index || rules.cuts.contains(&(other.index(), index))
+                };
+                let is_lost = state != State::Running || all.len() > 1 && all.iter().all(is_cut);
+                let (is_leader, is_steady) =
+                    (is_leader && state == State::Running, steady.contains(&index));
+                trace::Member { name, state, is_leader, term, is_lost, is_steady }
+            },
+        );
         let members = members.collect();
         self.journal.write(&Event::Situation(Situation { members, faults, has_fault, connected }));
     }

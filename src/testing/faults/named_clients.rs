@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// What reports call all clients without a name.
-pub(crate) const UNNAMED: &str = "unnamed";
+pub(crate) use crate::testing::trace::UNNAMED;
 
 /// The addresses of a connection to a member: its source and its destination.
 pub(crate) type Addresses = (SocketAddr, SocketAddr);

@@ -7,6 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use axum::body::Body;
+use futures_util::StreamExt as _;
+use http_body_util::{BodyStream, StreamBody};
 use parking_lot::Mutex;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::task::AbortHandle;
@@ -28,6 +31,7 @@ use crate::testing::error::Error;
 use crate::testing::state::State;
 use crate::testing::wait::until;
 use crate::transport::in_process::Restartable;
+use crate::transport::listener::Grpc;
 
 /// Time until a member must have noticed that its disk is full, or no longer is. It looks ten times
 /// a second.
@@ -153,6 +157,27 @@ impl InProcess {
     }
 }
 
+/// Lets calls, and the later messages of streams, wait during a pause.
+fn behind(gate: Gate, services: Grpc) -> Grpc {
+    Arc::new(move |request| {
+        let (gate, services) = (gate.clone(), Arc::clone(&services));
+        Box::pin(async move {
+            gate.pass().await;
+            let pass = move |part| {
+                let gate = gate.clone();
+                async move {
+                    gate.pass().await;
+                    part
+                }
+            };
+            services(
+                request.map(|body| Body::new(StreamBody::new(BodyStream::new(body).then(pass)))),
+            )
+            .await
+        })
+    })
+}
+
 #[tonic::async_trait]
 impl Member for InProcess {
     fn identity(&self) -> &Identity {
@@ -196,11 +221,13 @@ impl Member for InProcess {
         // etcd keeps its simple tokens in memory.
         let forgets = has_etcd_errors && config.auth_token.starts_with("simple");
         let forgotten = if forgets { self.seen.lock().last_token } else { 0 };
-        let index = self.identity.index;
+        let (index, paused) = (self.identity.index, gate.clone());
         let hooks = Hooks {
             faults: Faults { gate: gate.clone(), disk: self.disk.clone(), has_etcd_errors },
             wire: network.wire(self.identity.index, gate.clone()),
-            layer: Arc::new(move |services| layer.wrap(services, index, forgotten)),
+            layer: Arc::new(move |services| {
+                layer.wrap(behind(paused.clone(), services), index, forgotten)
+            }),
         };
         let started =
             Server::start_with(config, OpenSockets::default(), Start::InTest(hooks)).await;

@@ -100,7 +100,7 @@ impl Timeline {
 
     /// Records what a client has done.
     pub(super) fn record_seen(&mut self, client: &str, now: Duration, seen: &Seen) {
-        if matches!(seen, Seen::Connected | Seen::Disconnected) {
+        if matches!(seen, Seen::Connected | Seen::Disconnected | Seen::Sent(_)) {
             return;
         }
         self.clients.record(client, now, seen);

@@ -14,7 +14,7 @@ impl Reader for Timeline {
             Event::Expired(lease) => self.clients.record_expiry(now, *lease),
             Event::Restored => self.clients.findings.reset(),
             Event::Situation(situation) => {
-                for &Member { ref name, state, is_leader, term } in &situation.members {
+                for &Member { ref name, state, is_leader, term, .. } in &situation.members {
                     self.record_member(name, MemberState { at: now, state, is_leader, term });
                 }
                 self.record_faults(now, &situation.faults);
@@ -51,7 +51,7 @@ impl Reader for Timeline {
                 let (sent, result) = (now.saturating_sub(*took), error.clone().map_or(Ok(()), Err));
                 self.record_request(kind, member.as_deref(), sent, now, result);
             }
-            Event::Started | Event::Output(_) | Event::Ended { .. } | Event::Stored(_) => {}
+            _ => {}
         }
     }
 }

@@ -58,7 +58,7 @@ impl Journal {
         }
     }
 
-    /// A number for an action that no other one has.
+    /// A number for an action or a request that no other one has.
     pub(crate) fn next_number(&self) -> u64 {
         self.0.numbers.fetch_add(1, Ordering::Relaxed)
     }

@@ -3,6 +3,7 @@
 //! ```text
 //! layer, endpoints, observer, actions, the program ─▶ Journal ─┬─▶ Timeline: reports and findings
 //!                                                              ├─▶ Trial: a run of `explore`
+//!                                                              ├─▶ Judge: a scenario of `failover`
 //!                                                              └─▶ a file
 //! ```
 //!
@@ -19,9 +20,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use self::seen::Seen;
+use self::seen::{Library, Seen};
 use crate::testing::actions::Action;
 use crate::testing::state::State;
+
+/// What reports call all clients without a name.
+pub(crate) const UNNAMED: &str = "unnamed";
 
 /// Computes something from the events of a trace, in the order of their times.
 pub(crate) trait Reader: Send {
@@ -32,7 +36,7 @@ pub(crate) trait Reader: Send {
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Event {
     /// A client has done something at a member.
-    Client { name: Arc<str>, member: usize, seen: Seen },
+    Client { name: Arc<str>, member: usize, library: Option<Library>, seen: Seen },
     /// A lease has ended, and no client has asked for that.
     Expired(i64),
     /// The store has gone back to a snapshot.
@@ -53,6 +57,14 @@ pub(crate) enum Event {
     Measured { kind: String, member: Option<String>, took: Duration, error: Option<String> },
     /// The program under test has started.
     Started,
+    /// What `failover` expects of it.
+    Expected(Expected),
+    /// It has become ready.
+    Ready,
+    /// A script that uses it has ended. A failure has the end of its output.
+    Probe { took: Duration, failure: Option<String> },
+    /// The machine has held this process up for so long.
+    Stalled(Duration),
     /// It has printed this.
     Output(String),
     /// It has ended with this exit code, or hangs. `output` is the end of what it has printed.
@@ -78,6 +90,36 @@ pub(crate) struct Member {
     pub(crate) state: State,
     pub(crate) is_leader: bool,
     pub(crate) term: u64,
+    /// Whether it does not run, or cannot reach the others.
+    pub(crate) is_lost: bool,
+    /// Whether it has no fault, and belongs to a majority of such members with a leader.
+    pub(crate) is_steady: bool,
+}
+
+/// The settings of `failover` that its verdicts depend on.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Expected {
+    pub(crate) within: Duration,
+    pub(crate) start_max: Duration,
+    pub(crate) is_supervised: bool,
+    pub(crate) has_probe: bool,
+    pub(crate) usual: Usual,
+}
+
+/// What a service does without faults.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Usual {
+    /// The time until it is ready, and that of the slowest probe.
+    pub(crate) start: Duration,
+    pub(crate) probe: Duration,
+    /// The longest pause between its requests, if it sends them regularly.
+    pub(crate) gap: Option<Duration>,
+    /// The TTL of a lease that it renews.
+    pub(crate) renewed_ttl: Option<Duration>,
+    pub(crate) watchers: usize,
+    /// The most requests and new watchers in one second.
+    #[serde(default)]
+    pub(crate) per_second: u64,
 }
 
 /// Whom a fault concerns.

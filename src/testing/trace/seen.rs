@@ -20,6 +20,8 @@ pub(crate) type Range = (Bytes, Bytes);
 /// A request of a client. Its keys refer to the buffer of the whole request, so copy those that you keep.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Request {
+    /// No other request has it.
+    pub(crate) number: u64,
     pub(crate) method: Method,
     pub(crate) is_write: bool,
     pub(crate) has_comparison: bool,
@@ -54,6 +56,8 @@ pub(crate) enum Seen {
     /// A connection of a named client has opened, or has ended.
     Connected,
     Disconnected,
+    /// A call has begun.
+    Sent(Arc<Request>),
     /// A call has ended. `is_ambiguous`: it is a write that has failed, and may have happened.
     Call {
         request: Arc<Request>,
@@ -101,6 +105,37 @@ pub(crate) enum Seen {
     Other,
 }
 
+/// The language of a client's gRPC library, or the JSON gateway.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Library {
+    Go,
+    Python,
+    Node,
+    Java,
+    Rust,
+    Http,
+    #[default]
+    Other,
+}
+
+impl Library {
+    /// From the header `user-agent`, which the JSON gateway does not pass on.
+    pub(crate) fn of(agent: Option<&str>) -> Library {
+        let known = [
+            ("grpc-go/", Library::Go),
+            ("grpc-python", Library::Python),
+            ("grpc-node", Library::Node),
+            ("grpc-java", Library::Java),
+            ("tonic/", Library::Rust),
+        ];
+        let Some(agent) = agent else { return Library::Http };
+        known
+            .into_iter()
+            .find(|(name, _)| agent.contains(name))
+            .map_or(Library::Other, |(_, library)| library)
+    }
+}
+
 /// Why a call has failed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum CallError {
@@ -119,7 +154,7 @@ impl fmt::Display for CallError {
 }
 
 /// Why a watcher has ended.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Interruption {
     Compacted,
     /// Its stream has ended with this error.

@@ -190,7 +190,7 @@ pub(crate) async fn run(
                 }
                 let stream: Box<dyn Io> = match &shared.options.gate {
                     None => stream,
-                    Some(gate) => Box::new(Gated::new(stream, gate)),
+                    Some(gate) => Box::new(Gated::new(stream, gate).reading()),
                 };
                 let (shared, security) = (Arc::clone(&shared), listener.security.clone());
                 connections.spawn(task::boxed(async move {

@@ -3,6 +3,7 @@
 
 mod command;
 mod explore;
+mod failover;
 mod flags;
 mod processes;
 mod run;

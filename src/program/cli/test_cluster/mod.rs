@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvorum::config::{Config, LogLevel, decode_text, parse_duration};
+use kvorum::testing::failover::Scenario;
 use kvorum::testing::schedule::Faults;
 use kvorum::testing::{Action, Builder, Cluster, Error, Explorer, MEMBERS_MAX, Schedule, Selector};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -74,7 +75,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     string(
         "report",
         "",
-        "write the report to this file, as .html, .json or .svg, instead of a table to standard output; for explore: files with commas, as .html, .json or .xml (JUnit)",
+        "write the report to this file, as .html, .json or .svg, instead of a table to standard output; for explore and failover: files with commas, as .html, .json or .xml (JUnit)",
     ),
     string(
         "control",
@@ -100,19 +101,19 @@ pub(crate) const FLAGS: &[Flag] = &[
     list(
         "faults",
         "",
-        "for run and explore: the kinds of faults, such as requests,kill, or changes of the default, such as -pause,+expire-lease",
+        "for run, explore and failover: the kinds of faults, such as requests,kill, or changes of the default, such as -pause,+expire-lease",
     ),
     switch("strict", "for run: fail if there is a finding"),
     switch("shrink", "for run: after a failure, find the few actions that repeat it"),
     uint(
         "parallel",
         "1",
-        "for run and explore: so many runs at a time; only the end of a failed run's output is shown then; default of explore: two for each processor",
+        "for run, explore and failover: so many runs at a time; only the end of a failed run's output is shown then; default of explore: two for each processor",
     ),
     duration(
         "timeout",
         "",
-        "for run: after this time, end the faults, and fail if the command still runs after --quiet-time; for explore: a run hangs after this time",
+        "for run: after this time, end the faults, and fail if the command still runs after --quiet-time; for explore: a run hangs after this time; for failover: the time for the service to start, by default 2m",
     ),
     duration(
         "duration",
@@ -123,7 +124,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     string(
         "ready",
         "",
-        "for run: a shell command that is repeated until it succeeds; then faults begin",
+        "for run and failover: a shell command that is repeated until it succeeds; then faults begin",
     ),
     string(
         "check",
@@ -133,12 +134,22 @@ pub(crate) const FLAGS: &[Flag] = &[
     list(
         "clients",
         "command",
-        "for run and explore: start the command once for each of these names, each as a client of its own",
+        "for run, explore and failover: start the command once for each of these names, each as a client of its own",
     ),
     string(
         "endpoints-variable",
         "ETCDCTL_ENDPOINTS",
-        "for run and explore: the variable in which the command gets its endpoints; empty for none",
+        "for run, explore and failover: the variable in which the command gets its endpoints; empty for none",
+    ),
+    string(
+        "probe",
+        "",
+        "for failover: a shell command that uses the service from end to end; it is repeated all the time",
+    ),
+    duration("within", "30s", "for failover: the time that the service has to recover"),
+    switch(
+        "supervised",
+        "for failover: start the service again when it exits, as a supervisor does",
     ),
     duration("budget", "5m", "for explore: begin no plan after this time"),
     string(
@@ -186,12 +197,26 @@ const OF_RUN: [&str; 14] = [
 const OF_EXPLORE: [&str; 8] =
     ["faults", "parallel", "timeout", "clients", "endpoints-variable", "report", "budget", "known"];
 
+const OF_FAILOVER: [&str; 10] = [
+    "faults",
+    "parallel",
+    "timeout",
+    "clients",
+    "endpoints-variable",
+    "report",
+    "ready",
+    "probe",
+    "within",
+    "supervised",
+];
+
 /// What follows the start of a cluster.
 #[derive(Clone, Copy, PartialEq)]
 enum Mode {
     Serve,
     Run,
     Explore,
+    Failover,
 }
 
 /// The members of `run` keep a short log and a small cache, because their files are in memory too.
@@ -204,15 +229,15 @@ const SCHEDULE_BYTES_MAX: u64 = 4 << 20;
 /// The flags of the program to run look like unknown flags without `--`.
 pub(crate) fn explain(arguments: &[OsString], failure: Failure) -> Failure {
     let is = |name: &str| arguments.first().is_some_and(|word| word == name);
-    let is_run = is("run") || is("explore");
+    let is_run = is("run") || is("explore") || is("failover");
     let parse =
         || arguments::parse(&[(FLAGS, "")], &String::new, arguments.iter().cloned(), &|_| None);
     match failure.message.lines().next() {
         Some(first) if is_run && !arguments.contains(&"--".into()) && parse().is_err() => {
             Failure::usage(format!("{first}; write -- before the command"))
         }
-        // 1 means that `explore` has found something.
-        Some(_) if is("explore") && failure.exit_code == EXIT_ERROR => {
+        // 1 means that these have found something. Such a failure has no text.
+        Some(_) if (is("explore") || is("failover")) && failure.exit_code == EXIT_ERROR => {
             Failure::usage(failure.message)
         }
         _ => failure,
@@ -221,10 +246,11 @@ pub(crate) fn explain(arguments: &[OsString], failure: Failure) -> Failure {
 
 /// The end of the help text, with all actions.
 pub(crate) fn more_help() -> String {
-    let mut explored = BTreeMap::<_, Vec<_>>::new();
-    Explorer::FAULTS
-        .into_iter()
-        .for_each(|(kind, group)| explored.entry(group).or_default().push(kind));
+    let groups = |kinds: &[(&'static str, &'static str)]| {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        kinds.iter().for_each(|(kind, group)| groups.entry(*group).or_default().push(*kind));
+        columns(groups.iter().map(|(group, kinds)| (*group, kinds.join(", "))))
+    };
     format!(
         "A cluster ends with the process that started it.\n\n\
          run gives COMMAND the variables ETCDCTL_ENDPOINTS and KVORUM_TEST_CLUSTER,\n\
@@ -233,12 +259,17 @@ pub(crate) fn more_help() -> String {
          explore runs COMMAND without faults, and then once for each fault at each of\n\
          its requests. It exits with 1 if a run leaves other data, hangs, fails after\n\
          it has recovered, or has a finding, and with 125 if it could test nothing.\n\n\
+         failover runs the service COMMAND while the leader is killed, paused or cut off\n\
+         and stays so. It exits with 1 if the service does not recover, and with 125 if\n\
+         it could not be judged.\n\n\
          Groups and kinds of --faults for run (the default has all but operator):\n{}\n\
          For explore (the default has all but command):\n{}\n\
+         For failover (the default has all):\n{}\n\
          Actions (MEMBER is leader, follower, m1, m2, … or all; OPTIONS are the flags\n\
          from --prefix to --probability):\n{}",
         columns(Faults::groups().into_iter().map(|(group, kinds)| (group, kinds.join(", ")))),
-        columns(explored.iter().map(|(group, kinds)| (*group, kinds.join(", ")))),
+        groups(&Explorer::FAULTS),
+        groups(&Scenario::names()),
         columns(request::QUESTIONS.iter().copied().chain(Action::explanations()))
     )
 }
@@ -249,7 +280,8 @@ pub(crate) fn words() -> Rows {
         .map(|(syntax, what)| (syntax.split(' ').next().unwrap_or_default(), what));
     let run = ("run", "runs a command on a cluster with faults");
     let explore = ("explore", "tries one fault at each request of a command");
-    request::QUESTIONS.into_iter().chain([run, explore]).chain(actions).collect()
+    let failover = ("failover", "tells whether a service survives the loss of the leader");
+    request::QUESTIONS.into_iter().chain([run, explore, failover]).chain(actions).collect()
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
@@ -273,11 +305,22 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     } else if is("explore") {
         only(arguments, &[&OF_START, &OF_EXPLORE], "`explore`")?;
         start(arguments, Mode::Explore)?;
+    } else if is("failover") {
+        // It has three members, with etcd's errors.
+        let of_start = Vec::from_iter(
+            OF_START.into_iter().filter(|flag| !["members", "errors"].contains(flag)),
+        );
+        only(arguments, &[&of_start, &OF_FAILOVER], "`failover`")?;
+        start(arguments, Mode::Failover)?;
     } else if arguments.before_dashes == Some(0)
-        && OF_RUN.iter().chain(&OF_EXPLORE[6..]).any(|flag| arguments.given.contains(flag))
+        && OF_RUN
+            .iter()
+            .chain(&OF_EXPLORE[6..])
+            .chain(&OF_FAILOVER[7..])
+            .any(|flag| arguments.given.contains(flag))
     {
         return Err(Failure::usage(
-            "`run` or `explore` is missing; write `kvorum test-cluster run [flags] -- COMMAND`",
+            "`run`, `explore` or `failover` is missing; write `kvorum test-cluster run [flags] -- COMMAND`",
         ));
     } else if is("report") && words.len() == 1 {
         only(arguments, &[&["control", "report"]], "a report")?;
@@ -354,18 +397,19 @@ fn start(arguments: &Arguments, mode: Mode) -> Result<(), Failure> {
         arguments.given("schedule").map(|given| schedule(given, Some(members))).transpose()?;
     let root_password = arguments.given("root-password").map(str::to_owned);
     let ports = ports(arguments, members)?;
+    // The command of `run` reaches the members through the endpoints of its client.
+    let builder = builder(arguments, members, mode)?
+        .client_ports(ports.clone().into_iter().filter(|_| !has_command));
     test_cluster::run(&Options {
-        // The command of `run` reaches the members through the endpoints of its client.
-        builder: builder(arguments, members, mode)?
-            .client_ports(ports.clone().into_iter().filter(|_| !has_command)),
+        builder: builder.clone(),
         root_password,
         saves_traces: path(arguments, "save-traces").is_some(),
         output: path(arguments, "output"),
         runs: has_command
-            .then(|| runs::read(arguments, schedule.as_ref(), ports, is_explored))
+            .then(|| runs::read(arguments, schedule.as_ref(), ports, mode, &builder))
             .transpose()?,
         schedule,
-        report: if is_explored { None } else { report(arguments)? },
+        report: if is_explored || mode == Mode::Failover { None } else { report(arguments)? },
         max_unavailable: time(arguments, "max-unavailable")?,
         log_level: log_level.unwrap_or(LogLevel::Error),
     })
@@ -410,7 +454,8 @@ fn builder(arguments: &Arguments, members: usize, mode: Mode) -> Result<Builder,
             if !has_processes {
                 (config.snapshot_catchup_entries, config.value_cache_bytes) =
                     (RUN_LOG_ENTRIES / 2, RUN_CACHE_BYTES);
-            } else if !has_timing {
+            }
+            if (has_processes || mode == Mode::Failover) && !has_timing {
                 // With less than etcd's defaults, a busy machine causes elections between processes.
                 let Config { heartbeat_interval, election_timeout, .. } = Config::default();
                 (config.heartbeat_interval, config.election_timeout) =
@@ -420,7 +465,7 @@ fn builder(arguments: &Arguments, members: usize, mode: Mode) -> Result<Builder,
     }
     builder = builder.flags(flags);
     builder = match (choice(arguments, "errors", &["etcd", "kvorum"])?, mode) {
-        (Some("etcd"), _) | (None, Mode::Run) => builder.etcd_errors(),
+        (Some("etcd"), _) | (None, Mode::Run | Mode::Failover) => builder.etcd_errors(),
         (None, Mode::Serve) => builder,
         _ => builder.kvorum_errors(),
     };

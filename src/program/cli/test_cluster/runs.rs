@@ -1,19 +1,26 @@
-//! Reads the flags of `kvorum test-cluster run` and `explore`.
+//! Reads the flags of `kvorum test-cluster run`, `explore` and `failover`.
 
 use std::path::Path;
+use std::time::Duration;
 
+use kvorum::testing::failover::{Failover, Scenario, Summary};
 use kvorum::testing::schedule::Faults;
-use kvorum::testing::{Explorer, Schedule};
+use kvorum::testing::{Builder, Exploration, Explorer, Schedule};
 
 use super::super::Failure;
 use super::super::arguments::{Arguments, items};
-use super::{OF_START, choice, time};
-use crate::program::test_cluster::{Explore, Report, Runs};
+use super::{Mode, OF_START, choice, time};
+use crate::program::test_cluster::{Explore, Report, Runs, Scenarios, say};
 
 /// A random seed is below this, so that it is short.
 const SEEDS: u32 = 1_000_000;
 /// The most runs at a time. Each has a cluster.
 const PARALLEL_MAX: u64 = 256;
+
+/// The limits of `--within`.
+const WITHIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
+/// The default of `--timeout` for `failover`.
+const START_MAX: Duration = Duration::from_secs(120);
 
 /// The default of `--known`.
 const KNOWN: &str = "kvorum-explore.txt";
@@ -28,14 +35,17 @@ pub(super) fn read(
     arguments: &Arguments,
     schedule: Option<&Schedule>,
     ports: Vec<u16>,
-    is_explored: bool,
+    mode: Mode,
+    builder: &Builder,
 ) -> Result<Runs, Failure> {
     let command = arguments.positional.get(1..).filter(|words| !words.is_empty());
     let command = command.ok_or_else(|| {
-        let word = if is_explored { "explore" } else { "run" };
-        Failure::usage(format!(
-            "the command is missing; write `kvorum test-cluster {word} -- go test ./...`"
-        ))
+        let word = match mode {
+            Mode::Failover => "failover -- ./my-service",
+            Mode::Explore => "explore -- go test ./...",
+            _ => "run -- go test ./...",
+        };
+        Failure::usage(format!("the command is missing; write `kvorum test-cluster {word}`"))
     })?;
     let first = command.first().map(|word| word.to_string_lossy()).unwrap_or_default();
     if arguments.before_dashes.is_some_and(|before| before > 1)
@@ -87,7 +97,8 @@ pub(super) fn read(
             "--endpoints-variable: give a name such as ETCD_ENDPOINTS, or nothing",
         ));
     }
-    let faults = arguments.given("faults").filter(|_| !is_explored).map(str::parse).transpose();
+    let faults =
+        arguments.given("faults").filter(|_| mode == Mode::Run).map(str::parse).transpose();
     let fixed = (is_given("parallel") || !ports.is_empty()).then_some(parallel);
     Ok(Runs {
         command: command.to_vec(),
@@ -109,7 +120,10 @@ pub(super) fn read(
         timeout: time(arguments, "timeout")?,
         is_strict: arguments.is_set("strict"),
         shrinks: arguments.is_set("shrink"),
-        explore: is_explored.then(|| explore(arguments, fixed)).transpose()?,
+        explore: (mode == Mode::Explore).then(|| explore(arguments, fixed)).transpose()?,
+        failover: (mode == Mode::Failover)
+            .then(|| failover(arguments, builder, parallel, [script("ready")?, script("probe")?]))
+            .transpose()?,
     })
 }
 
@@ -129,23 +143,10 @@ fn explore(arguments: &Arguments, parallel: Option<usize>) -> Result<Explore, Fa
     if let Some(file) = known.filter(|file| !file.is_empty()) {
         explorer = explorer.known(file);
     }
-    let report = |path: &str| {
-        Report::of_exploration(path.into()).and_then(|report| report.check().map(|()| report))
-    };
-    let reports = items(arguments.get("report"))
-        .map(report)
-        .collect::<Result<_, _>>()
-        .map_err(Failure::usage)?;
+    let reports =
+        reports(arguments, [Exploration::to_json, Exploration::to_html, Exploration::to_junit])?;
     let members = (!arguments.given.contains("members")).then(|| "--members=1".to_owned());
-    let flags = OF_START.iter().chain(&["clients", "endpoints-variable"]).filter_map(|name| {
-        // Reports are often public.
-        let value = if *name == "root-password" {
-            arguments.given(name).and(Some("PASSWORD"))
-        } else {
-            arguments.given(name)
-        };
-        Some(format!("--{name}={}", value?))
-    });
+    let flags = same_flags(arguments, &[]);
     let repeat = ["kvorum", "test-cluster", "run"]
         .map(str::to_owned)
         .into_iter()
@@ -153,6 +154,64 @@ fn explore(arguments: &Arguments, parallel: Option<usize>) -> Result<Explore, Fa
         .chain(flags)
         .collect();
     Ok(Explore { explorer, reports, repeat })
+}
+
+fn failover(
+    arguments: &Arguments,
+    builder: &Builder,
+    parallel: usize,
+    [ready, probe]: [Option<String>; 2],
+) -> Result<Scenarios, Failure> {
+    let scenarios = Scenario::select(arguments.given("faults").unwrap_or("all"));
+    let within = time(arguments, "within")?.filter(|within| (WITHIN.0..=WITHIN.1).contains(within));
+    let failover = Failover {
+        builder: builder.clone(),
+        scenarios: scenarios.map_err(|error| Failure::usage(format!("--faults: {error}")))?,
+        parallel,
+        within: within
+            .ok_or_else(|| Failure::usage("--within: give a time from 1s to 1h, such as 30s"))?,
+        start_max: time(arguments, "timeout")?.unwrap_or(START_MAX).min(WITHIN.1),
+        is_supervised: arguments.is_set("supervised"),
+        ready,
+        probe,
+        say,
+    };
+    let flags = same_flags(arguments, &["ready", "probe", "within", "supervised", "timeout"]);
+    Ok(Scenarios {
+        failover,
+        reports: reports(arguments, [Summary::to_json, Summary::to_html, Summary::to_junit])?,
+        repeat: ["kvorum", "test-cluster", "failover"]
+            .map(str::to_owned)
+            .into_iter()
+            .chain(flags)
+            .collect(),
+    })
+}
+
+/// Reads `--report` for a result that has these functions for JSON, HTML and JUnit.
+fn reports<T: ToString>(
+    arguments: &Arguments,
+    formats: [fn(&T) -> String; 3],
+) -> Result<Vec<Report<T>>, Failure> {
+    let report = |path: &str| {
+        Report::of(path.into(), formats).and_then(|report| report.check().map(|()| report))
+    };
+    items(arguments.get("report")).map(report).collect::<Result<_, _>>().map_err(Failure::usage)
+}
+
+/// The given flags of the cluster and its clients, and those of `more`, for a command that repeats a failure.
+fn same_flags(arguments: &Arguments, more: &[&str]) -> Vec<String> {
+    let flags =
+        OF_START.iter().chain(&["clients", "endpoints-variable"]).chain(more).filter_map(|name| {
+            // Reports are often public.
+            let value = if *name == "root-password" {
+                arguments.given(name).and(Some("PASSWORD"))
+            } else {
+                arguments.given(name)
+            };
+            Some(format!("--{name}={}", value?))
+        });
+    flags.collect()
 }
 
 fn clients(text: &str) -> Result<Vec<String>, Failure> {

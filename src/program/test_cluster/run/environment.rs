@@ -42,6 +42,15 @@ pub(super) struct Environment<'a> {
 }
 
 impl Environment<'_> {
+    /// The variables of scripts, with these endpoints. They also have `ETCDCTL_ENDPOINTS` if the command has not.
+    pub(super) fn scripts_with(&self, runs: &Runs, endpoints: &[String]) -> Variables {
+        let names = [ETCDCTL_ENDPOINTS, ENDPOINTS, &runs.variable]
+            .into_iter()
+            .filter(|name| !name.is_empty());
+        let own = names.map(|name| (name.to_owned(), Some(endpoints.join(",").into())));
+        self.scripts.iter().cloned().chain(own).collect()
+    }
+
     pub(super) async fn new<'a>(
         options: &Options,
         runs: &Runs,

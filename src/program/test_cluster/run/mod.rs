@@ -9,9 +9,11 @@
 //! | `environment` | the endpoints and variables of the command |
 //! | `shrink` | finds the steps that a failure needs |
 //! | `explore` | the same command with one fault in each run |
+//! | `failover` | a service in each scenario of a lost member |
 
 mod environment;
 mod explore;
+mod failover;
 mod running;
 mod shrink;
 mod trial;
@@ -28,6 +30,7 @@ use tokio::sync::watch;
 
 use self::environment::Slots;
 pub(crate) use self::explore::Explore;
+pub(crate) use self::failover::Scenarios;
 use self::trial::{Outcome, Verdict};
 use super::Options;
 use super::process::Output;
@@ -65,6 +68,7 @@ pub(crate) struct Runs {
     pub(crate) shrinks: bool,
     /// Only the command, its clients and its variable count then.
     pub(crate) explore: Option<Explore>,
+    pub(crate) failover: Option<Scenarios>,
 }
 
 /// What all runs share.
@@ -93,6 +97,9 @@ pub(super) async fn run(options: &Options, runs: &Runs) -> Result<(), Failure> {
         Signals::listen(&[]).map_err(|error| trouble(format!("cannot get signals: {error}")))?;
     if let Some(explore) = &runs.explore {
         return explore::run(options, runs, explore, signals).await;
+    }
+    if let Some(scenarios) = &runs.failover {
+        return failover::run(options, runs, scenarios, signals).await;
     }
     let runner =
         Runner { options, runs, signal: watch::Sender::new(None), slots: Slots::default() };
@@ -215,7 +222,7 @@ fn schedule_of(steps: &[String]) -> Option<Schedule> {
     steps.join("\n").parse().ok()
 }
 
-fn say(text: &str) {
+pub(crate) fn say(text: &str) {
     for line in text.lines() {
         // Standard error may be a closed pipe. Then nobody waits for the text.
         let _ = io::stderr().write_all(format!("kvorum: {line}\n").as_bytes());

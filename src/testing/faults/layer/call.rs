@@ -39,7 +39,8 @@ impl Call {
     pub(super) fn read(method: Method, frame: &Bytes) -> Option<Call> {
         let mut call = Call::<Described>::default();
         (call.described.method, call.described.is_write) = (method, !method.only_reads());
-        call.described.checksum = crc32c(frame);
+        // A saved trace must not help to guess a password.
+        call.described.checksum = if method == Method::Authenticate { 0 } else { crc32c(frame) };
         match method {
             Method::Range => {
                 let range: RangeRequest = decode(frame)?;

@@ -33,6 +33,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use axum::extract::Request;
 use axum::response::Response;
 use http::HeaderMap;
+use http::header::USER_AGENT;
 use parking_lot::Mutex;
 use tokio::sync::watch::Sender;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, broadcast};
@@ -54,7 +55,7 @@ use crate::testing::actions::method::PATHS;
 use crate::testing::actions::selector::Selector;
 use crate::testing::trace::Event;
 use crate::testing::trace::journal::Journal;
-use crate::testing::trace::seen::Seen;
+use crate::testing::trace::seen::{Library, Seen};
 use crate::transport::listener::{Connection, Grpc};
 
 /// The header that marks the cluster's own calls.
@@ -94,6 +95,7 @@ struct Passing {
     layer: Arc<Layer>,
     client: Arc<str>,
     member: usize,
+    library: Library,
     services: Grpc,
 }
 
@@ -126,10 +128,14 @@ impl Layer {
             layer.is_used.send_if_modified(|is_used| !std::mem::replace(is_used, true));
             let connection = request.extensions().get::<Arc<Connection>>();
             let client = layer.names.of(connection.and_then(|of| of.remote.zip(of.local)));
+            let library = Library::of(
+                request.headers().get(USER_AGENT).and_then(|agent| agent.to_str().ok()),
+            );
             let passing = Passing {
                 layer: Arc::clone(&layer),
                 client,
                 member,
+                library,
                 services: Arc::clone(&services),
             };
             Box::pin(async move { Ok(passing.pass(request, forgotten).await) })
@@ -234,7 +240,12 @@ impl Passing {
 
     fn record(&self, seen: Seen) {
         let (name, member) = (Arc::clone(&self.client), self.member);
-        self.layer.journal.write(&Event::Client { name, member, seen });
+        self.layer.journal.write(&Event::Client {
+            name,
+            member,
+            library: Some(self.library),
+            seen,
+        });
     }
 }
 

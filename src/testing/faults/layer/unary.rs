@@ -21,6 +21,7 @@ use super::{Passing, late, quietly, requires_leader};
 use crate::api::status::{lock_status, status};
 use crate::client::remote::error_of;
 use crate::error::Error;
+use crate::invariant::Must as _;
 use crate::pb::etcdserverpb::{
     AuthenticateResponse, LeaseGrantResponse, MemberListResponse, PutResponse, TxnResponse,
 };
@@ -67,7 +68,10 @@ pub(super) async fn pass(
     };
     let call = Call::read(method, &frame);
     let request = Request::from_parts(head, frame.into());
-    let Some(call) = call else { return passing.send(request).await };
+    let Some(mut call) = call else { return passing.send(request).await };
+    Arc::get_mut(&mut call.described).must("the request is new").number =
+        passing.layer.journal.next_number();
+    passing.record(Seen::Sent(Arc::clone(&call.described)));
     let call = Call { requires_leader: requires_leader(request.headers()), has_token, ..call };
 
     let mut open = Open { passing: &passing, call: &call, began: Instant::now(), result: None };

@@ -1,0 +1,111 @@
+//! `kvorum test-cluster failover -- COMMAND`: runs the processes of a [`Failover`], and writes its result.
+
+use std::cell::RefCell;
+use std::ffi::OsString;
+use std::sync::Arc;
+
+use kvorum::testing::failover::{self, Failover, Summary};
+use kvorum::testing::{Cluster, Error};
+
+use super::super::process::{Output, Process, command_line};
+use super::super::supervisor::Signals;
+use super::super::{Options, Report, write_line};
+use super::environment::{Environment, Slots};
+use super::{EXIT_TROUBLE, Runs, interrupted, say, trouble};
+use crate::program::failure::{EXIT_ERROR, Failure};
+
+/// What `failover` needs beyond the command.
+pub(crate) struct Scenarios {
+    pub(crate) failover: Failover,
+    pub(crate) reports: Vec<Report<Summary>>,
+    /// The words of the same command without `--faults`.
+    pub(crate) repeat: Vec<String>,
+}
+
+struct Service<'a> {
+    runs: &'a Runs,
+    processes: RefCell<Vec<Process>>,
+    environment: Environment<'a>,
+    output: Output,
+}
+
+pub(super) async fn run(
+    options: &Options,
+    runs: &Runs,
+    scenarios: &Scenarios,
+    mut signals: Signals,
+) -> Result<(), Failure> {
+    let slots = Slots::default();
+    let prepare = async |cluster: &Arc<Cluster>| {
+        let environment = Environment::new(options, runs, cluster, &slots).await;
+        let environment = environment.map_err(|failure| Error::Untested(failure.message))?;
+        Ok(Service {
+            runs,
+            processes: RefCell::default(),
+            environment,
+            output: Output::new(false, true).traced(cluster),
+        })
+    };
+    // A report of an earlier run must not be taken for one of this run.
+    scenarios.reports.iter().for_each(Report::remove);
+    let mut summary = tokio::select! {
+        summary = Box::pin(scenarios.failover.run(prepare)) => {
+            summary.map_err(|error| trouble(format!("nothing was tested: {error}")))?
+        }
+        signal = signals.next() => return Err(interrupted(signal)),
+    };
+    summary.command = command_line(&runs.command);
+    summary.repeat = command_line(&Vec::from_iter(scenarios.repeat.iter().map(Into::into)));
+    write_line(summary.to_string().trim_end());
+    for report in &scenarios.reports {
+        // The exit code is that of the test.
+        report.write_text(&(report.render)(&summary)).unwrap_or_else(|error| say(&error));
+    }
+    match (summary.has_passed(), summary.has_failed()) {
+        (true, _) => Ok(()),
+        (_, true) => Err(Failure::with_code("", EXIT_ERROR)),
+        _ => Err(Failure::with_code("", EXIT_TROUBLE)),
+    }
+}
+
+impl failover::Service for Service<'_> {
+    fn start(&self) -> Result<(), Error> {
+        let mut processes = self.processes.borrow_mut();
+        for (index, variables) in self.environment.clients.iter().enumerate() {
+            if processes.get_mut(index).is_some_and(|process| process.code().is_none()) {
+                continue;
+            }
+            let started = Process::start(&self.runs.command, variables, &self.output, false);
+            let (what, next) = ("start a process", "check the limits on processes and open files");
+            let started = started.map_err(|error| Error::Io { what, error, next })?;
+            match processes.get_mut(index) {
+                Some(ended) => *ended = started,
+                None => processes.push(started),
+            }
+        }
+        Ok(())
+    }
+
+    fn exit_code(&self) -> Option<u8> {
+        self.processes.borrow_mut().iter_mut().find_map(Process::code)
+    }
+
+    async fn shell(&self, script: &str, endpoints: Vec<String>) -> Result<(), String> {
+        let (words, output) =
+            (["/bin/sh", "-c", script].map(OsString::from), Output::new(false, true));
+        let variables = self.environment.scripts_with(self.runs, &endpoints);
+        let mut process = Process::start(&words, &variables, &output, false)
+            .map_err(|error| error.to_string())?;
+        match process.ended().await {
+            0 => Ok(()),
+            code => Err(Some(output.end().await)
+                .filter(|text| !text.is_empty())
+                .unwrap_or(format!("exit code {code}"))),
+        }
+    }
+
+    async fn stop(self) -> String {
+        drop(self.processes);
+        self.output.end().await
+    }
+}

@@ -1,0 +1,190 @@
+//! The rules about one client's requests. It may lose a few when a member fails. Afterwards it must avoid that
+//! member, or repeat each request at another one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Context, FOLLOWED_MAX, Members, Symptom};
+use crate::testing::actions::method::Method;
+use crate::testing::trace::seen::{Request, Seen};
+
+/// A request that is not repeated within this time is lost.
+const REPEAT_TIME: Duration = Duration::from_secs(3);
+/// A client that goes on losing requests is expected to lose the next one within this time, or among its next few.
+const NEXT_LOSS: Duration = Duration::from_secs(1);
+/// A client that has repeated so many requests in a row is expected to repeat the next ones too.
+const REPEATS_MIN: u32 = 3;
+/// After so many successes in a row, a client that uses the members in turn has left out the lost one.
+pub(crate) const SUCCESSES_MIN: u32 = 4;
+/// A storm has more requests in a second than this, and so many times more than any second before the fault.
+const STORM_MIN: u64 = 100;
+const STORM_FACTOR: u64 = 10;
+
+/// What a repeated request has in common with the first one: a put also has the same value.
+type Likeness = (Method, Bytes, Option<u32>);
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Requests {
+    /// When and where each request was sent that has not ended, by its number.
+    open: BTreeMap<u64, (Duration, usize, Arc<Request>)>,
+    /// Those that have ended at a lost member.
+    unrepeated: BTreeMap<Likeness, Unrepeated>,
+    repeats: u32,
+    /// The successes since a request last ended at a lost member.
+    successes: u32,
+    /// The number of requests and new watchers in the current second and the one before it.
+    second: u64,
+    counts: (u64, u64),
+    usual_count: u64,
+    storm: Option<Duration>,
+}
+
+#[derive(Debug, Clone)]
+struct Unrepeated {
+    first: Duration,
+    last: Duration,
+    count: u32,
+    member: usize,
+    example: String,
+}
+
+fn likeness(request: &Request) -> Likeness {
+    let key = request.key().map(|key| Bytes::copy_from_slice(key)).unwrap_or_default();
+    (request.method, key, (request.method == Method::Put).then_some(request.checksum))
+}
+
+impl Requests {
+    pub(super) fn record(&mut self, context: &mut Context<'_>, seen: &Seen, usual_count: u64) {
+        let (now, member) = (context.now, context.member);
+        self.usual_count = self.usual_count.max(usual_count);
+        match seen {
+            // Clients ask each member for this list on purpose.
+            Seen::Sent(request) | Seen::Call { request, .. }
+                if request.method == Method::MemberList => {}
+            Seen::Sent(request) => {
+                self.count(context);
+                if self.open.len() < FOLLOWED_MAX {
+                    self.open.insert(request.number, (now, member, Arc::clone(request)));
+                }
+            }
+            Seen::Watching { .. } => self.count(context),
+            Seen::Call { request, error, took, .. } => {
+                let was_open = self.open.remove(&request.number).is_some();
+                let is_stale = request.is_serializable && !request.is_write;
+                match (context.is_lost(), error) {
+                    (true, error) if was_open && (error.is_some() || is_stale) => {
+                        self.lose(context, request)
+                    }
+                    (false, None) => self.succeed(context, request),
+                    // It has met the election.
+                    (false, Some(_))
+                        if context.cluster.works_since.is_none_or(|since| now < since + *took) =>
+                    {
+                        context.note_trouble();
+                    }
+                    _ => {}
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn count(&mut self, context: &mut Context<'_>) {
+        let second = context.now.as_secs();
+        if second != self.second {
+            self.counts = (0, if second == self.second + 1 { self.counts.0 } else { 0 });
+            self.second = second;
+            self.storm.take_if(|_| self.counts.1 <= STORM_MIN.max(STORM_FACTOR * self.usual_count));
+        }
+        self.counts.0 += 1;
+        if context.cluster.began.is_none() {
+            self.usual_count = self.usual_count.max(self.counts.0);
+        } else if self.counts.0 > STORM_MIN.max(STORM_FACTOR * self.usual_count) {
+            self.storm.get_or_insert(context.now);
+        }
+    }
+
+    fn lose(&mut self, context: &Context<'_>, request: &Request) {
+        let (now, member) = (context.now, context.member);
+        self.successes = 0;
+        if self.unrepeated.len() >= FOLLOWED_MAX {
+            self.unrepeated.pop_first();
+        }
+        let new =
+            || Unrepeated { first: now, last: now, count: 0, member, example: request.to_string() };
+        let one = self.unrepeated.entry(likeness(request)).or_insert_with(new);
+        (one.last, one.count) = (now, one.count + 1);
+    }
+
+    fn succeed(&mut self, context: &mut Context<'_>, request: &Request) {
+        self.successes = self.successes.saturating_add(1);
+        let lost = &context.cluster.lost;
+        if lost.is_empty() && self.unrepeated.is_empty() {
+            return;
+        }
+        let (like, before) = (likeness(request), self.open.len());
+        self.open
+            .retain(|_, (_, member, first)| !lost.contains_key(member) || likeness(first) != like);
+        if self.unrepeated.remove(&like).is_some() || self.open.len() < before {
+            if self.repeats == 0 {
+                context.note_trouble();
+            }
+            self.repeats = self.repeats.saturating_add(1);
+        }
+    }
+
+    fn lost(&self, now: Duration) -> impl Iterator<Item = &Unrepeated> + Clone {
+        self.unrepeated.values().filter(move |one| one.first + REPEAT_TIME <= now)
+    }
+
+    pub(super) fn last_lost(&self, now: Duration) -> Duration {
+        self.lost(now).map(|one| one.last).max().unwrap_or_default()
+    }
+
+    pub(super) fn problem(&self, cluster: &Members, now: Duration) -> Option<(Duration, Symptom)> {
+        let since = cluster.works_since?;
+        // What ended in the first half of the time belongs to the recovery. What began there and still waits does not.
+        let half = since + now.saturating_sub(since) / 2;
+        let mut open =
+            self.open.values().filter(|(_, member, _)| cluster.lost.contains_key(member));
+        if let Some((sent, member, request)) =
+            open.find(|(sent, ..)| *sent + REPEAT_TIME < now && *sent < half)
+        {
+            return Some((
+                *sent,
+                Symptom::Requests { example: request.to_string(), member: *member, waits: true },
+            ));
+        }
+        let lost = self.lost(now);
+        if let Some(last) = lost.clone().max_by_key(|one| one.last).filter(|one| one.last > half)
+            && lost.map(|one| one.count).sum::<u32>() > 1
+            && (self.successes < SUCCESSES_MIN || now < last.last + REPEAT_TIME + NEXT_LOSS)
+        {
+            return Some((
+                last.last,
+                Symptom::Requests {
+                    example: last.example.clone(),
+                    member: last.member,
+                    waits: false,
+                },
+            ));
+        }
+        let storm = self.storm.filter(|_| now.as_secs() <= self.second + 1);
+        storm.map(|at| (at, Symptom::Storm { per_second: self.counts.0.max(self.counts.1) }))
+    }
+
+    pub(super) fn is_awaited(&self, cluster: &Members, now: Duration) -> bool {
+        let is_trusted = self.repeats >= REPEATS_MIN && self.last_lost(now) + 2 * REPEAT_TIME < now;
+        let is_open = self.open.values().any(|(sent, member, request)| {
+            let is_early = cluster.works_since.is_none_or(|since| *sent < since);
+            match cluster.lost.contains_key(member) {
+                true => is_early || !is_trusted,
+                false => is_early && ![Method::Lock, Method::Campaign].contains(&request.method),
+            }
+        });
+        is_open || !is_trusted && self.unrepeated.values().any(|one| now < one.first + REPEAT_TIME)
+    }
+}

@@ -1,0 +1,79 @@
+//! `kvorum test-cluster failover`. The rules of its verdicts have unit tests, and `just test-examples` has real clients.
+
+use super::json_file;
+use super::run::{text, with_script};
+
+#[test]
+fn a_service_that_exits_fails_unless_it_is_supervised() {
+    let directory = tempfile::tempdir().unwrap();
+    // Without m1 it exits the first time in each scenario.
+    let script = r#"cd "$KVORUM_TEST_DIRECTORY"
+        if [ ! -e started ]; then
+            touch started; echo '<first endpoint>'
+            ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*} ctl get a || exit 7
+        fi
+        ctl watch a"#;
+    let flags = ["--faults=start", "--report=a.json,a.xml,a.html"];
+    let output = with_script("failover", directory.path(), &flags, script);
+    let table = text(&output.stdout);
+    assert!(
+        output.status.code() == Some(1) && table.contains("The service exited with 7."),
+        "{output:?}"
+    );
+    assert!(
+        table.contains("kvorum test-cluster failover --faults=start-without-m1 -- sh -c"),
+        "{table}"
+    );
+    let report = json_file(&directory.path().join("a.json"));
+    assert!(report["has_passed"] == false && report["scenarios"][0]["kind"] == "exit", "{report}");
+    for (file, part) in [("a.xml", "<failure message=\"The service exited"), ("a.html", "<svg")] {
+        let page = std::fs::read_to_string(directory.path().join(file)).unwrap();
+        assert!(
+            page.contains(part) && page.contains("&lt;first") && !page.contains("<first"),
+            "{page}"
+        );
+    }
+
+    let flags = ["--faults=start", "--supervised", "--probe=true"];
+    let output = with_script("failover", directory.path(), &flags, script);
+    assert!(
+        output.status.success() && text(&output.stdout).contains("in 1 of 1 scenarios"),
+        "{output:?}"
+    );
+}
+
+#[test]
+fn the_probe_gets_only_members_that_work() {
+    let directory = tempfile::tempdir().unwrap();
+    let probe =
+        r#"--probe=echo "$ETCDCTL_ENDPOINTS" >new; mv new last; "$KVORUM" etcdctl endpoint health"#;
+    let output =
+        with_script("failover", directory.path(), &["--faults=pause-m1", probe], "ctl watch a");
+    assert!(output.status.success(), "{output:?}");
+    let last = std::fs::read_to_string(directory.path().join("last")).unwrap();
+    assert!(last.matches("http://").count() == 2, "{last}");
+}
+
+#[test]
+fn what_cannot_be_judged_does_not_fail_or_pass() {
+    let directory = tempfile::tempdir().unwrap();
+    for (flags, script, code, part) in [
+        (
+            &[][..],
+            "echo wrong flag; exit 3",
+            125,
+            "exited with 3 before any fault; it must keep running\n| wrong flag",
+        ),
+        (&["--timeout=1s", "--ready=true"], "sleep 600", 125, "sent no request within 1s"),
+        (&["--faults=puase"], "true", 2, "did you mean pause?"),
+        (&["--within=0s"], "true", 2, "from 1s to 1h"),
+        (&["--members=5"], "true", 2, "--members is not for `failover`"),
+        (&["--report=a.svg"], "true", 2, "end with .html"),
+    ] {
+        let output = with_script("failover", directory.path(), flags, script);
+        assert!(
+            output.status.code() == Some(code) && text(&output.stderr).contains(part),
+            "{flags:?}: {output:?}"
+        );
+    }
+}
