@@ -12,7 +12,7 @@ target/lint/bin/ruff check --no-cache examples/bugs "${packages[@]}"
 (cd examples/python && ../../target/lint/bin/ruff check --no-cache)
 target/lint/bin/ruff format --no-cache --check --config clients/python/pyproject.toml "${packages[@]}"
 target/lint/bin/mypy --cache-dir target/lint/strict --strict "${packages[@]}"
-target/lint/bin/mypy --cache-dir target/lint/cache --disallow-untyped-defs --ignore-missing-imports examples/bugs
+target/lint/bin/mypy --cache-dir target/lint/cache --disallow-untyped-defs --ignore-missing-imports examples/bugs examples/python/failover
 
 echo "C: cppcheck"
 cc -Wall -Wextra -Werror -fsyntax-only tests/durability/crash/interrupted.c
@@ -22,11 +22,11 @@ echo "JavaScript: biome and tsc"
 npm install --prefix target/lint-node --ignore-scripts --no-audit --no-fund --loglevel error \
     @biomejs/biome@2.6.11 typescript@7.1.2 @types/node@20.19.43
 (cd clients/node && ../../target/lint-node/node_modules/.bin/biome ci --error-on-warnings --colors=off . \
-    ../../examples/node/*.js ../../examples/bugs/libraries/*.js)
+    ../../examples/node/*.js ../../examples/node/failover/*.js ../../examples/bugs/libraries/*.js)
 target/lint-node/node_modules/.bin/tsc --project clients/node --typeRoots target/lint-node/node_modules/@types
 
 echo "Go: gofmt and go vet"
 "$(go env -C clients/go GOROOT)/bin/gofmt" -d clients/go examples/bugs/go examples/envtest examples/go | diff /dev/null -
 go vet -C examples/bugs/go .
-go vet -C examples/go .
+go vet -C examples/go ./...
 go vet -C examples/envtest ./... kvorum/...

@@ -8,6 +8,7 @@
 
 mod bugs;
 mod envtest;
+mod failover;
 mod go;
 mod node;
 mod python;

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::{check, printed};
@@ -10,6 +10,17 @@ use super::{check, printed};
 #[test]
 #[ignore = "needs other languages and protoc: just test-examples"]
 fn the_node_service_stops_when_its_lock_is_lost() {
+    let packages = packages();
+    check("node", |copy| {
+        symlink(&packages, copy.join("node_modules")).unwrap();
+        let mut command = Command::new("npm");
+        command.arg("test");
+        command
+    });
+}
+
+/// The directory `node_modules` of the example.
+pub(super) fn packages() -> PathBuf {
     // Kept between runs: only the first one downloads the packages.
     let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join("node-example");
     let source = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -24,10 +35,5 @@ fn the_node_service_stops_when_its_lock_is_lost() {
     let mut npm = Command::new("npm");
     npm.args(["install", "--ignore-scripts", "--no-audit", "--no-fund"]).current_dir(&packages);
     printed(&mut npm);
-    check("node", |copy| {
-        symlink(packages.join("node_modules"), copy.join("node_modules")).unwrap();
-        let mut command = Command::new("npm");
-        command.arg("test");
-        command
-    });
+    packages.join("node_modules")
 }
