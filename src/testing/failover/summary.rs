@@ -50,6 +50,14 @@ impl Outcome {
         matches!(self.verdict, Verdict::Failed(_))
     }
 
+    fn is_passed(&self) -> bool {
+        matches!(self.verdict, Verdict::Recovered(_))
+    }
+
+    fn is_undecided(&self) -> bool {
+        matches!(self.verdict, Verdict::Undecided(_))
+    }
+
     fn word(&self) -> &'static str {
         match self.verdict {
             Verdict::Recovered(_) => "passed",
@@ -84,21 +92,21 @@ fn seconds(time: Duration) -> String {
 impl Summary {
     /// Whether the service has failed to recover in a scenario.
     pub fn has_failed(&self) -> bool {
-        self.count("failed") > 0
+        self.outcomes.iter().any(Outcome::is_failed)
     }
 
     /// Whether it has recovered in all of them.
     pub fn has_passed(&self) -> bool {
-        self.outcomes.iter().all(|one| matches!(one.verdict, Verdict::Recovered(_)))
+        self.outcomes.iter().all(Outcome::is_passed)
     }
 
-    fn count(&self, word: &str) -> usize {
-        self.outcomes.iter().filter(|one| one.word() == word).count()
+    fn count(&self, counts: fn(&Outcome) -> bool) -> usize {
+        self.outcomes.iter().filter(|one| counts(one)).count()
     }
 
     fn conclusion(&self) -> String {
-        let (passed, all) = (self.count("passed"), self.outcomes.len());
-        let undecided = match self.count("undecided") {
+        let (passed, all) = (self.count(Outcome::is_passed), self.outcomes.len());
+        let undecided = match self.count(Outcome::is_undecided) {
             0 => String::new(),
             count => format!(", and {count} could not be judged"),
         };
@@ -190,8 +198,8 @@ impl Summary {
              </testsuite>\n</testsuites>\n",
             escaped(&self.command),
             self.outcomes.len(),
-            self.count("failed"),
-            self.count("undecided"),
+            self.count(Outcome::is_failed),
+            self.count(Outcome::is_undecided),
             self.length.as_secs_f64(),
             self.outcomes.iter().map(case).collect::<String>(),
         )
