@@ -24,7 +24,7 @@ pub(crate) enum Meets {
     Selected,
     /// All that clients do until the cluster has recovered.
     Traffic,
-    /// That, and open connections. Requests that it stops cannot be seen.
+    /// That, and open connections, which it breaks.
     Connections,
 }
 

@@ -39,7 +39,7 @@ impl Cause {
             Cause::Exit(code) => format!("The service exited with {code}."),
             Cause::NotReady(output) => {
                 format!(
-                    "The service was not ready {within:?} after its usual time{}.",
+                    "The service was not ready after its normal start time plus {within:?}{}.",
                     last_words(output)
                 )
             }
@@ -48,7 +48,7 @@ impl Cause {
             }
             Cause::Probe { failed, all, output } => {
                 format!(
-                    "The probe still failed after {within:?}, in all {failed} of {all} times{}.",
+                    "The probe still failed after {within:?} ({failed} of {all} runs failed){}.",
                     last_words(output)
                 )
             }
@@ -123,7 +123,9 @@ fn keepalive(library: Library) -> &'static str {
 /// A member that is cut off answers pings.
 fn require_leader(library: Library) -> &'static str {
     match library {
-        Library::Go => "Use the context of clientv3.WithRequireLeader.",
+        Library::Go => {
+            "Pass clientv3.WithRequireLeader(ctx) as the context of watches and requests."
+        }
         Library::Java => {
             "Require a leader, for watches with WatchOption's withRequireLeader(true)."
         }

@@ -188,7 +188,7 @@ impl Judge {
         let is_busy = self.stalled > self.expected.within / STALLED_PART;
         Some(match verdict {
             Verdict::Failed(_) if is_busy => Verdict::Undecided(format!(
-                "the machine was so busy that kvorum stood still for {:.1?}; stop other work",
+                "a busy machine delayed kvorum by {:.1?}; stop other work and run it again",
                 self.stalled
             )),
             verdict => verdict,
