@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::judge::{HANG, LATE_FAILURE, OTHER_DATA};
 use super::outcome::{Exploration, Report, Symptom, Verdict};
+use crate::testing::report::junit;
 use crate::testing::report::{document, escaped, table};
 
 /// The version of the JSON. It changes when a program that reads it must change.
@@ -177,32 +178,18 @@ impl Exploration {
         let case = |(schedule, verdict): &(String, Verdict)| {
             let result = match *verdict {
                 Verdict::Reported(index) => self.reports.get(index).map(|report| {
-                    format!(
-                        "<failure message=\"{}\">{}</failure>",
-                        escaped(&report.title()),
-                        escaped(&self.text_of(index, report))
-                    )
+                    junit::Result::Failure(report.title(), self.text_of(index, report))
                 }),
                 _ => (!verdict.is_tried())
-                    .then(|| format!("<skipped message=\"{}\"/>", verdict.names().1)),
+                    .then(|| junit::Result::Skipped(verdict.names().1.to_owned())),
             };
-            format!(
-                "<testcase classname=\"explore\" name=\"{}\">{}</testcase>\n",
-                escaped(schedule),
-                result.unwrap_or_default()
-            )
+            junit::Case {
+                name: schedule.clone(),
+                result: result.unwrap_or_default(),
+                ..junit::Case::default()
+            }
         };
-        format!(
-            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n\
-             <testsuite name=\"{}\" tests=\"{}\" failures=\"{}\" errors=\"0\" skipped=\"{}\" time=\"{:.3}\">\n{}\
-             </testsuite>\n</testsuites>\n",
-            escaped(format!("explore {}", self.command).trim_end()),
-            self.plans.len(),
-            self.count(|verdict| matches!(verdict, Verdict::Reported(_))),
-            self.plans.len() - self.tried(),
-            self.length.as_secs_f64(),
-            self.plans.iter().map(case).collect::<String>(),
-        )
+        junit::suite("explore", &self.command, self.length, self.plans.iter().map(case).collect())
     }
 
     /// The result as one HTML page that needs no other file.

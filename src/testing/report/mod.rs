@@ -4,6 +4,7 @@
 //! `jq -e '.longest_unavailable_ms.writes < 1000' report.json`.
 
 mod chart;
+pub(crate) mod junit;
 mod page;
 mod sessions;
 

@@ -95,15 +95,12 @@ pub(super) mod error_text {
     }
 }
 
-/// Passes the events of a saved trace to a reader. Returns the time of the last one.
+/// Passes the events of a saved trace to a reader.
 #[cfg(test)]
-pub(crate) fn replay(trace: &str, reader: &mut impl Reader) -> Duration {
-    let mut now = Duration::ZERO;
+pub(crate) fn replay(trace: &str, reader: &mut impl Reader) {
     for line in trace.lines() {
         let (seconds, event): (f64, Event) =
             serde_json::from_str(line).unwrap_or_else(|error| panic!("{line}: {error}"));
-        now = Duration::from_secs_f64(seconds);
-        reader.read(now, &event);
+        reader.read(Duration::from_secs_f64(seconds), &event);
     }
-    now
 }

@@ -17,7 +17,7 @@ const SEEDS: u32 = 1_000_000;
 /// The most runs at a time. Each has a cluster.
 const PARALLEL_MAX: u64 = 256;
 
-/// The limits of `--within`.
+/// The limits of `--within`. The upper one is also that of `--timeout` for `failover`.
 const WITHIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
 /// The default of `--timeout` for `failover`.
 const START_MAX: Duration = Duration::from_secs(120);
@@ -164,13 +164,17 @@ fn failover(
 ) -> Result<Scenarios, Failure> {
     let scenarios = Scenario::select(arguments.given("faults").unwrap_or("all"));
     let within = time(arguments, "within")?.filter(|within| (WITHIN.0..=WITHIN.1).contains(within));
+    let start_max = time(arguments, "timeout")?.unwrap_or(START_MAX);
+    if start_max > WITHIN.1 {
+        return Err(Failure::usage("--timeout: give a time of at most 1h, such as 2m"));
+    }
     let failover = Failover {
         builder: builder.clone(),
         scenarios: scenarios.map_err(|error| Failure::usage(format!("--faults: {error}")))?,
         parallel,
         within: within
             .ok_or_else(|| Failure::usage("--within: give a time from 1s to 1h, such as 30s"))?,
-        start_max: time(arguments, "timeout")?.unwrap_or(START_MAX).min(WITHIN.1),
+        start_max,
         is_supervised: arguments.is_set("supervised"),
         ready,
         probe,

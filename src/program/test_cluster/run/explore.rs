@@ -10,9 +10,9 @@ use kvorum::testing::{Cluster, Error, Exploration, Explorer};
 
 use super::super::process::{Output, Process, command_line};
 use super::super::supervisor::Signals;
-use super::super::{Options, Report, write_line};
+use super::super::{Options, Report};
 use super::environment::{Environment, Slots};
-use super::{EXIT_TROUBLE, Runs, interrupted, say, trouble};
+use super::{EXIT_TROUBLE, Runs, cannot_start, interrupted, publish, say, trouble};
 use crate::program::failure::{EXIT_ERROR, Failure};
 
 /// What `explore` needs beyond the command.
@@ -43,11 +43,7 @@ pub(super) async fn run(
         explored.map_err(|error| trouble(format!("nothing was tested: {error}")))?;
     exploration.command = command_line(&runs.command);
     exploration.repeat = command_line(&Vec::from_iter(explore.repeat.iter().map(Into::into)));
-    write_line(exploration.to_string().trim_end());
-    for report in &explore.reports {
-        // The exit code is that of the test.
-        report.write_text(&(report.render)(&exploration)).unwrap_or_else(|error| say(&error));
-    }
+    publish(&exploration, &explore.reports);
     match signal.get() {
         _ if !exploration.reports.is_empty() => Err(Failure::with_code("", EXIT_ERROR)),
         Some(signal) => Err(interrupted(signal)),
@@ -76,8 +72,7 @@ async fn command(
     let code = loop {
         let start = |variables| Process::start(&runs.command, variables, &output, false);
         let processes = environment.clients.iter().map(start).collect::<Result<Vec<_>, _>>();
-        let (what, next) = ("start a process", "check the limits on processes and open files");
-        let mut processes = processes.map_err(|error| Error::Io { what, error, next })?;
+        let mut processes = processes.map_err(cannot_start)?;
         drop(restart.take());
         let codes: FuturesUnordered<_> = processes.iter_mut().map(Process::ended).collect();
         let mut failures = codes.filter(|code| std::future::ready(*code != 0));

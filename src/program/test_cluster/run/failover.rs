@@ -9,9 +9,9 @@ use kvorum::testing::{Cluster, Error};
 
 use super::super::process::{Output, Process, command_line};
 use super::super::supervisor::Signals;
-use super::super::{Options, Report, write_line};
+use super::super::{Options, Report};
 use super::environment::{Environment, Slots};
-use super::{EXIT_TROUBLE, Runs, interrupted, say, trouble};
+use super::{EXIT_TROUBLE, Runs, cannot_start, interrupted, publish, trouble};
 use crate::program::failure::{EXIT_ERROR, Failure};
 
 /// What `failover` needs beyond the command.
@@ -56,11 +56,7 @@ pub(super) async fn run(
     };
     summary.command = command_line(&runs.command);
     summary.repeat = command_line(&Vec::from_iter(scenarios.repeat.iter().map(Into::into)));
-    write_line(summary.to_string().trim_end());
-    for report in &scenarios.reports {
-        // The exit code is that of the test.
-        report.write_text(&(report.render)(&summary)).unwrap_or_else(|error| say(&error));
-    }
+    publish(&summary, &scenarios.reports);
     match (summary.has_passed(), summary.has_failed()) {
         (true, _) => Ok(()),
         (_, true) => Err(Failure::with_code("", EXIT_ERROR)),
@@ -75,9 +71,8 @@ impl failover::Service for Service<'_> {
             if processes.get_mut(index).is_some_and(|process| process.code().is_none()) {
                 continue;
             }
-            let started = Process::start(&self.runs.command, variables, &self.output, false);
-            let (what, next) = ("start a process", "check the limits on processes and open files");
-            let started = started.map_err(|error| Error::Io { what, error, next })?;
+            let started = Process::start(&self.runs.command, variables, &self.output, false)
+                .map_err(cannot_start)?;
             match processes.get_mut(index) {
                 Some(ended) => *ended = started,
                 None => processes.push(started),

@@ -23,8 +23,8 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use kvorum::testing::Schedule;
 use kvorum::testing::schedule::Faults;
+use kvorum::testing::{Error, Schedule};
 use rustix::process::Signal;
 use tokio::sync::watch;
 
@@ -32,9 +32,9 @@ use self::environment::Slots;
 pub(crate) use self::explore::Explore;
 pub(crate) use self::failover::Scenarios;
 use self::trial::{Outcome, Verdict};
-use super::Options;
 use super::process::Output;
 use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
+use super::{Options, Report, write_line};
 use crate::program::failure::Failure;
 
 /// What to run, and how often.
@@ -210,6 +210,20 @@ impl Runner<'_> {
 
 fn trouble(message: impl ToString) -> Failure {
     Failure::with_code(message, EXIT_TROUBLE)
+}
+
+fn cannot_start(error: io::Error) -> Error {
+    let (what, next) = ("start a process", "check the limits on processes and open files");
+    Error::Io { what, error, next }
+}
+
+/// Prints a result, and writes its reports.
+fn publish<T: ToString>(result: &T, reports: &[Report<T>]) {
+    write_line(result.to_string().trim_end());
+    for report in reports {
+        // The exit code is that of the test.
+        report.write_text(&(report.render)(result)).unwrap_or_else(|error| say(&error));
+    }
 }
 
 fn interrupted(signal: Signal) -> Failure {

@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use super::super::process::{INTERVAL, Output, Process};
 use super::super::supervisor;
 use super::environment::Environment;
-use super::{EXIT_TROUBLE, Runner, Runs, Trial, say, schedule_of, trouble};
+use super::{EXIT_TROUBLE, Runner, Runs, Trial, cannot_start, say, schedule_of, trouble};
 use crate::program::failure::Failure;
 
 /// The time between two probes, unless a limit needs more precision. The processors are the program's.
@@ -76,7 +76,7 @@ pub(super) async fn run(
         is_over: watch::Sender::new(false),
     };
 
-    running.start().map_err(cannot_start)?;
+    running.start().map_err(|error| trouble(cannot_start(error)))?;
     let told = &environment.control.told;
     let faults = async {
         let first_request = async {
@@ -129,7 +129,7 @@ impl Running<'_> {
         loop {
             let _request = self.cluster.restart_request().await;
             if let Err(error) = self.start() {
-                return (EXIT_TROUBLE, cannot_start(error).message);
+                return (EXIT_TROUBLE, cannot_start(error).to_string());
             }
         }
     }
@@ -294,7 +294,7 @@ impl Running<'_> {
             output,
             false,
         );
-        started.map_err(|error| (EXIT_TROUBLE, cannot_start(error).message))
+        started.map_err(|error| (EXIT_TROUBLE, cannot_start(error).to_string()))
     }
 
     /// Passes signals on, limits the history, and tells the progress.
@@ -359,10 +359,4 @@ async fn after(time: Option<Duration>) {
         Some(time) => sleep(time).await,
         None => pending().await,
     }
-}
-
-fn cannot_start(error: std::io::Error) -> Failure {
-    trouble(format!(
-        "cannot start a process: {error}; check the limits on processes and open files"
-    ))
 }

@@ -19,9 +19,9 @@ use crate::testing::trace::seen::{Put, Request as Described};
 
 /// A request.
 #[derive(Default)]
-pub(super) struct Call<D = Arc<Described>> {
+pub(super) struct Call {
     /// What the report needs.
-    pub(super) described: D,
+    pub(super) described: Arc<Described>,
 
     /// Whether it reads or compacts at a revision that it names.
     pub(super) has_revision: bool,
@@ -37,91 +37,94 @@ pub(super) struct Call<D = Arc<Described>> {
 impl Call {
     /// `None` if the frame has no request of this method. The server refuses that.
     pub(super) fn read(method: Method, frame: &Bytes) -> Option<Call> {
-        let mut call = Call::<Described>::default();
-        (call.described.method, call.described.is_write) = (method, !method.only_reads());
+        let (mut call, mut described) = (Call::default(), Described::default());
+        (described.method, described.is_write) = (method, !method.only_reads());
         // A saved trace must not help to guess a password.
-        call.described.checksum = if method == Method::Authenticate { 0 } else { crc32c(frame) };
+        described.checksum = if method == Method::Authenticate { 0 } else { crc32c(frame) };
         match method {
             Method::Range => {
                 let range: RangeRequest = decode(frame)?;
-                call.described.is_serializable = range.serializable;
-                call.add(Request::RequestRange(range), None);
+                described.is_serializable = range.serializable;
+                call.add(&mut described, Request::RequestRange(range), None);
             }
-            Method::Put => call.add(Request::RequestPut(decode::<PutRequest>(frame)?), Some(true)),
+            Method::Put => call.add(
+                &mut described,
+                Request::RequestPut(decode::<PutRequest>(frame)?),
+                Some(true),
+            ),
             Method::DeleteRange => {
-                call.add(Request::RequestDeleteRange(decode::<DeleteRangeRequest>(frame)?), None);
+                call.add(
+                    &mut described,
+                    Request::RequestDeleteRange(decode::<DeleteRangeRequest>(frame)?),
+                    None,
+                );
             }
             Method::Txn => {
                 let txn: TxnRequest = decode(frame)?;
-                call.described.is_write = false;
-                call.described.is_serializable = true;
-                call.described.has_comparison = !txn.compare.is_empty();
-                call.described.writes_otherwise = txn
+                described.is_write = false;
+                described.is_serializable = true;
+                described.has_comparison = !txn.compare.is_empty();
+                described.writes_otherwise = txn
                     .failure
                     .iter()
                     .any(|one| !matches!(one.request, Some(Request::RequestRange(_))));
                 call.lock_lease = lock_lease(&txn);
-                call.described.swap = is_swap(&txn).then_some(call.described.checksum);
-                call.add_txn(txn, [Some(true), Some(false)]);
+                described.swap = is_swap(&txn).then_some(described.checksum);
+                call.add_txn(&mut described, txn, [Some(true), Some(false)]);
             }
             Method::Compact => call.number = decode::<CompactionRequest>(frame)?.revision,
             Method::LeaseRevoke => call.number = decode::<LeaseRevokeRequest>(frame)?.id,
             Method::MemberList => {
-                call.described.is_serializable = !decode::<MemberListRequest>(frame)?.linearizable
+                described.is_serializable = !decode::<MemberListRequest>(frame)?.linearizable
             }
             Method::Lock => {
                 let LockRequest { name, lease } = decode(frame)?;
-                call.ask_for_lock(&name, lease);
+                call.ask_for_lock(&mut described, &name, lease);
             }
             Method::Campaign => {
                 let CampaignRequest { name, lease, .. } = decode(frame)?;
-                call.ask_for_lock(&name, lease);
+                call.ask_for_lock(&mut described, &name, lease);
             }
-            Method::Unlock => call.release(decode::<UnlockRequest>(frame)?.key),
-            Method::Resign => call.release(decode::<ResignRequest>(frame)?.leader?.key),
+            Method::Unlock => release(&mut described, decode::<UnlockRequest>(frame)?.key),
+            Method::Resign => release(&mut described, decode::<ResignRequest>(frame)?.leader?.key),
             Method::Proclaim => {
-                call.described
+                described
                     .ranges
                     .push((decode::<ProclaimRequest>(frame)?.leader?.key, Bytes::new()));
             }
             _ => {}
         }
         call.has_revision |= method == Method::Compact;
-        let Call { described, has_revision, requires_leader, has_token, lock_lease, number } = call;
-        let described = Arc::new(described);
-        Some(Call { described, has_revision, requires_leader, has_token, lock_lease, number })
+        Some(Call { described: Arc::new(described), ..call })
     }
 
     pub(super) fn is(&self, methods: &Methods) -> bool {
         methods.selects(self.described.method, self.described.is_write)
     }
-}
 
-/// A request that is being read.
-impl Call<Described> {
     /// `branches` has [`Put::branch`] of its two lists.
-    fn add_txn(&mut self, txn: TxnRequest, branches: [Option<bool>; 2]) {
-        self.described.ranges.extend(txn.compare.into_iter().map(|one| (one.key, one.range_end)));
+    fn add_txn(&mut self, described: &mut Described, txn: TxnRequest, branches: [Option<bool>; 2]) {
+        described.ranges.extend(txn.compare.into_iter().map(|one| (one.key, one.range_end)));
         for (operations, branch) in [txn.success, txn.failure].into_iter().zip(branches) {
             operations
                 .into_iter()
                 .filter_map(|one| one.request)
-                .for_each(|one| self.add(one, branch));
+                .for_each(|one| self.add(described, one, branch));
         }
     }
 
-    fn add(&mut self, request: Request, branch: Option<bool>) {
+    fn add(&mut self, described: &mut Described, request: Request, branch: Option<bool>) {
         let range = match request {
             Request::RequestRange(range) => {
-                self.described.is_serializable &= range.serializable;
+                described.is_serializable &= range.serializable;
                 self.has_revision |= range.revision > 0;
-                self.described.read.push((range.key.clone(), range.range_end.clone()));
+                described.read.push((range.key.clone(), range.range_end.clone()));
                 (range.key, range.range_end)
             }
             Request::RequestPut(put) => {
-                self.described.is_write = true;
+                described.is_write = true;
 
-                self.described.put.push(Put {
+                described.put.push(Put {
                     key: put.key.clone(),
                     value: put.value,
                     lease: put.lease,
@@ -130,33 +133,33 @@ impl Call<Described> {
                 (put.key, Bytes::new())
             }
             Request::RequestDeleteRange(delete) => {
-                self.described.is_write = true;
-                self.described.deleted.push(delete.key.clone());
+                described.is_write = true;
+                described.deleted.push(delete.key.clone());
                 (delete.key, delete.range_end)
             }
             // The decoder limits the depth.
-            Request::RequestTxn(txn) => return self.add_txn(txn, [None; 2]),
+            Request::RequestTxn(txn) => return self.add_txn(described, txn, [None; 2]),
         };
-        self.described.ranges.push(range);
+        described.ranges.push(range);
     }
 
-    fn ask_for_lock(&mut self, name: &[u8], lease: i64) {
+    fn ask_for_lock(&mut self, described: &mut Described, name: &[u8], lease: i64) {
         let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
-        self.described.has_comparison = true;
-        self.described.put.push(Put {
+        described.has_comparison = true;
+        described.put.push(Put {
             key: key.clone(),
             value: Bytes::new(),
             lease,
             branch: Some(true),
         });
-        self.described.ranges.push((key, Bytes::new()));
+        described.ranges.push((key, Bytes::new()));
         self.lock_lease = Some(lease);
     }
+}
 
-    fn release(&mut self, key: Bytes) {
-        self.described.deleted.push(key.clone());
-        self.described.ranges.push((key, Bytes::new()));
-    }
+fn release(described: &mut Described, key: Bytes) {
+    described.deleted.push(key.clone());
+    described.ranges.push((key, Bytes::new()));
 }
 
 /// Whether a transaction compares a key that it puts, and does nothing if that fails.
