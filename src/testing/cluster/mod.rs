@@ -157,6 +157,11 @@ impl Cluster {
         self.history.timeline()
     }
 
+    /// The member that the named clients need most.
+    pub(crate) fn most_needed(&self) -> Option<usize> {
+        self.history.reader().clients.findings.most_needed()
+    }
+
     /// Why a member has ended by itself, if no fault has caused that. A test that fails then may be correct.
     pub fn failure(&self) -> Option<Error> {
         self.all().iter().find_map(|member| member.failure())

@@ -6,12 +6,10 @@ use std::collections::VecDeque;
 use std::mem::{Discriminant, discriminant};
 use std::time::Duration;
 
-use crate::testing::recovery::{Problem, Recovery, SUCCESSES_MIN, Symptom};
+use crate::testing::recovery::{CALM, Problem, Recovery, SUCCESSES_MIN, Symptom};
 use crate::testing::trace::seen::Seen;
 use crate::testing::trace::{Event, Expected, Reader, UNNAMED};
 
-/// A service has recovered when nothing has been wrong for this time. A problem counts when it is so old.
-const CALM: Duration = Duration::from_secs(2);
 /// A service with regular requests has stopped if it sends none for this time, and for three of its usual pauses.
 const SILENCE: Duration = Duration::from_secs(10);
 /// So many probes must succeed in a row. After earlier series that ended with a failure, it takes more.
@@ -19,7 +17,7 @@ pub(super) const PROBES_MIN: u32 = 10;
 const PROBES_MAX: u32 = 50;
 /// Fewer failed probes after the limit are no failure of the service.
 const FAILED_PROBES_MIN: u32 = 3;
-/// The machine was too busy if kvorum itself stood still for more than this part of the limit.
+/// The machine was too busy if it has delayed kvorum itself by more than this part of the limit.
 const STALLED_PART: u32 = 5;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -204,12 +202,7 @@ impl Judge {
         let since = self.recovery.cluster.works_since?.max(self.started? + usual.start);
         let limit = since.saturating_add(within);
         let problems = self.recovery.problems(now);
-        let is_final = |one: &&Problem| match one.symptom {
-            Symptom::LeaseLost { .. } => true,
-            Symptom::Requests { waits: false, .. } => one.at >= limit,
-            _ => now >= limit && now >= one.at + CALM.min(within),
-        };
-        if let Some(problem) = problems.iter().find(is_final) {
+        if let Some(problem) = problems.iter().find(|one| one.is_final(now, limit, within)) {
             return Some(Verdict::Failed(Cause::Client(problem.clone())));
         }
         let Probes { all, failed, failures, output, .. } = &self.probes;

@@ -37,6 +37,7 @@ use crate::testing::cluster::Cluster;
 use crate::testing::cluster::builder::Builder;
 use crate::testing::error::Error;
 use crate::testing::recovery::Dependence;
+
 use crate::testing::trace::Usual;
 
 /// If a scenario is for one member, the service is started at most so often until it uses that member.
@@ -162,7 +163,9 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
         scenario: Scenario,
         repeated: Option<Dependence>,
     ) -> Result<Outcome, Error> {
-        for starts in 1.. {
+        let mut starts = 0;
+        loop {
+            starts += 1;
             let choose = |dependence: &dyn Fn(usize) -> Dependence| {
                 let wanted = (0..MEMBERS)
                     .map(dependence)
@@ -180,7 +183,6 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
                 scenario.name
             ));
         }
-        Err(Error::Nobody("the service was started too often; please report this bug"))
     }
 
     /// Repeats the scenarios that are undecided, and those that have failed, until their cause has occurred twice.
@@ -230,15 +232,14 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
             choose(&|_| Dependence::Watch);
         }
         let (judge, timeline) = (attempt.judge, cluster.report());
-        let (failed_requests, client) = {
+        let (failed_requests, library) = {
             let judge = judge.reader();
-            (judge.failed_requests, judge.recovery.first_client())
+            (judge.failed_requests, judge.recovery.library())
         };
         let output = service.stop().await;
         // Its end takes time, in which other scenarios must go on.
         let _ = task::spawn_blocking(move || drop(cluster)).await;
         Ok(verdict.zip(chosen.get()).map(|(verdict, (scenario, dependence))| {
-            let library = client.map(|(_, library)| library).unwrap_or_default();
             let outcome = Outcome {
                 scenario,
                 verdict,

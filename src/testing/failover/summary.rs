@@ -9,8 +9,9 @@ use super::judge::{Cause, Verdict};
 use super::scenario::Scenario;
 use crate::config::wrapped;
 use crate::testing::recovery::Dependence;
-use crate::testing::report::{document, escaped, table};
+use crate::testing::report::{document, escaped, junit, table};
 use crate::testing::timeline::Timeline;
+use crate::testing::trace::UNNAMED;
 use crate::testing::trace::seen::Library;
 
 /// The version of the JSON. It changes when a program that reads it must change.
@@ -116,24 +117,20 @@ impl Summary {
         )
     }
 
-    /// The sentences about a scenario, with their labels.
+    /// The sentences about a scenario, and last the command that repeats it, with their labels.
     fn parts(&self, outcome: &Outcome) -> Vec<(&'static str, String)> {
+        let named = outcome.timeline.clients().iter().filter(|one| one.name != UNNAMED).count();
+        let text = |cause: &Cause| cause.text(self.within, named > 1);
         let mut parts = match (&outcome.verdict, &outcome.earlier) {
             (Verdict::Recovered(_), None) => return Vec::new(),
             (Verdict::Recovered(_), Some(cause)) => {
                 vec![(
                     "note",
-                    format!(
-                        "It failed once, and passed when it was repeated. {}",
-                        cause.text(self.within)
-                    ),
+                    format!("It failed once, and passed when it was repeated. {}", text(cause)),
                 )]
             }
             (Verdict::Failed(cause), _) => {
-                vec![
-                    ("cause", cause.text(self.within)),
-                    ("fix", cause.fix(outcome.scenario, outcome.library)),
-                ]
+                vec![("cause", text(cause)), ("fix", cause.fix(outcome.scenario, outcome.library))]
             }
             (Verdict::Undecided(reason), _) => vec![("reason", reason.clone())],
         };
@@ -176,32 +173,21 @@ impl Summary {
     pub fn to_junit(&self) -> String {
         let case = |one: &Outcome| {
             let parts = self.parts(one);
-            let text: String =
-                parts.iter().map(|(label, text)| format!("{label}: {text}\n")).collect();
-            let (first, text) =
-                (parts.first().map(|(_, text)| escaped(text)).unwrap_or_default(), escaped(&text));
+            let text = parts.iter().map(|(label, text)| format!("{label}: {text}\n")).collect();
+            let first = parts.into_iter().next().map(|(_, text)| text).unwrap_or_default();
             let result = match one.verdict {
-                Verdict::Recovered(_) => String::new(),
-                Verdict::Failed(_) => format!("<failure message=\"{first}\">{text}</failure>"),
-                Verdict::Undecided(_) => format!("<error message=\"{first}\">{text}</error>"),
+                Verdict::Recovered(_) => junit::Result::Passed,
+                Verdict::Failed(_) => junit::Result::Failure(first, text),
+                Verdict::Undecided(_) => junit::Result::Error(first, text),
             };
-            format!(
-                "<testcase classname=\"failover\" name=\"{}\" time=\"{:.3}\">{result}<system-out>{}</system-out></testcase>\n",
-                one.scenario.name,
-                one.timeline.length().as_secs_f64(),
-                escaped(&one.output)
-            )
+            let (name, output) = (one.scenario.name.to_owned(), one.output.clone());
+            junit::Case { name, length: one.timeline.length(), result, output }
         };
-        format!(
-            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n\
-             <testsuite name=\"failover {}\" tests=\"{}\" failures=\"{}\" errors=\"{}\" time=\"{:.3}\">\n{}\
-             </testsuite>\n</testsuites>\n",
-            escaped(&self.command),
-            self.outcomes.len(),
-            self.count(Outcome::is_failed),
-            self.count(Outcome::is_undecided),
-            self.length.as_secs_f64(),
-            self.outcomes.iter().map(case).collect::<String>(),
+        junit::suite(
+            "failover",
+            &self.command,
+            self.length,
+            self.outcomes.iter().map(case).collect(),
         )
     }
 
@@ -256,18 +242,14 @@ impl fmt::Display for Summary {
         }
         for outcome in &self.outcomes {
             let parts = self.parts(outcome);
-            if !parts.is_empty() {
+            if let Some(((_, command), sentences)) = parts.split_last() {
                 writeln!(f, "\n{}: {}", outcome.scenario.name, outcome.word())?;
-            }
-            for (label, text) in parts {
-                let first = format!("  {:8}", format!("{label}:"));
+                for (label, text) in sentences {
+                    let first = format!("  {:8}", format!("{label}:"));
+                    f.write_str(&wrapped(&first, first.len(), text))?;
+                }
                 // A command must stay on one line.
-                let text = if label == "repeat" {
-                    format!("{first}{text}\n")
-                } else {
-                    wrapped(&first, first.len(), &text)
-                };
-                f.write_str(&text)?;
+                writeln!(f, "  repeat: {command}")?;
             }
             if matches!(outcome.verdict, Verdict::Failed(Cause::Exit(_))) {
                 let lines = Vec::from_iter(outcome.output.lines().rev().take(OUTPUT_LINES_MAX));

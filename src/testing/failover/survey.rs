@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::testing::recovery::Rate;
 use crate::testing::trace::seen::Seen;
 use crate::testing::trace::{Event, Reader, UNNAMED, Usual};
 
@@ -12,6 +13,8 @@ const START_TIME: Duration = Duration::from_secs(1);
 const LENGTH: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(12));
 /// So many requests or probes end the run early.
 const SAMPLES: u32 = 4;
+/// The most leases that it follows.
+const LEASES_MAX: usize = 10_000;
 
 /// See the module documentation.
 #[derive(Default)]
@@ -24,8 +27,7 @@ pub(super) struct Survey {
     last: Duration,
     gap: Duration,
     probes: u32,
-    /// The current second, with its number of requests and new watchers.
-    second: (u64, u64),
+    rate: Rate,
     /// The leases that are not revoked, with their grants, their TTLs, and whether they were renewed.
     leases: BTreeMap<i64, (Duration, Duration, bool)>,
 }
@@ -48,11 +50,11 @@ impl Reader for Survey {
                     (self.requests, self.last) = (self.requests + 1, now);
                 }
                 Seen::Sent(_) | Seen::Watching { .. } => {
-                    let before = if self.second.0 == now.as_secs() { self.second.1 } else { 0 };
-                    self.second = (now.as_secs(), before + 1);
-                    self.usual.per_second = self.usual.per_second.max(before + 1);
+                    self.usual.per_second = self.usual.per_second.max(self.rate.add(now));
                 }
-                Seen::Granted { lease, ttl } => drop(self.leases.insert(lease, (now, ttl, false))),
+                Seen::Granted { lease, ttl } if self.leases.len() < LEASES_MAX => {
+                    self.leases.insert(lease, (now, ttl, false));
+                }
                 Seen::Renewed { lease, .. } => {
                     if let Some((_, ttl, is_renewed)) = self.leases.get_mut(&lease) {
                         (self.usual.renewed_ttl, *is_renewed) = (Some(*ttl), true);

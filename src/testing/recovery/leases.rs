@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::{Context, FOLLOWED_MAX, Members, Symptom};
 use crate::testing::state::State;
-use crate::testing::trace::seen::{Seen, quoted};
+use crate::testing::trace::seen::Seen;
 
 /// The time that a client needs to renew a lease after its connection broke: a request can wait 7 seconds for the old
 /// leader. If the connection stays open, gRPC's keepalive needs 10 seconds and its timeout first.
@@ -18,7 +20,7 @@ const AWAITED_TTL: (Duration, Duration) = (Duration::from_secs(10), Duration::fr
 #[derive(Debug, Clone, Default)]
 pub(super) struct Leases {
     all: BTreeMap<i64, Lease>,
-    lost: Option<(Duration, Symptom)>,
+    lost: Option<Symptom>,
     /// An expired lease that is not replaced.
     missing: Option<(Duration, Lease)>,
 }
@@ -32,7 +34,7 @@ struct Lease {
     at: Duration,
     member: usize,
     /// Its last key, or else its ID.
-    name: String,
+    name: Bytes,
     has_lock: bool,
 }
 
@@ -54,7 +56,7 @@ impl Leases {
                     let old = self.all.values_mut().filter(|one| one.at < since && !one.has_lock);
                     old.for_each(|one| one.is_kept = false);
                 }
-                let (is_kept, name) = (renewed_ttl == Some(ttl), format!("{lease:x}"));
+                let (is_kept, name) = (renewed_ttl == Some(ttl), format!("{lease:x}").into());
                 if self.all.len() < FOLLOWED_MAX {
                     self.all
                         .insert(lease, Lease { ttl, is_kept, at, member, name, has_lock: false });
@@ -71,7 +73,9 @@ impl Leases {
             }
             Seen::Wrote { ref request, .. } => {
                 for put in &request.put {
-                    self.all.entry(put.lease).and_modify(|one| one.name = quoted(&put.key));
+                    self.all
+                        .entry(put.lease)
+                        .and_modify(|one| one.name = Bytes::copy_from_slice(&put.key));
                 }
             }
             // A former holder of a lock may only look at it from now on.
@@ -89,6 +93,10 @@ impl Leases {
         self.all.remove(&id);
     }
 
+    pub(super) fn forget_faults(&mut self) {
+        (self.lost, self.missing) = (None, None);
+    }
+
     pub(super) fn note_expiry(&mut self, cluster: &Members, now: Duration, id: i64) {
         let Some((lease, began)) = self.all.remove(&id).zip(cluster.began) else { return };
         // A client that had stopped its renewals before the fault, or has renewed since, lets it expire on purpose.
@@ -99,7 +107,7 @@ impl Leases {
         let is_silent = cluster.lost.values().any(|state| *state != State::Down);
         let time = now.saturating_sub(cluster.works_since.unwrap_or(now));
         if time >= if is_silent { AFTER_SILENCE } else { AFTER_BREAK } {
-            self.lost = Some((Duration::ZERO, Symptom::LeaseLost { key: lease.name, time }));
+            self.lost = Some(Symptom::LeaseLost { key: lease.name, time });
         } else if self.all.values().all(|other| other.at <= lease.at) {
             self.missing = Some((now, lease));
         }
@@ -110,7 +118,7 @@ impl Leases {
             .missing
             .as_ref()
             .map(|(at, lease)| (*at, Symptom::LeaseNotReplaced { key: lease.name.clone() }));
-        self.lost.clone().or(missing)
+        self.lost.clone().map(|lost| (Duration::ZERO, lost)).or(missing)
     }
 
     pub(super) fn is_awaited(&self, cluster: &Members) -> bool {

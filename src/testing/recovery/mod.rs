@@ -3,23 +3,26 @@
 //! A member is *lost* while it is down, paused or has a fault of its network. The rules say what is wrong at a given
 //! time, and their caller decides how long a client may take. They would rather miss a bug than blame a correct program.
 
+pub(crate) mod advice;
 mod leases;
 mod requests;
 mod watches;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use self::leases::Leases;
 use self::requests::Requests;
-pub(crate) use self::requests::SUCCESSES_MIN;
+pub(crate) use self::requests::{Rate, SUCCESSES_MIN};
 use self::watches::Watches;
 use crate::testing::actions::{Meets, Target};
 use crate::testing::state::State;
 use crate::testing::trace::UNNAMED;
-use crate::testing::trace::seen::{Interruption, Library, Seen};
+use crate::testing::trace::seen::{Interruption, Library, Seen, quoted};
 use crate::testing::trace::{Event, Reader, Usual};
 
 /// The most requests, watchers or leases that a rule follows for one client.
@@ -27,15 +30,20 @@ const FOLLOWED_MAX: usize = 10_000;
 /// A client can notice the end of its connections so long after their fault.
 const BREAK_TIME: Duration = Duration::from_secs(1);
 
-/// What a client has not recovered from. Keys are in quotes.
+/// The name of the problem that a client has stopped its regular requests.
+pub(crate) const SILENT: &str = "no-requests";
+/// A client has recovered when nothing has been wrong for this time. A problem counts when it is so old.
+pub(crate) const CALM: Duration = Duration::from_secs(2);
+
+/// What a client has not recovered from.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Symptom {
     WatchStays {
-        key: String,
+        key: Bytes,
         member: usize,
     },
     WatchEnded {
-        key: String,
+        key: Bytes,
         member: usize,
         why: Interruption,
     },
@@ -47,11 +55,11 @@ pub(crate) enum Symptom {
     },
     /// A lease has expired, although a majority has worked for this time.
     LeaseLost {
-        key: String,
+        key: Bytes,
         time: Duration,
     },
     LeaseNotReplaced {
-        key: String,
+        key: Bytes,
     },
     Storm {
         per_second: u64,
@@ -65,6 +73,17 @@ pub(crate) struct Problem {
     pub(crate) library: Library,
     pub(crate) symptom: Symptom,
     pub(crate) at: Duration,
+}
+
+impl Problem {
+    /// Whether it is a failure, if the client had until `limit` to recover.
+    pub(crate) fn is_final(&self, now: Duration, limit: Duration, within: Duration) -> bool {
+        match self.symptom {
+            Symptom::LeaseLost { .. } => true,
+            Symptom::Requests { waits: false, .. } => self.at >= limit,
+            _ => now >= limit && now >= self.at + CALM.min(within),
+        }
+    }
 }
 
 /// How much clients need a member.
@@ -105,7 +124,8 @@ pub(crate) struct Members {
 #[derive(Debug, Clone, Default)]
 struct Client {
     library: Library,
-    used: BTreeSet<usize>,
+    /// The members that have answered it, each with the last time.
+    used: BTreeMap<usize, Duration>,
     requests: Requests,
     watches: Watches,
     leases: Leases,
@@ -147,7 +167,11 @@ impl Reader for Recovery {
                 let Client { library: own, used, requests, watches, leases, trouble } =
                     self.clients.entry(Arc::clone(name)).or_default();
                 *own = library.unwrap_or(*own);
-                used.extend(matches!(seen, Seen::Call { .. }).then_some(*member));
+                let is_answer = matches!(
+                    seen,
+                    Seen::Call { .. } | Seen::Watching { .. } | Seen::Renewed { .. }
+                );
+                used.extend(is_answer.then_some((*member, now)));
                 let context = &mut Context { now, member: *member, cluster, trouble };
                 requests.record(context, seen, self.usual.per_second);
                 watches.record(context, seen);
@@ -232,7 +256,7 @@ impl Recovery {
         let of_client = |one: &Client| match () {
             () if one.watches.are_on(member) => Dependence::Watch,
             () if one.leases.are_on(member) => Dependence::Lease,
-            () if one.used.contains(&member) => Dependence::Requests,
+            () if one.used.contains_key(&member) => Dependence::Requests,
             () => Dependence::None,
         };
         self.clients.values().map(of_client).max().unwrap_or(Dependence::None)
@@ -242,13 +266,45 @@ impl Recovery {
         self.clients.values().map(|one| one.watches.count()).sum()
     }
 
-    /// The client that has come first in the alphabet, and its library.
-    pub(crate) fn first_client(&self) -> Option<(Arc<str>, Library)> {
-        self.clients.iter().next().map(|(name, one)| (Arc::clone(name), one.library))
+    /// The member that clients need most, or else have used last.
+    pub(crate) fn most_needed(&self) -> Option<usize> {
+        let used = self.clients.values().flat_map(|one| &one.used);
+        used.max_by_key(|(member, at)| (self.dependence(**member), **at)).map(|(member, _)| *member)
+    }
+
+    /// The library of the client that comes first in the alphabet.
+    pub(crate) fn library(&self) -> Library {
+        self.clients.values().next().map(|one| one.library).unwrap_or_default()
+    }
+
+    /// Forgets the faults so far, and what they have done to the clients.
+    pub(crate) fn forget_faults(&mut self) {
+        self.cluster.began = None;
+        for one in self.clients.values_mut() {
+            one.requests.forget_faults();
+            one.watches.forget_faults();
+            one.leases.forget_faults();
+        }
+    }
+
+    /// Whether a member is lost, or an action is in progress.
+    pub(crate) fn has_fault(&self) -> bool {
+        !self.cluster.lost.is_empty() || !self.cluster.acting.is_empty()
     }
 }
 
 impl Symptom {
+    /// The key of its watch, or the last key or else the ID of its lease.
+    pub(crate) fn key(&self) -> &[u8] {
+        match self {
+            Symptom::WatchStays { key, .. }
+            | Symptom::WatchEnded { key, .. }
+            | Symptom::LeaseLost { key, .. }
+            | Symptom::LeaseNotReplaced { key } => key,
+            Symptom::Requests { .. } | Symptom::Storm { .. } => b"",
+        }
+    }
+
     /// Its name in reports.
     pub(crate) fn name(&self) -> &'static str {
         match self {
@@ -265,12 +321,13 @@ impl Symptom {
 /// What the client did, as the rest of a sentence.
 impl fmt::Display for Symptom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let key = quoted(self.key());
         let name = |member: &usize| Target::Member(*member);
         match self {
-            Symptom::WatchStays { key, member } => {
+            Symptom::WatchStays { member, .. } => {
                 write!(f, "kept its watch of {key} on {}, where it gets no events", name(member))
             }
-            Symptom::WatchEnded { key, member, why } => write!(
+            Symptom::WatchEnded { member, why, .. } => write!(
                 f,
                 "neither watched nor read {key} again after its watch on {} was interrupted ({why})",
                 name(member)
@@ -285,12 +342,12 @@ impl fmt::Display for Symptom {
                 "kept sending requests to {}, such as {example}, and did not repeat them at another member",
                 name(member)
             ),
-            Symptom::LeaseLost { key, time } => write!(
+            Symptom::LeaseLost { time, .. } => write!(
                 f,
                 "lost the lease of {key}, although it had {} s to renew it",
                 time.as_secs()
             ),
-            Symptom::LeaseNotReplaced { key } => {
+            Symptom::LeaseNotReplaced { .. } => {
                 write!(f, "granted no new lease after that of {key} had expired")
             }
             Symptom::Storm { per_second } => write!(

@@ -35,11 +35,31 @@ pub(super) struct Requests {
     repeats: u32,
     /// The successes since a request last ended at a lost member.
     successes: u32,
-    /// The number of requests and new watchers in the current second and the one before it.
-    second: u64,
-    counts: (u64, u64),
+    rate: Rate,
+    /// The most in one second without a fault.
     usual_count: u64,
     storm: Option<Duration>,
+}
+
+/// The number of requests and new watchers in the current second, and in the one before it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Rate {
+    second: u64,
+    count: u64,
+    before: u64,
+}
+
+impl Rate {
+    /// Counts one, and returns the number in this second.
+    pub(crate) fn add(&mut self, now: Duration) -> u64 {
+        let second = now.as_secs();
+        if second != self.second {
+            let before = if second == self.second + 1 { self.count } else { 0 };
+            *self = Rate { second, count: 0, before };
+        }
+        self.count += 1;
+        self.count
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -93,18 +113,20 @@ impl Requests {
     }
 
     fn count(&mut self, context: &mut Context<'_>) {
-        let second = context.now.as_secs();
-        if second != self.second {
-            self.counts = (0, if second == self.second + 1 { self.counts.0 } else { 0 });
-            self.second = second;
-            self.storm.take_if(|_| self.counts.1 <= STORM_MIN.max(STORM_FACTOR * self.usual_count));
-        }
-        self.counts.0 += 1;
+        let (count, most) =
+            (self.rate.add(context.now), STORM_MIN.max(STORM_FACTOR * self.usual_count));
         if context.cluster.began.is_none() {
-            self.usual_count = self.usual_count.max(self.counts.0);
-        } else if self.counts.0 > STORM_MIN.max(STORM_FACTOR * self.usual_count) {
+            self.usual_count = self.usual_count.max(count);
+        } else if count > most {
             self.storm.get_or_insert(context.now);
+        } else if self.rate.before <= most {
+            self.storm = None;
         }
+    }
+
+    pub(super) fn forget_faults(&mut self) {
+        (self.repeats, self.storm) = (0, None);
+        self.unrepeated.clear();
     }
 
     fn lose(&mut self, context: &Context<'_>, request: &Request) {
@@ -172,8 +194,8 @@ impl Requests {
                 },
             ));
         }
-        let storm = self.storm.filter(|_| now.as_secs() <= self.second + 1);
-        storm.map(|at| (at, Symptom::Storm { per_second: self.counts.0.max(self.counts.1) }))
+        let storm = self.storm.filter(|_| now.as_secs() <= self.rate.second + 1);
+        storm.map(|at| (at, Symptom::Storm { per_second: self.rate.count.max(self.rate.before) }))
     }
 
     pub(super) fn is_awaited(&self, cluster: &Members, now: Duration) -> bool {

@@ -5,7 +5,7 @@ use std::slice::from_ref;
 use std::time::Duration;
 
 use super::{Context, FOLLOWED_MAX, Members, Symptom};
-use crate::testing::trace::seen::{Interruption, Range, Seen, overlap, quoted, stem};
+use crate::testing::trace::seen::{Interruption, Range, Seen, overlap, stem};
 
 /// A read so soon after the creation of a watcher belongs to its start. A later one shows that the client polls.
 const START_TIME: Duration = Duration::from_secs(1);
@@ -114,13 +114,18 @@ impl Watches {
                 && !self.is_watched(cluster, &one.range)
         });
         let stays = stays.map(|one| {
-            (one.created, Symptom::WatchStays { key: quoted(&one.range.0), member: one.member })
+            (one.created, Symptom::WatchStays { key: one.range.0.clone(), member: one.member })
         });
         stays.or_else(|| {
             let ((key, _), (at, member, why)) =
                 self.ended.iter().min_by_key(|(_, (at, ..))| *at)?;
-            Some((*at, Symptom::WatchEnded { key: quoted(key), member: *member, why: why.clone() }))
+            Some((*at, Symptom::WatchEnded { key: key.clone(), member: *member, why: why.clone() }))
         })
+    }
+
+    pub(super) fn forget_faults(&mut self) {
+        self.ended.clear();
+        self.open.values_mut().for_each(|one| one.has_substitute = false);
     }
 
     pub(super) fn are_on(&self, member: usize) -> bool {

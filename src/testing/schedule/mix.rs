@@ -4,7 +4,7 @@
 //! the mix consists of rounds, each with a *theme* and a random half of the other kinds. A round begins and ends
 //! with the fault of its theme, and a long calm follows. Five seeds in a row begin with all themes.
 //!
-//! Faults name roles and not members. A fault that could meet nothing waits until it can.
+//! Short faults name roles and not members. A fault that could meet nothing waits until it can.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::str::FromStr;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::{Schedule, Timed, written};
 use crate::random::Rng;
 use crate::testing::actions::Action::{self, *};
-use crate::testing::actions::Target::{All, Follower, Leader};
+use crate::testing::actions::Target::{All, Follower, Leader, Member};
 use crate::testing::actions::selector::Selector;
 use crate::testing::actions::selector::unknown;
 use crate::testing::error::Error;
@@ -23,6 +23,8 @@ use crate::testing::error::Error;
 pub(super) enum Need {
     Nothing,
     Followers,
+    /// A majority remains without one member, and a client has used one.
+    Spare,
     /// No other fault waits for a write, or for a read.
     Write,
     Read,
@@ -44,6 +46,12 @@ struct Fault {
     actions: fn(&mut Draw<'_>) -> Timed,
 }
 
+impl Fault {
+    fn is_short(&self) -> bool {
+        ![LONG, LOSS].contains(&self.kind)
+    }
+}
+
 /// What faults need to know of the program under test.
 #[derive(Default)]
 pub(super) struct Program {
@@ -52,6 +60,8 @@ pub(super) struct Program {
     /// The kinds of writes that it repeats.
     pub(super) writes: Vec<Selector>,
     pub(super) longest_ttl: Duration,
+    /// The member that it needs most.
+    pub(super) member: usize,
 }
 
 /// Makes the random choices of a fault.
@@ -67,7 +77,7 @@ const LONG_LEASE: Need = Need::Lease(Duration::from_secs(60));
 
 /// Each entry has the fields of a [`Fault`]. Each action follows its time in milliseconds.
 macro_rules! faults {
-    (|$draw:ident| $($name:literal, $kind:expr, $group:expr, $need:expr => $($ms:expr; $action:expr),+;)+) => {
+    (|$draw:ident| $($name:expr, $kind:expr, $group:expr, $need:expr => $($ms:expr; $action:expr),+;)+) => {
         &[$(Fault {
             name: $name,
             kind: $kind,
@@ -88,6 +98,7 @@ const FAULTS: &[Fault] = faults! { |draw|
     "isolate", "isolate", "members", Need::Followers => 0; Isolate(draw.pick([Leader, Follower])), 4000; Heal;
     "no-leader", "no-leader", "members", Need::Followers => 0; NoLeader(Duration::from_secs(3)), 3000; Heal;
     "move", "move-leader", "members", Need::Followers => 0; MoveLeader(Follower);
+    LOSS, LOSS, "members", Need::Spare => 0; draw.loss(), 40_000; Heal, 40_000; Restart(All);
     "cut off", "isolate-client", "clients", Need::Nothing
         => 0; IsolateClient(draw.client()), draw.pick([3000, 3000, 6000]); Heal;
     "slow", "delay-client", "clients", Need::Nothing
@@ -144,6 +155,10 @@ impl Draw<'_> {
         self.pick(["one", if are_short { "all" } else { "one" }])
     }
 
+    fn loss(&mut self) -> Action {
+        self.pick([Kill, Pause, Isolate])(Member(self.program.member))
+    }
+
     fn outage(&mut self) -> Action {
         let client = self.client();
         self.pick([Kill(All), IsolateClient(client), Pause(All)])
@@ -152,6 +167,8 @@ impl Draw<'_> {
 
 /// Only a theme has these faults, because one takes a whole round.
 const LONG: &str = "long-outage";
+/// This fault is long too. It ends the round with faults of members, and each round without a theme.
+const LOSS: &str = "lose-member";
 /// The group that etcd does not show by itself.
 const OPERATOR: &str = "operator";
 
@@ -300,7 +317,7 @@ impl Mix {
     pub(super) fn next(
         &mut self,
         now: Duration,
-        program: &Program,
+        program: impl FnOnce() -> Program,
         has: impl Fn(Need) -> bool,
     ) -> Option<(Timed, Need, Duration)> {
         if self.began.is_none() {
@@ -323,7 +340,10 @@ impl Mix {
             && (is_last || self.since_theme.is_none_or(|since| since >= BETWEEN));
         let theme =
             self.theme.filter(|theme| is_due && has(need(theme))).map(|theme| (theme, need(theme)));
-        let fault = match theme {
+        let may_lose = is_last && (self.theme.is_none() || self.names().contains(&"kill"));
+        let loss =
+            self.faults.iter().find(|fault| may_lose && fault.kind == LOSS && has(fault.need));
+        let fault = match loss.map(|loss| (*loss, loss.need)).or(theme) {
             None if is_last => None,
             None => Some(self.other(&has).map(|fault| (fault, fault.need))?),
             theme => theme,
@@ -339,6 +359,7 @@ impl Mix {
             (self.began, self.rounds) = (None, self.rounds + 1);
         }
         let Some((fault, need)) = fault else { return Some((Vec::new(), Need::Nothing, calm)) };
+        let program = &program();
         Some(((fault.actions)(&mut Draw { random: &mut self.random, program, need }), need, calm))
     }
 
@@ -355,17 +376,15 @@ impl Mix {
             (self.names().first().and_then(named), self.names().iter().skip(1).filter_map(named));
         let queue: VecDeque<_> = first.collect();
         // The user has asked for the faults of an operator.
-        let is_chosen = |fault: &&&Fault| {
-            fault.group == OPERATOR || fault.group != LONG && self.random.one_in(2)
-        };
+        let is_chosen =
+            |fault: &&&Fault| fault.group == OPERATOR || fault.is_short() && self.random.one_in(2);
         self.subset = self.faults.iter().filter(is_chosen).copied().collect();
         (self.began, self.theme, self.queue, self.since_theme) = (Some(now), theme, queue, None);
     }
 
     /// The next fault that has what it needs. If the subset has none, any will do.
     fn other(&mut self, has: &impl Fn(Need) -> bool) -> Option<&'static Fault> {
-        let short: Vec<_> =
-            self.faults.iter().copied().filter(|fault| fault.group != LONG).collect();
+        let short: Vec<_> = self.faults.iter().copied().filter(|fault| fault.is_short()).collect();
         let all = if short.is_empty() { self.faults.clone() } else { short };
         for mut more in [Vec::new(), self.subset.clone(), all] {
             more.retain(|fault| self.queue.iter().all(|next| next.name != fault.name));
@@ -387,10 +406,15 @@ impl Schedule {
     #[expect(clippy::expect_used, reason = "a test reads all of its steps")]
     pub fn mix(seed: u64, members: usize) -> Schedule {
         let (mut mix, mut text) = (Mix::new(seed, &Faults::default()), String::new());
-        let (mut calm, has) = (mix.first_calm(), |need| need != Need::Followers || members > 1);
+        let has = |need| match need {
+            Need::Followers => members > 1,
+            Need::Spare => members > 2,
+            _ => true,
+        };
+        let mut calm = mix.first_calm();
         let mut now = calm;
-        let program = Program::default();
-        while let Some((actions, _, after)) = mix.next(now, &program, has).filter(|_| now < LENGTH)
+        while let Some((actions, _, after)) =
+            mix.next(now, Program::default, has).filter(|_| now < LENGTH)
         {
             if let Some((length, _)) = actions.last() {
                 let pause = std::mem::take(&mut calm).as_millis();
@@ -425,7 +449,7 @@ mod tests {
         let (mut mix, mut text) = (Mix::new(seed, &Faults::default()), String::new());
         let mut now = mix.first_calm();
         while mix.rounds == 0 {
-            let (actions, _, calm) = mix.next(now, &Program::default(), |_| true).unwrap();
+            let (actions, _, calm) = mix.next(now, Program::default, |_| true).unwrap();
             text.push_str(&format!("at {now:?}: {}\n", written(&actions)));
             now += calm + actions.last().map_or(Duration::ZERO, |(length, _)| *length);
         }
@@ -445,6 +469,7 @@ mod tests {
                 "fail-request leader-changed",
                 ": isolate ",
                 "after 30000ms",
+                "m1, after 40000ms",
             ] {
                 assert!(rounds.contains(fault), "seed {first} lacks {fault:?}: {rounds}");
             }
@@ -481,7 +506,7 @@ mod tests {
         ] {
             for seed in 0..5 {
                 let mut mix = Mix::new(seed, &faults.parse().unwrap());
-                let next = mix.next(Duration::ZERO, &Program::default(), |need| {
+                let next = mix.next(Duration::ZERO, Program::default, |need| {
                     [Need::Nothing, Need::OwnMembers].contains(&need)
                 });
                 assert_eq!(next.is_some(), first.is_some(), "{faults}");

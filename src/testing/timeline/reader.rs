@@ -9,6 +9,7 @@ use crate::testing::trace::{Event, Member, Reader};
 impl Reader for Timeline {
     fn read(&mut self, now: Duration, event: &Event) {
         self.advance(now);
+        self.clients.findings.read(now, event);
         match event {
             Event::Client { name, seen, .. } => self.record_seen(name, now, seen),
             Event::Expired(lease) => self.clients.record_expiry(now, *lease),

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::judge::{Judge, Verdict};
 use crate::testing::actions::method::Method;
 use crate::testing::state::State;
+use crate::testing::timeline::Timeline;
 use crate::testing::trace::file::replay;
 use crate::testing::trace::seen::{CallError, Interruption, Request, Seen};
 use crate::testing::trace::{Event, Expected, Member, Reader, Situation, Usual};
@@ -45,7 +46,8 @@ fn events(step: &str, number: u64) -> Vec<Event> {
     };
     let probe = |failure| vec![Event::Probe { took: Duration::ZERO, failure }];
     match words[0] {
-        "pause" | "kill" => {
+        "pause" | "kill" | "heal" => {
+            let member = if words[0] == "heal" { usize::MAX } else { member };
             let state = if words[0] == "kill" { State::Down } else { State::Paused };
             let one = |index| Member {
                 name: String::new(),
@@ -69,6 +71,15 @@ fn events(step: &str, number: u64) -> Vec<Event> {
                 Event::Effect { number, error: None },
             ]
         }
+        "hold" => vec![
+            Event::Action {
+                number,
+                action: "hold-renewals".parse().unwrap(),
+                member: None,
+                is_scheduled: false,
+            },
+            Event::Effect { number, error: None },
+        ],
         "put" => call(request(Method::Put, vec![]), None),
         "lose" => call(request(Method::Put, vec![]), Some(CallError::GaveUp)),
         "hang" => vec![client(Seen::Sent(request(Method::Put, vec![])))],
@@ -177,6 +188,45 @@ fn each_rule_blames_its_bug_and_no_correct_service() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
+#[test]
+fn a_timeline_has_the_same_findings_after_a_long_loss() {
+    let times = |seconds: usize, steps: &str| {
+        format!("{steps}, ").repeat(4 * seconds / steps.split(", ").count())
+    };
+    let (long, short, puts) = (times(40, "wait"), times(20, "wait"), times(5, "put 1 *"));
+    let lease = "grant 1 7 60, renew 1 7, pause 1";
+    for (steps, expected) in [
+        (format!("watch 1 1, pause 1, {long}heal"), "watch-on-lost-member"),
+        (format!("watch 1 1, pause 1, {long}wait"), "watch-on-lost-member"),
+        (format!("watch 1 1, pause 1, {short}heal, pause 1, {short}heal"), ""),
+        (format!("watch 1 1, pause 1, {short}closed 1 1, watch 2 2, {short}heal"), ""),
+        (format!("watch 1 1, pause 1, {short}closed 1 1, {short}heal"), ""),
+        (format!("pause 1, {}heal", times(40, "lose 1 *, put 2 *")), "requests-to-lost-member"),
+        (format!("pause 1, {}heal", times(40, "lose 1 5, put 2 5")), ""),
+        (format!("{puts}kill 1, {long}heal, put 1 *"), "no-requests"),
+        (format!("{puts}kill 1, {long}heal, put 2 *"), ""),
+        (format!("{puts}kill 1, {long}heal"), ""),
+        (format!("{puts}kill 1, {short}heal, put 1 *"), ""),
+        (format!("{puts}{short}kill 1, {long}heal, put 1 *"), ""),
+        (format!("{puts}kill 1, put 2 *, {long}heal, put 1 *"), ""),
+        (format!("{lease}, {long}expire 1 7, wait"), "lease-lost"),
+        (format!("{lease}, hold, {long}expire 1 7, wait"), ""),
+        (format!("{lease}, heal, hold, {long}expire 1 7, pause 2, {long}heal"), ""),
+        (format!("kill 1, {}heal", times(40, "storm")), "request-storm"),
+        (format!("kill 1, {short}{}heal", times(20, "storm")), ""),
+        (format!("hold, {}kill 1, {}heal", times(5, "storm"), times(40, "storm")), ""),
+    ] {
+        let (mut timeline, mut now) = (Timeline::default(), Duration::ZERO);
+        for (number, step) in (1..).zip(steps.split(", ")) {
+            now += STEP;
+            events(step, number).iter().for_each(|event| timeline.read(now, event));
+        }
+        timeline.finish(now + STEP);
+        let kinds = Vec::from_iter(timeline.findings().iter().map(|finding| finding.kind));
+        assert_eq!(kinds.join(" "), expected, "{}", steps.replace("wait, ", ""));
+    }
+}
+
 /// Keeps the first verdict after the faults. A trace goes on until its cluster has ended.
 #[derive(Default)]
 struct First(Judge, Option<Verdict>);
@@ -196,5 +246,5 @@ fn a_saved_trace_has_its_verdict() {
     replay(include_str!("watch-on-paused-member.jsonl"), &mut first);
     let Some(Verdict::Failed(cause)) = first.1 else { panic!("{:?}", first.1) };
     let text = "The service kept its watch of \"greeting\" on m1, where it gets no events.";
-    assert_eq!(cause.text(Duration::ZERO), text);
+    assert_eq!(cause.text(Duration::ZERO, false), text);
 }

@@ -118,14 +118,18 @@ pub(super) async fn mixed(cluster: &Cluster, mut mix: Mix, mut quiet: Quiet) -> 
         let is_taken = |need| {
             waiting.iter().any(|(of, _, since)| *of == need && since.elapsed() < WAITING_MAX)
         };
-        let Some((actions, need, after)) = mix
-            .next(began.elapsed(), &program(cluster), |need| !is_taken(need) && has(cluster, need))
-        else {
+        let Some((actions, need, after)) = mix.next(
+            began.elapsed(),
+            || program(cluster),
+            |need| !is_taken(need) && has(cluster, need),
+        ) else {
             pause = LOOK_INTERVAL;
             continue;
         };
         pause = after;
-        for (_, action, _) in waiting.extract_if(.., |(of, ..)| *of == need) {
+        // The loss of a member is judged only if it is the only fault.
+        for (_, action, _) in waiting.extract_if(.., |(of, ..)| [*of, Need::Spare].contains(&need))
+        {
             layer.change(|rules| rules.end(Some(&action)));
         }
         let _ = play(cluster, &actions, None, &mut quiet).await;
@@ -155,11 +159,11 @@ pub(super) async fn mixed(cluster: &Cluster, mut mix: Mix, mut quiet: Quiet) -> 
 
 fn has(cluster: &Cluster, need: Need) -> bool {
     let layer = &cluster.layer;
+    let members = || cluster.all().iter().filter(|one| one.state() != State::Removed).count();
     match need {
         Need::Nothing | Need::Write | Need::Read => true,
-        Need::Followers => {
-            cluster.all().iter().filter(|one| one.state() != State::Removed).count() > 1
-        }
+        Need::Followers => members() > 1,
+        Need::Spare => members() > 2 && cluster.most_needed().is_some(),
         Need::Watcher => layer.watchers().1 > 0,
         Need::Lease(longest) => layer.leases.borrow().one().is_some_and(|(_, ttl)| ttl <= longest),
         Need::Token => layer.tokens.lock().has_valid(),
@@ -171,5 +175,5 @@ fn program(cluster: &Cluster) -> Program {
     let writes = cluster.layer.points.lock().usual_writes(USUAL_WITHIN);
     let longest_ttl = cluster.layer.leases.borrow().longest_ttl();
     let clients = cluster.names.all().iter().map(ToString::to_string).collect();
-    Program { clients, writes, longest_ttl }
+    Program { clients, writes, longest_ttl, member: cluster.most_needed().unwrap_or_default() }
 }

@@ -4,6 +4,7 @@
 //! one client, so what one of them does right can hide what another does wrong. The memory has limits that only
 //! unfinished things count against, so the rules work in runs of any length.
 
+mod losses;
 mod sessions;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::losses::Losses;
 use self::sessions::Sessions;
 use self::watches::Watches;
 use self::writes::Writes;
@@ -73,6 +75,7 @@ impl Finding {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Findings {
     clients: BTreeMap<String, Client>,
+    losses: Losses,
     situation: Situation,
     found: Vec<Finding>,
 }
@@ -208,7 +211,13 @@ impl Findings {
         self.clients.clear();
     }
 
+    /// The member that the named clients need most.
+    pub(crate) fn most_needed(&self) -> Option<usize> {
+        self.losses.recovery.most_needed()
+    }
+
     pub(super) fn finish(&mut self, now: Duration) -> Vec<Finding> {
+        self.judge_loss(now);
         self.check(now, true);
         std::mem::take(&mut self.found)
     }
@@ -285,7 +294,11 @@ impl Context<'_> {
     }
 
     /// `KEY` in the text stands for the key.
-    fn report(&mut self, (kind, fix): Kind, cause: &Cause, key: &[u8], text: &str) {
+    fn report(&mut self, kind: Kind, cause: &Cause, key: &[u8], text: &str) {
+        self.add(kind, cause, key, text.replacen("KEY", &quoted(key), 1));
+    }
+
+    fn add(&mut self, (kind, fix): Kind, cause: &Cause, key: &[u8], text: String) {
         let is_same = |one: &&mut Finding| {
             (one.kind, &*one.client, &*one.stem) == (kind, self.client, stem(key))
         };
@@ -295,7 +308,7 @@ impl Context<'_> {
             self.found.push(Finding {
                 at: cause.at,
                 count: 1,
-                text: text.replacen("KEY", &quoted(key), 1),
+                text,
                 kind,
                 client: self.client.to_owned(),
                 key: quoted(key),
