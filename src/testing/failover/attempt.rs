@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 use super::judge::{Judge, PROBES_MIN, Verdict};
-use super::scenario::{Fault, Scenario};
+use super::scenario::{Fault, MEMBERS, Scenario};
 use super::survey::Survey;
 use super::{Failover, Service};
 use crate::testing::actions::{Action, Target};
@@ -121,7 +121,10 @@ impl<'a, S: Service> Attempt<'a, S> {
                     && (self.settings.probe.is_none() || judge.probes.all >= PROBES_MIN)
             }
             false => {
-                time >= WARM_UP && judge.recovery.watchers() >= self.usual.watchers
+                // A client that takes the members in turn has used all after a few probes.
+                let is_probed =
+                    self.settings.probe.is_none() || judge.probes.all as usize >= MEMBERS;
+                time >= WARM_UP && is_probed && judge.recovery.watchers() >= self.usual.watchers
                     || time >= WATCHERS_MAX
             }
         }

@@ -156,6 +156,20 @@ impl Probes {
 impl Judge {
     /// Why the service cannot be judged, even though there was no fault yet.
     pub(super) fn without_fault(&self, now: Duration) -> Option<String> {
+        let reason = self.trouble(now)?;
+        Some(self.busy().map_or(reason.clone(), |busy| format!("{busy}; otherwise, {reason}")))
+    }
+
+    fn busy(&self) -> Option<String> {
+        (self.stalled > self.expected.within / STALLED_PART).then(|| {
+            format!(
+                "a busy machine delayed kvorum by {:.1?}; stop other work and run it again",
+                self.stalled
+            )
+        })
+    }
+
+    fn trouble(&self, now: Duration) -> Option<String> {
         let Probes { all, failed, output, .. } = &self.probes;
         let limit = self.expected.start_max;
         match (self.exit, self.ready) {
@@ -182,14 +196,9 @@ impl Judge {
 
     /// `None` until that is known. Call this after the last fault of the scenario.
     pub(super) fn verdict(&self, now: Duration) -> Option<Verdict> {
-        let verdict = self.decide(now)?;
-        let is_busy = self.stalled > self.expected.within / STALLED_PART;
-        Some(match verdict {
-            Verdict::Failed(_) if is_busy => Verdict::Undecided(format!(
-                "a busy machine delayed kvorum by {:.1?}; stop other work and run it again",
-                self.stalled
-            )),
-            verdict => verdict,
+        Some(match (self.decide(now)?, self.busy()) {
+            (Verdict::Failed(_), Some(busy)) => Verdict::Undecided(busy),
+            (verdict, _) => verdict,
         })
     }
 
@@ -209,7 +218,10 @@ impl Judge {
         let exited = self.exit.map_or(Duration::ZERO, |(at, _)| at);
         let gap = usual.gap.filter(|_| self.is_regular);
         let last = self.successes.back().copied().unwrap_or_default();
-        let is_silent = gap.is_some_and(|gap| last < since || last + SILENCE.max(3 * gap) < now);
+        // Probes that fail say more, and their timeouts cause pauses.
+        let is_probed = *failed > 0 && self.probes.series == 0;
+        let is_silent =
+            !is_probed && gap.is_some_and(|gap| last < since || last + SILENCE.max(3 * gap) < now);
         let cause = match (self.ready, self.answered) {
             (None, _) => Some(Cause::NotReady(output.clone())),
             (_, answered) if exited >= limit || answered.is_none() && now >= exited + CALM => {

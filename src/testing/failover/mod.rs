@@ -217,7 +217,15 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
         is_careful: bool,
         choose: impl Fn(&dyn Fn(usize) -> Dependence) -> Option<Scenario>,
     ) -> Result<Option<Outcome>, Error> {
-        let cluster = Arc::new(self.settings.builder.clone().start().await?);
+        let cluster = match self.settings.builder.clone().start().await {
+            Ok(cluster) => Arc::new(cluster),
+            // The verdicts of the other scenarios still count.
+            Err(error) => {
+                let reason = format!("the cluster did not start: {error}");
+                return Ok(choose(&|_| Dependence::Watch)
+                    .map(|scenario| Outcome::undecided(scenario, reason)));
+            }
+        };
         let (service, chosen) = ((self.prepare)(&cluster).await?, Cell::new(None));
         let choose = |dependence: &dyn Fn(usize) -> Dependence| {
             chosen.set(choose(dependence).map(|scenario| (scenario, dependence(scenario.member))));

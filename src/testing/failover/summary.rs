@@ -47,6 +47,22 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
+    /// That of a scenario whose service has not run.
+    pub(super) fn undecided(scenario: Scenario, reason: String) -> Outcome {
+        let (verdict, dependence) = (Verdict::Undecided(reason), Dependence::Watch);
+        let (earlier, failed_requests, library, output, timeline) = Default::default();
+        Outcome {
+            scenario,
+            verdict,
+            earlier,
+            dependence,
+            failed_requests,
+            library,
+            output,
+            timeline,
+        }
+    }
+
     pub(super) fn is_failed(&self) -> bool {
         matches!(self.verdict, Verdict::Failed(_))
     }

@@ -21,7 +21,7 @@ impl Problem {
         match &self.symptom {
             Symptom::WatchStays { .. } => [notice, WATCH_AGAIN],
             Symptom::WatchEnded { why: Interruption::Closed, .. } => [ALL_ENDPOINTS, WATCH_AGAIN],
-            Symptom::WatchEnded { .. } => [WATCH_AGAIN, ""],
+            Symptom::WatchEnded { .. } | Symptom::WatchGap { .. } => [WATCH_AGAIN, ""],
             Symptom::Requests { .. } => [RETRY, notice],
             Symptom::LeaseLost { .. } => {
                 [notice, "Repeat a renewal that fails, at another member."]

@@ -47,6 +47,9 @@ pub(crate) enum Symptom {
         member: usize,
         why: Interruption,
     },
+    WatchGap {
+        key: Bytes,
+    },
     /// Requests go to a lost member, and are not repeated at another one. They fail, or one still waits.
     Requests {
         example: String,
@@ -299,6 +302,7 @@ impl Symptom {
         match self {
             Symptom::WatchStays { key, .. }
             | Symptom::WatchEnded { key, .. }
+            | Symptom::WatchGap { key }
             | Symptom::LeaseLost { key, .. }
             | Symptom::LeaseNotReplaced { key } => key,
             Symptom::Requests { .. } | Symptom::Storm { .. } => b"",
@@ -310,6 +314,7 @@ impl Symptom {
         match self {
             Symptom::WatchStays { .. } => "watch-on-lost-member",
             Symptom::WatchEnded { .. } => "watch-not-resumed",
+            Symptom::WatchGap { .. } => "watch-gap",
             Symptom::Requests { .. } => "requests-to-lost-member",
             Symptom::LeaseLost { .. } => "lease-lost",
             Symptom::LeaseNotReplaced { .. } => "lease-not-replaced",
@@ -331,6 +336,10 @@ impl fmt::Display for Symptom {
                 f,
                 "neither watched nor read {key} again after its watch on {} was interrupted ({why})",
                 name(member)
+            ),
+            Symptom::WatchGap { .. } => write!(
+                f,
+                "watched {key} again after a compaction without reading it, so it can miss changes"
             ),
             Symptom::Requests { example, member, waits: true } => write!(
                 f,

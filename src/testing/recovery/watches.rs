@@ -1,20 +1,28 @@
 //! The rules about one client's watchers. A watcher on a lost member gets no events, even if nobody writes now.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::slice::from_ref;
 use std::time::Duration;
+
+use bytes::Bytes;
 
 use super::{Context, FOLLOWED_MAX, Members, Symptom};
 use crate::testing::trace::seen::{Interruption, Range, Seen, overlap, stem};
 
 /// A read so soon after the creation of a watcher belongs to its start. A later one shows that the client polls.
 const START_TIME: Duration = Duration::from_secs(1);
+/// So many ranges that a client has read are remembered.
+const READS_MAX: usize = 100;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Watches {
     open: BTreeMap<u64, Watcher>,
     /// Those that a fault has ended, until the client watches or reads their keys again.
     ended: BTreeMap<Range, (Duration, usize, Interruption)>,
+    /// The first ranges that it has read. It probably keeps their values.
+    read: BTreeSet<Range>,
+    /// The watchers of such keys that it has created again after a compaction, until it reads the keys.
+    gaps: BTreeMap<Range, Duration>,
 }
 
 #[derive(Debug, Clone)]
@@ -26,12 +34,28 @@ struct Watcher {
     has_substitute: bool,
 }
 
+/// Whether a read gives a client the keys of a watcher. One key does not replace a range. The waiter for a lock reads
+/// its own key.
+fn replaces(read: &Range, watched: &Range) -> bool {
+    match (watched.1.is_empty(), read.1.is_empty()) {
+        (true, true) => stem(&watched.0) == stem(&read.0),
+        (false, true) => false,
+        (_, false) => overlap(from_ref(watched), from_ref(read)),
+    }
+}
+
 impl Watches {
     pub(super) fn record(&mut self, context: &mut Context<'_>, seen: &Seen) {
         let (now, member, cluster) = (context.now, context.member, context.cluster);
         match seen {
             Seen::Watching { number, range, .. } => {
                 if !context.is_lost() {
+                    if let Some((.., Interruption::Compacted)) = self.ended.get(range)
+                        && self.read.iter().any(|read| replaces(read, range))
+                        && self.gaps.len() < FOLLOWED_MAX
+                    {
+                        self.gaps.insert(range.clone(), now);
+                    }
                     self.repair(
                         context,
                         |ended| stem(&ended.0) == stem(&range.0),
@@ -63,13 +87,14 @@ impl Watches {
             }
             Seen::Call { request, error: None, .. } if !context.is_lost() => {
                 for read in &request.read {
-                    // One key does not replace the watch of a range. The waiter for a lock reads its own key.
-                    let replaces = |watched: &Range| match (watched.1.is_empty(), read.1.is_empty())
-                    {
-                        (true, true) => stem(&watched.0) == stem(&read.0),
-                        (false, true) => false,
-                        (_, false) => overlap(from_ref(watched), from_ref(read)),
-                    };
+                    if self.read.len() < READS_MAX && !self.read.contains(read) {
+                        self.read.insert((
+                            Bytes::copy_from_slice(&read.0),
+                            Bytes::copy_from_slice(&read.1),
+                        ));
+                    }
+                    let replaces = |watched: &Range| replaces(read, watched);
+                    self.gaps.retain(|watched, _| !replaces(watched));
                     self.repair(context, replaces, |one| {
                         one.created + START_TIME < now && replaces(&one.range)
                     });
@@ -116,7 +141,11 @@ impl Watches {
         let stays = stays.map(|one| {
             (one.created, Symptom::WatchStays { key: one.range.0.clone(), member: one.member })
         });
-        stays.or_else(|| {
+        let gap = self
+            .gaps
+            .first_key_value()
+            .map(|((key, _), at)| (*at, Symptom::WatchGap { key: key.clone() }));
+        stays.or(gap).or_else(|| {
             let ((key, _), (at, member, why)) =
                 self.ended.iter().min_by_key(|(_, (at, ..))| *at)?;
             Some((*at, Symptom::WatchEnded { key: key.clone(), member: *member, why: why.clone() }))
@@ -125,6 +154,7 @@ impl Watches {
 
     pub(super) fn forget_faults(&mut self) {
         self.ended.clear();
+        self.gaps.clear();
         self.open.values_mut().for_each(|one| one.has_substitute = false);
     }
 

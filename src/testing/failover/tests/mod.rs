@@ -87,6 +87,7 @@ fn events(step: &str, number: u64) -> Vec<Event> {
         "storm" => (0..100).flat_map(|_| events("list 2", number)).collect(),
         "watch" => vec![client(Seen::Watching { number: id, range, after: 1 })],
         "closed" => vec![client(ended(Some(Interruption::Closed)))],
+        "compacted" => vec![client(ended(Some(Interruption::Compacted)))],
         "cancel" => vec![client(ended(None))],
         "grant" => {
             vec![client(Seen::Granted { lease: id as i64, ttl: Duration::from_secs(argument(3)) })]
@@ -143,6 +144,10 @@ fn each_rule_blames_its_bug_and_no_correct_service() {
         (&format!("watch 1 1, pause 1 | {}list 2", wait(20)), "passed"),
         ("watch 1 1, kill 1, closed 1 1", "watch-not-resumed"),
         ("watch 1 1, pause 1, cancel 1 1", "passed"),
+        ("watch 2 1, kill 1, compacted 2 1, watch 2 2", "watch-gap"),
+        ("watch 2 1, kill 1, compacted 2 1, watch 2 2, list 2", "passed"),
+        ("watch 2 1, kill 1, compacted 2 1, list 2, watch 2 2", "passed"),
+        ("put 1, pause 1 | bad", "probe"),
         ("watch 2 1, kill 1, closed 2 1", "passed"),
         ("put 1, pause 1 | lose 1 *, put 2 *, put 3 *", "requests-to-lost-member"),
         ("put 1, pause 1 | lose 1 5, put 2 5, put 3 *", "passed"),

@@ -14,6 +14,7 @@ use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{ChildStdin, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -44,6 +45,7 @@ pub(super) struct Child {
     /// Whether the ID can belong to another process. Held while a signal is sent.
     is_reaped: Arc<Mutex<bool>>,
     end: watch::Receiver<Option<End>>,
+    is_stopping: Arc<AtomicBool>,
     /// Lets the program begin.
     input: Mutex<Option<ChildStdin>>,
     /// Waits for the end.
@@ -83,6 +85,7 @@ impl Child {
         let is_reaped = Arc::new(Mutex::new(false));
         let (ended, end) = watch::channel(None);
         let output = Output::new(member);
+        let is_stopping = Arc::clone(&output.is_stopping);
         let (reads, read) = mpsc::channel::<()>();
         thread::Builder::new().name(format!("log-{member}")).spawn({
             let output = output.clone();
@@ -112,7 +115,7 @@ impl Child {
             }
         })?;
         let (input, thread) = (Mutex::new(input), Mutex::new(Some(thread)));
-        Ok(Child { id, is_reaped, end, input, thread })
+        Ok(Child { id, is_reaped, end, is_stopping, input, thread })
     }
 
     /// Lets the program begin.
@@ -129,6 +132,7 @@ impl Child {
 
     /// Sends a signal to the program and all that it has started, unless it has ended.
     pub(super) fn signal(&self, signal: Signal) {
+        self.is_stopping.fetch_or(signal == Signal::TERM, Ordering::Relaxed);
         let is_reaped = self.is_reaped.lock();
         if !*is_reaped {
             // An error means that it has ended just now.

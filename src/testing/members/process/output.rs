@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::{BufRead as _, BufReader, Read};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -15,16 +16,18 @@ const LAST_LINES: usize = 3;
 const LEFT_OUT: [&str; 5] = ["level", "ts", "caller", "msg", "stacktrace"];
 
 /// A clone has the same last lines.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Output {
     member: String,
     last: Arc<Mutex<VecDeque<String>>>,
     keeps_first: Arc<OnceLock<bool>>,
+    /// etcd logs errors while it shuts down normally.
+    pub(super) is_stopping: Arc<AtomicBool>,
 }
 
 impl Output {
     pub(super) fn new(member: &str) -> Output {
-        Output { member: member.to_owned(), last: Arc::default(), keeps_first: Arc::default() }
+        Output { member: member.to_owned(), ..Output::default() }
     }
 
     /// Reads until the end.
@@ -56,6 +59,7 @@ impl Output {
             "debug" => tracing::debug!(member, "{text}"),
             "info" => tracing::info!(member, "{text}"),
             "warn" => tracing::warn!(member, "{text}"),
+            "error" if self.is_stopping.load(Ordering::Relaxed) => tracing::info!(member, "{text}"),
             _ => tracing::error!(member, "{text}"),
         }
         let mut last = self.last.lock();

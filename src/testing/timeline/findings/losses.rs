@@ -60,10 +60,9 @@ impl Findings {
                 if **name != *UNNAMED && !cluster.lost.contains_key(member) =>
             {
                 let times = losses.answered.entry(Arc::clone(name)).or_default();
-                if times.back().is_none_or(|last| last.as_secs() < now.as_secs()) {
-                    times.drain(..times.len().saturating_sub(REGULAR.0 - 1));
-                    times.push_back(now);
-                }
+                times.pop_back_if(|last| last.as_secs() == now.as_secs());
+                times.drain(..times.len().saturating_sub(REGULAR.0 - 1));
+                times.push_back(now);
                 if let Some((_, cause)) =
                     losses.silent.remove(name).filter(|(lost, _)| lost == member)
                 {
@@ -94,7 +93,9 @@ impl Findings {
         };
         for problem in losses.recovery.problems(now) {
             let counts = match problem.symptom {
-                Symptom::WatchEnded { .. } | Symptom::LeaseNotReplaced { .. } => false,
+                Symptom::WatchEnded { .. }
+                | Symptom::WatchGap { .. }
+                | Symptom::LeaseNotReplaced { .. } => false,
                 // A later one may be the next phase of a test.
                 Symptom::Storm { .. } => problem.at < since + WITHIN / 2,
                 _ => true,
