@@ -33,12 +33,12 @@ impl Cause {
             Cause::Exit(code) => format!("The service exited with {code}."),
             Cause::NotReady(output) => {
                 format!(
-                    "The service was not ready after its normal start time plus {within:?}{}.",
+                    "The service was not ready after three times its normal start time plus {within:?}{}.",
                     last_words(output)
                 )
             }
             Cause::Silent => {
-                "The service stopped its requests to the members that work.".to_owned()
+                "The members that work got no more requests from the service.".to_owned()
             }
             Cause::Probe { failed, all, output } => {
                 format!(

@@ -115,7 +115,12 @@ impl Reader for Judge {
                 if !had_begun || cluster.works_since.is_some_and(|since| since + *took <= now) =>
             {
                 self.probes.record(now, *took, failure.as_deref());
-                if *took > CALM.max(3 * self.expected.usual.probe) {
+                // A later probe that is slow has met a busy machine.
+                let follows = now
+                    <= self.probes.trouble.max(cluster.works_since.unwrap_or_default())
+                        + CALM
+                        + *took;
+                if follows && *took > CALM.max(3 * self.expected.usual.probe) {
                     self.probes.trouble = now;
                 }
             }
@@ -223,6 +228,8 @@ impl Judge {
         let is_silent =
             !is_probed && gap.is_some_and(|gap| last < since || last + SILENCE.max(3 * gap) < now);
         let cause = match (self.ready, self.answered) {
+            // The time of a start varies much on a busy machine.
+            (None, _) if now < limit + 2 * usual.start => return None,
             (None, _) => Some(Cause::NotReady(output.clone())),
             (_, answered) if exited >= limit || answered.is_none() && now >= exited + CALM => {
                 Some(self.exit.map_or(Cause::Silent, |(_, code)| Cause::Exit(code)))

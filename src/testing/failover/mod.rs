@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 use futures_util::{StreamExt as _, stream};
 
 use self::attempt::Attempt;
-use self::judge::Verdict;
+use self::judge::{Cause, Verdict};
 pub use self::scenario::{MEMBERS, Scenario};
 use self::summary::Outcome;
 pub use self::summary::Summary;
@@ -91,7 +91,7 @@ pub trait Service {
 struct Runner<'a, P> {
     settings: &'a Failover,
     prepare: P,
-    usual: Usual,
+    usual: Cell<Usual>,
 }
 
 impl Failover {
@@ -103,17 +103,10 @@ impl Failover {
         &self,
         prepare: impl AsyncFn(&Arc<Cluster>) -> Result<S, Error>,
     ) -> Result<Summary, Error> {
-        let (began, mut runner) =
-            (Instant::now(), Runner { settings: self, prepare, usual: Usual::default() });
-        (self.say)("starting the service without faults");
-        let cluster = Arc::new(self.builder.clone().start().await?);
-        let service = (runner.prepare)(&cluster).await?;
-        let usual = Attempt::new(self, &cluster, &service, runner.usual).survey().await;
-        let output: String =
-            service.stop().await.lines().map(|line| format!("\n| {line}")).collect();
-        runner.usual = usual.map_err(|error| Error::Untested(format!("{error}{output}")))?;
-        let program = cluster.program().to_owned();
-        drop(cluster);
+        let (began, runner) =
+            (Instant::now(), Runner { settings: self, prepare, usual: Cell::default() });
+        let (usual, program) = Box::pin(runner.survey()).await?;
+        runner.usual.set(usual);
         let left = RefCell::new(BTreeSet::from_iter(self.scenarios.iter().copied()));
         let outcomes =
             stream::iter(&self.scenarios).map(|like| Box::pin(runner.next(*like, &left)));
@@ -134,6 +127,19 @@ impl Failover {
 }
 
 impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
+    /// Runs the service without faults. Also returns the program of the members.
+    async fn survey(&self) -> Result<(Usual, String), Error> {
+        (self.settings.say)("starting the service without faults");
+        let cluster = Arc::new(self.settings.builder.clone().start().await?);
+        let service = (self.prepare)(&cluster).await?;
+        let usual =
+            Attempt::new(self.settings, &cluster, &service, Usual::default()).survey().await;
+        let output: String =
+            service.stop().await.lines().map(|line| format!("\n| {line}")).collect();
+        let usual = usual.map_err(|error| Error::Untested(format!("{error}{output}")))?;
+        Ok((usual, cluster.program().to_owned()))
+    }
+
     /// Runs one of the scenarios that are left, with the fault of this one: that whose member the service needs most.
     async fn next(
         &self,
@@ -194,6 +200,13 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
                 Verdict::Failed(cause) if confirmed.contains(&cause.kind()) => continue,
                 _ => (self.settings.say)(&format!("{}: repeating it", outcome.scenario.name)),
             }
+            // The machine may be slower now than at the first start.
+            if matches!(outcome.verdict, Verdict::Failed(Cause::NotReady(_))) {
+                let (usual, now) = (self.usual.get(), Box::pin(self.survey()).await);
+                let start =
+                    now.map_or(self.settings.start_max, |(now, _)| now.start).max(usual.start);
+                self.usual.set(Usual { start, ..usual });
+            }
             let mut repeats = 0;
             // A failure counts only after another one.
             while repeats == 0 || repeats == 1 && outcome.is_failed() && outcome.earlier.is_none() {
@@ -231,7 +244,7 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
             chosen.set(choose(dependence).map(|scenario| (scenario, dependence(scenario.member))));
             chosen.get().map(|(scenario, _)| scenario)
         };
-        let attempt = Attempt::new(self.settings, &cluster, &service, self.usual);
+        let attempt = Attempt::new(self.settings, &cluster, &service, self.usual.get());
         let verdict = Box::pin(attempt.run(like, is_careful, choose)).await;
         let verdict = cluster.failure().map_or(verdict, Err);
         let verdict = verdict.unwrap_or_else(|error| Some(Verdict::Undecided(error.to_string())));

@@ -63,9 +63,15 @@ impl Leases {
                 }
             }
             Seen::Renewed { lease, exists: true } if !context.is_lost() => {
-                self.all
-                    .entry(lease)
-                    .and_modify(|one| (one.is_kept, one.at, one.member) = (true, at, member));
+                if let Some(one) = self.all.get_mut(&lease) {
+                    if one.is_kept
+                        && one.at + one.ttl / 2 < at
+                        && context.cluster.lost.contains_key(&one.member)
+                    {
+                        context.note_trouble();
+                    }
+                    (one.is_kept, one.at, one.member) = (true, at, member);
+                }
             }
             Seen::Revoked(lease) => self.forget(lease),
             Seen::Locked { lease, .. } => {
