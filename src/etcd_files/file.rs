@@ -216,7 +216,7 @@ mod tests {
     fn what_is_no_file_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         assert!(matches!(SnapshotFile::open(dir.path()), Err(FileError::NoFile(_))));
-        marker::put(dir.path());
+        marker::put(dir.path(), true);
         let marker = SnapshotFile::open(&marker::path(dir.path())).unwrap_err().to_string();
         assert!(marker.contains("etcdctl snapshot save"), "{marker}");
         let missing = SnapshotFile::open(&dir.path().join("x")).unwrap_err().to_string();

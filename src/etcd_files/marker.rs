@@ -48,9 +48,9 @@ pub fn is_marker(path: &Path) -> io::Result<bool> {
 
 /// Writes the marker into a member's directory and replaces an existing file. Logs a warning if
 /// that fails.
-pub fn put(member_dir: &Path) {
+pub fn put(member_dir: &Path, fsync: bool) {
     let path = path(member_dir);
-    if let Err(error) = try_to_put(&path) {
+    if let Err(error) = try_to_put(&path, fsync) {
         tracing::warn!(
             %error,
             path = %path.display(),
@@ -60,7 +60,7 @@ pub fn put(member_dir: &Path) {
     }
 }
 
-fn try_to_put(path: &Path) -> io::Result<()> {
+fn try_to_put(path: &Path, fsync: bool) -> io::Result<()> {
     if is_marker(path)? {
         return Ok(());
     }
@@ -72,7 +72,9 @@ fn try_to_put(path: &Path) -> io::Result<()> {
     file.write_all(TEXT.as_bytes())?;
     // Without the sync, a power failure could leave an empty file, which etcd takes for a new
     // database.
-    file.sync_all()?;
+    if fsync {
+        file.sync_all()?;
+    }
     fs::rename(&temporary, path)
 }
 
@@ -91,14 +93,14 @@ mod tests {
                 fs::write(&path, before).unwrap();
                 assert!(!is_marker(&path).unwrap());
             }
-            put(dir.path());
+            put(dir.path(), true);
             assert!(is_marker(&path).unwrap());
         }
         assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 1);
         // If a directory has this name, the member works without the marker.
         fs::remove_file(&path).unwrap();
         fs::create_dir(&path).unwrap();
-        put(dir.path());
+        put(dir.path(), true);
         assert!(!is_marker(&path).unwrap());
     }
 

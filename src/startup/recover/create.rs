@@ -84,6 +84,8 @@ impl OnDisk<'_> {
         }
         begin_log(&mut log, &mut recovered, mark)?;
         let (mut generations, mut storage) = DiskGenerations::begin_first(&self.member_dir)?;
+        // A sync takes tens of milliseconds on macOS, and tests create many members.
+        (storage.skips_next_sync, generations.skips_next_sync) = (!self.fsync, !self.fsync);
         records::fill(&mut storage, &state.take_delta())?;
         generations.switch()?;
         log.rename_old_segments()?;

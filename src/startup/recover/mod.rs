@@ -271,7 +271,7 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
                 // Stops an etcd that is started by mistake with only this --data-dir.
                 Log::guard(&disk.member_dir.join("wal"));
             }
-            marker::put(&disk.member_dir);
+            marker::put(&disk.member_dir, *fsync);
             Ok(recovery)
         }
     }

@@ -211,7 +211,7 @@ impl StagingDirectory {
         if log_dir.is_some() {
             Log::guard(&self.dir.join("wal"));
         }
-        marker::put(&self.dir);
+        marker::put(&self.dir, true);
         Ok(())
     }
 }

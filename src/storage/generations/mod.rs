@@ -87,6 +87,8 @@ pub trait Generations: Send {
 /// The checkpoints in a member directory.
 #[derive(Debug)]
 pub struct DiskGenerations {
+    /// Whether the next change of `CURRENT` is not synced.
+    pub(crate) skips_next_sync: bool,
     member_dir: PathBuf,
     number: u64,
     /// The number of the checkpoint that was created last.
@@ -153,9 +155,14 @@ impl DiskGenerations {
         let lock = FileLock::acquire(&member_dir.join(LOCK))
             .map_err(|error| StorageError::io(&member_dir, "lock the file LOCK", error))?;
         match lock {
-            Some(lock) => {
-                Ok(DiskGenerations { member_dir, number: 0, next: 0, probed: 0, _lock: lock })
-            }
+            Some(lock) => Ok(DiskGenerations {
+                skips_next_sync: false,
+                member_dir,
+                number: 0,
+                next: 0,
+                probed: 0,
+                _lock: lock,
+            }),
             None => Err(StorageError::Locked { dir: member_dir }),
         }
     }
@@ -240,17 +247,18 @@ impl DiskGenerations {
     /// An I/O error.
     pub fn name(&mut self, number: u64) -> Result<(), StorageError> {
         let temporary = self.member_dir.join(format!("{CURRENT}.next"));
+        let syncs = !std::mem::take(&mut self.skips_next_sync);
         let written = File::create(&temporary).and_then(|mut file| {
             file.write_all(current::encode(number).as_bytes())?;
             failpoint::reach(Operation::Sync)?;
-            file.sync_all()
+            if syncs { file.sync_all() } else { Ok(()) }
         });
         written.map_err(|error| self.io("write CURRENT", error))?;
         let current = self.member_dir.join(CURRENT);
         fs::rename(&temporary, current).map_err(|error| self.io("replace CURRENT", error))?;
         // From here on, only a restart can tell which checkpoint is current.
         self.number = number;
-        let synced = files::sync_directory(&self.member_dir);
+        let synced = if syncs { files::sync_directory(&self.member_dir) } else { Ok(()) };
         // The error is wrapped to hide its kind. `StorageFull` would tell the caller that the
         // previous checkpoint is still current, which is not certain here.
         synced.map_err(|error| self.io("sync CURRENT", io::Error::other(error)))

@@ -79,6 +79,8 @@ pub struct SledStorage {
     version_file: Option<VersionFile>,
     /// Whether the version file has records that are not yet registered in sled.
     version_file_grew: bool,
+    /// Whether the next sync only passes the data to the operating system.
+    pub(crate) skips_next_sync: bool,
 }
 
 /// Stored with every batch: describes the state after the batch.
@@ -151,6 +153,7 @@ impl SledStorage {
             sync_count,
             version_file: None,
             version_file_grew: false,
+            skips_next_sync: false,
         };
         if is_empty && storage.sync_count.number() == 0 {
             storage.begin()?;
@@ -449,6 +452,9 @@ impl Storage for SledStorage {
 
     fn sync(&mut self) -> Result<(), StorageError> {
         self.db.flush()?;
+        if std::mem::take(&mut self.skips_next_sync) {
+            return Ok(());
+        }
         if let Err(source) = failpoint::reach(Operation::Sync).and_then(|()| self.file.sync_data())
         {
             self.sync_failed = true;
