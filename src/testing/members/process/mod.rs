@@ -446,13 +446,11 @@ fn view_of(status: &StatusResponse) -> View {
     View { id, leader: status.leader, is_leader, term: status.raft_term }
 }
 
-/// The level from which on the log of this process has events. A member logs its last words at any
-/// level.
+/// The level from which on the log of this process has events, but at most `warn`: etcd refuses a flag at that level.
 fn log_level() -> LogLevel {
     match LevelFilter::current() {
         LevelFilter::TRACE | LevelFilter::DEBUG => LogLevel::Debug,
         LevelFilter::INFO => LogLevel::Info,
-        LevelFilter::WARN => LogLevel::Warn,
-        _ => LogLevel::Error,
+        _ => LogLevel::Warn,
     }
 }
