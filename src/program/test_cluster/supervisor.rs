@@ -69,9 +69,8 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
         let mut signals = Signals::listen(&[KILL, Signal::CHILD]).map_err(trouble)?;
 
         let mut child = Command::new(program);
-        #[cfg(target_os = "linux")]
-        end_with_this_process(&mut child);
-        let child = child.args(arguments).process_group(0).spawn().map_err(|error| {
+        detach(&mut child);
+        let child = child.args(arguments).spawn().map_err(|error| {
             Failure::with_code(
                 format!("cannot start {program:?}: {error}; check the command after --"),
                 EXIT_NOT_FOUND,
@@ -109,16 +108,20 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
     }
 }
 
-/// envtest kills this process if its API server does not stop in time.
-#[cfg(target_os = "linux")]
-#[allow(unsafe_code, reason = "the standard library cannot set the parent-death signal")]
-fn end_with_this_process(command: &mut Command) {
+/// Gives the command a session and a process group of its own. A terminal would stop a mere background group that
+/// changes its settings. The command ends with this process, which envtest kills if its API server does not stop in time.
+#[allow(
+    unsafe_code,
+    reason = "the standard library cannot create a session, or set the parent-death signal"
+)]
+fn detach(command: &mut Command) {
     let set = || {
         // A restricted system lacks this.
+        #[cfg(target_os = "linux")]
         let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
-        Ok(())
+        Ok(rustix::process::setsid().map(drop)?)
     };
-    // SAFETY: this is one system call. It allocates nothing, and takes no lock.
+    // SAFETY: these are system calls. They allocate nothing, and take no lock.
     unsafe { command.pre_exec(set) };
 }
 
