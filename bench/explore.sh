@@ -5,6 +5,7 @@
 #
 # The test is one curl, which ends at its first error. The time and the CPU of a plan include that curl, the start
 # and the end of a cluster, and a share of the clean runs. Memory is the RSS of the largest process. Needs GNU time.
+# hold-response is left out, because it only waits for the deadline of the client.
 set -euo pipefail
 export LC_ALL=C
 kvorum=$1 etcd=$2
@@ -20,7 +21,7 @@ printf '%-34s %6s %8s %10s %10s %10s\n' flags plans time 'a plan' CPU memory
 for flags in --parallel=1 "" --members=3 "--parallel=1 --program=$etcd" "--program=$etcd"; do
     # shellcheck disable=SC2086
     command time -o "$dir/time" -f '%e %U %S %M' \
-        "$kvorum" test-cluster explore --known= --budget=1h $flags -- sh -c "${test% --next}" >"$dir/output" 2>&1 ||
+        "$kvorum" test-cluster explore --known= --budget=1h --faults=-hold-response $flags -- sh -c "${test% --next}" >"$dir/output" 2>&1 ||
         { cat "$dir/output" >&2 && exit 1; }
     plans=$(sed -n 's/.*Plans: \([0-9]*\) tried.*/\1/p' "$dir/output")
     awk -v flags="${flags/"$etcd"/etcd}" -v plans="$plans" '{

@@ -219,6 +219,18 @@ func (c *Cluster) LateWrite(t T, selector Selector) {
 	check(t, c.Do(selector.after("late-write")...))
 }
 
+// HoldResponse applies a write, and stays silent until its client gives up, or for 7 seconds.
+func (c *Cluster) HoldResponse(t T, selector Selector) {
+	t.Helper()
+	check(t, c.Do(selector.after("hold-response")...))
+}
+
+// FailRead refuses a read and its repetitions, until its client gives up.
+func (c *Cluster) FailRead(t T, selector Selector) {
+	t.Helper()
+	check(t, c.Do(selector.after("fail-read")...))
+}
+
 // AdvanceRevision puts and deletes a key, as another client could.
 func (c *Cluster) AdvanceRevision(t T) {
 	t.Helper()

@@ -179,6 +179,10 @@ export interface Cluster {
   delayRequest(duration: string, selector?: Selector): Promise<void>;
   /** Answers that a write timed out, and applies it after the next one to its key. */
   lateWrite(selector?: Selector): Promise<void>;
+  /** Applies a write, and stays silent until its client gives up, or for 7 seconds. */
+  holdResponse(selector?: Selector): Promise<void>;
+  /** Refuses a read and its repetitions, until its client gives up. */
+  failRead(selector?: Selector): Promise<void>;
   /** Puts and deletes a key, as another client could. */
   advanceRevision(): Promise<void>;
   /** Holds back the events of watchers until the faults are healed. */

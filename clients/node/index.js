@@ -39,6 +39,8 @@ const ACTIONS = [
   'fail-request',
   'delay-request',
   'late-write',
+  'hold-response',
+  'fail-read',
   'advance-revision',
   'hold-watch',
   'delay-watch',

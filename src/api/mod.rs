@@ -17,6 +17,8 @@ mod intercept;
 mod services;
 pub(crate) mod status;
 
+pub(crate) use self::intercept::stops::deadline;
+
 use std::sync::Arc;
 
 use futures_util::TryFutureExt as _;

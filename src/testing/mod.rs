@@ -37,7 +37,7 @@
 //! | Time passes | [`advance_clock`](Cluster::advance_clock) |
 //! | There is no leader | [`no_leader`](Cluster::no_leader) |
 //! | A client of [`add_client`](Cluster::add_client) loses the cluster | [`isolate_client`](Cluster::isolate_client), [`delay_client`](Cluster::delay_client), [`drop_connections`](Cluster::drop_connections) |
-//! | A request fails | [`lose_response`](Cluster::lose_response), [`fail_request`](Cluster::fail_request), [`delay_request`](Cluster::delay_request), [`late_write`](Cluster::late_write) |
+//! | A request fails | [`lose_response`](Cluster::lose_response), [`fail_request`](Cluster::fail_request), [`delay_request`](Cluster::delay_request), [`late_write`](Cluster::late_write), [`hold_response`](Cluster::hold_response), [`fail_read`](Cluster::fail_read) |
 //! | A watcher falls behind | [`hold_watch`](Cluster::hold_watch), [`delay_watch`](Cluster::delay_watch), [`cancel_watch`](Cluster::cancel_watch), [`compact`](Cluster::compact), [`compact_watch`](Cluster::compact_watch) |
 //! | A session ends | [`hold_renewals`](Cluster::hold_renewals), [`expire_tokens`](Cluster::expire_tokens) |
 //! | An operator acts | [`expire_lease`](Cluster::expire_lease), [`save_snapshot`](Cluster::save_snapshot), [`restore_snapshot`](Cluster::restore_snapshot), [`quiet`](Cluster::quiet) |
@@ -86,10 +86,12 @@ pub use self::cluster::builder::{Builder, MEMBERS_MAX};
 pub use self::cluster::settings::Certificates;
 pub use self::cluster::status::MemberStatus;
 pub use self::error::Error;
+#[doc(hidden)]
+pub use self::error::GIVE_ENDPOINTS;
 pub use self::explore::{Exploration, Explorer};
 pub use self::schedule::Schedule;
 pub use self::schedule::run::{HeldRequests, Run};
 pub use self::state::State;
 pub use self::timeline::{READS, Timeline, WRITES};
 #[doc(hidden)]
-pub use self::trace::journal::Journal;
+pub use self::trace::{Exception, Raised, journal::Journal};

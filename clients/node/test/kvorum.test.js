@@ -87,6 +87,8 @@ test('each action of the binary has a method', async (t) => {
   await c.failRequest('no-leader', { count: 3 });
   await c.delayRequest('3ms', { method: 'put' });
   await c.lateWrite({ count: 2 });
+  await c.holdResponse({ count: 3 });
+  await c.failRead({ count: 4 });
   await c.advanceRevision();
   await c.holdWatch({ prefix: 'a' });
   await c.delayWatch('4ms', { prefix: 'b' });

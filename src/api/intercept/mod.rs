@@ -26,7 +26,7 @@ mod messages;
 mod proof;
 mod received;
 mod span;
-mod stops;
+pub(super) mod stops;
 #[cfg(test)]
 mod tests;
 

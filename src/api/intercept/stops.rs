@@ -26,7 +26,7 @@ pub(super) const LEADERLESS_CHECKS: u32 = 3;
 static TIMEOUT_KEY: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// Parses `grpc-timeout`: up to eight digits and a unit.
-pub(super) fn deadline(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
+pub(crate) fn deadline(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get(&TIMEOUT_KEY) else { return Ok(None) };
     let text = value.to_str().unwrap_or_default();
     let is_short = text.len() <= 9 && text.starts_with(|first: char| first.is_ascii_digit());

@@ -11,7 +11,8 @@
 //! GET  /report                    what has happened since the start
 //! POST /start                     begins the faults of `kvorum test-cluster run`
 //! POST /starting, POST /ready     lets them begin with the second, and not with the command's first request
-
+//! POST /end?assertion=TEXT        tells `explore` how a test has ended, before its clean-up
+//! GET  /progress                  the numbers of the requests and of the faults so far
 //! ```
 //!
 //! Answers are JSON, unless a report has another `format`. One that is not 200 has an `error`. Browsers tell which site a request comes from, so
@@ -28,11 +29,11 @@ use http::header::{CONTENT_TYPE, HOST, ORIGIN};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use kvorum::config::{decode_text, parse_duration};
-use kvorum::testing::{Action, Cluster, Error, Schedule, Target};
+use kvorum::testing::{Action, Cluster, Error, Exception, Raised, Schedule, Target};
 use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use super::members;
@@ -57,6 +58,31 @@ pub(super) struct Told {
     pub(super) start: Notify,
     pub(super) starting: Notify,
     pub(super) ready: Notify,
+    /// Whether the test has passed, after `POST /end`.
+    pub(super) has_passed: watch::Sender<Option<bool>>,
+    /// The response to this request waits.
+    pub(super) held: watch::Sender<Option<Turn>>,
+}
+
+/// A request with which a test leaves its set-up, or begins its clean-up.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Turn {
+    Start,
+    End,
+}
+
+impl Told {
+    async fn wait(&self, turn: Turn) {
+        // The sender exists, so this does not fail.
+        let _ = self.held.subscribe().wait_for(|held| *held != Some(turn)).await;
+    }
+}
+
+/// Closing the port does not end the requests in progress.
+impl Drop for Control {
+    fn drop(&mut self) {
+        self.told.held.send_replace(None);
+    }
 }
 
 /// What requests need.
@@ -166,7 +192,8 @@ async fn report(
             }
         }
     }
-    let unknown = || wrong(format!("there is no format {name:?}; use json, html, svg or text"));
+    let unknown =
+        || wrong(format!("there is no format {name:?}; use json, html, svg, text or xml"));
     let (_, media_type, render) = format(&name).ok_or_else(unknown)?;
     let mut timeline = match schedule {
         None => cluster.report(),
@@ -235,13 +262,45 @@ async fn respond(
             }
             Err(error) => Err(error),
         },
+        (&Method::GET, "progress") => {
+            let (requests, faults) = cluster.progress();
+            return (StatusCode::OK, json!({ "requests": requests, "faults": faults }));
+        }
         (&Method::POST, path @ ("start" | "starting" | "ready")) => {
-            let Told { start, starting, ready } = &*context.told;
+            let Told { start, starting, ready, .. } = &*context.told;
             match path {
                 "start" => start.notify_one(),
                 "starting" => starting.notify_one(),
                 _ => ready.notify_one(),
             }
+            if path == "start" {
+                context.told.wait(Turn::Start).await;
+            }
+            Ok(())
+        }
+        (&Method::POST, "end") => {
+            let exception =
+                url::form_urlencoded::parse(query.as_bytes()).next().map(|(name, text)| {
+                    let raised = match &*name {
+                        "assertion" => Raised::Assertion,
+                        "crash" => Raised::Crash,
+                        "error" => Raised::Error,
+                        _ => {
+                            return Err(format!(
+                                "there is no parameter {name:?}; use assertion, crash or error"
+                            ));
+                        }
+                    };
+                    Ok(Exception { raised, text: text.into_owned() })
+                });
+            let exception = match exception.transpose() {
+                Ok(exception) => exception,
+                Err(error) => return failure(StatusCode::BAD_REQUEST, &error),
+            };
+            let has_passed = exception.is_none();
+            cluster.journal().test_ended(exception);
+            context.told.has_passed.send_replace(Some(has_passed));
+            context.told.wait(Turn::End).await;
             Ok(())
         }
         (_, path @ ("members" | "leader" | "report")) => {
@@ -262,7 +321,8 @@ async fn respond(
             Err(error) => return failure(StatusCode::BAD_REQUEST, &error),
         },
         (_, path)
-            if Action::check_name(path, &[]).is_ok() || ["schedule", "start"].contains(&path) =>
+            if Action::check_name(path, &[]).is_ok()
+                || ["schedule", "start", "end"].contains(&path) =>
         {
             let text = format!("there is no {method} /{path}; use POST /{path}");
             return failure(StatusCode::METHOD_NOT_ALLOWED, &text);

@@ -43,6 +43,9 @@ use super::{logging, open_files, parent};
 /// Time for ending the members.
 const END_MAX: Duration = Duration::from_millis(500);
 
+/// The most warnings about faults that had no effect.
+const UNMET_MAX: usize = 20;
+
 /// What to start.
 pub(crate) struct Options {
     pub(crate) builder: Builder,
@@ -55,7 +58,7 @@ pub(crate) struct Options {
     /// Faults to cause. Without `runs`, the cluster ends afterwards.
     pub(crate) schedule: Option<Schedule>,
     /// Where to write what they did to requests.
-    pub(crate) report: Option<Report>,
+    pub(crate) reports: Vec<Report>,
     /// The schedule fails if writes or reads are unavailable for longer.
     pub(crate) max_unavailable: Option<Duration>,
     /// The level of the members' log, which goes to standard error.
@@ -76,10 +79,10 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     });
     let Some(mut timeline) = ended? else { return Ok(()) };
     report::check_limit(&mut timeline, options.max_unavailable);
-    match &options.report {
-        None => write_line(timeline.to_string().trim_end()),
-        Some(report) => report.write(&timeline).map_err(Failure::new)?,
+    if options.reports.is_empty() {
+        write_line(timeline.to_string().trim_end());
     }
+    options.reports.iter().try_for_each(|report| report.write(&timeline)).map_err(Failure::new)?;
     // Otherwise a test would pass although its fault never happened.
     let verdict = timeline.verdict();
     if verdict.has_passed { Ok(()) } else { Err(Failure::new(verdict.reason)) }
@@ -141,6 +144,11 @@ async fn serve(options: &Options, signals: &mut Signals) -> Result<Option<Timeli
         }
         Some(schedule) => cluster.run(schedule).until(signalled).await.map(Some),
     };
+    for fault in cluster.report().unmet_faults().take(UNMET_MAX) {
+        say(&format!(
+            "warning: the fault `{fault}` had no effect, because it met nothing; check its options, and that it comes before the request"
+        ));
+    }
     drop((control, output));
     let _ = tokio::time::timeout(END_MAX, cluster.kill_all()).await;
     served.map_err(|error| error.to_string())

@@ -75,6 +75,7 @@ impl Output {
         &self,
         mut from: impl Read + Send + 'static,
         mut to: impl Write + Send + 'static,
+        is_answer: bool,
     ) -> io::Result<()> {
         let (Output { is_shown, kept, journal }, mut buffer) =
             (self.clone(), vec![0; SHOWN_BYTES_MAX]);
@@ -83,7 +84,7 @@ impl Output {
                 let data = buffer.split_at(len).0;
                 // The output may be a closed pipe. Then nobody waits for the text.
                 let _ = is_shown.then(|| to.write_all(data).and_then(|()| to.flush()));
-                journal.printed(data);
+                journal.printed(data, is_answer);
                 let mut kept = kept.lock();
                 let excess = (kept.len() + len).saturating_sub(KEPT_BYTES_MAX);
                 kept.drain(..excess);
@@ -123,7 +124,7 @@ impl Process {
         ]);
         set(&mut command, variables);
 
-        // The terminal would stop a process of another group that reads.
+        // The command has no controlling terminal, so it could take the input of the shell.
         if !has_input || io::stdin().is_terminal() {
             command.stdin(Stdio::null());
         }
@@ -131,9 +132,31 @@ impl Process {
             command.stdout(Stdio::piped()).stderr(Stdio::piped());
         }
         let mut process = Process(command.args(words).process_group(0).spawn()?, supervisor::KILL);
-        process.0.stdout.take().map(|from| output.read(from, io::stdout())).transpose()?;
-        process.0.stderr.take().map(|from| output.read(from, io::stderr())).transpose()?;
+        process.0.stdout.take().map(|from| output.read(from, io::stdout(), true)).transpose()?;
+        process.0.stderr.take().map(|from| output.read(from, io::stderr(), false)).transpose()?;
         Ok(process)
+    }
+
+    /// Starts a shell command.
+    pub(super) fn shell(
+        script: &str,
+        variables: &Variables,
+        output: &Output,
+    ) -> io::Result<Process> {
+        Process::start(&["/bin/sh", "-c", script].map(OsString::from), variables, output, false)
+    }
+
+    /// Runs a shell command. The error is the end of its output.
+    pub(super) async fn passes(script: &str, variables: &Variables) -> Result<(), String> {
+        let output = Output::new(false, true);
+        let mut process =
+            Process::shell(script, variables, &output).map_err(|error| error.to_string())?;
+        match process.ended().await {
+            0 => Ok(()),
+            code => Err(Some(output.end().await)
+                .filter(|text| !text.is_empty())
+                .unwrap_or(format!("exit code {code}"))),
+        }
     }
 
     /// Starts a process without a supervisor, so that it can use the terminal.

@@ -13,7 +13,8 @@ use super::write_line;
 pub(crate) type Render<T = Timeline> = fn(&T) -> String;
 
 /// The names of the formats, which are also the extensions of files, with their media types.
-const FORMATS: [(&str, &str, Render); 5] = [
+const FORMATS: [(&str, &str, Render); 6] = [
+    ("xml", "application/xml", Timeline::to_junit),
     ("json", "application/json", Timeline::to_json),
     ("html", "text/html; charset=utf-8", Timeline::to_html),
     ("htm", "text/html; charset=utf-8", Timeline::to_html),
@@ -75,10 +76,21 @@ impl Report {
         else {
             let path = path.display();
             return Err(format!(
-                "--report={path}: give a file name that ends with .html, .json or .svg"
+                "--report={path}: give a file name that ends with .html, .json, .svg or .xml"
             ));
         };
         Ok(Report { path, format, render })
+    }
+
+    /// Removes an earlier report, which could be taken for one of this run. A pipe, a link, and a file whose name is
+    /// not that of a report stay.
+    pub(crate) fn remove(path: &Path) {
+        let end = path.extension().and_then(|end| end.to_str()).unwrap_or_default();
+        let is_report = format(end).is_some() || end.eq_ignore_ascii_case("txt");
+        if is_report && fs::symlink_metadata(path).is_ok_and(|found| found.is_file()) {
+            // If this fails, so does the writing of the new one.
+            let _ = fs::remove_file(path);
+        }
     }
 
     /// Writes the report. If that fails, the table goes to standard output, so that the run was not
@@ -92,7 +104,7 @@ impl Report {
 }
 
 impl<T> Report<T> {
-    /// Checks before a run that its report can be written. An earlier report stays as it is.
+    /// Checks before a run that its report can be written.
     ///
     /// # Errors
     /// The text says what to change.
@@ -103,14 +115,6 @@ impl<T> Report<T> {
                 self.cannot(&error)
             )
         })
-    }
-
-    /// Removes an earlier report. A pipe or a link stays.
-    pub(super) fn remove(&self) {
-        if fs::symlink_metadata(&self.path).is_ok_and(|found| found.is_file()) {
-            // If this fails, so does the writing of the new one.
-            let _ = fs::remove_file(&self.path);
-        }
     }
 
     /// Writes a report that is text already.

@@ -75,6 +75,8 @@ impl Action {
             Action::LoseResponse(requests)
             | Action::FailRequest(_, requests)
             | Action::DelayRequest(_, requests)
+            | Action::HoldResponse(requests)
+            | Action::FailRead(requests)
             | Action::LateWrite(requests) => Some(requests),
             _ => None,
         }

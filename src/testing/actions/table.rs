@@ -136,6 +136,10 @@ actions! {
         "applies a write late, even if its client has given up", Heal, Selected;
     LateWrite(requests: Selector) = "late-write [OPTIONS]",
         "answers that a write timed out, and applies it after the next one to its key", Heal, Selected;
+    HoldResponse(requests: Selector) = "hold-response [OPTIONS]",
+        "applies a write, and stays silent until its client gives up, or for 7 seconds", Heal, Selected;
+    FailRead(requests: Selector) = "fail-read [OPTIONS]",
+        "refuses a read and its repetitions, until its client gives up", Heal, Selected;
     HoldWatch(watchers: Selector) = "hold-watch [OPTIONS]", "lets watchers get no events until heal", Heal, Selected;
     DelayWatch(by: Duration, watchers: Selector) = "delay-watch DURATION [OPTIONS]",
         "delays the events of watchers", Heal, Selected;

@@ -129,6 +129,8 @@ impl Cluster {
                 Action::FailRequest(error, requests) => self.fail_request(error, requests).await,
                 Action::DelayRequest(by, requests) => self.delay_request(by, requests).await,
                 Action::LateWrite(requests) => self.late_write(requests).await,
+                Action::HoldResponse(requests) => self.hold_response(requests).await,
+                Action::FailRead(requests) => self.fail_read(requests).await,
                 Action::HoldWatch(watchers) => self.hold_watch(watchers).await,
                 Action::DelayWatch(by, watchers) => self.delay_watch(by, watchers).await,
                 Action::CancelWatch(watchers) => self.cancel_watch(watchers).await,

@@ -65,6 +65,24 @@ impl Cluster {
         self.add_fault(Fault::LateWrite, &Action::LateWrite(requests.clone()), requests)
     }
 
+    /// Lets requests take effect, and answers nothing, so that their clients meet their own deadlines. After 7 seconds,
+    /// as in etcd, a request fails with `etcdserver: request timed out`.
+    ///
+    /// # Errors
+    /// Those of [`Cluster::lose_response`].
+    pub async fn hold_response(&self, requests: Selector) -> Result<(), Error> {
+        self.add_fault(Fault::HoldResponse, &Action::HoldResponse(requests.clone()), requests)
+    }
+
+    /// Lets reads fail with `etcdserver: leader changed`, and also each repetition that follows within a second, for
+    /// up to 6 seconds. Go's client hides a single failure. The other reads of the client work.
+    ///
+    /// # Errors
+    /// Those of [`Cluster::lose_response`].
+    pub async fn fail_read(&self, requests: Selector) -> Result<(), Error> {
+        self.add_fault(Fault::FailRead, &Action::FailRead(requests.clone()), requests)
+    }
+
     /// Lets watchers get no events until [`Cluster::heal`], also those that are created meanwhile.
     ///
     /// # Errors

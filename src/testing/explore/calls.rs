@@ -2,28 +2,39 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::data::{FIELDS_MAX, Facts};
 use crate::error::Error;
 use crate::testing::actions::method::Method;
-use crate::testing::trace::Entry;
-use crate::testing::trace::seen::{CallError, Interruption, Range, Seen, overlap, quoted};
+
+use crate::testing::trace::seen::{CallError, Interruption, Range, Request, Seen, overlap, quoted};
 
 /// The list ends after so many calls, or so many bytes of keys and values.
 pub(super) const CALLS_MAX: usize = 50_000;
 pub(super) const BYTES_MAX: usize = 64 << 20;
 /// A write is compared with the ranges of so many watchers, and with the TTLs of so many leases.
 const COMPARED_MAX: usize = 100;
+/// So much of a value is kept.
+const VALUE_BYTES_MAX: usize = 80;
 
 /// See the module documentation.
-#[derive(Debug, Clone, Default)]
+#[derive(Default)]
 pub(super) struct Calls {
     /// In the order of their ends.
     pub(super) calls: Vec<Call>,
-    pub(super) written: Vec<Entry>,
+    /// All that was put without a lease, and with one.
+    pub(super) written: Facts,
+    pub(super) leased: Facts,
+    /// Whether JSON values are split into their fields.
+    pub(super) has_fields: bool,
+
     bytes: usize,
+    /// The calls in progress, by their numbers, with their clients and their beginnings.
+    open: BTreeMap<u64, (Arc<str>, Duration, Arc<Request>)>,
     watchers: BTreeMap<u64, Range>,
     /// The TTLs of the leases that were not revoked.
     leases: BTreeMap<i64, Duration>,
@@ -42,10 +53,12 @@ pub(super) struct Call {
     /// The first key that it writes, or else reads. It may be empty.
     pub(super) key: Bytes,
     pub(super) ranges: Vec<Range>,
-    /// The first value that it puts.
+    /// The beginning of the first value that it puts.
     pub(super) value: Option<Bytes>,
     pub(super) checksum: u32,
     pub(super) is_write: bool,
+    pub(super) has_comparison: bool,
+    pub(super) deadline: Option<Duration>,
     /// Whether it is a read that needs no leader.
     pub(super) is_local: bool,
     /// Whether it puts a key with a lease.
@@ -62,17 +75,41 @@ pub(super) struct Call {
 impl Calls {
     /// Whether calls may be missing.
     pub(super) fn is_full(&self) -> bool {
-        self.calls.len() >= CALLS_MAX || self.bytes >= BYTES_MAX
+        let has_many_fields =
+            self.has_fields && self.written.len() + self.leased.len() > 2 * FIELDS_MAX;
+        self.calls.len() > CALLS_MAX || self.bytes > BYTES_MAX || has_many_fields
     }
 
-    pub(super) fn record(&mut self, client: &str, now: Duration, seen: &Seen) {
+    /// The set-up of the test has ended. Its watchers and leases stay.
+    pub(super) fn begin(&mut self) {
+        self.open.clear();
+        self.calls.retain(Call::is_watch);
+        (self.written, self.leased, self.bytes) = Default::default();
+    }
+
+    /// Ends the calls that have waited since before this time. A member can notice late that their clients have given up.
+    pub(super) fn give_up(&mut self, before: Duration, now: Duration) {
+        for (client, sent, request) in
+            self.open.clone().into_values().filter(|(_, sent, _)| *sent <= before)
+        {
+            let (took, error) = (now.saturating_sub(sent), Some(CallError::GaveUp));
+            self.record(&client, now, &Seen::Call { request, took, error, is_ambiguous: true });
+        }
+    }
+
+    pub(super) fn record(&mut self, client: &Arc<str>, now: Duration, seen: &Seen) {
         if self.is_full() {
             return;
         }
-        let call = || Call { client: client.to_owned(), sent: now, ended: now, ..Call::default() };
+        let call = || Call { client: client.to_string(), sent: now, ended: now, ..Call::default() };
         let watch = |range: &Range| Call { key: range.0.clone(), ..call() };
         match *seen {
-            Seen::Call { ref request, took, ref error, .. } => {
+            Seen::Sent(ref request) if self.open.len() < CALLS_MAX => {
+                self.open.insert(request.number, (Arc::clone(client), now, Arc::clone(request)));
+            }
+            Seen::Call { ref request, ref error, .. } => {
+                let Some((_, sent, _)) = self.open.remove(&request.number) else { return };
+                let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
                 let keys = request.ranges.iter().map(|(key, end)| key.len() + end.len());
                 self.bytes +=
                     keys.chain(request.put.iter().map(|put| put.value.len())).sum::<usize>();
@@ -81,11 +118,20 @@ impl Calls {
                 let watched =
                     watchers.find(|range| overlap(std::slice::from_ref(range), &request.ranges));
                 self.calls.push(Call {
-                    sent: now.saturating_sub(took),
+                    sent,
                     method: Some(request.method),
-                    key: request.key().cloned().unwrap_or_default(),
-                    ranges: request.ranges.clone(),
-                    value: request.put.first().map(|put| put.value.clone()),
+                    key: request.key().map(copy).unwrap_or_default(),
+                    ranges: request
+                        .ranges
+                        .iter()
+                        .map(|(key, end)| (copy(key), copy(end)))
+                        .collect(),
+                    value: request
+                        .put
+                        .first()
+                        .map(|put| copy(&put.value.slice(..put.value.len().min(VALUE_BYTES_MAX)))),
+                    has_comparison: request.has_comparison,
+                    deadline: request.deadline,
                     checksum: request.checksum,
                     is_write: request.is_write,
                     is_local: request.is_serializable && !request.is_write,
@@ -101,11 +147,8 @@ impl Calls {
                 self.compared
                     .extend((!succeeded && !request.writes_otherwise).then_some(request.checksum));
                 for put in request.put.iter().filter(|put| put.branch == Some(succeeded)) {
-                    self.written.push(Entry {
-                        key: put.key.clone(),
-                        value: put.value.clone(),
-                        has_lease: put.lease != 0,
-                    });
+                    let facts = if put.lease == 0 { &mut self.written } else { &mut self.leased };
+                    facts.add(&put.key, &put.value, self.has_fields);
                 }
             }
             Seen::Granted { lease, ttl } => drop(self.leases.insert(lease, ttl)),
@@ -134,6 +177,11 @@ impl Call {
         self.is_write
             && self.value.is_none()
             && !matches!(self.method, Some(Method::LeaseGrant | Method::Proclaim))
+    }
+
+    /// Whether it is the same request of the same client.
+    pub(super) fn is_like(&self, other: &Call) -> bool {
+        (&self.client, self.method, self.checksum) == (&other.client, other.method, other.checksum)
     }
 
     pub(super) fn is_watch(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Compares keys and values with those of the clean runs, without what varies between those.
 //!
 //! A value consists of *fields*: the leaves of a JSON object or array, or else the whole value. Keys with the same
-//! pattern form a group. If the clean runs differ in the keys of a family, the whole family is one group.
+//! pattern form a group. If the runs differ in the keys of a family, the whole family is one group.
 //!
 //! | In the clean runs, a field of a group has | Another run must have |
 //! |---|---|
@@ -10,87 +10,117 @@
 //! | different values | nothing |
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::mask::{Mask, shown};
-use crate::testing::trace::Entry;
+use super::mask::{Mask, numbers, shown};
 
-/// A value with more fields counts as one.
-const FIELDS_MAX: usize = 1000;
+/// If a test writes more fields, each value counts as one. A field takes about 200 bytes in each run.
+pub(super) const FIELDS_MAX: usize = 50_000;
 /// A difference names so many keys or values.
 const NAMED_MAX: usize = 3;
 
-/// Keys, the paths of their fields, and their values. Each key also has an item without a field.
-#[derive(Default)]
-pub(super) struct Facts(BTreeSet<(Bytes, Option<String>, String)>);
+/// Keys, the paths of their fields, and the beginnings of their values. Each key also has an item without a field.
+#[derive(Default, PartialEq)]
+pub(super) struct Facts(BTreeSet<Fact>);
 
-/// The patterns of a key and of a field.
-type Name = (String, Option<String>);
+type Fact = (Bytes, Option<Box<str>>, Box<str>);
+
+/// The facts for each pattern of keys and of a field.
+type Groups<'a> = BTreeMap<(Rc<str>, Option<String>), Vec<&'a Fact>>;
 
 /// The keys that have each value.
-type Values = BTreeMap<String, Vec<Bytes>>;
-
-/// What the clean runs have in common.
-pub(super) struct Expected {
-    /// The families that are one group each.
-    pooled: BTreeSet<String>,
-    runs: Vec<BTreeMap<Name, Values>>,
-}
+type Values<'a> = BTreeMap<&'a str, Vec<&'a Bytes>>;
 
 /// How the keys of a group or one of their fields differ.
 pub(super) struct Difference {
     /// The family of the keys, and the field.
     pub(super) subject: String,
-    /// One of the keys, and the field.
+    /// One of the keys, and that key with the field.
+    pub(super) key: Bytes,
     pub(super) name: String,
     pub(super) is_of_keys: bool,
-    /// Whether the clean runs have nothing like it.
-    pub(super) is_new: bool,
+    pub(super) change: Change,
     /// The values, or else the keys, that only the clean runs have, and only the other one.
     pub(super) missing: String,
     pub(super) extra: String,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Change {
+    /// The clean runs have nothing like it.
+    New,
+    /// There are more such keys, or a number is higher.
+    More,
+    /// There are as many keys with other names, or a value has the number of such a key.
+    Renamed,
+    Other,
+}
+
 impl Facts {
-    /// A value that a key has had twice counts once.
-    pub(super) fn new<'a>(entries: impl Iterator<Item = &'a Entry>) -> Facts {
-        let mut facts = BTreeSet::new();
-        for Entry { key, value, .. } in entries {
-            facts.insert((key.clone(), None, String::new()));
-            let mut fields = Vec::new();
-            if let Ok(json @ (Value::Object(_) | Value::Array(_))) = serde_json::from_slice(value) {
-                flatten(String::new(), &json, &mut fields);
-            }
-            if !(1..=FIELDS_MAX).contains(&fields.len()) {
-                fields = vec![(String::new(), format!("\"{}\"", shown(value)))];
-            }
-            facts.extend(fields.into_iter().map(|(path, value)| (key.clone(), Some(path), value)));
+    /// A value that a key has had twice counts once. This keeps no reference to the buffers.
+    pub(super) fn add(&mut self, key: &[u8], value: &[u8], has_fields: bool) {
+        let (key, mut fields) = (Bytes::copy_from_slice(key), Vec::new());
+        if has_fields
+            && let Ok(json @ (Value::Object(_) | Value::Array(_))) = serde_json::from_slice(value)
+        {
+            flatten(String::new(), &json, &mut fields);
         }
-        Facts(facts)
+        if fields.is_empty() {
+            fields.push((String::new(), format!("\"{}\"", shown(value))));
+        }
+        self.0.insert((key.clone(), None, "".into()));
+        self.0.extend(
+            fields.into_iter().map(|(path, value)| (key.clone(), Some(path.into()), value.into())),
+        );
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn has_key(&self, key: &Bytes) -> bool {
+        self.0.contains(&(key.clone(), None, "".into()))
     }
 
     /// The keys and the paths of fields.
     pub(super) fn names(&self) -> impl Iterator<Item = &[u8]> {
-        self.0.iter().map(|(key, field, _)| field.as_ref().map_or(&key[..], String::as_bytes))
+        self.0.iter().map(|(key, field, _)| field.as_ref().map_or(&key[..], |path| path.as_bytes()))
     }
 
-    fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.0.iter().filter(|(_, field, _)| field.is_none()).map(|(key, ..)| key)
+    /// The number of keys for each family and pattern.
+    fn patterns(&self, mask: &Mask) -> BTreeMap<String, BTreeMap<String, usize>> {
+        let mut families = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for (key, ..) in self.0.iter().filter(|(_, field, _)| field.is_none()) {
+            *families.entry(mask.family(key)).or_default().entry(mask.pattern(key)).or_default() +=
+                1;
+        }
+        families
+    }
+
+    fn groups(&self, mask: &Mask, pooled: &BTreeSet<&String>) -> Groups<'_> {
+        let (mut groups, mut group) = (Groups::new(), Rc::from(""));
+        for fact @ (key, field, _) in &self.0 {
+            // This is the first item of each key.
+            if field.is_none() {
+                let family = Some(mask.family(key)).filter(|family| pooled.contains(family));
+                group = family.unwrap_or_else(|| mask.pattern(key)).into();
+            }
+            let field = field.as_ref().map(|field| mask.pattern(field.as_bytes()));
+            groups.entry((Rc::clone(&group), field)).or_default().push(fact);
+        }
+        groups
     }
 }
 
 /// The order of an array does not count, but its length does. The parser limits the depth.
 fn flatten(path: String, json: &Value, fields: &mut Vec<(String, String)>) {
     match json {
-        Value::Object(all) => {
-            all.iter().for_each(|(name, one)| flatten(format!("{path}.{name}"), one, fields))
-        }
+        Value::Object(all) => all.iter().for_each(|(name, one)| {
+            flatten(shown(format!("{path}.{name}").as_bytes()), one, fields)
+        }),
         Value::Array(all) => {
             all.iter().for_each(|one| flatten(format!("{path}[]"), one, fields));
             fields.push((format!("{path}[].length"), all.len().to_string()));
@@ -99,116 +129,119 @@ fn flatten(path: String, json: &Value, fields: &mut Vec<(String, String)>) {
     }
 }
 
-impl Expected {
-    pub(super) fn new(mask: &Mask, runs: &[&Facts]) -> Expected {
-        let patterns = |facts: &&Facts| {
-            let mut families = BTreeMap::<String, BTreeMap<String, usize>>::new();
-            for key in facts.keys() {
-                *families
-                    .entry(mask.family(key))
-                    .or_default()
-                    .entry(mask.pattern(key))
-                    .or_default() += 1;
-            }
-            families
+pub(super) fn differences(mask: &Mask, clean: &[&Facts], other: &Facts) -> Vec<Difference> {
+    let Some(&usual) = clean.first().filter(|_| !clean.contains(&other)) else { return Vec::new() };
+    let patterns = Vec::from_iter([&other].into_iter().chain(clean).map(|run| run.patterns(mask)));
+    let vary =
+        |family, skipped| !are_equal(patterns.iter().skip(skipped).map(|run| run.get(family)));
+    let pooled =
+        patterns.iter().flat_map(BTreeMap::keys).filter(|family| vary(*family, 0)).collect();
+    let groups = other.groups(mask, &pooled);
+    let runs = Vec::from_iter(clean.iter().map(|run| run.groups(mask, &pooled)));
+    // The fields of a group differ anyway if it has more or fewer keys.
+    let (mut differences, mut other_keys, mut new_numbers) = (Vec::new(), None, BTreeSet::new());
+    let mut of_fields = Vec::new();
+    for name @ (group, field) in
+        BTreeSet::from_iter(runs.iter().chain([&groups]).flat_map(Groups::keys))
+    {
+        let clean = Vec::from_iter(runs.iter().map(|run| values(run.get(name))));
+        let (Some(first), found) = (clean.first(), &values(groups.get(name))) else { continue };
+        if other_keys == Some(group) || !are_equal(clean.iter().map(|it| Vec::from_iter(it.keys())))
+        {
+            continue;
+        }
+        let is_counted =
+            are_equal(clean.iter().map(|it| Vec::from_iter(it.values().map(Vec::len))));
+        let (missing, mut extra) = (surplus(first, found), surplus(found, first));
+        let missing = if is_counted { missing } else { Vec::new() };
+        extra.retain(|(value, _)| is_counted || !first.contains_key(value));
+        // Names mean something only if the clean runs agree on them.
+        let has_names =
+            field.is_none() && pooled.get(&group.to_string()).is_some_and(|it| !vary(*it, 1));
+        let only_in = |one: &Values<'_>, facts: &Facts| {
+            let keys = one.values().flatten().filter(|key| has_names && !facts.has_key(key));
+            Vec::from_iter(keys.map(|key| Bytes::clone(key)))
         };
-        let patterns: Vec<_> = runs.iter().map(patterns).collect();
-        let varies = |family: &&String| !are_equal(patterns.iter().map(|run| run.get(*family)));
-        let pooled = patterns.iter().flat_map(BTreeMap::keys).filter(varies).cloned().collect();
-        let expected = Expected { pooled, runs: Vec::new() };
-        Expected {
-            runs: runs.iter().map(|facts| expected.groups(mask, facts)).collect(),
-            ..expected
-        }
-    }
-
-    fn groups(&self, mask: &Mask, facts: &Facts) -> BTreeMap<Name, Values> {
-        let (mut groups, mut group) = (BTreeMap::<Name, Values>::new(), String::new());
-        for (key, field, value) in &facts.0 {
-            // This is the first item of each key.
-            if field.is_none() {
-                let family = Some(mask.family(key)).filter(|family| self.pooled.contains(family));
-                group = family.unwrap_or_else(|| mask.pattern(key));
-            }
-            let name = (group.clone(), field.as_ref().map(|field| mask.pattern(field.as_bytes())));
-            groups.entry(name).or_default().entry(value.clone()).or_default().push(key.clone());
-        }
-        groups
-    }
-
-    pub(super) fn differences(&self, mask: &Mask, facts: &Facts) -> Vec<Difference> {
-        let (groups, none) = (self.groups(mask, facts), Values::new());
-        let names: BTreeSet<&Name> =
-            self.runs.iter().chain([&groups]).flat_map(BTreeMap::keys).collect();
-        // The fields of a group differ anyway if its keys do.
-        let (mut differences, mut other_keys) = (Vec::new(), None);
-        for name @ (group, field) in names {
-            let clean = || self.runs.iter().map(|run| run.get(name).unwrap_or(&none));
-            let (Some(first), found) = (clean().next(), groups.get(name).unwrap_or(&none)) else {
-                continue;
-            };
-            let counts = |values: &Values| values.values().map(Vec::len).collect::<Vec<_>>();
-            if other_keys == Some(group)
-                || !are_equal(clean().map(|values| Vec::from_iter(values.keys())))
-            {
-                continue;
-            }
-            let (missing, extra) = match are_equal(clean().map(counts)) {
-                true => (surplus(first, found), surplus(found, first)),
-                false => (
-                    Vec::new(),
-                    found.iter().filter(|(value, _)| !first.contains_key(*value)).collect(),
-                ),
-            };
-            let mut keys = extra.iter().chain(&missing).flat_map(|(_, keys)| *keys);
-            let Some(key) = keys.next() else { continue };
-            let named =
-                |values: &[(&String, &Vec<Bytes>)], others: &Values, is_extra: bool| -> String {
-                    let mut all: Vec<String> = match (field, values) {
-                        (None, [(_, keys)]) => match others.values().map(Vec::len).sum() {
-                            0 => keys.iter().map(|key| shown(key)).collect(),
-                            fewer if is_extra => {
-                                vec![format!("{} keys like {group}, not {fewer}", keys.len())]
-                            }
-                            fewer => vec![format!(
-                                "{} of {} keys like {group}",
-                                keys.len() - fewer,
-                                keys.len()
-                            )],
-                        },
-                        _ => values.iter().map(|(value, _)| (*value).clone()).collect(),
-                    };
-                    if all.len() > NAMED_MAX {
-                        let more = all.drain(NAMED_MAX..).count();
-                        all.push(format!("and {more} more"));
-                    }
-                    all.join(", ")
+        let (lost, new) = (only_in(first, other), only_in(found, usual));
+        let keys = extra.iter().chain(&missing).flat_map(|(_, keys)| keys.iter().copied());
+        let Some(key) = new.iter().chain(keys).next().cloned() else { continue };
+        let count = |values: &Values<'_>| values.values().map(Vec::len).sum::<usize>();
+        let (before, now) = (count(first), count(found));
+        let listed = |keys: &[Bytes]| some(keys.iter().map(|key| shown(key)));
+        let named =
+            |values: &[(&str, _)]| some(values.iter().map(|(value, _)| (*value).to_owned()));
+        let (change, missing, extra) = match field {
+            Some(_) => {
+                let number = |value: &str| value.trim_matches('"').parse::<f64>().ok();
+                let is_higher = |value| {
+                    first.keys().all(|old| number(old).is_some_and(|old| Some(old) < number(value)))
                 };
-            let path = field
-                .iter()
-                .filter(|path| !path.is_empty())
-                .map(|path| format!(" {path}"))
-                .collect::<String>();
-            other_keys = field.is_none().then_some(group);
-            differences.push(Difference {
-                subject: mask.family(key) + &path,
-                name: shown(key) + &path,
-                is_of_keys: field.is_none(),
-                is_new: first.is_empty(),
-                missing: named(&missing, found, false),
-                extra: named(&extra, first, true),
-            });
-        }
-        differences
+                let is_more = extra.iter().any(|(value, _)| is_higher(value));
+                of_fields.push((
+                    differences.len(),
+                    Vec::from_iter(extra.iter().map(|(value, _)| *value)),
+                ));
+                (if is_more { Change::More } else { Change::Other }, named(&missing), named(&extra))
+            }
+            None if before == now => {
+                new_numbers.extend(new.iter().flat_map(|key| numbers(key)));
+                (Change::Renamed, listed(&lost), listed(&new))
+            }
+            None if before == 0 => {
+                (Change::New, String::new(), some(found.values().flatten().map(|key| shown(key))))
+            }
+            None if before < now => {
+                (Change::More, String::new(), format!("{now} keys like {group}, not {before}"))
+            }
+            None if lost.len() == before - now => (Change::Other, listed(&lost), String::new()),
+            None => (
+                Change::Other,
+                format!("{} of {before} keys like {group}", before - now),
+                String::new(),
+            ),
+        };
+        let path = field.iter().filter(|path| !path.is_empty()).map(|path| format!(" {path}"));
+        let (path, is_of_keys) = (path.collect::<String>(), field.is_none());
+        other_keys = (is_of_keys && before != now).then_some(group);
+        let (subject, name) = (mask.family(&key) + &path, shown(&key) + &path);
+        differences.push(Difference { subject, key, name, is_of_keys, change, missing, extra });
     }
+    for (index, values) in of_fields {
+        let is_id =
+            |value: &&str| numbers(value.as_bytes()).any(|number| new_numbers.contains(&number));
+        if let Some(one) =
+            differences.get_mut(index).filter(|_| !values.is_empty() && values.iter().all(is_id))
+        {
+            one.change = Change::Renamed;
+        }
+    }
+    differences
+}
+
+fn values<'a>(facts: Option<&Vec<&'a Fact>>) -> Values<'a> {
+    let mut values = Values::new();
+    facts
+        .into_iter()
+        .flatten()
+        .for_each(|(key, _, value)| values.entry(&**value).or_default().push(key));
+    values
 }
 
 /// The values that more keys have in the first than in the second.
-fn surplus<'a>(first: &'a Values, second: &Values) -> Vec<(&'a String, &'a Vec<Bytes>)> {
-    first
-        .iter()
-        .filter(|(value, keys)| keys.len() > second.get(*value).map_or(0, Vec::len))
-        .collect()
+fn surplus<'a, 'b>(
+    first: &'b Values<'a>,
+    second: &Values<'_>,
+) -> Vec<(&'a str, &'b Vec<&'a Bytes>)> {
+    let more =
+        first.iter().filter(|(value, keys)| keys.len() > second.get(*value).map_or(0, Vec::len));
+    more.map(|(value, keys)| (*value, keys)).collect()
+}
+
+fn some(all: impl Iterator<Item = String>) -> String {
+    let mut all = Vec::from_iter(all);
+    let more = all.drain(NAMED_MAX.min(all.len())..).count();
+    all.extend((more > 0).then(|| format!("and {more} more")));
+    all.join(", ")
 }
 
 fn are_equal<T: PartialEq>(mut all: impl Iterator<Item = T>) -> bool {

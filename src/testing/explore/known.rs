@@ -3,6 +3,7 @@
 //! ```text
 //! # `*` stands for any text.
 //! accept other-data jobs/* .attempts
+//! accept exactly other-data jobs/*
 //! failed at the 1st put below jobs/: lose-response
 //! ```
 
@@ -10,13 +11,12 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::path::Path;
 
-use super::judge::{HANG, LATE_FAILURE, OTHER_DATA};
+use super::judge::kinds;
 use super::outcome::{Report, Symptom};
 use super::plan::Plan;
 use crate::config::decode_text;
 use crate::testing::actions::selector::unknown;
 use crate::testing::error::Error;
-use crate::testing::timeline::Finding;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -25,8 +25,8 @@ const HEAD: &str = "# For `kvorum test-cluster explore`. It tries each `failed` 
 #[derive(Default)]
 pub(super) struct Known {
     text: String,
-    /// The patterns of kinds and subjects.
-    accepted: Vec<(String, String)>,
+    /// The kinds and subjects, and whether a `*` in the subject stands only for itself.
+    accepted: Vec<(String, String, bool)>,
     pub(super) failed: Vec<Plan>,
 }
 
@@ -61,21 +61,20 @@ impl Known {
         let mut known = Known::default();
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             let (word, rest) = first_word(line);
+            let is_exact = first_word(rest).0.eq_ignore_ascii_case("exactly");
+            let rest = if is_exact { first_word(rest).1 } else { rest };
             let wrong = |expected| format!("line {number}, `{line}`: write {expected}");
             match (&*word.to_lowercase(), first_word(rest)) {
                 _ if line.is_empty() || line.starts_with('#') => {}
                 ("accept", (kind, subject)) if !subject.is_empty() => {
-                    let (kind, kinds) = (
-                        kind.to_lowercase(),
-                        [&[OTHER_DATA, HANG, LATE_FAILURE][..], &Finding::KINDS].concat(),
-                    );
+                    let (kind, kinds) = (kind.to_lowercase(), kinds());
                     if !kinds.iter().any(|known| matches(&kind, known)) {
                         return Err(format!(
                             "line {number}: {}",
                             unknown("kind of symptoms", &kind, &kinds)
                         ));
                     }
-                    known.accepted.push((kind, unquoted(subject).to_owned()));
+                    known.accepted.push((kind, unquoted(subject).to_owned(), is_exact));
                 }
                 ("accept", _) => {
                     return Err(wrong("a kind and a subject, as in `accept other-data jobs/*`"));
@@ -90,8 +89,9 @@ impl Known {
     }
 
     pub(super) fn accepts(&self, symptom: &Symptom) -> bool {
-        self.accepted.iter().any(|(kind, subject)| {
-            matches(kind, symptom.kind) && matches(subject, &symptom.subject)
+        self.accepted.iter().any(|(kind, subject, is_exact)| {
+            matches(kind, symptom.kind)
+                && (*subject == symptom.subject || !is_exact && matches(subject, &symptom.subject))
         })
     }
 

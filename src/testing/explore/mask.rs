@@ -99,3 +99,13 @@ fn masked(key: &[u8], is_kept: impl Fn(&[u8]) -> bool) -> String {
         .map(|name| if is_random(&name) { &b"*"[..] } else { name });
     shown(&names.collect::<Vec<_>>().join(&b'/'))
 }
+
+/// A line without the words that have digits.
+pub(super) fn without_numbers(line: &str) -> String {
+    masked(line.as_bytes(), |word| digits(word) == 0)
+}
+
+/// The numbers in a text, without their leading zeros.
+pub(super) fn numbers(text: &[u8]) -> impl Iterator<Item = u128> {
+    parts(text).filter_map(|word| str::from_utf8(word).ok()?.parse().ok())
+}

@@ -28,21 +28,26 @@
 //! | Module | Job |
 //! |---|---|
 //! | `search` | the order of the runs |
-//! | `trial`, `calls` | one run on a new cluster, and what its trace tells |
+//! | `trial`, `calls`, `output` | one run on a new cluster, and what its trace tells |
 //! | `plan` | which faults to try at which requests |
-//! | `judge` | the symptoms of a run |
+//! | `judge` | the rules: which symptoms are bugs |
+//! | `baseline`, `crash` | their evidence: how a run differs from the clean ones, and whether it has crashed |
 //! | `data`, `mask` | compare keys and values, without what varies |
 //! | `known` | the file with accepted symptoms and earlier failures |
-//! | `outcome`, `render` | the result, and its formats |
+//! | `results`, `outcome`, `render` | group the verdicts; the result, and its formats |
 
+mod baseline;
 mod calls;
+mod crash;
 mod data;
 mod judge;
 mod known;
 mod mask;
 mod outcome;
+mod output;
 mod plan;
 mod render;
+mod results;
 mod search;
 #[cfg(test)]
 mod tests;
@@ -57,9 +62,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 
-pub use self::outcome::{Exploration, Report, Symptom, Verdict};
+pub use self::outcome::{Exploration, Group, Report, Symptom, Verdict};
+use self::plan::Plan;
 #[doc(hidden)]
-pub use self::trial::End;
+pub use self::trial::Test;
 use crate::testing::cluster::Cluster;
 use crate::testing::cluster::builder::Builder;
 use crate::testing::error::Error;
@@ -79,6 +85,8 @@ pub struct Explorer {
     budget: Duration,
     timeout: Option<Duration>,
     known: Option<PathBuf>,
+    only: Option<Plan>,
+    is_strict: bool,
     progress: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
@@ -92,6 +100,8 @@ impl Default for Explorer {
             budget: BUDGET,
             timeout: None,
             known: None,
+            only: None,
+            is_strict: false,
             progress: Arc::new(|_| {}),
         }
     }
@@ -99,7 +109,7 @@ impl Default for Explorer {
 
 impl Explorer {
     /// The kinds of [`Explorer::faults`], each with its group.
-    pub const FAULTS: [(&str, &str); 8] = plan::KINDS;
+    pub const FAULTS: [(&str, &str); 9] = plan::KINDS;
 
     /// Starts the cluster of each run with these settings. The default has one member, which starts fastest.
     pub fn cluster(self, builder: Builder) -> Explorer {
@@ -113,6 +123,24 @@ impl Explorer {
     /// [`Error::Invalid`] for an unknown name.
     pub fn faults(self, list: &str) -> Result<Explorer, Error> {
         Ok(Explorer { faults: select(list, &plan::KINDS, plan::usual_kinds())?, ..self })
+    }
+
+    /// Tries only the plan with this schedule, as a [`Report`] has it.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if no plan has such a schedule.
+    pub fn schedule(self, schedule: &str) -> Result<Explorer, Error> {
+        let wrong = || {
+            Error::Invalid(format!(
+                "`{schedule}` is no plan; give the schedule of a report, such as `at the 1st put: lose-response`"
+            ))
+        };
+        Ok(Explorer { only: Some(Plan::read(schedule).ok_or_else(wrong)?), ..self })
+    }
+
+    /// Demands that the test survives every fault: an undecided run fails the exploration, and so does a plan that is left.
+    pub fn strict(self) -> Explorer {
+        Explorer { is_strict: true, ..self }
     }
 
     /// Sets the number of runs at a time.
@@ -152,38 +180,53 @@ impl Explorer {
         &self,
         test: impl AsyncFn(&Cluster) -> Result<(), E>,
     ) -> Result<Exploration, Error> {
-        let subject = async |cluster: &Arc<Cluster>, limit: Duration| {
-            let ended = loop {
-                let test =
-                    AssertUnwindSafe(tokio::time::timeout(limit, test(cluster))).catch_unwind();
-                tokio::select! {
-                    biased;
-                    _restart = cluster.restart_request() => {}
-                    ended = test => break ended,
-                }
-            };
-            let (code, output) = match ended {
-                Ok(Ok(Ok(()))) => (Some(0), String::new()),
-                Ok(Ok(Err(error))) => (Some(1), format!("{error:#}")),
-                Ok(Err(_)) => (None, String::new()),
-                Err(panic) => {
-                    let text = panic.downcast_ref::<String>().map(String::as_str);
-                    let text = text.or(panic.downcast_ref::<&str>().copied());
-                    (Some(1), text.unwrap_or("a panic").to_owned())
-                }
-            };
-            Ok(End { code, output })
+        let set_up = async |cluster: &Arc<Cluster>| {
+            Ok(Closure { test: &test, cluster: Arc::clone(cluster) })
         };
-        self.run_command(subject, std::future::pending()).await
+        self.run_command(set_up, std::future::pending()).await
     }
 
-    /// [`Explorer::run`] for a test that ends itself after the given time. The exploration ends early with `stop`.
+    /// [`Explorer::run`] for a test that has a set-up and a clean-up. The exploration ends early with `stop`.
     #[doc(hidden)]
-    pub async fn run_command(
+    pub async fn run_command<T: Test>(
         &self,
-        subject: impl AsyncFn(&Arc<Cluster>, Duration) -> Result<End, Error>,
+        set_up: impl AsyncFn(&Arc<Cluster>) -> Result<T, Error>,
         stop: impl Future<Output = ()>,
     ) -> Result<Exploration, Error> {
-        search::explore(self, subject, stop).await
+        search::explore(self, set_up, stop).await
     }
+}
+
+/// The test of [`Explorer::run`].
+struct Closure<'a, F> {
+    test: &'a F,
+    cluster: Arc<Cluster>,
+}
+
+impl<E: Display, F: AsyncFn(&Cluster) -> Result<(), E>> Test for Closure<'_, F> {
+    async fn run(&mut self, limit: Duration) -> Result<Option<u8>, Error> {
+        let ended = loop {
+            let test = AssertUnwindSafe(tokio::time::timeout(limit, (self.test)(&self.cluster)))
+                .catch_unwind();
+            tokio::select! {
+                biased;
+                _restart = self.cluster.restart_request() => {}
+                ended = test => break ended,
+            }
+        };
+        let output = match ended {
+            Ok(Ok(Ok(()))) => return Ok(Some(0)),
+            Ok(Err(_)) => return Ok(None),
+            Ok(Ok(Err(error))) => format!("{error:#}"),
+            Err(panic) => {
+                let text = panic.downcast_ref::<String>().map(String::as_str);
+                let text = text.or(panic.downcast_ref::<&str>().copied());
+                format!("the test panicked at one of its steps:\n{}", text.unwrap_or_default())
+            }
+        };
+        self.cluster.journal.printed(output.as_bytes(), false);
+        Ok(Some(1))
+    }
+
+    async fn clean_up(self) {}
 }

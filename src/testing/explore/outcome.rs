@@ -7,8 +7,18 @@ use std::time::Duration;
 #[non_exhaustive]
 #[must_use = "a test should check `has_passed`"]
 pub struct Exploration {
-    /// One for each cause.
+    /// One for each cause. Crashes and wrong answers come first.
     pub reports: Vec<Report>,
+    /// The runs that have failed without showing a bug, grouped by how they have ended.
+    pub undecided: Vec<Group>,
+    /// Differences that nearly every client has.
+    pub notes: Vec<Group>,
+    /// The limits that have affected the result.
+    pub warnings: Vec<String>,
+    /// If plans are left, a budget that is probably enough for all.
+    pub enough_budget: Option<Duration>,
+    /// See [`Explorer::strict`](super::Explorer::strict).
+    pub is_strict: bool,
     /// The schedule of each plan, with its verdict.
     pub plans: Vec<(String, Verdict)>,
     /// The number of requests in a clean run.
@@ -25,13 +35,25 @@ pub struct Exploration {
     pub repeat: String,
 }
 
+/// Plans with the same result.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Group {
+    /// That result, in sentences.
+    pub text: String,
+    /// The schedules of the plans. There is at least one.
+    pub schedules: Vec<String>,
+    /// The output of the first one if it is undecided, and otherwise its difference.
+    pub example: String,
+}
+
 /// What a plan has shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Verdict {
     /// The test succeeded as in the clean runs.
     Passed,
-    /// The test failed, as it may after this fault.
+    /// It is undecided: the test failed, as it may after this fault.
     PassedOn,
     /// It has only accepted symptoms.
     Accepted,
@@ -45,6 +67,8 @@ pub enum Verdict {
     Trouble,
     /// The budget was too small for it, or the exploration was stopped.
     Left,
+    /// The test succeeded, with a difference that is one of the notes.
+    Noted,
 }
 
 /// A fault with which the test has shown the same symptom twice.
@@ -59,7 +83,9 @@ pub struct Report {
     pub fault: &'static str,
     /// The next requests, with their results.
     pub next: Vec<String>,
-    /// The end of the test's output.
+    /// The same request and the next ones in a clean run.
+    pub clean: Vec<String>,
+    /// The test's output from the moment of the fault, after a few earlier lines.
     pub output: String,
     /// The [schedule](crate::testing::schedule) that repeats it.
     pub schedule: String,
@@ -71,17 +97,34 @@ pub struct Report {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Symptom {
-    /// `other-data`, `hang`, `late-failure`, or the kind of a [finding](crate::testing::timeline::Finding).
+    /// `crash`, `failed-assertion`, `wrong-answer`, `hang`, `failed-check`, `late-failure`, `other-data`, or the kind
+    /// of a [finding](crate::testing::timeline::Finding).
     pub kind: &'static str,
     /// The keys and the field, or the request, without what varies: `jobs/* .owner`, `put jobs/*`.
     pub subject: String,
     /// What it is, in sentences.
     pub text: String,
+    /// The place of a crash or an assertion in the program. It can be empty.
+    pub(super) origin: String,
 }
 
 impl Symptom {
+    pub(super) fn title(&self) -> String {
+        format!("{} {}", self.kind, self.subject)
+    }
+
+    pub(super) fn has_origin_of(&self, other: &Symptom) -> bool {
+        !self.origin.is_empty() && self.origin == other.origin
+    }
+
     pub(super) fn is_like(&self, other: &Symptom) -> bool {
         (self.kind, &self.subject) == (other.kind, &other.subject)
+    }
+}
+
+impl Report {
+    pub(super) fn title(&self) -> String {
+        self.symptoms.first().map(Symptom::title).unwrap_or_default()
     }
 }
 
@@ -97,11 +140,18 @@ impl Exploration {
         self.count(Verdict::is_tried)
     }
 
-    /// Whether a plan was tried, all could run, and nothing was found.
+    /// Whether a plan was tried, all could run, and no bug was found. A strict exploration must also have no
+    /// undecided run, and no plan left.
     pub fn has_passed(&self) -> bool {
-        self.reports.is_empty()
+        !self.has_failed()
             && self.tried() > 0
             && self.count(|verdict| verdict == Verdict::Trouble) == 0
+    }
+
+    /// Whether there is a report, or in a strict exploration an undecided run or a plan that is left.
+    pub fn has_failed(&self) -> bool {
+        let is_open = !self.undecided.is_empty() || self.enough_budget.is_some();
+        !self.reports.is_empty() || self.is_strict && is_open
     }
 
     pub(super) fn count(&self, counts: impl Fn(Verdict) -> bool) -> usize {

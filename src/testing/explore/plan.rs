@@ -1,7 +1,7 @@
 //! Chooses the faults to try, and their requests. This module has no clock.
 //!
 //! Requests are *similar* if they have the same client, method and family of keys, and follow the same kind of request.
-//! They probably come from one place of the program, so only the first and the last one get faults.
+//! They probably come from one place of the program, so the first and the last one get their faults before the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,12 +13,12 @@ use crate::testing::actions::Action;
 use crate::testing::actions::Target;
 use crate::testing::actions::method::{Method, Methods};
 use crate::testing::actions::selector::Selector;
-use crate::testing::faults::layer::Point;
+use crate::testing::faults::layer::{ETCD_TIMEOUT, Point, REPEAT_TIME, REPEATS_MAX};
 use crate::testing::faults::named_clients::UNNAMED;
 use crate::testing::schedule::Schedule;
 
-/// The most groups of similar requests that get faults.
-const GROUPS_MAX: usize = 2000;
+/// The most plans.
+pub(super) const PLANS_MAX: usize = 10_000;
 /// A held lease has expired so long after its TTL, and the cluster has noticed that.
 const EXPIRY: Duration = Duration::from_secs(3);
 
@@ -26,14 +26,15 @@ const EXPIRY: Duration = Duration::from_secs(3);
 const EVENT_TIME: Duration = Duration::from_millis(100);
 
 /// The names of the faults, with their groups. Those that find most bugs come first.
-pub(super) const KINDS: [(&str, &str); 8] = [
+pub(super) const KINDS: [(&str, &str); 9] = [
     ("lose-response", "requests"),
-    ("kill", "members"),
     ("fail-request", "requests"),
+    ("hold-response", "requests"),
     ("cancel-watch", "watchers"),
     ("compact", "watchers"),
-    ("late-write", "requests"),
     ("hold-renewals", "sessions"),
+    ("kill", "members"),
+    ("late-write", "requests"),
     ("restart-command", "command"),
 ];
 
@@ -41,16 +42,20 @@ pub(super) const KINDS: [(&str, &str); 8] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
     Lose,
-    Kill,
     Fail,
+    Silence,
     Cancel,
     Compact,
-    Late,
     Expire,
+    Kill,
+    Late,
     Restart,
+    /// It follows [`Fault::Fail`] if the client has repeated the read.
+    Outage,
 }
 
 /// One fault at one request.
+#[derive(Clone)]
 pub(super) struct Plan {
     pub(super) schedule: Schedule,
     pub(super) point: Point,
@@ -64,7 +69,7 @@ pub(super) fn usual_kinds() -> BTreeSet<&'static str> {
 }
 
 impl Fault {
-    pub(super) fn kind(self) -> &'static str {
+    fn kind(self) -> &'static str {
         KINDS.get(self as usize).map_or("", |(kind, _)| kind)
     }
 
@@ -73,12 +78,16 @@ impl Fault {
             Fault::Lose => "the write was applied, and its response was lost",
             Fault::Kill => "the write was applied, and the leader was killed before its response",
             Fault::Fail => "the request failed without an effect",
+            Fault::Outage => {
+                "the read and its repetitions failed, as they do while there is no leader"
+            }
+            Fault::Silence => "the request had its effect, and got no response",
             Fault::Cancel => "the stream of a watcher ended before the event of this write",
             Fault::Compact => {
                 "a compaction removed the event of this write before a watcher got it"
             }
             Fault::Late => {
-                "the write timed out, and was applied after the next write to its key, or else at the end. A comparison of the revision prevents that"
+                "the write timed out, and was applied after the next write to its key, or else at the end. That needs a cluster of several members"
             }
             Fault::Expire => "a lease expired while this request and its renewals were held up",
             Fault::Restart => {
@@ -100,6 +109,8 @@ impl Plan {
             Action::LoseResponse(_) => (Fault::Lose, None),
             Action::Kill(_) => (Fault::Kill, None),
             Action::FailRequest(..) => (Fault::Fail, None),
+            Action::FailRead(_) => (Fault::Outage, Some(REPEATS_MAX)),
+            Action::HoldResponse(_) => (Fault::Silence, Some(ETCD_TIMEOUT)),
             Action::CancelWatch(_) => (Fault::Cancel, None),
             Action::HoldWatch(_) => (Fault::Compact, None),
             Action::LateWrite(_) => (Fault::Late, None),
@@ -112,17 +123,49 @@ impl Plan {
 
     /// The TTL of the lease that it lets expire.
     pub(super) fn ttl(&self) -> Duration {
-        self.wait.saturating_sub(EXPIRY)
+        if self.fault == Fault::Expire { self.wait.saturating_sub(EXPIRY) } else { Duration::ZERO }
+    }
+
+    /// The calls from its request on.
+    pub(super) fn calls_from<'a>(&'a self, calls: &'a [Call]) -> impl Iterator<Item = &'a Call> {
+        let mut left = self.point.number;
+        calls.iter().skip_while(move |call| {
+            left -= u64::from(selects(&self.point.requests, call));
+            left > 0
+        })
+    }
+
+    /// The plan that goes on failing a read, if this one has failed it once and the client has repeated it.
+    pub(super) fn until_given_up(&self, read: &Call, later: &[Call]) -> Option<Plan> {
+        let is_hidden =
+            later.iter().any(|one| one.is_like(read) && one.sent < read.ended + REPEAT_TIME);
+        let is_read = self.fault == Fault::Fail && read.has_error(&[Error::LeaderChanged]);
+        self.with(Action::FailRead(Selector::default())).filter(|_| is_read && is_hidden)
+    }
+
+    /// The plan in which its write fails without an effect, if this one applies the write.
+    pub(super) fn without_effect(&self) -> Option<Plan> {
+        let applies = [Fault::Lose, Fault::Silence, Fault::Kill, Fault::Late].contains(&self.fault);
+        self.with(Action::FailRequest(Error::Timeout, Selector::default())).filter(|_| applies)
+    }
+
+    fn with(&self, action: Action) -> Option<Plan> {
+        Plan::of(Schedule::at_request(&self.point, false, vec![(Duration::ZERO, action)]))
     }
 }
 
-/// The plans for the calls of a clean run, in the order in which to try them.
-pub(super) fn plans(calls: &[Call], mask: &Mask) -> Vec<Plan> {
+/// The plans of these kinds for the calls of a clean run, in the order in which to try them, and the number of those
+/// beyond [`PLANS_MAX`].
+pub(super) fn plans(calls: &[Call], mask: &Mask, kinds: &BTreeSet<&str>) -> (Vec<Plan>, usize) {
+    let clients = BTreeSet::from_iter(calls.iter().map(|call| &*call.client));
+    // Beside a named client, the others are the test's own: they prepare and check its keys.
+    let is_tested =
+        |call: &Call| !call.is_watch() && (call.client != UNNAMED || clients.len() == 1);
     // The calls that each fault can meet, by their kind and that of the call before them.
     let mut groups = BTreeMap::<_, Vec<usize>>::new();
     // The last kind of each client, and that of a put with a lease until the client's next write.
     let (mut before, mut leased) = (BTreeMap::new(), BTreeMap::new());
-    for (index, call) in calls.iter().enumerate().filter(|(_, call)| !call.is_watch()) {
+    for (index, call) in calls.iter().enumerate().filter(|(_, call)| is_tested(call)) {
         let kind = (
             &call.client,
             call.method,
@@ -131,8 +174,8 @@ pub(super) fn plans(calls: &[Call], mask: &Mask) -> Vec<Plan> {
             mask.family(&call.key),
         );
         let previous = before.insert(&call.client, kind.clone());
-        let mut add = |fault, previous| {
-            if groups.len() < GROUPS_MAX * KINDS.len() {
+        let mut add = |fault: Fault, previous| {
+            if kinds.contains(fault.kind()) {
                 groups.entry((fault, kind.clone(), previous)).or_default().push(index);
             }
         };
@@ -140,6 +183,12 @@ pub(super) fn plans(calls: &[Call], mask: &Mask) -> Vec<Plan> {
             continue;
         }
         add(Fault::Fail, previous.clone());
+        // A client can have a deadline that it does not tell.
+        if call.deadline.is_none_or(|time| time < ETCD_TIMEOUT)
+            && (call.is_write || call.method == Some(Method::Range))
+        {
+            add(Fault::Silence, previous.clone());
+        }
         if call.ttl.is_some()
             && (call.is_write || call.method == Some(Method::Range))
             && !call.is_removal()
@@ -162,27 +211,35 @@ pub(super) fn plans(calls: &[Call], mask: &Mask) -> Vec<Plan> {
             [Fault::Cancel, Fault::Compact].into_iter().for_each(|fault| add(fault, None));
         }
     }
-    let mut chosen = BTreeSet::new();
+    // The requests of each round and fault: the first of similar ones, the last, and then the others.
+    let mut rounds = BTreeMap::<_, BTreeSet<_>>::new();
     for ((fault, (_, _, is_write, ..), _), all) in groups {
-        let others = match fault {
-            // It takes long.
-            Fault::Expire => [None, None],
-            // The first write may come before the watcher, and the test may end before it resumes after the last one.
-            Fault::Cancel | Fault::Compact => [all.get(all.len() / 2), all.last()],
-            _ => [None, all.last()],
-        };
-        for index in all.first().into_iter().chain(others.into_iter().flatten()) {
-            chosen.insert((Some(index) != all.first(), !is_write, fault, *index));
+        // The first write may come before the watcher, and the test may end before it resumes after the last one.
+        let middle = [Fault::Cancel, Fault::Compact].contains(&fault).then_some(all.len() / 2);
+        for (at, index) in all.iter().enumerate() {
+            let is_second = fault != Fault::Expire && (at + 1 == all.len() || Some(at) == middle);
+            let round = if at == 0 { 0 } else { 2 - usize::from(is_second) };
+            rounds.entry((round, fault)).or_default().insert((!is_write, *index));
         }
     }
-    let has_names = calls.iter().map(|call| &call.client).collect::<BTreeSet<_>>().len() > 1;
-    let mut points = BTreeMap::new();
-    let plans = chosen.into_iter().filter_map(|(.., fault, index)| {
+    // The faults take turns. Those that rarely find something wait for the others.
+    let turns = rounds.into_iter().flat_map(|((round, fault), requests)| {
+        let is_rare = [Fault::Kill, Fault::Late].contains(&fault);
+        (0..).zip(requests).map(move |(turn, (_, index))| (round, is_rare, turn, fault, index))
+    });
+    let (turns, mut points) = (BTreeSet::<(_, _, usize, _, _)>::from_iter(turns), BTreeMap::new());
+    let plans = turns.iter().take(PLANS_MAX).filter_map(|&(.., fault, index)| {
         let (call, earlier) = calls.get(..=index)?.split_last()?;
-        let point = points.entry(index).or_insert_with(|| point(call, earlier, mask, has_names));
+        let point =
+            points.entry(index).or_insert_with(|| point(call, earlier, mask, clients.len() > 1));
         Plan::of(schedule(fault, point, call, mask))
     });
-    plans.collect()
+    (plans.collect(), turns.len().saturating_sub(PLANS_MAX))
+}
+
+fn selects(requests: &Selector, call: &Call) -> bool {
+    let has_method = |method| requests.methods.iter().any(|one| one.selects(method, call.is_write));
+    call.method.is_some_and(has_method) && requests.concerns(&call.client, &call.ranges)
 }
 
 fn point(call: &Call, earlier: &[Call], mask: &Mask, has_names: bool) -> Point {
@@ -191,9 +248,7 @@ fn point(call: &Call, earlier: &[Call], mask: &Mask, has_names: bool) -> Point {
     let requests = requests.prefix(mask.prefix(&call.key).to_vec());
     let requests =
         if has_names && call.client != UNNAMED { requests.client(&call.client) } else { requests };
-    let same = earlier
-        .iter()
-        .filter(|one| one.method == call.method && requests.concerns(&one.client, &one.ranges));
+    let same = earlier.iter().filter(|one| selects(&requests, one));
     Point { number: same.count() as u64 + 1, requests }
 }
 
@@ -207,6 +262,8 @@ fn schedule(fault: Fault, point: &Point, call: &Call, mask: &Mask) -> Schedule {
         Fault::Kill => (Action::Kill(Target::Leader), vec![Action::Restart(Target::All)]),
         Fault::Fail if is_read => (Action::FailRequest(Error::LeaderChanged, any), vec![]),
         Fault::Fail => (Action::FailRequest(Error::Timeout, any), vec![]),
+        Fault::Outage => (Action::FailRead(any), vec![]),
+        Fault::Silence => (Action::HoldResponse(any), vec![]),
         Fault::Cancel => (Action::CancelWatch(watchers), vec![]),
         Fault::Compact => (
             Action::HoldWatch(watchers),

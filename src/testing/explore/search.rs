@@ -5,32 +5,38 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
 
 use super::Explorer;
+use super::baseline::Baseline;
 use super::calls::{BYTES_MAX, CALLS_MAX};
-use super::judge::{self, Baseline, HANG, LATE_FAILURE, Met, OTHER_DATA};
+use super::data::FIELDS_MAX;
+use super::judge::{ASSERTION, CHECK, HANG, LATE_FAILURE, OTHER_DATA, WRONG_ANSWER, judge};
 use super::known::Known;
-use super::outcome::{Exploration, Report, Symptom, Verdict};
-use super::plan::{self, Fault, Plan};
-use super::trial::{self, Subject, Trial};
+use super::outcome::{Exploration, Report, Verdict};
+use super::output;
+use super::plan::{self, Fault, PLANS_MAX, Plan};
+use super::results::{Place, Results};
+use super::trial::{self, Met, Settings, Test, Trial};
 use crate::testing::actions::Action;
 use crate::testing::actions::method::Methods;
 use crate::testing::actions::selector::Selector;
-use crate::testing::error::Error;
+use crate::testing::cluster::Cluster;
+use crate::testing::error::{Error, GIVE_ENDPOINTS};
 use crate::testing::faults::layer::Point;
 use crate::testing::schedule::Schedule;
 
 /// The number of clean runs without a delay, and the most with the controls.
 const CLEAN_RUNS: usize = 3;
-const CLEAN_RUNS_MAX: usize = 10;
+const CLEAN_RUNS_MAX: usize = 8;
 /// One more clean run has this delay of its first write, so that what depends on the time varies.
 const SLOW: Duration = Duration::from_millis(250);
 /// A control takes so much more time than the fault did, and at most so much.
 const CONTROL_MARGIN: Duration = Duration::from_millis(300);
-const CONTROL_MAX: Duration = Duration::from_secs(5);
+const CONTROL_MAX: Duration = Duration::from_secs(8);
 
 /// A run hangs if it takes so much longer than two clean runs. Its repetition also outlasts usual timeouts of 30 seconds.
 const HANG_AFTER: Duration = Duration::from_secs(10);
@@ -40,44 +46,49 @@ const LOCK_MAX: Duration = Duration::from_secs(60);
 /// The budget has at least so many TTLs of a lease that expires.
 const TTLS_IN_BUDGET: u32 = 10;
 
-/// How much a report shows of the next requests and of the output.
+/// A report shows so many requests after that of its fault.
 const NEXT_MAX: usize = 6;
-const OUTPUT_LINES_MAX: usize = 12;
-const LINE_CHARS_MAX: usize = 300;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+const SHARED: &str = "Turn off the cache of test results, in Go with -count=1, and keep files in $KVORUM_TEST_DIRECTORY";
 
 struct Search<'a, S> {
     explorer: &'a Explorer,
-    subject: S,
+    set_up: S,
     known: Known,
     began: Instant,
     parallel: Cell<usize>,
+    has_fields: Cell<bool>,
+    /// Whether the client tells no deadline, and has waited for etcd's own timeout. Then silence is the same fault as a lost response.
+    is_patient: Cell<bool>,
     baseline: RefCell<Baseline>,
-    result: RefCell<Exploration>,
+    results: RefCell<Results>,
 }
 
-pub(super) async fn explore(
+pub(super) async fn explore<T: Test>(
     explorer: &Explorer,
-    subject: impl Subject,
+    set_up: impl AsyncFn(&Arc<Cluster>) -> Result<T, Error>,
     stop: impl Future<Output = ()>,
 ) -> Result<Exploration, Error> {
     let mut known = explorer.known.as_deref().map(Known::read).transpose()?.unwrap_or_default();
     let earlier = std::mem::take(&mut known.failed);
     let search = Search {
         explorer,
-        subject,
+        set_up,
         known,
         began: Instant::now(),
         parallel: explorer.parallel.into(),
-        baseline: Baseline::new(Vec::new()).into(),
-        result: RefCell::default(),
+        has_fields: true.into(),
+        is_patient: false.into(),
+        baseline: RefCell::default(),
+        results: RefCell::default(),
     };
     tokio::select! {
         ended = search.all(earlier) => ended?,
         () = search.tell_progress() => {}
         () = stop => {}
     }
-    let result = Exploration { length: search.began.elapsed(), ..search.result.take() };
+    let result = search.results.take().finish(search.began.elapsed(), explorer.is_strict);
     if let Some(path) = &explorer.known
         && let Err(error) = search.known.add(path, &result.reports)
     {
@@ -86,49 +97,66 @@ pub(super) async fn explore(
     Ok(result)
 }
 
-impl<S: Subject> Search<'_, S> {
+impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
     async fn all(&self, earlier: Vec<Plan>) -> Result<(), Error> {
         self.record().await?;
         let plans = self.plans(earlier);
-        let tries = stream::iter(plans.iter().enumerate()).for_each_concurrent(
-            self.parallel.get(),
-            async |(index, plan)| {
-                let Explorer { budget, .. } = self.explorer;
-                if self.began.elapsed() < *budget && plan.ttl() <= *budget / TTLS_IN_BUDGET {
-                    let verdict = match self.verdict(index, plan).await {
-                        Err(_) => self.verdict(index, plan).await,
-                        verdict => verdict,
-                    };
-                    let verdict = verdict.unwrap_or_else(|error| {
-                        self.say(&format!("`{}` could not be tried: {error}", plan.schedule));
-                        Verdict::Trouble
-                    });
-                    self.result
-                        .borrow_mut()
-                        .plans
-                        .get_mut(index)
-                        .into_iter()
-                        .for_each(|(_, own)| *own = verdict);
-                }
-            },
-        );
+        let tries = stream::iter(plans.iter().enumerate());
+        let tries = tries.for_each_concurrent(self.parallel.get(), async |(index, plan)| {
+            if plan.fault == Fault::Silence && self.is_patient.get() {
+                self.results.borrow_mut().remove((index, false));
+            } else if let Some(next) = self.attempt((index, false), plan).await {
+                self.attempt((index, true), &next).await;
+            }
+        });
         tries.await;
         Ok(())
     }
 
+    /// Records the verdict of a plan. Returns a plan that must follow it.
+    async fn attempt(&self, place: Place, plan: &Plan) -> Option<Plan> {
+        let (Explorer { budget, only, .. }, began) = (self.explorer, Instant::now());
+        let least = plan.ttl().saturating_mul(TTLS_IN_BUDGET);
+        self.results.borrow_mut().add(place, plan, least);
+        if only.is_none() && (self.began.elapsed() >= *budget || least > *budget) {
+            return None;
+        }
+        let next = Cell::new(None);
+        let verdict = match self.verdict(place, plan, &next).await {
+            Err(_) => self.verdict(place, plan, &next).await,
+            verdict => verdict,
+        };
+        let verdict = verdict.unwrap_or_else(|error| {
+            self.say(&format!("`{}` could not be tried: {error}", plan.schedule));
+            Verdict::Trouble
+        });
+        self.results.borrow_mut().set(place, verdict, began.elapsed() / self.parallel.get() as u32);
+        next.take().filter(|_| only.is_none())
+    }
+
+    /// Makes the clean runs.
     async fn record(&self) -> Result<(), Error> {
         let limit = self.explorer.timeout.unwrap_or(self.explorer.budget.max(HANG_AGAIN_AFTER));
-        let mut runs = vec![clean(self.run(None, false, limit).await?, 0)?];
+        let mut first = self.run(None, false, limit).await?;
+        let counts = [
+            first.written.len() + first.leased.len(),
+            first.data.as_ref().map_or(0, |it| it.len()),
+        ];
+        if first.code == Some(0) && counts.iter().any(|count| *count > FIELDS_MAX) {
+            self.has_fields.set(false);
+            self.warn(format!("the test writes more than {FIELDS_MAX} keys and fields of JSON, so each value is compared as a whole"));
+            first = self.run(None, false, limit).await?;
+        }
+        let mut runs = vec![clean(first, 0)?];
         let slow =
             delay(&Point { requests: Selector::default().of(Methods::Write), number: 1 }, SLOW);
         let more = [Some(&slow)].into_iter().chain([None; CLEAN_RUNS - 1]);
         let more = stream::iter(more).map(|slow| self.run(slow, slow.is_some(), limit));
         let mut more = more.buffered(self.parallel.get()).collect::<Vec<_>>().await.into_iter();
-        let slow =
-            more.next().transpose()?.filter(|run| run.end.code == Some(0) && !run.is_too_long);
+        let slow = more.next().transpose()?.and_then(|run| clean(run, 0).ok());
         for run in more {
             match clean(run?, runs.len()) {
-                Err(_) if self.parallel.get() > 1 || self.explorer.parallel > 1 => {
+                Err(_) if self.explorer.parallel > 1 => {
                     runs.push(clean(self.run(None, false, limit).await?, runs.len())?);
                     if self.parallel.replace(1) > 1 {
                         self.say("the test failed beside other runs of it, so they run one after the other");
@@ -137,159 +165,182 @@ impl<S: Subject> Search<'_, S> {
                 run => runs.push(run?),
             }
         }
-        let usual = runs.iter().map(given_up).max();
-        runs.extend(slow.filter(|run| Some(given_up(run)) <= usual));
-        self.baseline.replace(Baseline::new(runs));
+        let (usual, mut baseline) = (runs.iter().map(Trial::given_up).max(), Baseline::default());
+        runs.into_iter().for_each(|run| baseline.add(run));
+        match baseline.variation() {
+            Some((text, true)) => return Err(Error::Untested(format!("{text}. {SHARED}"))),
+            Some((text, false)) => self.warn(format!("{text}, which may get no faults. {SHARED}")),
+            None => {}
+        }
+        if baseline.runs.iter().any(|run| run.data.is_none()) {
+            self.warn("the keys at the end cannot be read, so only the writes are compared; with authentication, give --root-password".to_owned());
+        }
+        slow.into_iter()
+            .filter(|run| Some(run.given_up()) <= usual)
+            .for_each(|run| baseline.add(run));
+        self.baseline.replace(baseline);
         Ok(())
     }
 
     fn plans(&self, earlier: Vec<Plan>) -> Vec<Plan> {
-        let (baseline, mut result) = (self.baseline.borrow(), self.result.borrow_mut());
+        let baseline = self.baseline.borrow();
         // The other runs probably have its requests too.
         let Some(shortest) = baseline.runs.iter().min_by_key(|run| run.calls.len()) else {
             return earlier;
         };
-        let mut plans = plan::plans(&shortest.calls, &baseline.mask);
-        plans.retain(|plan| self.explorer.faults.contains(plan.fault.kind()));
-        plans.splice(..0, earlier);
-        let mut texts = BTreeSet::new();
-        plans.retain(|plan| texts.insert(plan.schedule.to_string()));
-        result.plans =
-            plans.iter().map(|plan| (plan.schedule.to_string(), Verdict::Left)).collect();
-        result.requests = shortest.calls.iter().filter(|call| !call.is_watch()).count();
-        result.program = shortest.timeline.program().to_owned();
+        let (mut plans, mut texts) = (Vec::from_iter(self.explorer.only.clone()), BTreeSet::new());
+        if plans.is_empty() {
+            let (own, more) = plan::plans(&shortest.calls, &baseline.mask, &self.explorer.faults);
+            plans.extend(
+                earlier.into_iter().chain(own).filter(|it| texts.insert(it.schedule.to_string())),
+            );
+            if more > 0 {
+                self.warn(format!("there are {more} plans beyond the limit of {PLANS_MAX}; explore a part of the test"));
+            }
+        }
+        let mut results = self.results.borrow_mut();
+        for (index, plan) in plans.iter().enumerate() {
+            results.add((index, false), plan, plan.ttl().saturating_mul(TTLS_IN_BUDGET));
+        }
+        let requests = shortest.calls.iter().filter(|call| !call.is_watch()).count();
+        (results.all.requests, results.all.program) =
+            (requests, shortest.timeline.program().to_owned());
+        results.clean_time = self.began.elapsed();
         let seconds = shortest.length.as_secs_f64();
         self.say(&format!(
-            "a clean run takes {seconds:.2} s; requests: {}, plans: {}",
-            result.requests,
+            "a clean run takes {seconds:.2} s; requests: {requests}, plans: {}",
             plans.len()
         ));
-        let ttl = plans.iter().map(Plan::ttl).max().unwrap_or_default().as_secs();
-        let needed = ttl.saturating_mul(TTLS_IN_BUDGET.into());
-        if needed > self.explorer.budget.as_secs() {
-            self.say(&format!(
-                "a lease with a TTL of {ttl} s expires only with a budget of {needed}s"
-            ));
-        }
         plans
     }
 
-    async fn verdict(&self, index: usize, plan: &Plan) -> Result<Verdict, Error> {
+    async fn verdict(
+        &self,
+        place: Place,
+        plan: &Plan,
+        next: &Cell<Option<Plan>>,
+    ) -> Result<Verdict, Error> {
         let first = self.run(Some(&plan.schedule), false, self.limit(plan, HANG_AFTER)).await?;
-        let Some(met) = judge::met(plan, &first) else { return Ok(Verdict::MetNothing) };
-        let mut symptoms = self.baseline.borrow().symptoms(plan.fault, &first, met);
+        let Some(met) = first.met(plan) else { return Ok(Verdict::MetNothing) };
+        next.set(plan.until_given_up(met.call, met.later));
+        if plan.fault == Fault::Silence && !met.call.has_given_up() {
+            self.is_patient.set(first.calls.iter().all(|call| call.deadline.is_none()));
+        }
+        let judged = |run: &Trial, met| judge(&self.baseline.borrow(), plan.fault, run, met);
+        let judgement = judged(&first, met);
+        let (mut symptoms, schedule) = (judgement.bugs, plan.schedule.to_string());
+        let has_note =
+            judgement.note.map(|note| self.results.borrow_mut().note(note, &schedule)).is_some();
+        // A failure that is no bug stays undecided.
+        let otherwise = |verdict| {
+            if first.code.is_some_and(|code| code != 0) {
+                let ending = self.baseline.borrow().ending(&first);
+                self.results.borrow_mut().undecided(ending, &first, &schedule);
+                return Ok(Verdict::PassedOn);
+            }
+            Ok(verdict)
+        };
         if symptoms.is_empty() {
-            return Ok(if first.end.code == Some(0) { Verdict::Passed } else { Verdict::PassedOn });
+            return otherwise(if has_note { Verdict::Noted } else { Verdict::Passed });
         }
         symptoms.retain(|symptom| !self.known.accepts(symptom));
         if symptoms.is_empty() {
             return Ok(Verdict::Accepted);
         }
-        // The report of a cause shows its first plan, whichever ends first.
-        if let Some((report, _)) = self.report_of(&symptoms).filter(|(_, shown)| *shown < index)
-            && symptoms.iter().all(|one| self.report_of(std::slice::from_ref(one)).is_some())
-        {
+        if let Some(report) = self.results.borrow().known_report(place, &symptoms) {
             return Ok(Verdict::Reported(report));
         }
-        if let Some(hang) = symptoms.iter().find(|symptom| symptom.kind == HANG) {
+        let has = |kinds: &[&str]| symptoms.iter().any(|symptom| kinds.contains(&symptom.kind));
+        if has(&[HANG]) {
             let (seconds, again) =
                 (first.length.as_secs(), self.limit(plan, HANG_AGAIN_AFTER).as_secs());
             self.say(&format!(
-                "suspect {} after {seconds} s with `{}`; repeating it for {again} s",
-                hang.title(),
-                plan.schedule
+                "the test still ran after {seconds} s with `{schedule}`; repeating it for {again} s"
             ));
         }
-        if symptoms.iter().any(|symptom| [OTHER_DATA, HANG, LATE_FAILURE].contains(&symptom.kind)) {
+        if has(&[WRONG_ANSWER]) {
+            self.control_answer(plan).await?;
+        }
+        if has(&[ASSERTION, WRONG_ANSWER, HANG, CHECK, LATE_FAILURE, OTHER_DATA]) {
             let without_fault = self.control(plan, met).await?;
-            symptoms = self.baseline.borrow().symptoms(plan.fault, &first, met);
-            symptoms.retain(|symptom| {
-                Some(symptom.kind) != without_fault && !self.known.accepts(symptom)
-            });
+            symptoms = judged(&first, met).bugs;
+            symptoms.retain(|one| !without_fault.contains(&one.kind) && !self.known.accepts(one));
         }
         if !symptoms.is_empty() {
             let again =
                 self.run(Some(&plan.schedule), false, self.limit(plan, HANG_AGAIN_AFTER)).await?;
-            let judged = judge::met(plan, &again)
-                .map(|met| self.baseline.borrow().symptoms(plan.fault, &again, met));
-            symptoms.retain(|symptom| judged.iter().flatten().any(|other| other.is_like(symptom)));
+            let found = again
+                .met(plan)
+                .map(|met| judge(&self.baseline.borrow(), plan.fault, &again, met).bugs);
+            symptoms.retain(|symptom| found.iter().flatten().any(|other| other.is_like(symptom)));
         }
         if symptoms.is_empty() {
-            return Ok(Verdict::NotRepeated);
+            return otherwise(Verdict::NotRepeated);
         }
+        let baseline = self.baseline.borrow();
+        let clean = baseline.runs.iter().take(1).flat_map(|run| plan.calls_from(&run.calls));
         let report = Report {
             symptoms,
             request: met.call.to_string(),
             fault: plan.fault.explanation(),
             next: met.later.iter().take(NEXT_MAX).map(ToString::to_string).collect(),
-            output: last_lines(&first.end.output),
-            schedule: plan.schedule.to_string(),
+            clean: clean.take(1 + NEXT_MAX).map(ToString::to_string).collect(),
+            output: first.output.shown(),
+            schedule: schedule.clone(),
             length: first.length,
         };
-        Ok(Verdict::Reported(self.add(index, report)))
-    }
-
-    /// The index of the report that has one of these symptoms, and that of the plan that it shows.
-    fn report_of(&self, symptoms: &[Symptom]) -> Option<(usize, usize)> {
-        let Exploration { reports, plans, .. } = &*self.result.borrow();
-        let is_like = |report: &Report| {
-            report.symptoms.iter().any(|one| symptoms.iter().any(|other| one.is_like(other)))
-        };
-        let (index, report) = reports.iter().enumerate().find(|(_, report)| is_like(report))?;
-        Some((index, plans.iter().position(|(schedule, _)| *schedule == report.schedule)?))
-    }
-
-    /// Returns the index of the report with this cause.
-    fn add(&self, plan: usize, mut report: Report) -> usize {
-        let same = self.report_of(&report.symptoms);
-        let reports = &mut self.result.borrow_mut().reports;
-        let Some((index, shown)) = same else {
-            self.say(&format!("found {} with `{}`", report.title(), report.schedule));
-            reports.push(report);
-            return reports.len() - 1;
-        };
-        if let Some(kept) = reports.get_mut(index) {
-            if plan < shown {
-                std::mem::swap(kept, &mut report);
-            }
-            report.symptoms.retain(|one| !kept.symptoms.iter().any(|known| known.is_like(one)));
-            let elsewhere = |one: Symptom| Symptom {
-                text: format!("With `{}`: {}", report.schedule, one.text),
-                ..one
-            };
-            kept.symptoms.extend(report.symptoms.iter().cloned().map(elsewhere));
+        let title = report.title();
+        let (index, is_new) = self.results.borrow_mut().report(place, report);
+        if is_new {
+            self.say(&format!("found {title} with `{schedule}`"));
         }
-        index
+        Ok(Verdict::Reported(index))
     }
 
-    /// Adds a control to the clean runs. If it does not succeed, returns the kind of symptom that needs no fault.
+    /// Lets the same request fail without an effect. The lines that change then are about the retry.
+    async fn control_answer(&self, plan: &Plan) -> Result<(), Error> {
+        let Some(control) = plan.without_effect() else { return Ok(()) };
+        let run = self.run(Some(&control.schedule), false, self.limit(plan, HANG_AFTER)).await?;
+        let mut baseline = self.baseline.borrow_mut();
+        if run.code == Some(0)
+            && run.met(&control).is_some_and(|met| baseline.is_repeated(control.fault, &run, met))
+        {
+            baseline.add_answer(&run);
+        }
+        Ok(())
+    }
+
+    /// Adds a control to the clean runs. If it does not succeed, returns the kinds of symptoms that need no fault.
     async fn control(
         &self,
         plan: &Plan,
         Met { call, later }: Met<'_>,
-    ) -> Result<Option<&'static str>, Error> {
+    ) -> Result<&'static [&'static str], Error> {
         let next = later.iter().find(|one| one.method == call.method && one.error.is_none());
         let lost =
             next.map_or(call.ended, |next| next.sent.max(call.ended)).saturating_sub(call.sent);
-        for time in [(lost + CONTROL_MARGIN).min(CONTROL_MAX), CONTROL_MARGIN] {
+        // A delay that is longer than the client's timeout is a fault.
+        let lost = (!call.has_given_up()).then(|| (lost + CONTROL_MARGIN).min(CONTROL_MAX));
+        for time in lost.into_iter().chain([CONTROL_MARGIN]) {
             let schedule = delay(&plan.point, time);
-            let run = self.run(Some(&schedule), true, self.limit(plan, HANG_AFTER)).await?;
-            // A delay that is longer than the client's timeout is a fault.
-            let usual = self.baseline.borrow().runs.iter().map(given_up).max();
-            match run.end.code {
-                _ if Some(given_up(&run)) > usual => continue,
-                None => return Ok(Some(HANG)),
-                Some(1..) => return Ok(Some(LATE_FAILURE)),
-                Some(0) if run.is_too_long => break,
-                Some(0) => {}
+            let run = self.run(Some(&schedule), true, self.limit(plan, HANG_AFTER) + time).await?;
+            let mut baseline = self.baseline.borrow_mut();
+            match run.code {
+                _ if Some(run.given_up()) > baseline.runs.iter().map(Trial::given_up).max() => {
+                    continue;
+                }
+                None => return Ok(&[HANG]),
+                Some(1..) => return Ok(&[LATE_FAILURE, ASSERTION]),
+                Some(0) if run.check.is_some() => return Ok(&[CHECK]),
+                Some(0) if run.is_too_long => {}
+                Some(0) => {
+                    baseline.runs.truncate(CLEAN_RUNS_MAX - 1);
+                    baseline.add(run);
+                }
             }
-            let mut runs = std::mem::take(&mut self.baseline.borrow_mut().runs);
-            runs.truncate(CLEAN_RUNS_MAX - 1);
-            runs.push(run);
-            self.baseline.replace(Baseline::new(runs));
             break;
         }
-        Ok(None)
+        Ok(&[])
     }
 
     /// The time after which a run of this plan hangs.
@@ -309,28 +360,38 @@ impl<S: Subject> Search<'_, S> {
         advances: bool,
         limit: Duration,
     ) -> Result<Trial, Error> {
-        self.result.borrow_mut().runs += 1;
-        Box::pin(trial::run(&self.explorer.builder, &self.subject, schedule, advances, limit)).await
+        self.results.borrow_mut().all.runs += 1;
+        let (builder, has_fields) = (&self.explorer.builder, self.has_fields.get());
+        let run = Box::pin(trial::run(
+            &self.set_up,
+            Settings { builder, schedule, advances, has_fields, limit },
+        ))
+        .await?;
+        if run.is_too_long && schedule.is_some() {
+            self.warn(format!("a run with a fault sent more than {CALLS_MAX} requests or {} MiB, so its data was not compared", BYTES_MAX >> 20));
+        }
+        if run.output.is_cut {
+            self.warn(format!("a run printed more than {} MiB, so its answer was not compared, and a dead thread can be missed", output::BYTES_MAX >> 20));
+        }
+        Ok(run)
     }
 
     /// Never ends.
     async fn tell_progress(&self) {
         loop {
             tokio::time::sleep(PROGRESS_INTERVAL).await;
-            let (result, seconds) = (self.result.borrow(), self.began.elapsed().as_secs());
-            self.say(
-                &match (result.count(|verdict| verdict != Verdict::Left), result.plans.len()) {
-                    (_, 0) => format!("{seconds} s: recording clean runs"),
-                    _ if self.began.elapsed() > self.explorer.budget => {
-                        format!("{seconds} s: the budget is over; plans that have begun go on")
-                    }
-                    (done, all) => format!(
-                        "{seconds} s: {done} of {all} plans, reports: {}",
-                        result.reports.len()
-                    ),
-                },
-            );
+            let (progress, time) = (self.results.borrow().progress(), self.began.elapsed());
+            let is_over = time > self.explorer.budget;
+            let end =
+                if is_over { "; the budget is over, and plans that have begun go on" } else { "" };
+            self.say(&format!("{} s: {progress}{end}", time.as_secs()));
         }
+    }
+
+    /// Adds a limit that has affected the result.
+    fn warn(&self, text: String) {
+        let warnings = &mut self.results.borrow_mut().all.warnings;
+        warnings.extend((!warnings.contains(&text)).then_some(text));
     }
 
     fn say(&self, line: &str) {
@@ -344,45 +405,40 @@ fn delay(point: &Point, time: Duration) -> Schedule {
     Schedule::at_request(point, false, vec![(Duration::ZERO, Action::DelayRequest(time, requests))])
 }
 
-fn given_up(run: &Trial) -> usize {
-    run.calls.iter().filter(|call| call.has_given_up()).count()
-}
-
 /// Checks that a run without faults can be compared with others. So many have passed before it.
 fn clean(run: Trial, passed: usize) -> Result<Trial, Error> {
-    let why = match run.end.code {
-        None => format!(
+    let mut why = match (run.code, &run.check) {
+        (None, _) => format!(
             "the test did not end within {:.1?} without faults; it must exit, or needs a longer --timeout",
             run.length
         ),
-        Some(127) => "the command, or one that it calls, was not found".to_owned(),
-        Some(code @ 1..) if passed > 0 => format!(
-            "the test sometimes fails without faults, with the exit code {code}; fix that first"
-        ),
-        Some(code @ 1..) => {
-            format!("the test fails without faults, with the exit code {code}; fix that first")
+        (Some(127), _) => "the command, or one that it calls, was not found".to_owned(),
+        (Some(code @ 1..), _) => {
+            let often = if passed > 0 { "sometimes " } else { "" };
+            format!(
+                "the test {often}fails without faults, with the exit code {code}; fix that first"
+            )
         }
-        Some(0) if run.calls.is_empty() => {
-            "the test sent no request; let it use $ETCDCTL_ENDPOINTS or give --client-ports. \
-            The packages for Python, Node.js and Go need the option attach. A closure in Rust can use `Cluster::connect`"
-                .to_owned()
+        (_, Some(output)) => format!("--check fails without faults ({output}); fix that first"),
+        _ if run.calls.is_empty() && passed > 0 => {
+            format!("the test sent requests only in its first run. {SHARED}")
         }
-        Some(0) if run.is_too_long => {
+        _ if run.is_too_long => {
             format!(
                 "the test sends more than {CALLS_MAX} requests or {} MiB; explore a part of it",
                 BYTES_MAX >> 20
             )
         }
-        Some(0) => return Ok(run),
+        _ if run.calls.is_empty() && run.has_framework => {
+            "the test sent no request outside of its set-up and clean-up".to_owned()
+        }
+        _ if run.calls.is_empty() => String::new(),
+        _ => return Ok(run),
     };
-    let output: String =
-        last_lines(&run.end.output).lines().map(|line| format!("\n| {line}")).collect();
+    if run.calls.is_empty() && passed == 0 && run.code != Some(127) && !run.has_framework {
+        let start = if why.is_empty() { "the test" } else { ". It" };
+        why += &format!("{start} sent no request; {GIVE_ENDPOINTS}");
+    }
+    let output: String = run.output.shown().lines().map(|line| format!("\n| {line}")).collect();
     Err(Error::Untested(why + &output))
-}
-
-fn last_lines(output: &str) -> String {
-    let lines: Vec<&str> = output.trim_end().lines().rev().take(OUTPUT_LINES_MAX).collect();
-    let lines =
-        lines.iter().rev().map(|line| line.chars().take(LINE_CHARS_MAX).collect::<String>());
-    lines.collect::<Vec<_>>().join("\n")
 }

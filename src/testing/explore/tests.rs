@@ -5,34 +5,35 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::Closure;
 use super::calls::Call;
-use super::data::{Expected, Facts};
+use super::data::{self, Facts};
 use super::known::Known;
 use super::mask::Mask;
 use super::outcome::{Exploration, Report, Symptom, Verdict};
-use super::plan::{Fault, Plan, plans};
-use super::trial::{self, End, TrialReader};
+use super::plan::{Fault, Plan, plans, usual_kinds};
+use super::trial::{self, Settings, TrialReader};
 use crate::testing::Cluster;
 use crate::testing::actions::method::Method;
-use crate::testing::trace::Entry;
+
 use crate::testing::trace::file::replay;
 
 /// Reads `key=value key=value`.
 fn facts(text: &str) -> Facts {
-    let entry = |pair: &str| {
-        let (key, value) = pair.split_once('=').unwrap();
-        Entry { key: key.to_owned().into(), value: value.to_owned().into(), has_lease: false }
-    };
-    Facts::new(text.split_whitespace().map(entry).collect::<Vec<_>>().iter())
+    let mut facts = Facts::default();
+    for (key, value) in text.split_whitespace().map(|pair| pair.split_once('=').unwrap()) {
+        facts.add(key.as_bytes(), value.as_bytes(), true);
+    }
+    facts
 }
 
 fn differences(clean: &[&str], other: &str) -> Vec<String> {
     let clean: Vec<Facts> = clean.iter().map(|run| facts(run)).collect();
     let mask = Mask::new(clean.iter().map(Facts::names));
-    let found = Expected::new(&mask, &Vec::from_iter(&clean)).differences(&mask, &facts(other));
+    let found = data::differences(&mask, &Vec::from_iter(&clean), &facts(other));
     found
         .into_iter()
-        .map(|one| format!("{}: -{} +{}", one.subject, one.missing, one.extra))
+        .map(|one| format!("{:?} {}: -{} +{}", one.change, one.subject, one.missing, one.extra))
         .collect()
 }
 
@@ -43,29 +44,36 @@ fn only_what_is_the_same_in_the_clean_runs_is_compared() {
     let raced = ["w1/j1=a w2/j2=a", "w2/j1=a w1/j2=a"];
     let map = [r#"m={"x9":{"n":1}}"#, r#"m={"y4":{"n":1}}"#];
     for (clean, other, expected) in [
-        (&["n=5", "n=5"], "n=6", &[r#"n: -"5" +"6""#][..]),
+        (&["n=5", "n=5"], "n=6", &[r#"More n: -"5" +"6""#][..]),
         (&["n=5", "n=4"], "n=6", &[]),
-        (&["a=1 b=1"; 2], "b=1 c=1", &["*: - +c", "a: -a +"]),
+        (&["a=1 b=1"; 2], "b=1 c=1", &["New *: - +c", "Other a: -a +"]),
         (&random, r#"j/-11-e2_={"at":7,"n":1}"#, &[]),
-        (&random, r#"j/11-e2={"n":2,"at":7}"#, &["j/* .n: -1 +2"]),
+        (&random, r#"j/11-e2={"n":2,"at":7}"#, &["More j/* .n: -1 +2"]),
         (
             &random,
             r#"j/11-e2={"n":1,"at":7} j/12={"n":1,"at":8}"#,
-            &["j/*: - +2 keys like j/*, not 1"],
+            &["More j/*: - +2 keys like j/*, not 1"],
         ),
         (&series, "j/1=a", &[]),
-        (&series, "j/1=a j/2=b", &[r#"j/*: - +"b""#]),
+        (&["j/1=a j/2=b j/3=c"; 2], "j/1=a j/3=c", &["Other j/*: -j/2 +"]),
+        (
+            &["n=2 j/01=a j/02=b"; 2],
+            "n=3 j/02=a j/03=b",
+            &["Renamed j/*: -j/01 +j/03", r#"Renamed n: -"2" +"3""#],
+        ),
+        (&["n=1 j/1=a j/2=b"; 2], "n=2 j/1=a j/2=b", &[r#"More n: -"1" +"2""#]),
+        (&series, "j/1=a j/2=b", &[r#"Other j/*: - +"b""#]),
         (&raced, "w1/j1=a w1/j2=a", &[]),
-        (&raced, "w1/j1=a", &["w*/j*: -1 of 2 keys like w*/j* +"]),
+        (&raced, "w1/j1=a", &["Other w*/j*: -1 of 2 keys like w*/j* +"]),
         (&map, r#"m={"z0":{"n":1}}"#, &[]),
-        (&["l=[1,2]", "l=[2,1]"], "l=[1,2,2]", &["l [].length: -2 +3"]),
+        (&["l=[1,2]", "l=[2,1]"], "l=[1,2,2]", &["More l [].length: -2 +3"]),
     ] {
         assert_eq!(differences(clean, other), expected, "{clean:?} and {other}");
     }
 }
 
 #[test]
-fn the_first_and_the_last_of_similar_requests_get_faults() {
+fn the_faults_take_turns_and_the_first_and_the_last_of_similar_requests_come_first() {
     let call = |method, key: String| {
         let (key, is_write) = (Bytes::from(key), method == Method::Put);
         let (ranges, value) = (vec![(key.clone(), Bytes::new())], is_write.then(Bytes::new));
@@ -79,8 +87,13 @@ fn the_first_and_the_last_of_similar_requests_get_faults() {
             .collect()
     };
     let runs = [calls("7"), calls("8")];
-    let plans =
-        plans(&runs[0], &Mask::new(runs.iter().map(|run| run.iter().map(|call| &call.key[..]))));
+    let mask = Mask::new(runs.iter().map(|run| run.iter().map(|call| &call.key[..])));
+    let (plans, _) = plans(&runs[0], &mask, &usual_kinds());
+    let first = Vec::from_iter(plans.iter().take(6).map(|plan| plan.fault));
+    assert_eq!(
+        first,
+        [Fault::Lose, Fault::Fail, Fault::Fail, Fault::Fail, Fault::Kill, Fault::Late]
+    );
     let of = |fault| {
         plans
             .iter()
@@ -92,7 +105,7 @@ fn the_first_and_the_last_of_similar_requests_get_faults() {
         "at the 1st put below jobs/: lose-response",
         "at the 100th put below jobs/: lose-response",
     ];
-    assert!(of(Fault::Lose) == lost && plans[0].fault == Fault::Lose, "{:?}", of(Fault::Lose));
+    assert!(of(Fault::Lose)[..2] == lost && of(Fault::Lose).len() == 100, "{:?}", of(Fault::Lose));
     assert!(
         of(Fault::Fail)
             .contains(&"at the 100th range below a%20b: fail-request leader-changed".into())
@@ -107,10 +120,12 @@ fn report(subject: &str) -> Report {
             kind: "other-data",
             subject: subject.into(),
             text: subject.into(),
+            origin: String::new(),
         }],
         request: subject.into(),
         fault: "",
         next: vec![subject.into()],
+        clean: vec![subject.into()],
         output: subject.into(),
         schedule: "at the 1st put: lose-response".into(),
         length: Default::default(),
@@ -134,6 +149,9 @@ fn the_known_file_is_read_as_people_save_it_and_only_grows() {
         format!("{text}\r\nfailed at the 1st put: lose-response\r\n")
     );
     assert_eq!(Known::read(&path).unwrap().failed.len(), 1);
+    let exact = Known::parse("Accept Exactly other-data jobs/*".to_owned()).unwrap();
+    let accepts = |subject| exact.accepts(&report(subject).symptoms[0]);
+    assert!(accepts("jobs/*") && !accepts("jobs/paid") && !accepts("jobs/* .n"));
     for line in ["accept hang", "failed at 1s: heal", "acept hang a", "accept otherdata a"] {
         assert!(Known::parse(format!("\n{line}")).err().unwrap().starts_with("line 2"), "{line}");
     }
@@ -158,14 +176,23 @@ fn the_text_of_a_test_stays_text() {
 async fn a_saved_trace_tells_the_same_as_its_run() {
     let directory = tempfile::tempdir().unwrap();
     let builder = Cluster::builder().members(1).save_traces(directory.path());
-    let test = async |cluster: &Arc<Cluster>, _| {
+    let test = async |cluster: &Cluster| {
         let etcd = cluster.connect(0);
         etcd.put("a", vec![0xff, 0]).await.unwrap_err();
-        etcd.put("b\n", "\"é\"").await.unwrap();
-        Ok(End { code: Some(0), output: "done".to_owned() })
+        cluster.journal.printed(b"done", true);
+        etcd.put("b\n", "\"é\"").await.map(drop)
     };
-    let schedule = "at the 1st put: lose-response".parse().unwrap();
-    let run = trial::run(&builder, &test, Some(&schedule), false, Duration::MAX).await.unwrap();
+    let set_up =
+        async |cluster: &Arc<Cluster>| Ok(Closure { test: &test, cluster: Arc::clone(cluster) });
+    let schedule = Some(&"at the 1st put: lose-response".parse().unwrap());
+    let settings = Settings {
+        builder: &builder,
+        schedule,
+        advances: false,
+        has_fields: true,
+        limit: Duration::MAX,
+    };
+    let run = trial::run(&set_up, settings).await.unwrap();
     let mut reader = TrialReader::default();
     replay(&std::fs::read_to_string(directory.path().join("1.jsonl")).unwrap(), &mut reader);
     for trial in [run, reader.finish()] {
@@ -181,7 +208,7 @@ async fn a_saved_trace_tells_the_same_as_its_run() {
             [(&b"a"[..], &[0xff, 0][..], true), (b"b\n", "\"é\"".as_bytes(), false)]
         );
         assert_eq!(trial.timeline.steps(), ["at the 1st put below a: lose-response"]);
-        assert_eq!((trial.end.code, &*trial.end.output), (Some(0), "done"));
+        assert_eq!((trial.code, trial.output.text()), (Some(0), "done"));
         assert!(trial.data.unwrap().names().any(|name| name == b"a"));
     }
 }

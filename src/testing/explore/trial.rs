@@ -11,16 +11,21 @@ use tokio::sync::oneshot;
 
 use super::calls::{Call, Calls};
 use super::data::Facts;
+use super::output::Output;
+use super::plan::{Fault, Plan};
+use crate::error::Error as Refusal;
 use crate::invariant::Must as _;
 use crate::os::task;
 use crate::pb::etcdserverpb::RangeRequest;
 use crate::pb::mvccpb::KeyValue;
+use crate::testing::actions::Action;
 use crate::testing::cluster::Cluster;
 use crate::testing::cluster::builder::Builder;
 use crate::testing::error::Error;
 use crate::testing::schedule::Schedule;
 use crate::testing::timeline::Timeline;
-use crate::testing::trace::{Entry, Event, Reader};
+use crate::testing::timeline::clients::Held;
+use crate::testing::trace::{Entry, Event, Exception, Reader};
 
 /// Time for the cluster to recover after the test, and to list its keys.
 const DATA_TIME_MAX: Duration = Duration::from_secs(30);
@@ -30,24 +35,38 @@ const PAGES_MAX: usize = 1000;
 /// Nobody reads the results of the probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// How a test has ended.
-#[derive(Debug, Default)]
-pub struct End {
-    /// `None` if it hangs.
-    pub code: Option<u8>,
-    /// The end of what it has printed.
-    pub output: String,
+/// A test that is set up on a cluster. It writes its output to the journal of that cluster.
+pub trait Test {
+    /// Runs the part that gets faults. Returns its exit code, or `None` if it still runs after this time.
+    fn run(&mut self, limit: Duration) -> impl Future<Output = Result<Option<u8>, Error>>;
+
+    /// Ends it, after the faults.
+    fn clean_up(self) -> impl Future<Output = ()>;
 }
 
-/// Runs a test for at most this time.
-pub(super) trait Subject: AsyncFn(&Arc<Cluster>, Duration) -> Result<End, Error> {}
-
-impl<F: AsyncFn(&Arc<Cluster>, Duration) -> Result<End, Error>> Subject for F {}
+/// How to run a test.
+#[derive(Clone, Copy)]
+pub(super) struct Settings<'a> {
+    pub(super) builder: &'a Builder,
+    pub(super) schedule: Option<&'a Schedule>,
+    /// Whether the test begins at a later revision than usual.
+    pub(super) advances: bool,
+    /// Whether JSON values are split into their fields.
+    pub(super) has_fields: bool,
+    pub(super) limit: Duration,
+}
 
 /// A run that has ended.
 #[derive(Default)]
 pub(super) struct Trial {
-    pub(super) end: End,
+    /// `None` if it hangs.
+    pub(super) code: Option<u8>,
+    pub(super) output: Output,
+    /// Whether a test framework has told how it ended, and with which exception.
+    pub(super) has_framework: bool,
+    pub(super) exception: Option<Exception>,
+    /// The output of a check that has failed.
+    pub(super) check: Option<String>,
     pub(super) length: Duration,
     pub(super) timeline: Timeline,
     /// In the order in which they were sent.
@@ -63,87 +82,137 @@ pub(super) struct Trial {
     pub(super) deleted: Facts,
 }
 
-/// Reads the trace of a run. What happens after the end of the test counts only for its data.
+/// Where a fault has met a run.
+#[derive(Clone, Copy)]
+pub(super) struct Met<'a> {
+    pub(super) call: &'a Call,
+    /// The calls that began later, or were in progress.
+    pub(super) later: &'a [Call],
+}
+
+impl Trial {
+    /// A test framework's output is not the answer of the test.
+    pub(super) fn answer(&self) -> BTreeSet<String> {
+        if self.has_framework { BTreeSet::new() } else { self.output.answer() }
+    }
+
+    /// The number of calls whose client has not waited for their response.
+    pub(super) fn given_up(&self) -> usize {
+        self.calls.iter().filter(|call| call.has_given_up()).count()
+    }
+
+    /// `None` if the fault has met nothing.
+    pub(super) fn met(&self, plan: &Plan) -> Option<Met<'_>> {
+        let Trial { timeline, calls, .. } = self;
+        let action = timeline.actions().iter().find(|action| action.is_scheduled)?;
+        let mut spans = timeline.clients().iter().flat_map(|client| &client.spans);
+        let has_met = match plan.fault {
+            Fault::Cancel => timeline.has_met_clients(),
+            Fault::Compact => {
+                calls.iter().any(|call| call.is_watch() && call.has_error(&[Refusal::Compacted]))
+            }
+            Fault::Expire => spans.any(|span| {
+                span.kind == Held::Session && span.lost.is_some() && span.to > Some(action.at)
+            }),
+            _ => true,
+        };
+        let is_it = |call: &Call| {
+            let has_failed =
+                call.has_error(&[Refusal::Timeout, Refusal::LeaderChanged]) || call.has_given_up();
+            (call.sent..=call.ended).contains(&action.at)
+                && plan.point.requests.concerns(&call.client, &call.ranges)
+                && (has_failed
+                    || [Fault::Cancel, Fault::Compact, Fault::Expire].contains(&plan.fault))
+        };
+        let (call, later) = calls.split_at(calls.iter().position(is_it)?).1.split_first()?;
+        (has_met && timeline.failed_step().is_none()).then_some(Met { call, later })
+    }
+}
+
+/// Reads the trace of a run. The requests of its set-up and of its clean-up do not count.
 #[derive(Default)]
 pub(super) struct TrialReader {
-    timeline: Timeline,
+    trial: Trial,
     calls: Calls,
     began: Option<Duration>,
-    ended: Option<(Duration, End)>,
-    data: Option<Facts>,
+    ended: Option<Duration>,
 }
 
 impl Reader for TrialReader {
     fn read(&mut self, now: Duration, event: &Event) {
+        let trial = &mut self.trial;
         match event {
-            Event::Stored(entries) => self.data = Some(Facts::new(entries.iter())),
-            _ if self.ended.is_some() => return,
-            Event::Started => self.began = self.began.or(Some(now)),
-            Event::Ended { code, output } => {
-                self.ended = Some((now, End { code: *code, output: output.clone() }))
+            Event::Output(text) => trial.output.add(text, false),
+            Event::Answer(text) => trial.output.add(text, true),
+            Event::CheckFailed(output) => trial.check = Some(output.clone()),
+            Event::Stored(entries) => {
+                let data = trial.data.insert(Facts::default());
+                entries
+                    .iter()
+                    .for_each(|one| data.add(&one.key, &one.value, self.calls.has_fields));
             }
+            _ if self.ended.is_some() => return,
+            Event::Started if self.began.is_none() => {
+                self.began = Some(now);
+                self.calls.begin();
+            }
+            Event::Action { is_scheduled: true, .. } => trial.output.note_fault(),
+            Event::TestEnded(exception) => {
+                (trial.has_framework, trial.exception) = (true, exception.clone())
+            }
+            Event::Ended { code, .. } => (self.ended, trial.code) = (Some(now), *code),
             Event::Client { name, seen, .. } => self.calls.record(name, now, seen),
             _ => {}
         }
-        self.timeline.read(now, event);
+        if self.ended.is_none() {
+            trial.timeline.read(now, event);
+        }
     }
 }
 
 impl TrialReader {
+    pub(super) fn new(program: &str, has_fields: bool) -> TrialReader {
+        let mut reader = TrialReader::default();
+        reader.trial.timeline = Timeline::new(program, String::new(), 1);
+        reader.calls.has_fields = has_fields;
+        reader
+    }
+
     pub(super) fn finish(self) -> Trial {
-        let TrialReader { mut timeline, mut calls, began, ended, data } = self;
-        let (now, end) = ended.must("the trace has the end of the test");
-        timeline.finish(now);
-        let length = now.saturating_sub(began.unwrap_or_default());
-        let written = |has_lease| {
-            Facts::new(calls.written.iter().filter(|entry| entry.has_lease == has_lease))
-        };
-        let (is_too_long, written, leased) = (calls.is_full(), written(false), written(true));
-        let keys: BTreeSet<&Bytes> =
-            calls.written.iter().filter(|one| !one.has_lease).map(|one| &one.key).collect();
-        let is_single = |call: &&Call| {
-            call.ranges.iter().all(|(_, end)| end.is_empty()) && keys.contains(&call.key)
-        };
-        let deleted = calls
-            .calls
+        let TrialReader { mut trial, mut calls, began, ended } = self;
+        let now = ended.must("the trace has the end of the test");
+        trial.timeline.finish(now);
+        for silence in trial
+            .timeline
+            .actions()
             .iter()
-            .filter(|call| call.is_removal() && !call.has_failed_comparison)
-            .filter(is_single);
-        let deleted = deleted.map(|call| Entry {
-            key: call.key.clone(),
-            value: Bytes::new(),
-            has_lease: false,
-        });
-        let deleted = Facts::new(deleted.collect::<Vec<_>>().iter());
-        calls.calls.sort_by_key(|call| call.sent);
-        Trial {
-            end,
-            length,
-            timeline,
-            calls: calls.calls,
-            is_too_long,
-            data,
-            written,
-            leased,
-            deleted,
+            .filter(|one| matches!(one.typed, Action::HoldResponse(_)))
+        {
+            calls.give_up(silence.at, now);
         }
+        let (length, is_too_long) =
+            (now.saturating_sub(began.unwrap_or_default()), calls.is_full());
+        let Calls { mut calls, written, leased, .. } = calls;
+        for call in calls.iter().filter(|call| call.is_removal() && !call.has_failed_comparison) {
+            if call.ranges.iter().all(|(_, end)| end.is_empty()) && written.has_key(&call.key) {
+                trial.deleted.add(&call.key, b"", false);
+            }
+        }
+        calls.sort_by_key(|call| call.sent);
+        Trial { length, calls, is_too_long, written, leased, ..trial }
     }
 }
 
-/// `advances`: the test begins at a later revision than usual.
-pub(super) async fn run(
-    builder: &Builder,
-    subject: &impl Subject,
-    schedule: Option<&Schedule>,
-    advances: bool,
-    limit: Duration,
+pub(super) async fn run<T: Test>(
+    set_up: &impl AsyncFn(&Arc<Cluster>) -> Result<T, Error>,
+    Settings { builder, schedule, advances, has_fields, limit }: Settings<'_>,
 ) -> Result<Trial, Error> {
     let cluster = Arc::new(builder.clone().start().await?);
     if advances {
         cluster.advance_revision().await?;
     }
-    let timeline = Timeline::new(cluster.program(), String::new(), 1);
-    let recording = cluster.journal.record(TrialReader { timeline, ..TrialReader::default() });
+    let recording = cluster.journal.record(TrialReader::new(cluster.program(), has_fields));
+    let mut test = set_up(&cluster).await?;
     let (over, is_over) = oneshot::channel::<()>();
     let faults = async {
         if let Some(schedule) = schedule {
@@ -158,14 +227,17 @@ pub(super) async fn run(
     };
     cluster.journal.started();
     // The schedule is polled first, so it counts the first request.
-    let ((), end) = tokio::join!(faults, subject(&cluster, limit).inspect(|_| drop(over)));
-    let End { code, output } = end?;
-    cluster.journal.ended(code, output);
-    if code == Some(0)
-        && let Ok(Some(entries)) = tokio::time::timeout(DATA_TIME_MAX, data(&cluster)).await
-    {
+    let ((), code) = tokio::join!(faults, test.run(limit).inspect(|_| drop(over)));
+    let code = code?;
+    cluster.journal.ended(code, String::new());
+    let stored = async {
+        cluster.quiet().await.ok()?;
+        if code == Some(0) { data(&cluster).await } else { None }
+    };
+    if let Ok(Some(entries)) = tokio::time::timeout(DATA_TIME_MAX, stored).await {
         cluster.journal.write(&Event::Stored(entries));
     }
+    test.clean_up().await;
     let failure = cluster.failure();
     // Its end takes time, in which other runs must go on.
     let _ = task::spawn_blocking(move || drop(cluster)).await;
@@ -174,9 +246,8 @@ pub(super) async fn run(
     Ok(reader.finish())
 }
 
-/// The keys without leases, after late writes have had their effect.
+/// The keys without leases.
 async fn data(cluster: &Cluster) -> Option<Vec<Entry>> {
-    cluster.quiet().await.ok()?;
     let (admin, mut entries) = (cluster.admin().await.ok()?, Vec::new());
     let mut request = RangeRequest {
         key: "\0".into(),
@@ -189,7 +260,7 @@ async fn data(cluster: &Cluster) -> Option<Vec<Entry>> {
         for kv in page.kvs {
             let KeyValue { key, value, lease, .. } = KeyValue::decode(kv).ok()?;
             request.key = Bytes::from([&key[..], b"\0"].concat());
-            entries.extend((lease == 0).then_some(Entry { key, value, has_lease: false }));
+            entries.extend((lease == 0).then_some(Entry { key, value }));
         }
         if !page.more {
             return Some(entries);

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::mem::{Discriminant, discriminant};
 use std::time::Duration;
 
+use crate::testing::error::GIVE_ENDPOINTS;
 use crate::testing::recovery::{CALM, Problem, Recovery, SUCCESSES_MIN, Symptom};
 use crate::testing::trace::seen::Seen;
 use crate::testing::trace::{Event, Expected, Reader, UNNAMED};
@@ -178,6 +179,9 @@ impl Judge {
         let Probes { all, failed, output, .. } = &self.probes;
         let limit = self.expected.start_max;
         match (self.exit, self.ready) {
+            (Some((_, code)), _) if self.answered.is_none() => Some(format!(
+                "the service exited with {code} before its first request; {GIVE_ENDPOINTS}"
+            )),
             (Some((_, code)), _) => Some(format!(
                 "the service exited with {code} before any fault; it must keep running"
             )),
@@ -187,7 +191,7 @@ impl Judge {
             )),
             (_, None) if now > self.started? + limit => Some(match self.answered {
                 None => format!(
-                    "the service sent no request within {limit:?}{}; let it use $ETCDCTL_ENDPOINTS, or give --client-ports",
+                    "the service sent no request within {limit:?}{}; {GIVE_ENDPOINTS}",
                     last_words(output)
                 ),
                 Some(_) => format!(

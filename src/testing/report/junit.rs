@@ -21,7 +21,7 @@ pub(crate) enum Result {
     Failure(String, String),
     /// It could not be judged.
     Error(String, String),
-    Skipped(String),
+    Skipped(String, String),
 }
 
 /// A file with the tests of this command of kvorum, which has run the user's `command`.
@@ -36,7 +36,7 @@ pub(crate) fn suite(class: &str, command: &str, length: Duration, cases: Vec<Cas
             Result::Passed => String::new(),
             Result::Failure(message, text) => element("failure", &mut failures, message, text),
             Result::Error(message, text) => element("error", &mut errors, message, text),
-            Result::Skipped(message) => element("skipped", &mut skipped, message, ""),
+            Result::Skipped(message, text) => element("skipped", &mut skipped, message, text),
         };
         if !output.is_empty() {
             inner += &format!("<system-out>{}</system-out>", escaped(output));

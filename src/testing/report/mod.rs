@@ -26,6 +26,24 @@ const MAX_DISTURBANCES: usize = 10_000;
 const MAX_ROWS: usize = 500;
 
 impl Timeline {
+    /// The report as JUnit XML, with one test case.
+    pub fn to_junit(&self) -> String {
+        let (command, output) = self.command.clone().unwrap_or_default();
+        let result = match self.verdict() {
+            verdict if verdict.has_passed => junit::Result::Passed,
+            verdict => {
+                let details = format!(
+                    "{}--schedule '{}'",
+                    self.summary(),
+                    self.schedule().replace('\n', "; ")
+                );
+                junit::Result::Failure(verdict.reason, details)
+            }
+        };
+        let case = junit::Case { name: "faults".to_owned(), length: self.length(), result, output };
+        junit::suite("run", &command, self.length(), vec![case])
+    }
+
     /// The findings, a line for each client, and what each fault has met if there are clients.
     pub fn summary(&self) -> String {
         let faults =

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{Event, Reader, Situation};
+use super::{Event, Exception, Reader, Situation};
 
 /// See the module documentation. Clones are the same.
 #[derive(Clone, Default)]
@@ -68,9 +68,20 @@ impl Journal {
         self.write(&Event::Started);
     }
 
-    /// Records what it has printed.
-    pub fn printed(&self, output: &[u8]) {
-        self.write(&Event::Output(String::from_utf8_lossy(output).into_owned()));
+    /// Records what it has printed. Its standard output is its answer.
+    pub fn printed(&self, output: &[u8], is_answer: bool) {
+        let text = String::from_utf8_lossy(output).into_owned();
+        self.write(&if is_answer { Event::Answer(text) } else { Event::Output(text) });
+    }
+
+    /// Records what its test framework says about the end of the test.
+    pub fn test_ended(&self, exception: Option<Exception>) {
+        self.write(&Event::TestEnded(exception));
+    }
+
+    /// Records the last line of a check that has failed.
+    pub fn check_failed(&self, line: String) {
+        self.write(&Event::CheckFailed(line));
     }
 
     /// Records its exit code, or that it hangs, and the end of its output.

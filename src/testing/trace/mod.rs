@@ -36,7 +36,12 @@ pub(crate) trait Reader: Send {
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Event {
     /// A client has done something at a member.
-    Client { name: Arc<str>, member: usize, library: Option<Library>, seen: Seen },
+    Client {
+        name: Arc<str>,
+        member: usize,
+        library: Option<Library>,
+        seen: Seen,
+    },
     /// A lease has ended, and no client has asked for that.
     Expired(i64),
     /// The store has gone back to a snapshot.
@@ -44,17 +49,39 @@ pub(crate) enum Event {
     /// It lasts until the next one.
     Situation(Situation),
     /// An action begins. `member` is the one that `leader` or `follower` means.
-    Action { number: u64, action: Action, member: Option<usize>, is_scheduled: bool },
+    Action {
+        number: u64,
+        action: Action,
+        member: Option<usize>,
+        is_scheduled: bool,
+    },
     /// The action with this number has had its effect, or has failed.
-    Effect { number: u64, error: Option<String> },
+    Effect {
+        number: u64,
+        error: Option<String>,
+    },
     /// The fault of the last such action has met something. A fault of requests has the point of its request.
-    Met { action: Action, what: String, point: Option<String> },
+    Met {
+        action: Action,
+        what: String,
+        point: Option<String>,
+    },
     /// A schedule begins. These steps wait for a request.
-    Schedule { awaiting: Vec<String> },
+    Schedule {
+        awaiting: Vec<String>,
+    },
     /// The request of such a step has come. `repeat` has the step and its actions, unless it has only a fault of requests.
-    Reached { step: String, repeat: Option<(String, Vec<Action>)> },
+    Reached {
+        step: String,
+        repeat: Option<(String, Vec<Action>)>,
+    },
     /// A request with which a schedule measures the cluster has ended.
-    Measured { kind: String, member: Option<String>, took: Duration, error: Option<String> },
+    Measured {
+        kind: String,
+        member: Option<String>,
+        took: Duration,
+        error: Option<String>,
+    },
     /// The program under test has started.
     Started,
     /// What `failover` expects of it.
@@ -62,13 +89,24 @@ pub(crate) enum Event {
     /// It has become ready.
     Ready,
     /// A script that uses it has ended. A failure has the end of its output.
-    Probe { took: Duration, failure: Option<String> },
+    Probe {
+        took: Duration,
+        failure: Option<String>,
+    },
     /// The machine has held this process up for so long.
     Stalled(Duration),
-    /// It has printed this.
+    /// It has printed this to standard error, or to standard output.
     Output(String),
+    Answer(String),
+    /// Its test framework says that the test has ended, before its clean-up.
+    TestEnded(Option<Exception>),
+    /// A script that checks its result has failed, with this last line.
+    CheckFailed(String),
     /// It has ended with this exit code, or hangs. `output` is the end of what it has printed.
-    Ended { code: Option<u8>, output: String },
+    Ended {
+        code: Option<u8>,
+        output: String,
+    },
     /// These keys are in the store afterwards.
     Stored(Vec<Entry>),
 }
@@ -132,10 +170,29 @@ pub enum Lane {
     Client(String),
 }
 
-/// A key with a value.
+/// A key without a lease, with its value.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) key: Bytes,
     pub(crate) value: Bytes,
-    pub(crate) has_lease: bool,
+}
+
+/// What has ended a test.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Exception {
+    /// Its kind.
+    pub raised: Raised,
+    /// Its place and its message.
+    pub text: String,
+}
+
+/// The kinds of [`Exception`].
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub enum Raised {
+    /// The test has found a wrong result.
+    Assertion,
+    /// A mistake that the runtime detects, or an exception that has ended a thread.
+    Crash,
+    /// Any other one, which may only pass an error on.
+    Error,
 }

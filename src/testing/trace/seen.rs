@@ -29,6 +29,9 @@ pub(crate) struct Request {
     pub(crate) writes_otherwise: bool,
     /// Whether it reads without asking the leader.
     pub(crate) is_serializable: bool,
+    /// The time that its client has said it will wait.
+    #[serde(default)]
+    pub(crate) deadline: Option<Duration>,
     /// That of the whole request.
     pub(crate) checksum: u32,
     /// All keys and ends of ranges in it.

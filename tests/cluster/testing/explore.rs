@@ -66,7 +66,7 @@ async fn random_keys_times_revisions_and_races_get_no_report() {
 }
 
 #[tokio::test]
-async fn an_ignored_error_and_a_late_write_leave_other_data() {
+async fn an_ignored_error_is_a_bug_and_a_late_plain_put_is_a_note() {
     let ignored =
         explore("fail-request", async |etcd| etcd.put("a", "1").await.map(drop).or(Ok(()))).await;
     assert_reports(
@@ -79,7 +79,21 @@ async fn an_ignored_error_and_a_late_write_leave_other_data() {
         put(&etcd, "job", r#"{"state":"done"}"#).await;
         Ok(())
     });
-    assert_reports(&late.await, "at the 1st put below job: late-write", r#"job .state is "begun""#);
+    let late = late.await;
+    assert!(late.has_passed() && late.notes[0].example.contains("begun"), "{late}");
+}
+
+#[tokio::test]
+async fn a_skipped_id_is_a_note() {
+    let found = explore("lose-response", async |etcd| {
+        let mut id = 1;
+        while etcd.put("next", id.to_string()).await.is_err() {
+            id += 1;
+        }
+        etcd.put(format!("orders/{id}"), "book").await.map(drop)
+    });
+    let found = found.await;
+    assert!(found.has_passed() && found.plans[0].1 == Verdict::Noted, "{found}");
 }
 
 #[tokio::test]

@@ -13,6 +13,9 @@ const BUG_SECONDS: &str = "150";
 /// Longer than the first fault.
 const TWIN_SECONDS: &str = "6";
 
+/// The first plans find these bugs. The others are for similar requests.
+const BUDGET: &str = "--budget=10s";
+
 /// The name of a program, the members of its cluster, the kind of faults, and a part of its message.
 ///
 /// One member needs much less processor time than three.
@@ -86,9 +89,11 @@ fn check(bugs: &[Bug], program: impl Fn(&str) -> Vec<OsString>) {
 
 /// Checks that `explore` reports a bug without the program's own check, and not its twin.
 fn explore(program: &[OsString], faults: &str, length: &str, message: &str) {
-    let (code, output) = run("explore", &["--faults", faults], program, &["--no-check", length]);
+    let (code, output) =
+        run("explore", &["--faults", faults, BUDGET], program, &["--no-check", length]);
     assert!(code == Some(1) && output.contains(message), "{program:?}: {output}");
-    let (code, output) = run("explore", &["--faults", faults], program, &["--fixed", length]);
+    let (code, output) =
+        run("explore", &["--faults", faults, BUDGET], program, &["--fixed", length]);
     assert_eq!(code, Some(0), "the twin of {program:?} is reported:\n{output}");
 }
 

@@ -309,7 +309,7 @@ fn a_schedule_ends_with_a_report() {
 
     for (arguments, expected) in [
         (&["--schedule=at 1s: kil leader"][..], "line 1 of the schedule"),
-        (&["--schedule=at 1s: heal", "--report=report.txt"], ".html, .json or .svg"),
+        (&["--schedule=at 1s: heal", "--report=report.txt"], ".html, .json, .svg or .xml"),
         (&["--report=report.html"], "--report needs a --schedule"),
     ] {
         let (code, _, error) = run(arguments);

@@ -1,8 +1,10 @@
 //! `kvorum test-cluster explore`: its exit codes and files, and that `run` repeats its schedules.
 
 use std::fs;
+use std::process::Command;
 
 use super::common::judge;
+use super::common::server::kvorum;
 use super::json_file;
 use super::run::{text, with_script};
 
@@ -18,7 +20,8 @@ fn a_report_can_be_repeated_and_accepted() {
     let output = with_script("explore", path, &flags, COUNTER);
     let printed = text(&output.stdout);
     assert!(output.status.code() == Some(1) && printed.contains(r#"n is "2""#), "{output:?}");
-    assert!(fs::read_to_string(path.join("r.xml")).unwrap().contains(r#"tests="3" failures="3""#));
+    let junit = fs::read_to_string(path.join("r.xml")).unwrap();
+    assert!(junit.contains(r#"tests="3" failures="3""#), "{junit}");
     assert!(fs::read_to_string(path.join("r.html")).unwrap().contains("Report 1: other-data n"));
 
     let check = format!("{COUNTER}; [ $(ctl get n --print-value-only) = 1 ] || exit 7");
@@ -28,6 +31,19 @@ fn a_report_can_be_repeated_and_accepted() {
         let is_named = text(&output.stderr).contains(&format!("--schedule '{schedule}'"));
         assert!(output.status.code() == Some(7) && is_named, "{schedule}: {output:?}");
     }
+
+    let repeat = printed.lines().find_map(|line| line.trim().strip_prefix("repeat:")).unwrap();
+    let repeat = repeat.trim().replacen("kvorum", "\"$KVORUM\"", 1);
+    let output = Command::new("sh")
+        .args(["-c", &repeat])
+        .env("KVORUM", kvorum())
+        .current_dir(path)
+        .output()
+        .unwrap();
+    assert!(
+        output.status.code() == Some(1) && text(&output.stdout).contains("1 tried"),
+        "{output:?}"
+    );
 
     // The earlier failure comes first, although its kind is not selected.
     let accept = printed.lines().find_map(|line| line.trim().strip_prefix("to accept:")).unwrap();
@@ -44,13 +60,28 @@ fn the_exit_code_tells_what_was_found() {
     let directory = tempfile::tempdir().unwrap();
     let alone = r#"mkdir taken; ctl put a 1 || :; sleep 0.5; rmdir taken"#;
     for (flags, script, code, part) in [
-        (&["--faults=lose-response"][..], "ctl put a 1", 0, "1 passed the error on"),
+        (&["--faults=lose-response"][..], "ctl put a 1", 0, "undecided, in 1 plan"),
         (&["--faults=lose-response"], alone, 0, "one after the other"),
         (&["--faults=lose-response", "--timeout=5s"], "ctl put a 1 || sleep 600", 1, "hang put a"),
-        (&[], "echo broken; exit 3", 125, "with the exit code 3; fix that first\n| broken"),
+        (
+            &[],
+            "ctl get a; echo broken; exit 3",
+            125,
+            "with the exit code 3; fix that first\n| broken",
+        ),
         (&[], "true", 125, "sent no request"),
+        (&[], "false", 125, "fix that first. It sent no request; let it use"),
+        (&["--faults=lose-response", "--strict"], "ctl put a 1", 1, "request timed out"),
+        (&["--faults=hold-response"], "ctl --command-timeout=1s put a 1", 0, "deadline exceeded"),
+        (&["--faults=lose-response"], "ctl put a 1 || kill -SEGV $$", 1, "crash put a"),
+        (&["--schedule=at 1s: heal"], "true", 2, "is no plan"),
         (&["--faults=watchers"], "ctl put a 1", 125, "nothing was tested"),
-        (&["--budget=1ms"], "ctl put a 1", 125, "4 left"),
+        (
+            &["--budget=1ms", "--faults=lose-response,kill"],
+            "ctl put a 1",
+            125,
+            "incomplete: 2 of 2 plans",
+        ),
         (&["--faults=pause"], "true", 2, "no kind of faults \"pause\""),
         (&["--report=r.svg"], "true", 2, ".xml"),
         (&["--shrink"], "true", 2, "not for `explore`"),
@@ -64,6 +95,115 @@ fn the_exit_code_tells_what_was_found() {
         );
     }
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+}
+
+/// Scripts that call `log` after an error. Each has its fault, its report if it has a bug, and an assertion.
+#[test]
+fn neither_the_wording_of_a_log_nor_an_assertion_changes_a_report() {
+    let get = |key| format!("$(ctl get {key} --print-value-only)");
+    let (n, journal) = (get("n"), get("journal"));
+    for (fault, script, report, assertion) in [
+        (
+            "lose-response",
+            format!("until n={n} && ctl put n $((n + 1)); do log; done"),
+            Some("other-data n"),
+            format!("[ {n} = 1 ]"),
+        ),
+        (
+            "fail-request",
+            format!(
+                "until ctl put journal a; do :; done; old={journal} || log; until ctl put journal $old,b; do :; done"
+            ),
+            Some("other-data journal"),
+            format!("until new={journal}; do :; done; [ $new = a,b ]"),
+        ),
+        (
+            "lose-response",
+            "until ctl put a 1; do log; done; v=$(ctl get a -w fields | grep Version); echo $v"
+                .to_owned(),
+            Some("put a"),
+            "[ \"${v##* }\" = 1 ]".to_owned(),
+        ),
+        (
+            "lose-response",
+            "ctl put job running || { log; ctl put job failed; exit 1; }".to_owned(),
+            None,
+            format!("[ {} = running ]", get("job")),
+        ),
+        (
+            "lose-response",
+            "i=1; until ctl put a 1; do log; i=$((i + 1)); done; echo attempts: $i".to_owned(),
+            None,
+            ":".to_owned(),
+        ),
+    ] {
+        for (log, assertion) in
+            [("echo etcdserver: request timed out", ":"), ("echo oops >&2", &assertion)]
+        {
+            let script = format!("log() {{ {log}; }}; {script}; {assertion}");
+            let directory = tempfile::tempdir().unwrap();
+            let output =
+                with_script("explore", directory.path(), &[&format!("--faults={fault}")], &script);
+            let printed = text(&output.stdout);
+            let titles = Vec::from_iter(
+                printed.lines().filter_map(|line| line.strip_prefix("  to accept:")),
+            );
+            assert_eq!(output.status.code(), Some(report.is_some().into()), "{script}: {output:?}");
+            assert!(
+                report.is_none_or(|report| titles.len() == 1 && printed.contains(report)),
+                "{script}: {printed}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_check_finds_a_lock_that_a_failed_command_has_left() {
+    let directory = tempfile::tempdir().unwrap();
+    let is_free = r#"--check=[ -z "$("$KVORUM" etcdctl get lock)" ]"#;
+    let has_result = r#"--check=[ -n "$("$KVORUM" etcdctl get work)" ]"#;
+    let work = "ctl put lock me; ctl put work 1; ctl del lock";
+    let careful = format!("trap 'ctl del lock' EXIT; {work}");
+    for (check, script, code) in [(is_free, work, 1), (is_free, &careful, 0), (has_result, work, 0)]
+    {
+        let output =
+            with_script("explore", directory.path(), &["--faults=fail-request", check], script);
+        assert_eq!(output.status.code(), Some(code), "{check} {script}: {output:?}");
+    }
+}
+
+#[test]
+fn a_report_shows_the_output_from_its_fault_on_and_no_old_one_survives() {
+    let directory = tempfile::tempdir().unwrap();
+    let script =
+        format!("seq -f early%g 50; {}; seq 100", COUNTER.replace("do :", "do echo a.go:41"));
+    let flags = ["--faults=lose-response", "--report=r.xml", "--report=r.html"];
+    let printed = text(&with_script("explore", directory.path(), &flags, &script).stdout);
+    assert!(
+        printed.contains("\n             a.go:41\n") && !printed.contains("early1\n"),
+        "{printed}"
+    );
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 2);
+    let cached = "ctl put a 1; if [ ! -e done ]; then touch done; ctl put b 1; fi";
+    let output = with_script("explore", directory.path(), &flags, cached);
+    assert!(
+        output.status.code() == Some(125) && text(&output.stderr).contains("-count=1"),
+        "{output:?}"
+    );
+    assert!(!directory.path().join("r.xml").exists());
+}
+
+#[test]
+#[ignore = "needs etcd: just test-etcd"]
+fn a_failed_read_reaches_a_program_with_the_go_client() {
+    let directory = tempfile::tempdir().unwrap();
+    let etcdctl = judge::find().etcdctl;
+    let script = format!(
+        "ctl put a 1; echo \"a is $({} --command-timeout=1s get a --print-value-only)\"",
+        etcdctl.display()
+    );
+    let output = with_script("explore", directory.path(), &["--faults=fail-request"], &script);
+    assert!(text(&output.stdout).contains("report 1: wrong-answer range a"), "{output:?}");
 }
 
 #[test]

@@ -60,10 +60,12 @@ fn what_cannot_be_judged_does_not_fail_or_pass() {
     for (flags, script, code, part) in [
         (
             &[][..],
-            "echo wrong flag; exit 3",
+            "ctl get a; echo wrong flag; exit 3",
             125,
             "exited with 3 before any fault; it must keep running\n| wrong flag",
         ),
+        (&[], "exit 3", 125, "exited with 3 before its first request; let it use"),
+        (&["--timeout=2h"], "true", 2, "at most 1h"),
         (&["--timeout=1s", "--ready=true"], "sleep 600", 125, "sent no request within 1s"),
         (&["--faults=puase"], "true", 2, "did you mean pause?"),
         (&["--within=0s"], "true", 2, "from 1s to 1h"),

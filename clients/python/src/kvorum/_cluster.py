@@ -365,6 +365,14 @@ class Cluster:
         """Answers that a write timed out, and applies it after the next one to its key."""
         self.do("late-write", *_options(selector))
 
+    def hold_response(self, **selector: Unpack[Selector]) -> None:
+        """Applies a write, and stays silent until its client gives up, or for 7 seconds."""
+        self.do("hold-response", *_options(selector))
+
+    def fail_read(self, **selector: Unpack[Selector]) -> None:
+        """Refuses a read and its repetitions, until its client gives up."""
+        self.do("fail-read", *_options(selector))
+
     def advance_revision(self) -> None:
         """Puts and deletes a key, as another client could."""
         self.do("advance-revision")

@@ -70,12 +70,12 @@ pub(crate) const FLAGS: &[Flag] = &[
     string(
         "schedule",
         "",
-        "faults to cause, such as \"every 10s for 1m: kill leader, after 2s restart all\", or a file or pipe with them; default of run: a random mix",
+        "faults to cause, such as \"every 10s for 1m: kill leader, after 2s restart all\", or a file or pipe with them; default of run: a random mix; for explore: the only plan to try",
     ),
-    string(
+    list(
         "report",
         "",
-        "write the report to this file, as .html, .json or .svg, instead of a table to standard output; for explore and failover: files with commas, as .html, .json or .xml (JUnit)",
+        "write the report to these files, as .html, .json or .xml (JUnit); without explore and failover also as .svg, instead of a table to standard output",
     ),
     string(
         "control",
@@ -96,14 +96,17 @@ pub(crate) const FLAGS: &[Flag] = &[
     string(
         "start",
         "first-request",
-        "for run: when faults begin. first-request: with the command's first request; request: after `kvorum test-cluster start`",
+        "for run and explore: when faults begin. first-request: with the command's first request; request: after `kvorum test-cluster start`",
     ),
     list(
         "faults",
         "",
         "for run, explore and failover: the kinds of faults, such as requests,kill, or changes of the default, such as -pause,+expire-lease",
     ),
-    switch("strict", "for run: fail if there is a finding"),
+    switch(
+        "strict",
+        "for run: fail if there is a finding; for explore: fail if a run is undecided or a plan is left",
+    ),
     switch("shrink", "for run: after a failure, find the few actions that repeat it"),
     uint(
         "parallel",
@@ -129,7 +132,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     string(
         "check",
         "",
-        "for run: a shell command that checks the result after the faults have ended",
+        "for run and explore: a shell command that checks the result after the faults have ended",
     ),
     list(
         "clients",
@@ -194,8 +197,20 @@ const OF_RUN: [&str; 14] = [
     "endpoints-variable",
 ];
 
-const OF_EXPLORE: [&str; 8] =
-    ["faults", "parallel", "timeout", "clients", "endpoints-variable", "report", "budget", "known"];
+const OF_EXPLORE: [&str; 12] = [
+    "faults",
+    "parallel",
+    "timeout",
+    "clients",
+    "endpoints-variable",
+    "report",
+    "schedule",
+    "strict",
+    "start",
+    "check",
+    "budget",
+    "known",
+];
 
 const OF_FAILOVER: [&str; 10] = [
     "faults",
@@ -256,9 +271,9 @@ pub(crate) fn more_help() -> String {
          run gives COMMAND the variables ETCDCTL_ENDPOINTS and KVORUM_TEST_CLUSTER,\n\
          causes faults while it runs, and exits with its exit code. It exits with 124\n\
          after --timeout, and with 125 if no fault met COMMAND or kvorum had trouble.\n\n\
-         explore runs COMMAND without faults, and then once for each fault at each of\n\
-         its requests. It exits with 1 if a run leaves other data, hangs, fails after\n\
-         it has recovered, or has a finding, and with 125 if it could test nothing.\n\n\
+         explore runs COMMAND without faults, and then with one fault at one request in\n\
+         each run. It exits with 1 if a run crashes, hangs, gives a wrong answer or\n\
+         leaves wrong data, and with 125 if it could test nothing.\n\n\
          failover runs the service COMMAND while the leader is killed, paused or cut off\n\
          and stays so. It exits with 1 if the service does not recover, and with 125 if\n\
          it could not be judged.\n\n\
@@ -315,7 +330,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     } else if arguments.before_dashes == Some(0)
         && OF_RUN
             .iter()
-            .chain(&OF_EXPLORE[6..])
+            .chain(&OF_EXPLORE[10..])
             .chain(&OF_FAILOVER[7..])
             .any(|flag| arguments.given.contains(flag))
     {
@@ -324,7 +339,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         ));
     } else if is("report") && words.len() == 1 {
         only(arguments, &[&["control", "report"]], "a report")?;
-        request::report(control, None, report(arguments)?.as_ref(), None).map_err(Failure::new)?;
+        let files = reports(arguments)?;
+        for file in files.iter().map(Some).chain(files.is_empty().then_some(None)) {
+            request::report(control, None, file, None).map_err(Failure::new)?;
+        }
     } else if !words.is_empty() {
         let options = Selector::OPTIONS.map(|(name, _)| name);
         let mut text = words.join(" ");
@@ -353,8 +371,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         let missing =
             || Failure::usage("--control is for a cluster that runs; add an action or --schedule");
         let schedule = schedule(arguments.given("schedule").ok_or_else(missing)?, None)?;
-        let (file, limit) = (report(arguments)?, time(arguments, "max-unavailable")?);
-        request::report(control, Some(&schedule.to_string()), file.as_ref(), limit)
+        let (files, limit) = (reports(arguments)?, time(arguments, "max-unavailable")?);
+        if files.len() > 1 {
+            return Err(Failure::usage(
+                "a schedule on a running cluster has one report; give --report one file",
+            ));
+        }
+        request::report(control, Some(&schedule.to_string()), files.first(), limit)
             .map_err(Failure::new)?;
     } else {
         only(
@@ -385,6 +408,8 @@ fn only(arguments: &Arguments, groups: &[&[&str]], purpose: &str) -> Result<(), 
 
 /// Starts a cluster, and waits for its end.
 fn start(arguments: &Arguments, mode: Mode) -> Result<(), Failure> {
+    // First of all, so that no earlier report survives a failed start.
+    files(arguments).iter().for_each(|file| Report::remove(file));
     let (has_command, is_explored) = (mode != Mode::Serve, mode == Mode::Explore);
     let members = members(if is_explored {
         arguments.given("members").unwrap_or("1")
@@ -409,7 +434,11 @@ fn start(arguments: &Arguments, mode: Mode) -> Result<(), Failure> {
             .then(|| runs::read(arguments, schedule.as_ref(), ports, mode, &builder))
             .transpose()?,
         schedule,
-        report: if is_explored || mode == Mode::Failover { None } else { report(arguments)? },
+        reports: if is_explored || mode == Mode::Failover {
+            Vec::new()
+        } else {
+            reports(arguments)?
+        },
         max_unavailable: time(arguments, "max-unavailable")?,
         log_level: log_level.unwrap_or(LogLevel::Error),
     })
@@ -543,10 +572,21 @@ fn path(arguments: &Arguments, name: &str) -> Option<PathBuf> {
     Some(arguments.get(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-fn report(arguments: &Arguments) -> Result<Option<Report>, Failure> {
-    let report = path(arguments, "report").map(Report::new).transpose().map_err(Failure::usage)?;
-    report.as_ref().map_or(Ok(()), Report::check).map_err(Failure::new)?;
-    Ok(report)
+/// The files of `--report`. A comma is a part of a name unless it follows an extension.
+fn files(arguments: &Arguments) -> Vec<PathBuf> {
+    let text = arguments.get("report");
+    match items(text).all(|name| Path::new(name).extension().is_some()) {
+        true => items(text).map(PathBuf::from).collect(),
+        false => vec![text.into()],
+    }
+}
+
+fn reports(arguments: &Arguments) -> Result<Vec<Report>, Failure> {
+    let report = |path| {
+        let report = Report::new(path).map_err(Failure::usage)?;
+        report.check().map(|()| report).map_err(Failure::new)
+    };
+    files(arguments).into_iter().map(report).collect()
 }
 
 /// The value of a flag with a duration, unless it has none.

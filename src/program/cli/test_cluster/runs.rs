@@ -27,7 +27,7 @@ const KNOWN: &str = "kvorum-explore.txt";
 
 /// Flags that exclude each other, and why.
 const EXCLUSIVE: [(&str, &str, &str); 2] = [
-    ("faults", "schedule", "selects the faults of the random mix"),
+    ("faults", "schedule", "selects kinds of faults"),
     ("ready", "start", "says when faults begin"),
 ];
 
@@ -120,18 +120,32 @@ pub(super) fn read(
         timeout: time(arguments, "timeout")?,
         is_strict: arguments.is_set("strict"),
         shrinks: arguments.is_set("shrink"),
-        explore: (mode == Mode::Explore).then(|| explore(arguments, fixed)).transpose()?,
+        explore: (mode == Mode::Explore)
+            .then(|| explore(arguments, schedule, fixed))
+            .transpose()?,
         failover: (mode == Mode::Failover)
             .then(|| failover(arguments, builder, parallel, [script("ready")?, script("probe")?]))
             .transpose()?,
     })
 }
 
-fn explore(arguments: &Arguments, parallel: Option<usize>) -> Result<Explore, Failure> {
+fn explore(
+    arguments: &Arguments,
+    schedule: Option<&Schedule>,
+    parallel: Option<usize>,
+) -> Result<Explore, Failure> {
     let mut explorer = Explorer::default().budget(time(arguments, "budget")?.unwrap_or_default());
     if let Some(list) = arguments.given("faults") {
         explorer =
             explorer.faults(list).map_err(|error| Failure::usage(format!("--faults: {error}")))?;
+    }
+    if let Some(schedule) = schedule {
+        explorer = explorer
+            .schedule(&schedule.to_string())
+            .map_err(|error| Failure::usage(format!("--schedule: {error}")))?;
+    }
+    if arguments.is_set("strict") {
+        explorer = explorer.strict();
     }
     if let Some(runs) = parallel {
         explorer = explorer.parallel(runs);
@@ -145,14 +159,10 @@ fn explore(arguments: &Arguments, parallel: Option<usize>) -> Result<Explore, Fa
     }
     let reports =
         reports(arguments, [Exploration::to_json, Exploration::to_html, Exploration::to_junit])?;
-    let members = (!arguments.given.contains("members")).then(|| "--members=1".to_owned());
-    let flags = same_flags(arguments, &[]);
-    let repeat = ["kvorum", "test-cluster", "run"]
-        .map(str::to_owned)
-        .into_iter()
-        .chain(members)
-        .chain(flags)
-        .collect();
+    let flags =
+        same_flags(arguments, &["check", "known", "parallel", "start", "strict", "timeout"]);
+    let repeat =
+        ["kvorum", "test-cluster", "explore"].map(str::to_owned).into_iter().chain(flags).collect();
     Ok(Explore { explorer, reports, repeat })
 }
 
@@ -197,10 +207,13 @@ fn reports<T: ToString>(
     arguments: &Arguments,
     formats: [fn(&T) -> String; 3],
 ) -> Result<Vec<Report<T>>, Failure> {
-    let report = |path: &str| {
-        Report::of(path.into(), formats).and_then(|report| report.check().map(|()| report))
-    };
-    items(arguments.get("report")).map(report).collect::<Result<_, _>>().map_err(Failure::usage)
+    let report =
+        |path| Report::of(path, formats).and_then(|report| report.check().map(|()| report));
+    super::files(arguments)
+        .into_iter()
+        .map(report)
+        .collect::<Result<_, _>>()
+        .map_err(Failure::usage)
 }
 
 /// The given flags of the cluster and its clients, and those of `more`, for a command that repeats a failure.

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use kvorum::testing::explore::End;
+use kvorum::testing::explore::Test;
 use kvorum::testing::{Cluster, Error, Exploration, Explorer};
+use tokio::time::timeout;
 
+use super::super::api::Turn;
 use super::super::process::{Output, Process, command_line};
 use super::super::supervisor::Signals;
 use super::super::{Options, Report};
@@ -15,11 +17,14 @@ use super::environment::{Environment, Slots};
 use super::{EXIT_TROUBLE, Runs, cannot_start, interrupted, publish, say, trouble};
 use crate::program::failure::{EXIT_ERROR, Failure};
 
+/// The time for the set-up of a test, for its clean-up, and for `--check`, unless there is a `--timeout`.
+const STEP_MAX: Duration = Duration::from_secs(120);
+
 /// What `explore` needs beyond the command.
 pub(crate) struct Explore {
     pub(crate) explorer: Explorer,
     pub(crate) reports: Vec<Report<Exploration>>,
-    /// The words of `run` with the same cluster and clients.
+    /// The words of the same command without `--faults` and `--schedule`.
     pub(crate) repeat: Vec<String>,
 }
 
@@ -29,12 +34,30 @@ pub(super) async fn run(
     explore: &Explore,
     mut signals: Signals,
 ) -> Result<(), Failure> {
-    let (slots, signal) = (Slots::default(), Cell::new(None));
-    let subject = async |cluster: &Arc<Cluster>, limit| {
-        let environment = Environment::new(options, runs, cluster, &slots)
-            .await
-            .map_err(|failure| Error::Untested(failure.message))?;
-        command(runs, cluster, &environment, limit).await
+    let (slots, signal, checks_failures) = (Slots::default(), Cell::new(None), Cell::new(None));
+    let new = async |cluster: &Arc<Cluster>| {
+        let environment = Environment::new(options, runs, cluster, &slots).await;
+        let environment = environment.map_err(|failure| Error::Untested(failure.message))?;
+        let (cluster, output) = (Arc::clone(cluster), Output::new(false, true).traced(cluster));
+        Ok::<_, Error>(Command {
+            runs,
+            cluster,
+            environment,
+            output,
+            processes: Vec::new(),
+            code: None,
+            checks_failures: false,
+        })
+    };
+    let subject = async |cluster: &Arc<Cluster>| {
+        // A check that fails on an empty store needs a result, which a command that fails cannot give.
+        if runs.check.is_some() && checks_failures.get().is_none() {
+            let empty = new(&Arc::new(options.builder.clone().start().await?)).await?;
+            checks_failures.set(Some(empty.check().await.is_ok()));
+        }
+        let mut command = new(cluster).await?;
+        command.checks_failures = checks_failures.get() == Some(true);
+        command.set_up().await.map(|()| command)
     };
     let explorer = explore.explorer.clone().cluster(options.builder.clone()).progress(say);
     let explored =
@@ -45,42 +68,125 @@ pub(super) async fn run(
     exploration.repeat = command_line(&Vec::from_iter(explore.repeat.iter().map(Into::into)));
     publish(&exploration, &explore.reports);
     match signal.get() {
-        _ if !exploration.reports.is_empty() => Err(Failure::with_code("", EXIT_ERROR)),
-        Some(signal) => Err(interrupted(signal)),
-        None if exploration.has_passed() => Ok(()),
-        None if exploration.plans.is_empty() => {
+        Some(signal) if exploration.reports.is_empty() => Err(interrupted(signal)),
+        _ if exploration.has_failed() && exploration.tried() > 0 => {
+            Err(Failure::with_code("", EXIT_ERROR))
+        }
+        _ if exploration.has_passed() => Ok(()),
+        _ if exploration.plans.is_empty() => {
             Err(trouble("the command has no request for these --faults"))
         }
-        None if exploration.tried() > 0 => {
+        _ if exploration.tried() > 0 => {
             Err(trouble("some plans could not run; try a smaller --parallel"))
         }
-        None => Err(Failure::with_code(
-            "no fault met the command; check --faults and --budget",
+        _ => Err(Failure::with_code(
+            "no fault met the command; check --faults, --schedule and --budget",
             EXIT_TROUBLE,
         )),
     }
 }
 
-/// Runs the command until all of its processes have succeeded, or one has failed.
-async fn command(
-    runs: &Runs,
-    cluster: &Cluster,
-    environment: &Environment<'_>,
-    limit: Duration,
-) -> Result<End, Error> {
-    let (output, mut restart) = (Output::new(false, true).traced(cluster), None);
-    let code = loop {
-        let start = |variables| Process::start(&runs.command, variables, &output, false);
-        let processes = environment.clients.iter().map(start).collect::<Result<Vec<_>, _>>();
-        let mut processes = processes.map_err(cannot_start)?;
-        drop(restart.take());
-        let codes: FuturesUnordered<_> = processes.iter_mut().map(Process::ended).collect();
-        let mut failures = codes.filter(|code| std::future::ready(*code != 0));
-        tokio::select! {
-            biased;
-            request = cluster.restart_request() => restart = Some(request),
-            failure = tokio::time::timeout(limit, failures.next()) => break failure.ok().map(Option::unwrap_or_default),
+/// One run of the command.
+struct Command<'a> {
+    runs: &'a Runs,
+    processes: Vec<Process>,
+    environment: Environment<'a>,
+    cluster: Arc<Cluster>,
+    output: Output,
+    /// `None` until it has ended.
+    code: Option<u8>,
+    checks_failures: bool,
+}
+
+impl Command<'_> {
+    /// Starts its processes, instead of those that run.
+    fn start(&mut self) -> Result<(), Error> {
+        self.processes.clear();
+        let start = |variables| Process::start(&self.runs.command, variables, &self.output, false);
+        self.processes = self
+            .environment
+            .clients
+            .iter()
+            .map(start)
+            .collect::<Result<_, _>>()
+            .map_err(cannot_start)?;
+        Ok(())
+    }
+
+    /// Waits until all processes have succeeded, or one has failed.
+    async fn exited(&mut self) -> u8 {
+        let codes: FuturesUnordered<_> = self.processes.iter_mut().map(Process::ended).collect();
+        codes.filter(|code| std::future::ready(*code != 0)).next().await.unwrap_or_default()
+    }
+
+    fn limit(&self) -> Duration {
+        self.runs.timeout.unwrap_or(STEP_MAX)
+    }
+
+    /// With `--start request`, runs it until that request.
+    async fn set_up(&mut self) -> Result<(), Error> {
+        if !self.runs.waits_for_start {
+            return Ok(());
         }
-    };
-    Ok(End { code, output: output.all().await })
+        let (told, limit) = (Arc::clone(&self.environment.control.told), self.limit());
+        told.held.send_replace(Some(Turn::Start));
+        self.start()?;
+        let why = tokio::select! {
+            () = told.start.notified() => return Ok(()),
+            code = timeout(limit, self.exited()) => code.map_or(format!("ran for {limit:?}"), |code| format!("exited with {code}")),
+        };
+        self.processes.clear();
+        let output: String =
+            self.output.end().await.lines().map(|line| format!("\n| {line}")).collect();
+        Err(Error::Untested(format!(
+            "the command {why} before its request to start; let it send POST /start{output}"
+        )))
+    }
+
+    /// The error is the last line of its output.
+    async fn check(&self) -> Result<(), String> {
+        let Some(script) = &self.runs.check else { return Ok(()) };
+        let checked =
+            timeout(self.limit(), Process::passes(script, &self.environment.scripts)).await;
+        let checked =
+            checked.unwrap_or_else(|_| Err(format!("it did not end within {:?}", self.limit())));
+        checked.map_err(|output| output.lines().last().unwrap_or_default().to_owned())
+    }
+}
+
+impl Test for Command<'_> {
+    async fn run(&mut self, limit: Duration) -> Result<Option<u8>, Error> {
+        let (told, cluster) =
+            (Arc::clone(&self.environment.control.told), Arc::clone(&self.cluster));
+        told.held.send_replace(Some(Turn::End));
+        if self.processes.is_empty() {
+            self.start()?;
+        }
+        let mut has_passed = told.has_passed.subscribe();
+        self.code = loop {
+            let _restart = tokio::select! {
+                biased;
+                request = cluster.restart_request() => request,
+                Ok(has_passed) = has_passed.wait_for(Option::is_some) => break Some(u8::from(*has_passed != Some(true))),
+                code = timeout(limit, self.exited()) => {
+                    self.processes.clear();
+                    break code.ok();
+                }
+            };
+            self.start()?;
+        };
+        Ok(self.code)
+    }
+
+    async fn clean_up(mut self) {
+        if self.code.is_some_and(|code| code == 0 || self.checks_failures)
+            && let Err(line) = self.check().await
+        {
+            self.cluster.journal().check_failed(line);
+        }
+        self.environment.control.told.held.send_replace(None);
+        let _ = timeout(self.limit(), self.exited()).await;
+        self.processes.clear();
+        self.output.end().await;
+    }
 }

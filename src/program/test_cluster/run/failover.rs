@@ -1,7 +1,7 @@
 //! `kvorum test-cluster failover -- COMMAND`: runs the processes of a [`Failover`], and writes its result.
 
 use std::cell::RefCell;
-use std::ffi::OsString;
+
 use std::sync::Arc;
 
 use kvorum::testing::failover::{self, Failover, Summary};
@@ -46,8 +46,6 @@ pub(super) async fn run(
             output: Output::new(false, true).traced(cluster),
         })
     };
-    // A report of an earlier run must not be taken for one of this run.
-    scenarios.reports.iter().for_each(Report::remove);
     let mut summary = tokio::select! {
         summary = Box::pin(scenarios.failover.run(prepare)) => {
             summary.map_err(|error| trouble(format!("nothing was tested: {error}")))?
@@ -86,17 +84,7 @@ impl failover::Service for Service<'_> {
     }
 
     async fn shell(&self, script: &str, endpoints: Vec<String>) -> Result<(), String> {
-        let (words, output) =
-            (["/bin/sh", "-c", script].map(OsString::from), Output::new(false, true));
-        let variables = self.environment.scripts_with(self.runs, &endpoints);
-        let mut process = Process::start(&words, &variables, &output, false)
-            .map_err(|error| error.to_string())?;
-        match process.ended().await {
-            0 => Ok(()),
-            code => Err(Some(output.end().await)
-                .filter(|text| !text.is_empty())
-                .unwrap_or(format!("exit code {code}"))),
-        }
+        Process::passes(script, &self.environment.scripts_with(self.runs, &endpoints)).await
     }
 
     async fn stop(self) -> String {

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use kvorum::testing::schedule::Faults;
-use kvorum::testing::{Error, Schedule};
+use kvorum::testing::{Error, Schedule, Timeline};
 use rustix::process::Signal;
 use tokio::sync::watch;
 
@@ -66,7 +66,7 @@ pub(crate) struct Runs {
     /// Whether a finding fails the run.
     pub(crate) is_strict: bool,
     pub(crate) shrinks: bool,
-    /// Only the command, its clients and its variable count then.
+    /// Only the command, its clients, its variable, its start and its check count then.
     pub(crate) explore: Option<Explore>,
     pub(crate) failover: Option<Scenarios>,
 }
@@ -124,7 +124,7 @@ impl Runner<'_> {
             say(&title);
             let output = Output::new(
                 runs.parallel == 1 || runs.count == 1,
-                options.report.is_some() || options.saves_traces,
+                !options.reports.is_empty() || options.saves_traces,
             );
             let trial = Trial {
                 runner: self,
@@ -141,6 +141,10 @@ impl Runner<'_> {
             let outcome = outcome?;
             ended += 1;
             untested += u64::from(outcome.verdict == Verdict::Untested);
+            // The report of a run that has passed says more than that of one that has tested nothing.
+            if outcome.verdict != Verdict::Untested || untested == ended {
+                self.write_reports(&outcome.timeline);
+            }
             self.tell(&title, &outcome);
             if let Verdict::Failed(code) = outcome.verdict {
                 failed = Some((seed, code, outcome.timeline));
@@ -174,12 +178,15 @@ impl Runner<'_> {
         }
     }
 
-    /// Prints the result of a run, and writes its report.
-    fn tell(&self, title: &str, Outcome { timeline, verdict, hidden }: &Outcome) {
-        if let Some(report) = &self.options.report {
+    fn write_reports(&self, timeline: &Timeline) {
+        for report in &self.options.reports {
             // The exit code is the program's.
             report.write(timeline).unwrap_or_else(|error| say(&error));
         }
+    }
+
+    /// Prints the result of a run.
+    fn tell(&self, title: &str, Outcome { timeline, verdict, hidden }: &Outcome) {
         let word = match verdict {
             _ if self.signal.borrow().is_some() => "interrupted",
             Verdict::Passed => "passed",

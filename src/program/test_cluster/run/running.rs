@@ -8,7 +8,7 @@
 
 use std::cell::RefCell;
 use std::convert::Infallible;
-use std::ffi::OsString;
+
 use std::future::pending;
 use std::time::{Duration, Instant};
 
@@ -288,12 +288,7 @@ impl Running<'_> {
     }
 
     fn shell(&self, script: &str, output: &Output) -> Result<Process, End> {
-        let started = Process::start(
-            &["/bin/sh", "-c", script].map(OsString::from),
-            &self.environment.scripts,
-            output,
-            false,
-        );
+        let started = Process::shell(script, &self.environment.scripts, output);
         started.map_err(|error| (EXIT_TROUBLE, cannot_start(error).to_string()))
     }
 

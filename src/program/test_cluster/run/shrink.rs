@@ -3,7 +3,7 @@
 //! Most failures need one step, and it is often the last one. So single steps are tried first, and only then are parts
 //! of the schedule removed. A schedule counts if the command fails twice with it, with the same exit code.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use futures_util::{StreamExt as _, stream};
 
@@ -19,6 +19,9 @@ const REPEATED_MIN: usize = 9;
 /// The most single steps that run [`REPEATS`] times.
 const SINGLES_MAX: usize = 3;
 
+/// The timelines of so many schedules are kept, for the report of the result.
+const FAILURES_MAX: usize = 16;
+
 type Steps = Vec<String>;
 
 /// The search. `fails` runs a schedule once.
@@ -31,7 +34,8 @@ struct Search<F> {
 /// Prints the result.
 pub(super) async fn shrink(runner: &Runner<'_>, seed: u64, code: u8, steps: Steps) {
     say(&format!("shrinking {} with --parallel {}", counted(&steps), runner.runs.parallel));
-    let runs = Cell::new(0);
+    // The last failure of each schedule, the newest first.
+    let (runs, failures) = (Cell::new(0), RefCell::new(Vec::<(Steps, _)>::new()));
     let fails = async |steps: &[String]| {
         let Some(schedule) = schedule_of(steps).filter(|_| runner.signal.borrow().is_none()) else {
             return false;
@@ -43,8 +47,15 @@ pub(super) async fn shrink(runner: &Runner<'_>, seed: u64, code: u8, steps: Step
             title: None,
             output: Output::new(false, true),
         };
-        let has_failed =
-            trial.run().await.is_ok_and(|outcome| outcome.verdict == Verdict::Failed(code));
+        let outcome =
+            trial.run().await.ok().filter(|outcome| outcome.verdict == Verdict::Failed(code));
+        let has_failed = outcome.is_some();
+        if let Some(outcome) = outcome {
+            let mut failures = failures.borrow_mut();
+            failures.retain(|(other, _)| other != steps);
+            failures.insert(0, (steps.to_vec(), outcome.timeline));
+            failures.truncate(FAILURES_MAX);
+        }
         let shown = if let [step] = steps { format!("`{step}`") } else { counted(steps) };
         if runner.signal.borrow().is_some() {
             return false;
@@ -59,6 +70,11 @@ pub(super) async fn shrink(runner: &Runner<'_>, seed: u64, code: u8, steps: Step
     };
     let (steps, repeated) =
         Search { fails, parallel: runner.runs.parallel, runs: Cell::new(0) }.run(steps).await;
+    failures
+        .take()
+        .iter()
+        .filter(|(failed, _)| *failed == steps)
+        .for_each(|(_, timeline)| runner.write_reports(timeline));
     let repeat = if actions(&steps) == 1 { "repeats" } else { "repeat" };
     say(&match runner.signal.borrow().is_some() {
         false if steps.is_empty() => {

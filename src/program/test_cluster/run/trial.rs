@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use kvorum::testing::{Cluster, Timeline};
+use kvorum::testing::{Cluster, GIVE_ENDPOINTS, Timeline};
 use rustix::process::Signal;
 
 use super::super::process::command_line;
 use super::super::report::check_limit;
-use super::super::store::ENDPOINTS;
+
 use super::environment::Environment;
 use super::running::{self, End};
 use super::{EXIT_TROUBLE, Runner, Trial, interrupted, schedule_of, trouble};
@@ -87,15 +87,8 @@ impl Trial<'_> {
         let has_scripts = runs.ready.is_some() || runs.check.is_some();
         let has_client =
             timeline.clients().iter().any(|one| !has_scripts || runs.clients.contains(&one.name));
-        let variable = if runs.variable.is_empty() { ENDPOINTS } else { &runs.variable };
         reason.push_str(&match faults {
-            _ if !has_client && code == 0 => {
-                format!(
-                    ", but sent no request; let it use ${variable}, or give --client-ports. \
-                     The packages for Python, Node.js and Go need the option attach"
-                )
-            }
-            _ if !has_client => " before its first request".to_owned(),
+            _ if !has_client => format!(", but sent no request; {GIVE_ENDPOINTS}"),
             0 if runs.waits_for_start => {
                 " before any fault; `kvorum test-cluster start` begins them".to_owned()
             }

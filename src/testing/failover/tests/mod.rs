@@ -74,7 +74,7 @@ fn events(step: &str, number: u64) -> Vec<Event> {
         "hold" => vec![
             Event::Action {
                 number,
-                action: "hold-renewals".parse().unwrap(),
+                action: "hold-renewals all".parse().unwrap(),
                 member: None,
                 is_scheduled: false,
             },
@@ -219,7 +219,7 @@ fn a_timeline_has_the_same_findings_after_a_long_loss() {
         (format!("{lease}, heal, hold, {long}expire 1 7, pause 2, {long}heal"), ""),
         (format!("kill 1, {}heal", times(40, "storm")), "request-storm"),
         (format!("kill 1, {short}{}heal", times(20, "storm")), ""),
-        (format!("hold, {}kill 1, {}heal", times(5, "storm"), times(40, "storm")), ""),
+        (format!("heal, hold, {}kill 1, {}heal", times(5, "storm"), times(40, "storm")), ""),
     ] {
         let (mut timeline, mut now) = (Timeline::default(), Duration::ZERO);
         for (number, step) in (1..).zip(steps.split(", ")) {

@@ -42,9 +42,10 @@ use self::late::Late;
 use self::leases::Leases;
 use self::points::Points;
 pub(crate) use self::points::{Held, Point};
-pub(crate) use self::rules::Fault;
 use self::rules::Rules;
+pub(crate) use self::rules::{Fault, REPEAT_TIME, REPEATS_MAX};
 use self::tokens::Tokens;
+pub(crate) use self::unary::ETCD_TIMEOUT;
 
 pub(crate) use self::wire::failure;
 use super::named_clients::Names;

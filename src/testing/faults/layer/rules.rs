@@ -1,7 +1,7 @@
 //! The faults of requests and watchers that have not ended, and which of them a request meets.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -16,6 +16,9 @@ use crate::testing::actions::selector::{PARTS, Selector};
 
 /// The most faults of requests and watchers at a time.
 const RULES_MAX: usize = 1000;
+/// The same read within this time is a repetition. Go's client gives up after 100 attempts, which take 2.5 seconds.
+pub(crate) const REPEAT_TIME: Duration = Duration::from_secs(1);
+pub(crate) const REPEATS_MAX: Duration = Duration::from_secs(6);
 
 /// What happens to a request or a watcher.
 #[derive(Debug, Clone, PartialEq)]
@@ -24,6 +27,8 @@ pub(crate) enum Fault {
     FailRequest(Error),
     DelayRequest(Duration),
     LateWrite,
+    HoldResponse,
+    FailRead,
     HoldWatch,
     DelayWatch(Duration),
 }
@@ -45,10 +50,20 @@ struct Rule {
     first_held: Option<i64>,
 }
 
+/// A read whose repetitions fail too.
+struct Failing {
+    client: String,
+    checksum: u32,
+    first: Instant,
+    last: Instant,
+    action: Arc<Action>,
+}
+
 /// See the module documentation.
 #[derive(Default)]
 pub(crate) struct Rules {
     rules: Vec<Rule>,
+    failing: Vec<Failing>,
     /// The number of the last rule.
     last: u64,
     /// Decides which requests a probability selects.
@@ -89,6 +104,7 @@ impl Rules {
     /// Ends all faults, except for those of [`Rules::keep`].
     pub(crate) fn heal(&mut self) {
         self.rules.retain(|rule| rule.stays);
+        self.failing.clear();
     }
 
     /// Lets the fault of this action stay after a `heal`.
@@ -123,6 +139,15 @@ impl Rules {
 
     /// The first fault that is for this request, and its action. It counts the request.
     pub(super) fn take(&mut self, client: &str, call: &Call) -> Option<(Fault, Arc<Action>)> {
+        self.failing
+            .retain(|one| one.last.elapsed() < REPEAT_TIME && one.first.elapsed() < REPEATS_MAX);
+        let checksum = call.described.checksum;
+        let is_same = |one: &&mut Failing| (&*one.client, one.checksum) == (client, checksum);
+        if let Some(one) = self.failing.iter_mut().find(is_same).filter(|_| call.is(&Methods::Read))
+        {
+            one.last = Instant::now();
+            return Some((Fault::FailRead, Arc::clone(&one.action)));
+        }
         let index =
             self.rules.iter_mut().position(|rule| rule.meets(client, call, self.has_auth))?;
         let rule = self.rules.get_mut(index)?;
@@ -130,6 +155,10 @@ impl Rules {
         let found = (rule.fault.clone(), Arc::clone(&rule.action));
         if rule.left == 0 {
             self.rules.remove(index);
+        }
+        if found.0 == Fault::FailRead && self.failing.len() < RULES_MAX {
+            let (client, now, action) = (client.to_owned(), Instant::now(), Arc::clone(&found.1));
+            self.failing.push(Failing { client, checksum, first: now, last: now, action });
         }
         Some(found)
     }
@@ -165,7 +194,12 @@ impl Rule {
                     if occasion(error) == Occasion::Reads { Methods::Read } else { Methods::Write };
                 call.is(&kind) || *error == Error::TimeoutWaitAppliedIndex
             }
-            Fault::LoseResponse if is_possible(&Error::Timeout, call, has_auth) => {
+            Fault::FailRead if is_possible(&Error::LeaderChanged, call, has_auth) => {
+                call.is(&Methods::Read)
+            }
+            Fault::LoseResponse | Fault::HoldResponse
+                if is_possible(&Error::Timeout, call, has_auth) =>
+            {
                 call.is(&Methods::Write)
             }
             Fault::DelayRequest(_) => call.is(&Methods::Write),

@@ -18,6 +18,7 @@ use super::points::Waiting;
 use super::rules::Fault;
 use super::wire::{MESSAGE_BYTES_MAX, decode, encode, error_in, failure, trailers};
 use super::{Passing, late, quietly, requires_leader};
+use crate::api::deadline;
 use crate::api::status::{lock_status, status};
 use crate::client::remote::error_of;
 use crate::error::Error;
@@ -28,6 +29,9 @@ use crate::pb::etcdserverpb::{
 use crate::testing::actions::method::Method;
 use crate::testing::faults::named_clients::UNNAMED;
 use crate::testing::trace::seen::{CallError, Seen};
+
+/// etcd ends a request after this time, with its default settings.
+pub(crate) const ETCD_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// A call that has not ended. If it is dropped so, its client has given up or is disconnected.
 struct Open<'a> {
@@ -69,8 +73,9 @@ pub(super) async fn pass(
     let call = Call::read(method, &frame);
     let request = Request::from_parts(head, frame.into());
     let Some(mut call) = call else { return passing.send(request).await };
-    Arc::get_mut(&mut call.described).must("the request is new").number =
-        passing.layer.journal.next_number();
+    let described = Arc::get_mut(&mut call.described).must("the request is new");
+    described.number = passing.layer.journal.next_number();
+    described.deadline = deadline(request.headers()).unwrap_or_default();
     passing.record(Seen::Sent(Arc::clone(&call.described)));
     let call = Call { requires_leader: requires_leader(request.headers()), has_token, ..call };
 
@@ -147,6 +152,7 @@ async fn apply(
     let of = if request.uri().path().starts_with("/v3") { lock_status } else { status };
     let response = match &fault {
         Some(Fault::FailRequest(error)) => return Err(of(error.clone())),
+        Some(Fault::FailRead) => return Err(of(Error::LeaderChanged)),
         Some(Fault::DelayRequest(by)) => {
             late::delay(passing, request, *by).await.ok_or_else(|| of(Error::Stopped))?
         }
@@ -167,9 +173,13 @@ async fn apply(
     }
     let frames = iter(first.map(Ok)).chain(BodyStream::new(body));
     let response = Response::from_parts(head, Body::new(StreamBody::new(frames)));
-    let is_lost = fault == Some(Fault::LoseResponse);
+    let is_lost = matches!(fault, Some(Fault::LoseResponse | Fault::HoldResponse));
     let response = note_effect(passing, call, response, is_lost).await?;
     late::follow(passing, call).await;
+    if fault == Some(Fault::HoldResponse) {
+        let _ =
+            tokio::time::timeout(ETCD_TIMEOUT, passing.layer.quiets.subscribe().changed()).await;
+    }
     if is_lost { Err(of(Error::Timeout)) } else { Ok(response) }
 }
 

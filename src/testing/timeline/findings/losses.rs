@@ -60,7 +60,7 @@ impl Findings {
                 if **name != *UNNAMED && !cluster.lost.contains_key(member) =>
             {
                 let times = losses.answered.entry(Arc::clone(name)).or_default();
-                times.pop_back_if(|last| last.as_secs() == now.as_secs());
+                times.retain(|at| at.as_secs() < now.as_secs());
                 times.drain(..times.len().saturating_sub(REGULAR.0 - 1));
                 times.push_back(now);
                 if let Some((_, cause)) =

@@ -1,0 +1,213 @@
+//! What the clean runs have in common, and how the data and the answer of another run differ. This module has no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::calls::Call;
+use super::crash::crashes;
+use super::data::{Change, Difference, Facts, differences};
+use super::mask::{Mask, without_numbers};
+use super::output::is_changed;
+use super::plan::Fault;
+use super::trial::{Met, Trial};
+use crate::testing::trace::seen::{contains, overlap};
+
+/// Clean runs differ too much if another one lacks this part of the requests of one, or has so many times its writes.
+const DIFFERENT_PART: usize = 3;
+/// So many of the last lines tell how a run has ended.
+const ENDING_LINES: usize = 3;
+/// So many lines that a run lacks are compared with so many that it has added.
+const COMPARED_MAX: usize = 1000;
+
+/// See the module documentation. All runs have succeeded.
+#[derive(Default)]
+pub(super) struct Baseline {
+    pub(super) runs: Vec<Trial>,
+    pub(super) mask: Mask,
+    /// The lines of standard output that all have. `None` before the first.
+    answer: Option<BTreeSet<String>>,
+    /// The lines that any has printed, without their numbers.
+    lines: BTreeSet<String>,
+    /// The most crashes that one has reported.
+    pub(super) crashes: usize,
+}
+
+/// A difference of the data, in a sentence.
+pub(super) type Wrong = (Difference, String);
+
+impl Baseline {
+    pub(super) fn add(&mut self, run: Trial) {
+        self.add_answer(&run);
+        self.lines.extend(run.output.text().lines().map(without_numbers));
+        self.crashes = self.crashes.max(crashes(run.code, run.output.text()).len());
+        self.runs.push(run);
+        self.mask = Mask::new(self.runs.iter().map(|run| {
+            let facts = run.data.iter().chain([&run.written, &run.leased]);
+            run.calls.iter().map(|call| &call.key[..]).chain(facts.flat_map(Facts::names))
+        }));
+    }
+
+    /// Takes the output of this run for correct.
+    pub(super) fn add_answer(&mut self, run: &Trial) {
+        let answer = run.answer();
+        self.answer = Some(self.answer.take().map_or(answer.clone(), |common| &common & &answer));
+    }
+
+    /// Says how the runs differ, and whether that is too much for a comparison.
+    pub(super) fn variation(&self) -> Option<(String, bool)> {
+        let kinds = |run: &Trial| {
+            let mut kinds = BTreeMap::<_, usize>::new();
+            let writes = run.calls.iter().filter(|call| call.is_write);
+            writes.for_each(|call| {
+                *kinds.entry((call.method, self.mask.family(&call.key))).or_default() += 1
+            });
+            kinds
+        };
+        let runs = Vec::from_iter(self.runs.iter().map(kinds));
+        let pairs = runs.iter().flat_map(|one| runs.iter().map(move |other| (one, other)));
+        let compared = pairs.map(|(one, other)| {
+            let lacks =
+                one.iter().filter(|(kind, _)| !other.contains_key(kind)).map(|(_, count)| count);
+            let (all, others) = (one.values().sum::<usize>(), other.values().sum::<usize>());
+            let lacks = lacks.sum::<usize>().max(if all > DIFFERENT_PART * others {
+                all - others
+            } else {
+                0
+            });
+            (lacks * DIFFERENT_PART > all, lacks, all)
+        });
+        let (is_much, lacks, all) = compared.max().filter(|(_, lacks, _)| *lacks > 0)?;
+        Some((
+            format!(
+                "the runs without faults differ: one lacks {lacks} of the {all} writes of another"
+            ),
+            is_much,
+        ))
+    }
+
+    /// Equal for runs that have failed in the same way.
+    pub(super) fn ending(&self, run: &Trial) -> Vec<String> {
+        if let Some(exception) = &run.exception {
+            return vec![without_numbers(&exception.text)];
+        }
+        let lines = run.output.text().lines().rev().map(without_numbers);
+        let new = lines.filter(|line| !line.trim().is_empty() && !self.lines.contains(line));
+        new.take(ENDING_LINES).chain([format!("{:?}", run.code)]).collect()
+    }
+
+    /// Whether the request was repeated with success. The next test of a suite can send the same request, so it must
+    /// have succeeded as often as in the clean runs.
+    pub(super) fn is_repeated(
+        &self,
+        fault: Fault,
+        run: &Trial,
+        Met { call, later }: Met<'_>,
+    ) -> bool {
+        let is_same = |one: &&Call| match fault {
+            Fault::Cancel => one.is_watch() && call.watched.as_ref() == Some(&one.key),
+            _ => one.is_like(call),
+        };
+        let successes =
+            |calls: &[Call]| calls.iter().filter(is_same).filter(|one| one.error.is_none()).count();
+        let usual = self.runs.iter().map(|run| successes(&run.calls)).max().unwrap_or_default();
+        // A program that fails often removes its keys once more.
+        let is_cleanup = call.is_removal() && !later.first().is_some_and(|next| next.is_like(call));
+        match fault {
+            Fault::Cancel => successes(&run.calls) > usual,
+            _ => successes(later) > 0 && successes(&run.calls) >= usual && !is_cleanup,
+        }
+    }
+
+    /// A line of the answer that has changed, or else one that is missing if that counts.
+    pub(super) fn other_answer(&self, run: &Trial, counts_missing: bool) -> Option<String> {
+        let (usual, answer) = (self.answer.as_ref().filter(|_| !run.output.is_cut)?, run.answer());
+        let mut missing = usual.difference(&answer).take(COMPARED_MAX);
+        let added = Vec::from_iter(answer.difference(usual).take(COMPARED_MAX));
+        let changed = missing.clone().find_map(|line| {
+            let other = added.iter().find(|other| is_changed(line, other))?;
+            Some(format!("It printed {other:?}. The clean runs print {line:?}."))
+        });
+        let first = missing.next().filter(|_| counts_missing);
+        changed.or(first.map(|line| format!("It did not print {line:?}, as the clean runs do.")))
+    }
+
+    fn differences(&self, run: &Trial, facts: fn(&Trial) -> Option<&Facts>) -> Vec<Difference> {
+        let clean = self.runs.iter().map(facts).collect::<Option<Vec<_>>>();
+        let both = clean.zip(facts(run).filter(|_| !run.is_too_long));
+        both.map(|(clean, other)| differences(&self.mask, &clean, other)).unwrap_or_default()
+    }
+
+    /// How the data at the end of a run that has succeeded differs.
+    pub(super) fn left(&self, fault: Fault, run: &Trial, call: &Call) -> Vec<Wrong> {
+        // A test that cleans up rarely checks that.
+        let cleans_up =
+            self.runs.iter().all(|run| run.data.as_ref().is_none_or(|it| it.len() == 0));
+        let is_left_over =
+            |one: &Difference| cleans_up || one.change == Change::New && call.is_removal();
+        let mut all = self.differences(run, |run| run.data.as_ref());
+        all.retain(|one| fault == Fault::Restart || !is_left_over(one));
+        told(all, |Difference { name, is_of_keys, missing, extra, .. }| {
+            Some(match (is_of_keys, &**missing, &**extra) {
+                (true, _, "") => format!("Missing at the end: {missing}."),
+                (true, "", _) => format!("Unlike the clean runs, it leaves {extra}."),
+                (true, ..) => format!("It leaves {extra} instead of {missing}."),
+                (_, "", _) => format!("At the end, {name} has {extra}. No clean run has that."),
+                (.., "") => format!("At the end, {name} lacks {missing}."),
+                _ => format!("At the end, {name} is {extra}. In the clean runs it is {missing}."),
+            })
+        })
+    }
+
+    /// How its writes differ, also if it has deleted them afterwards.
+    pub(super) fn written(
+        &self,
+        fault: Fault,
+        run: &Trial,
+        Met { call, later }: Met<'_>,
+    ) -> Vec<Wrong> {
+        // A second run writes everything again, and only the lasting effect of a late or undone write counts.
+        let next = later.iter().find(|one| one.client == call.client && one.is_write);
+        let is_undone = !call.is_removal()
+            && next.is_some_and(|next| next.is_removal() && overlap(&next.ranges, &call.ranges));
+        if [Fault::Restart, Fault::Late].contains(&fault) || is_undone && fault != Fault::Fail {
+            return Vec::new();
+        }
+        // A program may skip states that it has not seen, and take more than one lease.
+        let must_repeat = fault == Fault::Fail && call.value.is_some() && run.code == Some(0);
+        let leased = self.differences(run, |run| Some(&run.leased)).into_iter();
+        let leased = leased.filter(|one| one.change != Change::Renamed);
+        let mut all = self.differences(run, |run| Some(&run.written));
+        all.extend(leased.map(|difference| Difference { extra: String::new(), ..difference }));
+        // A program that fails may record that. So its data must be doubled, or it must have looked at the data.
+        let is_read = |one: &Difference| {
+            let calls = later
+                .iter()
+                .rev()
+                .filter(|it| it.ranges.iter().any(|range| contains(range, &one.key)));
+            calls.take_while(|it| it.value.is_none()).any(|it| !it.is_write)
+        };
+        all.retain(|one| run.code == Some(0) || one.change == Change::More || is_read(one));
+        let mut all = told(all, |Difference { name, is_of_keys, missing, extra, .. }| {
+            match (is_of_keys, extra.is_empty(), must_repeat && !missing.is_empty()) {
+                (true, false, _) => Some(format!("Unlike the clean runs, it wrote {extra}.")),
+                (false, false, _) => {
+                    Some(format!("Unlike the clean runs, it set {name} to {extra}."))
+                }
+                (true, _, true) => Some(format!("It never wrote {missing}.")),
+                (false, _, true) => Some(format!("It never set {name} to {missing}.")),
+                _ => None,
+            }
+        });
+        all.extend(told(
+            self.differences(run, |run| Some(&run.deleted)),
+            |Difference { extra, .. }| {
+                let counts = !extra.is_empty() && call.is_removal() && run.code == Some(0);
+                counts.then(|| format!("Unlike the clean runs, it deleted {extra}."))
+            },
+        ));
+        all
+    }
+}
+
+fn told(all: Vec<Difference>, text: impl Fn(&Difference) -> Option<String>) -> Vec<Wrong> {
+    all.into_iter().filter_map(|one| text(&one).map(|text| (one, text))).collect()
+}

@@ -1,0 +1,94 @@
+//! What a run has printed: the lines around its fault for a report, and its standard output as its answer.
+
+use std::collections::BTreeSet;
+
+/// So much is kept of the output before the fault, of that after it, and of the answer.
+pub(super) const BYTES_MAX: usize = 1 << 20;
+/// A report shows so many lines before the fault, after it, and at the end.
+const SHOWN: (usize, usize, usize) = (3, 15, 25);
+const LINE_CHARS_MAX: usize = 300;
+/// etcdctl prints this for each write that it knows to have succeeded.
+const ACKNOWLEDGED: &str = "OK";
+
+#[derive(Default)]
+pub(super) struct Output {
+    before: String,
+    /// `None` until the fault.
+    after: Option<String>,
+    answer: String,
+    /// Whether a part is missing.
+    pub(super) is_cut: bool,
+}
+
+impl Output {
+    pub(super) fn add(&mut self, text: &str, is_answer: bool) {
+        let all = self.after.as_mut().unwrap_or(&mut self.before);
+        all.push_str(text);
+        if all.len() > BYTES_MAX {
+            let boundary =
+                |from| (from..all.len()).find(|at| all.is_char_boundary(*at)).unwrap_or(all.len());
+            all.drain(boundary(BYTES_MAX / 4)..boundary(BYTES_MAX * 3 / 4));
+            self.is_cut = true;
+        }
+        if is_answer && !self.is_cut {
+            self.answer.push_str(text);
+        }
+    }
+
+    /// The fault begins. A line that has begun belongs to what follows.
+    pub(super) fn note_fault(&mut self) {
+        let line = self.before.rfind('\n').map_or(0, |end| end + 1);
+        self.after.get_or_insert_with(|| self.before.split_off(line));
+    }
+
+    /// What was printed since the fault, or all if there was none.
+    pub(super) fn text(&self) -> &str {
+        self.after.as_ref().unwrap_or(&self.before)
+    }
+
+    /// The lines for a report.
+    pub(super) fn shown(&self) -> String {
+        let Some(after) = &self.after else { return last_lines(&self.before, SHOWN.2).join("\n") };
+        let (mut lines, after) = (last_lines(&self.before, SHOWN.0), last_lines(after, usize::MAX));
+        lines.extend((!lines.is_empty()).then(|| "[the fault]".to_owned()));
+        let first = lines.len() + SHOWN.1;
+        lines.extend(after);
+        if let Some(more @ 2..) = lines.len().checked_sub(first + SHOWN.2) {
+            lines.splice(first..first + more, [format!("[{more} more lines]")]);
+        }
+        lines.join("\n")
+    }
+
+    /// The lines of the standard output, without times. It is empty if a part is missing.
+    pub(super) fn answer(&self) -> BTreeSet<String> {
+        let lines = self.answer.lines().filter(|line| !self.is_cut && *line != ACKNOWLEDGED);
+        let line = |line: &str| Vec::from_iter(line.split_whitespace().map(without_time)).join(" ");
+        lines.map(line).filter(|line| !line.is_empty()).collect()
+    }
+}
+
+pub(super) fn last_lines(text: &str, count: usize) -> Vec<String> {
+    let lines = text.lines().rev().filter(|line| !line.trim().is_empty()).take(count);
+    let mut lines = Vec::from_iter(lines.map(|line| line.chars().take(LINE_CHARS_MAX).collect()));
+    lines.reverse();
+    lines
+}
+
+/// A rounded duration or time of day can be the same in all clean runs.
+fn without_time(word: &str) -> &str {
+    let bare = word.trim_end_matches(|char: char| char.is_ascii_punctuation());
+    let number = bare.strip_suffix('s').map(|rest| rest.trim_end_matches(['m', 'n', 'u', 'µ']));
+    let ends_with_digit = |text: &str| text.ends_with(|char: char| char.is_ascii_digit());
+    let is_clock = word.split_once(':').is_some_and(|(hours, minutes)| {
+        ends_with_digit(hours) && minutes.starts_with(|char: char| char.is_ascii_digit())
+    });
+    if is_clock || number.is_some_and(ends_with_digit) { "*" } else { word }
+}
+
+/// Whether a line is probably another one with other values: its first word is the same, or all words but one.
+pub(super) fn is_changed(line: &str, other: &str) -> bool {
+    let (words, others) = (Vec::from_iter(line.split(' ')), Vec::from_iter(other.split(' ')));
+    let changes = words.iter().zip(&others).filter(|(word, other)| word != other).count();
+    words.first() == others.first().filter(|first| **first != "*")
+        || words.len() == others.len() && changes == 1
+}
