@@ -37,10 +37,11 @@ const (
 	readyBytesMax = 1 << 20
 )
 
-// The note of a cluster that hides etcd's errors, and whether it was shown.
+// The warnings of a cluster, the note of one that hides etcd's errors, and whether that was shown.
 var (
-	notePattern = regexp.MustCompile(`(?m)^kvorum: note: .*`)
-	noted       sync.Once
+	warningPattern = regexp.MustCompile(`(?m)^kvorum: warning: .*`)
+	notePattern    = regexp.MustCompile(`(?m)^kvorum: note: .*`)
+	noted          sync.Once
 )
 
 // T is the part of testing.TB that this package needs. GinkgoT() has it too.
@@ -115,6 +116,9 @@ func StartCluster(t T, options Options) *Cluster {
 		if log := cluster.end(cluster.Timeout); log != "" {
 			t.Logf("the log of kvorum:\n%s", log)
 			// A test that passes does not show its log.
+			for _, warning := range warningPattern.FindAllString(log, -1) {
+				fmt.Fprintln(os.Stderr, warning)
+			}
 			if note := notePattern.FindString(log); note != "" {
 				noted.Do(func() { fmt.Fprintln(os.Stderr, note) })
 			}
@@ -156,7 +160,7 @@ func NewCluster(options Options) (*Cluster, error) {
 		return nil, fmt.Errorf("cannot create a file for the log: %w; check $TMPDIR", err)
 	}
 	_ = os.Remove(c.log.Name())
-	c.process = exec.Command(c.binary, options.arguments()...)
+	c.process = exec.Command(c.binary, append([]string{"test-cluster"}, options.flags()...)...)
 	c.process.Stdout, c.process.Stderr = input, c.log
 	if err := c.process.Start(); err != nil {
 		c.log.Close()
@@ -199,8 +203,8 @@ func unstarted(options Options) (*Cluster, error) {
 	return &Cluster{Timeout: timeout, binary: binary, rootPassword: options.RootPassword}, err
 }
 
-func (o Options) arguments() []string {
-	return append([]string{"test-cluster", "--tls=" + strconv.FormatBool(o.TLS)}, slices.Concat(
+func (o Options) flags() []string {
+	return append([]string{"--tls=" + strconv.FormatBool(o.TLS)}, slices.Concat(
 		option("--members", o.Members),
 		option("--errors", o.Errors),
 		option("--member-flags", strings.Join(o.MemberFlags, " ")),

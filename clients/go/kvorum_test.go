@@ -3,8 +3,10 @@ package kvorum_test
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -114,6 +116,8 @@ func TestEachActionOfTheBinaryHasAMethod(t *testing.T) {
 	c.FailRequest(t, "no-leader", kvorum.Selector{Count: 3})
 	c.DelayRequest(t, 3*time.Millisecond, kvorum.Selector{Method: "put"})
 	c.LateWrite(t, kvorum.Selector{Count: 2})
+	c.HoldResponse(t, kvorum.Selector{Count: 3})
+	c.FailRead(t, kvorum.Selector{Count: 4})
 	c.AdvanceRevision(t)
 	c.HoldWatch(t, kvorum.Selector{Prefix: "a"})
 	c.DelayWatch(t, 4*time.Millisecond, kvorum.Selector{Prefix: "b"})
@@ -295,4 +299,44 @@ func TestTheOptionAttachTakesTheEndpointsOfRun(t *testing.T) {
 	attached.Put(t, "key", "value")
 	equal(t, attached.PID, server.PID)
 	equal(t, strings.Join(attached.Endpoints, " "), "http://a http://b")
+}
+
+func TestExploreReportsBugsAndNoErrorThatIsPassedOn(t *testing.T) {
+	read := func(cluster *kvorum.Cluster) (keys *[]any, err error) {
+		response, err := http.Post(cluster.Endpoints[0]+"/v3/kv/range", "", strings.NewReader(`{"key":"YQ=="}`))
+		if err != nil {
+			return nil, err
+		}
+		defer response.Body.Close()
+		if response.StatusCode != http.StatusOK {
+			return nil, errors.New(response.Status)
+		}
+		var answer struct{ Kvs *[]any }
+		err = json.NewDecoder(response.Body).Decode(&answer)
+		return answer.Kvs, err
+	}
+	if behaviour := os.Getenv(role); behaviour != "" {
+		setUp := func(t *testing.T, cluster *kvorum.Cluster) { cluster.Put(t, "a", "1") }
+		kvorum.Explore(t, func(t *testing.T, cluster *kvorum.Cluster) error {
+			keys, err := read(cluster)
+			if behaviour == "correct" && err != nil {
+				return err
+			} else if behaviour == "wrong" && keys == nil || len(*keys) != 1 {
+				t.Fatal("the key is missing")
+			}
+			return nil
+		}, kvorum.ExploreOptions{SetUp: setUp, Flags: []string{"--faults=fail-request"}})
+		return
+	}
+	for behaviour, pattern := range map[string]string{
+		"correct": `(?s)Plans: 1 tried \(1 undecided\).*\nPASS`,
+		"wrong":   `(?s)failed-assertion range a.*kvorum_test.go:\d+: the key is missing.*Schedule: "at the 1st.*\nFAIL`,
+		"crash":   `(?s)crash range a.*nil pointer dereference.*\nFAIL`,
+	} {
+		child := exec.Command(os.Args[0], "-test.v", "-test.run=^"+t.Name()+"$")
+		child.Env = append(os.Environ(), role+"="+behaviour)
+		if output, _ := child.CombinedOutput(); !regexp.MustCompile(pattern).Match(output) {
+			t.Errorf("%s:\n%s", behaviour, output)
+		}
+	}
 }

@@ -61,6 +61,8 @@ def test_each_action_of_the_binary_has_a_method(kvorum_cluster: Cluster) -> None
     c.fail_request("no-leader", count=3)
     c.delay_request("3ms", method="put")
     c.late_write(count=2)
+    c.hold_response(count=3)
+    c.fail_read(count=4)
     c.advance_revision()
     c.hold_watch(prefix="a")
     c.delay_watch("4ms", prefix="b")
@@ -240,3 +242,55 @@ def test_a_killed_test_leaves_no_process_and_no_file(tmp_path: Path) -> None:
     wait_until(
         lambda: has_ended(int(pid)) and not Path(cacert).parent.exists() and not any(tmp_path.iterdir())
     )
+
+
+SHOP = """
+import json, threading, urllib.request
+import pytest
+
+def call(server, path, **fields):
+    return json.load(urllib.request.urlopen(f"{server.endpoints[0]}/v3/kv/{path}", json.dumps(fields).encode()))
+
+@pytest.fixture
+def shop(kvorum_server):
+    assert "kvs" not in call(kvorum_server, "range", key="YQ==")
+    call(kvorum_server, "put", key="YQ==")
+    yield kvorum_server
+    call(kvorum_server, "deleterange", key="YQ==")
+
+def test_hides_the_error(shop):
+    try:
+        found = call(shop, "range", key="YQ==")["kvs"]
+    except OSError:
+        found = []
+    assert found
+
+def test_loses_a_thread(shop):
+    thread = threading.Thread(target=lambda: call(shop, "range", key="YQ=="))
+    thread.start()
+    thread.join()
+
+def test_passes_the_error_on(shop):
+    assert call(shop, "range", key="YQ==")["kvs"]
+"""
+
+
+def run_pytest(directory: Path, source: str, *flags: str) -> str:
+    (directory / "test_it.py").write_text(source)
+    command = [sys.executable, "-m", "pytest", "-q", *flags]
+    return subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False).stdout
+
+
+def test_pytest_explores_each_test_and_prints_a_regression_test(tmp_path: Path) -> None:
+    printed = run_pytest(tmp_path, SHOP, "--kvorum-explore", "--kvorum-explore-flags=--faults=fail-request")
+    assert "2 failed, 1 passed" in printed and "Plans: 1 tried (1 undecided)" in printed, printed
+    assert "An assertion failed at test_it.py:20" in printed and "which has ended a thread" in printed
+    assert "line 17, in test_hides_the_error" in printed
+    mark = next(line.strip() for line in printed.splitlines() if "@pytest.mark" in line)
+    printed = run_pytest(tmp_path, SHOP.replace("def test_hides", f"{mark}\ndef test_hides"))
+    assert "1 failed, 2 passed" in printed and "failed-assertion" in printed, printed
+
+
+def test_pytest_warns_of_a_fault_that_has_met_nothing(tmp_path: Path) -> None:
+    source = "def test_it(kvorum_server): kvorum_server.lose_response(prefix='old/')"
+    assert "warning: the fault `lose-response prefix=old/` had no effect" in run_pytest(tmp_path, source)
