@@ -242,7 +242,7 @@ impl Cluster {
     }
 
     /// The members by index, also those that were removed.
-    pub(super) fn all(&self) -> Vec<Arc<dyn Member>> {
+    pub(in crate::testing) fn all(&self) -> Vec<Arc<dyn Member>> {
         self.members.read().clone()
     }
 

@@ -46,6 +46,16 @@ pub(super) enum Cause {
 }
 
 impl Cause {
+    /// Whether a busy machine does not explain it: the service has had its time for one step, and has not taken it.
+    pub(super) fn is_sure(&self) -> bool {
+        use Symptom::{LeaseNotReplaced, WatchEnded, WatchGap, WatchStays};
+        let Cause::Client(Problem { symptom, .. }) = self else { return false };
+        matches!(
+            symptom,
+            LeaseNotReplaced { .. } | WatchEnded { .. } | WatchGap { .. } | WatchStays { .. }
+        )
+    }
+
     /// Equal for causes that differ only in their details.
     pub(super) fn kind(&self) -> (Discriminant<Cause>, Option<Discriminant<Symptom>>) {
         let symptom = if let Cause::Client(problem) = self {

@@ -193,7 +193,15 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
 
     /// Repeats the scenarios that are undecided, and those that have failed, until their cause has occurred twice.
     async fn confirm(&self, outcomes: &mut [Outcome]) -> Result<(), Error> {
+        let mut sure = Vec::from_iter(outcomes.iter().filter_map(|one| match &one.verdict {
+            Verdict::Failed(cause) if cause.is_sure() => Some(cause.kind()),
+            _ => None,
+        }));
+        // A repetition may not meet such a bug, for example because its lease survives.
         let mut confirmed = Vec::new();
+        while let Some(kind) = sure.pop() {
+            confirmed.extend(sure.contains(&kind).then_some(kind));
+        }
         for outcome in outcomes {
             match &outcome.verdict {
                 Verdict::Recovered(_) => continue,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use crate::pb::etcdserverpb::RangeRequest;
 use crate::testing::actions::{Action, Target};
 use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
@@ -117,14 +118,18 @@ impl Scenario {
                 // A compaction needs a majority, so the service returns a moment later than that.
                 apply(Action::IsolateClient(all())).await?;
                 apply(Action::Restart(Target::All)).await?;
-                for action in [
-                    Action::AdvanceRevision,
-                    Action::Compact,
-                    Action::DropConnections(all()),
-                    Action::Heal,
-                ] {
-                    apply(action).await?;
+                apply(Action::AdvanceRevision).await?;
+                apply(Action::Compact).await?;
+                // A member that has not applied the compaction yet would resume a watch. A linearizable read waits for that.
+                for member in cluster.all() {
+                    let read = member
+                        .admin()
+                        .range(RangeRequest { key: "\0".into(), ..RangeRequest::default() });
+                    read.await
+                        .map_err(|status| Error::request("read after the compaction", &status))?;
                 }
+                apply(Action::DropConnections(all())).await?;
+                apply(Action::Heal).await?;
             }
         }
         cluster.leader().await.map(drop)

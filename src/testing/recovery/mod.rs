@@ -176,7 +176,7 @@ impl Reader for Recovery {
                 );
                 used.extend(is_answer.then_some((*member, now)));
                 let context = &mut Context { now, member: *member, cluster, trouble };
-                requests.record(context, seen, self.usual.per_second);
+                requests.record(context, seen, &self.usual);
                 watches.record(context, seen);
                 leases.record(context, seen, self.usual.renewed_ttl);
             }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::{Context, FOLLOWED_MAX, Members, Symptom};
 use crate::testing::actions::method::Method;
+use crate::testing::trace::Usual;
 use crate::testing::trace::seen::{Request, Seen};
 
 /// A request that is not repeated within this time is lost.
@@ -23,8 +24,11 @@ pub(crate) const SUCCESSES_MIN: u32 = 4;
 const STORM_MIN: u64 = 100;
 const STORM_FACTOR: u64 = 10;
 
-/// What a repeated request has in common with the first one: a put also has the same value.
-type Likeness = (Method, Bytes, Option<u32>);
+/// A put with another value repeats a failed one if it follows within this time, or within half of the usual pause.
+const AT_ONCE: Duration = Duration::from_millis(100);
+
+/// What a repeated request has in common with the first one.
+type Likeness = (Method, Bytes);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Requests {
@@ -69,17 +73,23 @@ struct Unrepeated {
     count: u32,
     member: usize,
     example: String,
+    checksum: Option<u32>,
 }
 
 fn likeness(request: &Request) -> Likeness {
     let key = request.key().map(|key| Bytes::copy_from_slice(key)).unwrap_or_default();
-    (request.method, key, (request.method == Method::Put).then_some(request.checksum))
+    (request.method, key)
+}
+
+/// That of a put, which differs with its value.
+fn checksum(request: &Request) -> Option<u32> {
+    (request.method == Method::Put).then_some(request.checksum)
 }
 
 impl Requests {
-    pub(super) fn record(&mut self, context: &mut Context<'_>, seen: &Seen, usual_count: u64) {
+    pub(super) fn record(&mut self, context: &mut Context<'_>, seen: &Seen, usual: &Usual) {
         let (now, member) = (context.now, context.member);
-        self.usual_count = self.usual_count.max(usual_count);
+        self.usual_count = self.usual_count.max(usual.per_second);
         match seen {
             // Clients ask each member for this list on purpose.
             Seen::Sent(request) | Seen::Call { request, .. }
@@ -98,7 +108,10 @@ impl Requests {
                     (true, error) if was_open && (error.is_some() || is_stale) => {
                         self.lose(context, request)
                     }
-                    (false, None) => self.succeed(context, request),
+                    (false, None) => {
+                        let at_once = usual.gap.map_or(AT_ONCE, |gap| gap / 2);
+                        self.succeed(context, request, now.saturating_sub(*took + at_once));
+                    }
                     // It has met the election.
                     (false, Some(_))
                         if context.cluster.works_since.is_none_or(|since| now < since + *took) =>
@@ -135,22 +148,34 @@ impl Requests {
         if self.unrepeated.len() >= FOLLOWED_MAX {
             self.unrepeated.pop_first();
         }
-        let new =
-            || Unrepeated { first: now, last: now, count: 0, member, example: request.to_string() };
+        let new = || Unrepeated {
+            first: now,
+            last: now,
+            count: 0,
+            member,
+            example: request.to_string(),
+            checksum: None,
+        };
         let one = self.unrepeated.entry(likeness(request)).or_insert_with(new);
-        (one.last, one.count) = (now, one.count + 1);
+        (one.last, one.count, one.checksum) = (now, one.count + 1, checksum(request));
     }
 
-    fn succeed(&mut self, context: &mut Context<'_>, request: &Request) {
+    /// It repeats a failure since `recent` also with another value.
+    fn succeed(&mut self, context: &mut Context<'_>, request: &Request, recent: Duration) {
         self.successes = self.successes.saturating_add(1);
         let lost = &context.cluster.lost;
         if lost.is_empty() && self.unrepeated.is_empty() {
             return;
         }
         let (like, before) = (likeness(request), self.open.len());
-        self.open
-            .retain(|_, (_, member, first)| !lost.contains_key(member) || likeness(first) != like);
-        if self.unrepeated.remove(&like).is_some() || self.open.len() < before {
+        let is_same =
+            |first: &Request| likeness(first) == like && checksum(first) == checksum(request);
+        self.open.retain(|_, (_, member, first)| !lost.contains_key(member) || !is_same(first));
+        let is_repeated = |one: &Unrepeated| one.checksum == checksum(request) || one.last > recent;
+        if self.unrepeated.get(&like).is_some_and(is_repeated)
+            && self.unrepeated.remove(&like).is_some()
+            || self.open.len() < before
+        {
             if self.repeats == 0 {
                 context.note_trouble();
             }

@@ -82,6 +82,10 @@ fn events(step: &str, number: u64) -> Vec<Event> {
         ],
         "put" => call(request(Method::Put, vec![]), None),
         "lose" => call(request(Method::Put, vec![]), Some(CallError::GaveUp)),
+        "retry" => [events("lose 1 *", number), events("put 2 *", number + 5000)]
+            .into_iter()
+            .flatten()
+            .collect(),
         "hang" => vec![client(Seen::Sent(request(Method::Put, vec![])))],
         "list" => call(request(Method::Range, vec![range]), None),
         "storm" => (0..100).flat_map(|_| events("list 2", number)).collect(),
@@ -151,6 +155,7 @@ fn each_rule_blames_its_bug_and_no_correct_service() {
         ("watch 2 1, kill 1, closed 2 1", "passed"),
         ("put 1, pause 1 | lose 1 *, put 2 *, put 3 *", "requests-to-lost-member"),
         ("put 1, pause 1 | lose 1 5, put 2 5, put 3 *", "passed"),
+        ("put 1, pause 1 | retry", "passed"),
         ("put 1, pause 1, lose 1 *, lose 1 * | put 2 *", "passed"),
         ("put 1, pause 1, hang 1 5000 | put 2 *", "requests-to-lost-member"),
         ("put 1, pause 1, hang 1 5, put 2 5 | put 2 *", "passed"),
