@@ -157,6 +157,8 @@ def measure(name: str, program: list[str]) -> list[str]:
     is_bug = name in BUGS
     runs = options.runs or (5 if is_bug else 20)
     mode = ["--strict"] if not is_bug else [] if options.no_shrink else ["--shrink"]
+    if name == "tooz-fixed":
+        mode.append("--faults=-lose-member")  # tooz takes one endpoint, so it cannot fail over.
     flags = ["--runs", str(runs), "--seed", str(options.first_seed), *mode, "--parallel", str(options.parallel)]
     command = [options.kvorum, "test-cluster", "run", *flags, "--", *program]
     log, began = logs / f"{name}.log", time.monotonic()
