@@ -126,7 +126,7 @@ func runExplored(t *testing.T, test func(t *testing.T, cluster *Cluster) error, 
 	// t.Fatal ends the goroutine. A panic ends the process, and kvorum reads its report.
 	defer func() {
 		if len(end) == 0 && t.Failed() {
-			end = url.Values{"assertion": {t.Name()}}
+			end = url.Values{"assertion": {t.Name() + "; the output has its line"}}
 		}
 		if end != nil {
 			_, err := cluster.request("POST", "/end?"+end.Encode(), "", cluster.Timeout)

@@ -6,7 +6,7 @@ use crate::client::remote::error_of;
 use crate::server::{Fatal, StartError};
 
 /// The next step if a program sends no request.
-pub const GIVE_ENDPOINTS: &str = "let it use $ETCDCTL_ENDPOINTS, or give --endpoints-variable or --client-ports. \
+pub const GIVE_ENDPOINTS: &str = "let it use the URLs in $ETCDCTL_ENDPOINTS, or give --endpoints-variable or --client-ports. \
     The packages for Python, Node.js and Go need the option attach, and a closure in Rust can use `Cluster::connect`";
 
 /// Why an operation on a [`Cluster`](crate::testing::Cluster) fails. Each text names the member and the next

@@ -82,17 +82,6 @@ impl Report {
         Ok(Report { path, format, render })
     }
 
-    /// Removes an earlier report, which could be taken for one of this run. A pipe, a link, and a file whose name is
-    /// not that of a report stay.
-    pub(crate) fn remove(path: &Path) {
-        let end = path.extension().and_then(|end| end.to_str()).unwrap_or_default();
-        let is_report = format(end).is_some() || end.eq_ignore_ascii_case("txt");
-        if is_report && fs::symlink_metadata(path).is_ok_and(|found| found.is_file()) {
-            // If this fails, so does the writing of the new one.
-            let _ = fs::remove_file(path);
-        }
-    }
-
     /// Writes the report. If that fails, the table goes to standard output, so that the run was not
     /// in vain.
     pub(super) fn write(&self, timeline: &Timeline) -> Result<(), String> {
@@ -115,6 +104,14 @@ impl<T> Report<T> {
                 self.cannot(&error)
             )
         })
+    }
+
+    /// Removes an earlier report, which could be taken for one of this run. A pipe or a link stays.
+    pub(crate) fn remove(&self) {
+        if fs::symlink_metadata(&self.path).is_ok_and(|found| found.is_file()) {
+            // If this fails, so does the writing of the new one.
+            let _ = fs::remove_file(&self.path);
+        }
     }
 
     /// Writes a report that is text already.

@@ -15,7 +15,7 @@ use crate::testing::trace::seen::{contains, overlap};
 const DIFFERENT_PART: usize = 3;
 /// So many of the last lines tell how a run has ended.
 const ENDING_LINES: usize = 3;
-/// So many lines that a run lacks are compared with so many that it has added.
+/// The most lines or calls that are compared with each of the others.
 const COMPARED_MAX: usize = 1000;
 
 /// See the module documentation. All runs have succeeded.
@@ -27,8 +27,8 @@ pub(super) struct Baseline {
     answer: Option<BTreeSet<String>>,
     /// The lines that any has printed, without their numbers.
     lines: BTreeSet<String>,
-    /// The most crashes that one has reported.
-    pub(super) crashes: usize,
+    /// The places of the crashes that they have survived.
+    pub(super) crashes: BTreeSet<String>,
 }
 
 /// A difference of the data, in a sentence.
@@ -36,20 +36,15 @@ pub(super) type Wrong = (Difference, String);
 
 impl Baseline {
     pub(super) fn add(&mut self, run: Trial) {
-        self.add_answer(&run);
+        let answer = run.answer();
+        self.answer = Some(self.answer.take().map_or(answer.clone(), |common| &common & &answer));
         self.lines.extend(run.output.text().lines().map(without_numbers));
-        self.crashes = self.crashes.max(crashes(run.code, run.output.text()).len());
+        self.crashes.extend(crashes(run.code, run.output.text()).into_iter().map(|it| it.place));
         self.runs.push(run);
         self.mask = Mask::new(self.runs.iter().map(|run| {
             let facts = run.data.iter().chain([&run.written, &run.leased]);
             run.calls.iter().map(|call| &call.key[..]).chain(facts.flat_map(Facts::names))
         }));
-    }
-
-    /// Takes the output of this run for correct.
-    pub(super) fn add_answer(&mut self, run: &Trial) {
-        let answer = run.answer();
-        self.answer = Some(self.answer.take().map_or(answer.clone(), |common| &common & &answer));
     }
 
     /// Says how the runs differ, and whether that is too much for a comparison.
@@ -65,20 +60,18 @@ impl Baseline {
         let runs = Vec::from_iter(self.runs.iter().map(kinds));
         let pairs = runs.iter().flat_map(|one| runs.iter().map(move |other| (one, other)));
         let compared = pairs.map(|(one, other)| {
-            let lacks =
-                one.iter().filter(|(kind, _)| !other.contains_key(kind)).map(|(_, count)| count);
+            let lacking = one.iter().filter(|(kind, _)| !other.contains_key(kind));
+            let example =
+                lacking.clone().next().or(one.iter().next()).map(|((_, family), _)| family.clone());
             let (all, others) = (one.values().sum::<usize>(), other.values().sum::<usize>());
-            let lacks = lacks.sum::<usize>().max(if all > DIFFERENT_PART * others {
-                all - others
-            } else {
-                0
-            });
-            (lacks * DIFFERENT_PART > all, lacks, all)
+            let fewer = if all > DIFFERENT_PART * others { all - others } else { 0 };
+            let lacks = lacking.map(|(_, count)| count).sum::<usize>().max(fewer);
+            (lacks * DIFFERENT_PART > all, lacks, all, example.unwrap_or_default())
         });
-        let (is_much, lacks, all) = compared.max().filter(|(_, lacks, _)| *lacks > 0)?;
+        let (is_much, lacks, all, key) = compared.max().filter(|(_, lacks, ..)| *lacks > 0)?;
         Some((
             format!(
-                "the runs without faults differ: one lacks {lacks} of the {all} writes of another"
+                "the runs without faults differ: one lacks {lacks} of the {all} writes of another, such as that of {key:?}"
             ),
             is_much,
         ))
@@ -136,8 +129,14 @@ impl Baseline {
         both.map(|(clean, other)| differences(&self.mask, &clean, other)).unwrap_or_default()
     }
 
-    /// How the data at the end of a run that has succeeded differs.
-    pub(super) fn left(&self, fault: Fault, run: &Trial, call: &Call) -> Vec<Wrong> {
+    /// Its wrong data. The data at the end counts only after a success, and none counts after the loss of a lease.
+    pub(super) fn other_data(&self, fault: Fault, run: &Trial, met: Met<'_>) -> Vec<Wrong> {
+        let all = self.left(fault, run, met.call).into_iter().chain(self.written(fault, run, met));
+        all.filter(|_| fault != Fault::Expire).collect()
+    }
+
+    /// How the data at the end differs.
+    fn left(&self, fault: Fault, run: &Trial, call: &Call) -> Vec<Wrong> {
         // A test that cleans up rarely checks that.
         let cleans_up =
             self.runs.iter().all(|run| run.data.as_ref().is_none_or(|it| it.len() == 0));
@@ -157,13 +156,20 @@ impl Baseline {
         })
     }
 
+    /// Whether the client has gone on with its usual writes after this one had failed, and has then looked for its key.
+    fn has_gone_on(&self, call: &Call, later: &[Call]) -> bool {
+        let is_usual = |one: &Call| {
+            let mut clean = self.runs.iter().take(1).flat_map(|run| &run.calls);
+            one.value.is_some() && one.error.is_none() && clean.any(|usual| usual.is_like(one))
+        };
+        let next = later.iter().position(|one| overlap(&one.ranges, &call.ranges));
+        let (between, rest) = later.split_at(next.unwrap_or_default());
+        rest.first().is_some_and(|next| !next.is_write)
+            && between.iter().take(COMPARED_MAX).any(is_usual)
+    }
+
     /// How its writes differ, also if it has deleted them afterwards.
-    pub(super) fn written(
-        &self,
-        fault: Fault,
-        run: &Trial,
-        Met { call, later }: Met<'_>,
-    ) -> Vec<Wrong> {
+    fn written(&self, fault: Fault, run: &Trial, Met { call, later }: Met<'_>) -> Vec<Wrong> {
         // A second run writes everything again, and only the lasting effect of a late or undone write counts.
         let next = later.iter().find(|one| one.client == call.client && one.is_write);
         let is_undone = !call.is_removal()
@@ -172,7 +178,9 @@ impl Baseline {
             return Vec::new();
         }
         // A program may skip states that it has not seen, and take more than one lease.
-        let must_repeat = fault == Fault::Fail && call.value.is_some() && run.code == Some(0);
+        let is_ignored = fault == Fault::Fail
+            && call.value.is_some()
+            && (run.code == Some(0) || self.has_gone_on(call, later));
         let leased = self.differences(run, |run| Some(&run.leased)).into_iter();
         let leased = leased.filter(|one| one.change != Change::Renamed);
         let mut all = self.differences(run, |run| Some(&run.written));
@@ -185,9 +193,16 @@ impl Baseline {
                 .filter(|it| it.ranges.iter().any(|range| contains(range, &one.key)));
             calls.take_while(|it| it.value.is_none()).any(|it| !it.is_write)
         };
-        all.retain(|one| run.code == Some(0) || one.change == Change::More || is_read(one));
+        all.retain(|one| {
+            run.code == Some(0)
+                || one.change == Change::More
+                || is_read(one)
+                || is_ignored
+                    && one.extra.is_empty()
+                    && self.mask.family(&one.key) == self.mask.family(&call.key)
+        });
         let mut all = told(all, |Difference { name, is_of_keys, missing, extra, .. }| {
-            match (is_of_keys, extra.is_empty(), must_repeat && !missing.is_empty()) {
+            match (is_of_keys, extra.is_empty(), is_ignored && !missing.is_empty()) {
                 (true, false, _) => Some(format!("Unlike the clean runs, it wrote {extra}.")),
                 (false, false, _) => {
                     Some(format!("Unlike the clean runs, it set {name} to {extra}."))

@@ -50,10 +50,10 @@ pub(super) struct Call {
     pub(super) ended: Duration,
     /// `None` stands for the begin or the interruption of a watcher.
     pub(super) method: Option<Method>,
-    /// The first key that it writes, or else reads. It may be empty.
+    /// The lowest key that it puts, or else deletes, or else reads. It may be empty.
     pub(super) key: Bytes,
     pub(super) ranges: Vec<Range>,
-    /// The beginning of the first value that it puts.
+    /// The beginning of the value that it puts there.
     pub(super) value: Option<Bytes>,
     pub(super) checksum: u32,
     pub(super) is_write: bool,
@@ -117,18 +117,23 @@ impl Calls {
                     self.watchers.values().rev().take(COMPARED_MAX).filter(|_| request.is_write);
                 let watched =
                     watchers.find(|range| overlap(std::slice::from_ref(range), &request.ranges));
+                // Go's STM sends its puts in a random order.
+                let put = request.put.iter().min_by_key(|put| &put.key);
+                let keys = if request.deleted.is_empty() {
+                    request.read.iter().map(|(key, _)| key).min()
+                } else {
+                    request.deleted.iter().min()
+                };
                 self.calls.push(Call {
                     sent,
                     method: Some(request.method),
-                    key: request.key().map(copy).unwrap_or_default(),
+                    key: put.map(|put| &put.key).or(keys).map(copy).unwrap_or_default(),
                     ranges: request
                         .ranges
                         .iter()
                         .map(|(key, end)| (copy(key), copy(end)))
                         .collect(),
-                    value: request
-                        .put
-                        .first()
+                    value: put
                         .map(|put| copy(&put.value.slice(..put.value.len().min(VALUE_BYTES_MAX)))),
                     has_comparison: request.has_comparison,
                     deadline: request.deadline,

@@ -37,16 +37,17 @@ const NODE: [&str; 2] = ["ReferenceError: ", "TypeError: Cannot "];
 const RUST: [&str; 3] = ["attempt to ", "called `Option::unwrap()`", "index out of bounds"];
 
 const TRACEBACK: &str = "Traceback (most recent call last):";
+const OUTERMOST: [&str; 2] = [", in <module>", ", in _run_module_as_main"];
 /// So many lines around a crash identify its place in the program.
 const PLACE_LINES: usize = 8;
-/// A script can print so many lines after the program that it has started.
-const LAST_LINES: usize = 3;
 
 /// What a runtime has reported.
 pub(super) struct Crash {
     pub(super) line: String,
     /// The lines around it, without what varies.
     pub(super) place: String,
+    /// Whether `go test` has caught it in the code of a test.
+    pub(super) is_in_test: bool,
 }
 
 pub(super) fn crashes(code: Option<u8>, output: &str) -> Vec<Crash> {
@@ -58,19 +59,26 @@ pub(super) fn crashes(code: Option<u8>, output: &str) -> Vec<Crash> {
         let mut next = after.iter().take(PLACE_LINES);
         let thread = line.rsplit("PytestUnhandledThreadExceptionWarning: ").next();
         let thread = thread.and_then(|line| line.strip_prefix("Exception in thread "));
-        let is_python = has_failed
-            && begins(&PYTHON)
-            && after.len() < LAST_LINES
-            && before.contains(&TRACEBACK);
+        // A traceback that a program logs begins in the function that has handled it.
+        let is_uncaught = || {
+            let frames = before
+                .rsplit(|line| *line == TRACEBACK)
+                .next()
+                .filter(|it| it.len() < before.len());
+            let is_whole = frames.is_some_and(|frames| {
+                frames.first().is_some_and(|it| OUTERMOST.iter().any(|name| it.ends_with(name)))
+                    && frames.iter().all(|line| line.starts_with(' '))
+            });
+            is_whole && !after.contains(&TRACEBACK)
+        };
+        let is_python = has_failed && begins(&PYTHON) && is_uncaught();
         let is_crash = match thread.map(|thread| (thread, thread.strip_prefix("\"main\" "))) {
             Some((_, Some(main))) => JAVA.iter().any(|form| main.starts_with(form)),
             Some(_) => next.any(|line| line.trim() == TRACEBACK || line.starts_with("\tat ")),
             None if is_python => true,
             None if !has_failed => false,
             None if begins(&GO) => next.any(|line| line.starts_with("goroutine ")),
-            None if begins(&NODE) => {
-                after.iter().rev().take(LAST_LINES).any(|it| it.starts_with("Node.js v"))
-            }
+            None if begins(&NODE) => after.iter().any(|it| it.starts_with("Node.js v")),
             None => {
                 begins(&RUST) && before.last().is_some_and(|line| line.contains(" panicked at"))
             }
@@ -79,11 +87,31 @@ pub(super) fn crashes(code: Option<u8>, output: &str) -> Vec<Crash> {
         let place = || {
             lines.iter().skip(from).take(PLACE_LINES).map(|line| without_numbers(line)).collect()
         };
-        is_crash.then(|| Crash { line: line.trim().to_owned(), place: place() })
+        is_crash.then(|| {
+            // Python names the exception of a thread after its traceback.
+            let traceback =
+                after.split_first().filter(|(first, _)| thread.is_some() && **first == TRACEBACK);
+            let exception =
+                traceback.and_then(|(_, rest)| rest.iter().find(|line| !line.starts_with(' ')));
+            let mut files =
+                after.iter().filter_map(|line| line.strip_prefix('\t')?.split_once(".go:"));
+            let file = files
+                .find(|(path, _)| !["runtime/", "testing/"].iter().any(|own| path.contains(own)));
+            let is_test =
+                |(path, _): (&str, _)| path.rsplit('/').take(2).any(|name| name.contains("test"));
+            Crash {
+                line: format!("{} {}", line.trim(), exception.unwrap_or(&"")).trim_end().to_owned(),
+                place: place(),
+                is_in_test: line.contains(" [recovered") && file.is_some_and(is_test),
+            }
+        })
     };
     let signal = SIGNALS.iter().filter(|(known, _)| code == Some(*known));
-    let signal =
-        signal.map(|(_, name)| Crash { line: format!("the signal {name}"), place: String::new() });
+    let signal = signal.map(|(_, name)| Crash {
+        line: format!("the signal {name}"),
+        place: String::new(),
+        is_in_test: false,
+    });
     (0..lines.len()).filter_map(crash).chain(signal).collect()
 }
 
@@ -91,7 +119,8 @@ pub(super) fn crashes(code: Option<u8>, output: &str) -> Vec<Crash> {
 mod tests {
     #[test]
     fn only_the_forms_of_a_runtime_are_crashes() {
-        let traceback = |last| format!("{}\n  File \"a.py\", line 1\n{last}\n", super::TRACEBACK);
+        let traceback =
+            |last| format!("{}\n  File \"a.py\", line 1, in <module>\n{last}\n", super::TRACEBACK);
         let thread = format!("Exception in thread Thread-1:\n{}", traceback("RpcError: no"));
         for (code, output, is_crash) in [
             (139, "", true),
@@ -103,6 +132,8 @@ mod tests {
             (0, &traceback("TypeError: this was handled"), false),
             (1, &traceback("ConnectionError: refused"), false),
             (1, "TypeError: in the words of a log", false),
+            (1, &traceback("KeyError: 'a'\nclosing\nclosing\nclosed"), true),
+            (1, &traceback("KeyError: 'a'").replace("<module>", "save"), false),
             (0, &thread, true),
             (0, &format!("a.py:1: PytestUnhandledThreadExceptionWarning: {thread}"), true),
             (0, "Exception in thread pool, trying again", false),
@@ -119,6 +150,13 @@ mod tests {
             ),
         ] {
             assert_eq!(!super::crashes(Some(code), output).is_empty(), is_crash, "{output}");
+        }
+        assert!(super::crashes(Some(0), &thread)[0].line.ends_with("Thread-1: RpcError: no"));
+        for (file, is_in_test) in [("/a/queue.go", false), ("/a/queue_test.go", true)] {
+            let output = format!(
+                "panic: runtime error: nil [recovered]\ngoroutine 7 [running]:\n\t/go/src/testing/testing.go:1\n\t{file}:2"
+            );
+            assert_eq!(super::crashes(Some(2), &output)[0].is_in_test, is_in_test);
         }
     }
 }

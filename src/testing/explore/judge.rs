@@ -5,13 +5,13 @@
 
 use super::baseline::Baseline;
 use super::crash::crashes;
-use super::data::Change;
+use super::data::{Change, Difference};
 use super::mask::without_numbers;
 use super::outcome::Symptom;
 use super::plan::Fault;
 use super::trial::{Met, Trial};
 use crate::testing::timeline::Finding;
-use crate::testing::trace::{Exception, Raised};
+use crate::testing::trace::Raised;
 
 pub(super) const CRASH: &str = "crash";
 pub(super) const ASSERTION: &str = "failed-assertion";
@@ -45,79 +45,81 @@ pub(super) struct Judgement {
     pub(super) note: Option<(&'static str, String)>,
 }
 
-pub(super) fn judge(clean: &Baseline, fault: Fault, run: &Trial, met: Met<'_>) -> Judgement {
-    let (Met { call, .. }, mut bugs) = (met, findings(clean, run));
-    let subject = place(clean, fault, met);
-    let symptom = |kind, text, origin| Symptom { kind, subject: subject.clone(), text, origin };
-    let plain = |kind, text| symptom(kind, text, String::new());
-    let (has_failed, is_repeated) = (run.code != Some(0), clean.is_repeated(fault, run, met));
-    // These faults take something from a correct program too.
-    let may_fail = [Fault::Compact, Fault::Expire].contains(&fault);
-
-    // A crash, a dead thread or a hang.
-    let crashes = crashes(run.code, run.output.text());
-    let crash = crashes.last().filter(|_| crashes.len() > clean.crashes);
-    bugs.extend(
-        crash.map(|it| symptom(CRASH, format!("It crashed with {}", it.line), it.place.clone())),
-    );
-    let hang = format!("The test still ran after {} s.", run.length.as_secs());
-    bugs.extend(run.code.is_none().then(|| plain(HANG, hang)));
-    let mut wrong = Vec::new();
-    match &run.exception {
-        Some(Exception { raised: Raised::Crash, text }) => {
-            bugs.push(symptom(CRASH, format!("It crashed at {text}"), without_numbers(text)));
-        }
-        Some(Exception { raised: Raised::Assertion, text }) if !may_fail => {
-            wrong.push(symptom(
-                ASSERTION,
-                format!("An assertion failed at {text}"),
-                without_numbers(text),
-            ));
-        }
-        _ => {}
-    }
-    // A wrong answer. A request without an effect that was repeated changes only statistics and logs.
-    let is_read = !call.is_write && !may_fail;
-    if !has_failed && fault != Fault::Expire && !(is_repeated && (is_read || fault == Fault::Fail))
-    {
-        let answer = clean.other_answer(run, is_read || fault == Fault::Cancel);
-        wrong.extend(answer.map(|text| plain(WRONG_ANSWER, text)));
-    }
-    // A failed `--check`. A program that has failed to remove something, and says so, has to leave it.
-    let check = run.check.as_ref().filter(|_| !(has_failed && call.is_removal()));
-    wrong.extend(check.map(|output| plain(CHECK, format!("The check failed: {output}"))));
-    // A failure after the request was repeated with success.
-    let has_recovered =
-        fault == Fault::Restart || is_repeated && !may_fail && fault != Fault::Outage;
-    if let Some(code @ 1..) =
-        run.code.filter(|_| has_recovered && bugs.is_empty() && wrong.is_empty())
-    {
-        let again = if fault == Fault::Restart {
-            "was started again"
-        } else {
-            "repeated the request with success"
-        };
-        wrong.push(plain(
+/// The rules, each with the sentence of its report if it applies. Those for data are in [`Baseline`].
+fn rules(
+    clean: &Baseline,
+    fault: Fault,
+    run: &Trial,
+    met: Met<'_>,
+    crash: Option<&str>,
+) -> [(&'static str, Option<String>); 6] {
+    let (has_failed, is_removal) = (run.code != Some(0), met.call.is_removal());
+    let is_repeated = clean.is_repeated(fault, run, met);
+    // These take something from a correct program too.
+    let (is_expired, is_compacted) = (fault == Fault::Expire, fault == Fault::Compact);
+    let assertion = run.raised(Raised::Assertion).filter(|_| !is_expired);
+    // The repetition of a delete finds nothing, in every client.
+    let has_answer = !(has_failed || is_expired || is_repeated && is_removal);
+    let has_missed = fault == Fault::Cancel || !met.call.is_write && !is_repeated;
+    // A program that has failed to remove something, and says so, has to leave it.
+    let check = run.check.as_ref().filter(|_| !(has_failed && is_removal));
+    let has_recovered = match fault {
+        Fault::Restart => Some("was started again"),
+        _ if is_expired || is_compacted || fault == Fault::Outage => None,
+        _ => is_repeated.then_some("repeated the request without an error"),
+    };
+    let code = run.code.filter(|_| has_failed && crash.or(assertion).is_none());
+    let end = code.map(|code| {
+        run.raised(Raised::Error)
+            .map_or(format!("with the exit code {code}."), |it| format!("at {it}"))
+    });
+    [
+        (CRASH, crash.map(|text| format!("It crashed: {text}"))),
+        (ASSERTION, assertion.map(|text| format!("An assertion failed at {text}"))),
+        (WRONG_ANSWER, has_answer.then(|| clean.other_answer(run, has_missed)).flatten()),
+        (HANG, run.code.is_none().then(|| format!("It still ran after {:.0?}.", run.length))),
+        (CHECK, check.map(|output| format!("The check failed: {output}"))),
+        (
             LATE_FAILURE,
-            format!("It {again}, and failed later with the exit code {code}."),
-        ));
-    }
-    // Wrong data, also in a run that then fails.
-    let mut data = if has_failed { Vec::new() } else { clean.left(fault, run, call) };
-    data.extend(clean.written(fault, run, met));
-    data.retain(|_| fault != Fault::Expire);
-    let renamed =
-        data.extract_if(.., |(one, _)| one.change == Change::Renamed).map(|(_, text)| text);
-    let mut note = Vec::from_iter(renamed).into_iter().next().map(|text| (SKIPPED_ID, text));
-    wrong.retain(|one| note.is_none() || one.kind != WRONG_ANSWER);
-    wrong.extend(
-        data.into_iter()
-            .map(|(one, text)| Symptom { subject: one.subject, ..plain(OTHER_DATA, text) }),
-    );
+            has_recovered.zip(end).map(|(how, end)| format!("It {how}, and failed later {end}")),
+        ),
+    ]
+}
 
-    match fault == Fault::Late && !call.has_comparison {
-        true => note = wrong.pop().map(|one| (LATE_PUT, one.text)).or(note),
-        false => bugs.extend(wrong),
+/// Applies the rules, and takes out what is true of nearly every client.
+pub(super) fn judge(clean: &Baseline, fault: Fault, run: &Trial, met: Met<'_>) -> Judgement {
+    let printed = crashes(run.code, run.output.text())
+        .into_iter()
+        .find(|it| !clean.crashes.contains(&it.place));
+    // A test can crash instead of failing when it has lost events or a lease, as a correct program can.
+    let printed =
+        printed.filter(|it| !(it.is_in_test && [Fault::Compact, Fault::Expire].contains(&fault)));
+    let crash = run.raised(Raised::Crash).or(printed.as_ref().map(|it| &*it.line));
+    let origin = run.exception.as_ref().map(|it| without_numbers(&it.text));
+    let origin = origin.or(printed.as_ref().map(|it| it.place.clone())).unwrap_or_default();
+    let mut bugs = findings(clean, run);
+    for (kind, text) in rules(clean, fault, run, met, crash) {
+        let origin = if kind == CRASH { origin.clone() } else { String::new() };
+        bugs.extend(text.map(|text| Symptom {
+            kind,
+            subject: place(clean, fault, met),
+            text,
+            origin,
+        }));
+    }
+    let mut note = None;
+    for (Difference { subject, change, .. }, text) in clean.other_data(fault, run, met) {
+        match change {
+            Change::Renamed => note = note.or(Some((SKIPPED_ID, text))),
+            _ => bugs.push(Symptom { kind: OTHER_DATA, subject, text, origin: String::new() }),
+        }
+    }
+    // The answer probably has that ID too.
+    bugs.retain(|one| note.is_none() || one.kind != WRONG_ANSWER);
+    if fault == Fault::Late && !met.call.has_comparison {
+        let results = [ASSERTION, WRONG_ANSWER, CHECK, LATE_FAILURE, OTHER_DATA];
+        let last = bugs.extract_if(.., |one| results.contains(&one.kind)).last();
+        note = last.map(|one| (LATE_PUT, one.text)).or(note);
     }
     Judgement { bugs: ordered(bugs), note }
 }

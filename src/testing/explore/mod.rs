@@ -125,7 +125,8 @@ impl Explorer {
         Ok(Explorer { faults: select(list, &plan::KINDS, plan::usual_kinds())?, ..self })
     }
 
-    /// Tries only the plan with this schedule, as a [`Report`] has it.
+    /// Tries only the plan with this schedule, as a [`Report`] has it. If that meets no request, it tries all plans
+    /// with the same kind of fault.
     ///
     /// # Errors
     /// [`Error::Invalid`] if no plan has such a schedule.

@@ -104,7 +104,7 @@ pub struct Symptom {
     pub subject: String,
     /// What it is, in sentences.
     pub text: String,
-    /// The place of a crash or an assertion in the program. It can be empty.
+    /// The place of a crash in the program. It can be empty.
     pub(super) origin: String,
 }
 

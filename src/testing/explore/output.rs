@@ -7,6 +7,8 @@ pub(super) const BYTES_MAX: usize = 1 << 20;
 /// A report shows so many lines before the fault, after it, and at the end.
 const SHOWN: (usize, usize, usize) = (3, 15, 25);
 const LINE_CHARS_MAX: usize = 300;
+/// The values that languages print as words.
+const CONSTANTS: [&str; 6] = ["true", "false", "none", "null", "nil", "undefined"];
 /// etcdctl prints this for each write that it knows to have succeeded.
 const ACKNOWLEDGED: &str = "OK";
 
@@ -51,11 +53,7 @@ impl Output {
         let Some(after) = &self.after else { return last_lines(&self.before, SHOWN.2).join("\n") };
         let (mut lines, after) = (last_lines(&self.before, SHOWN.0), last_lines(after, usize::MAX));
         lines.extend((!lines.is_empty()).then(|| "[the fault]".to_owned()));
-        let first = lines.len() + SHOWN.1;
-        lines.extend(after);
-        if let Some(more @ 2..) = lines.len().checked_sub(first + SHOWN.2) {
-            lines.splice(first..first + more, [format!("[{more} more lines]")]);
-        }
+        lines.extend(shortened(after, SHOWN.1, SHOWN.2));
         lines.join("\n")
     }
 
@@ -67,7 +65,15 @@ impl Output {
     }
 }
 
-pub(super) fn last_lines(text: &str, count: usize) -> Vec<String> {
+/// So many of the first and of the last lines.
+pub(super) fn shortened(mut lines: Vec<String>, first: usize, last: usize) -> Vec<String> {
+    if lines.len() > first.saturating_add(last).saturating_add(1) {
+        lines.splice(first..lines.len() - last, ["[more lines]".to_owned()]);
+    }
+    lines
+}
+
+fn last_lines(text: &str, count: usize) -> Vec<String> {
     let lines = text.lines().rev().filter(|line| !line.trim().is_empty()).take(count);
     let mut lines = Vec::from_iter(lines.map(|line| line.chars().take(LINE_CHARS_MAX).collect()));
     lines.reverse();
@@ -85,10 +91,14 @@ fn without_time(word: &str) -> &str {
     if is_clock || number.is_some_and(ends_with_digit) { "*" } else { word }
 }
 
-/// Whether a line is probably another one with other values: its first word is the same, or all words but one.
+/// Whether a line is another one with other values. A line with other words is another message.
 pub(super) fn is_changed(line: &str, other: &str) -> bool {
-    let (words, others) = (Vec::from_iter(line.split(' ')), Vec::from_iter(other.split(' ')));
-    let changes = words.iter().zip(&others).filter(|(word, other)| word != other).count();
-    words.first() == others.first().filter(|first| **first != "*")
-        || words.len() == others.len() && changes == 1
+    let is_value = |word: &str| {
+        let bare = word.trim_matches(|char: char| char.is_ascii_punctuation());
+        word.contains(|char: char| char.is_ascii_digit() || "\"'[]{}".contains(char))
+            || CONSTANTS.iter().any(|constant| bare.eq_ignore_ascii_case(constant))
+    };
+    let words =
+        |line| Vec::from_iter(str::split(line, [' ', '=', ':']).filter(|word| !is_value(word)));
+    words(line) == words(other)
 }

@@ -69,8 +69,10 @@ pub(super) fn usual_kinds() -> BTreeSet<&'static str> {
 }
 
 impl Fault {
-    fn kind(self) -> &'static str {
-        KINDS.get(self as usize).map_or("", |(kind, _)| kind)
+    pub(super) fn kind(self) -> &'static str {
+        KINDS
+            .get(if self == Fault::Outage { Fault::Fail } else { self } as usize)
+            .map_or("", |(kind, _)| kind)
     }
 
     pub(super) fn explanation(self) -> &'static str {
@@ -87,7 +89,7 @@ impl Fault {
                 "a compaction removed the event of this write before a watcher got it"
             }
             Fault::Late => {
-                "the write timed out, and was applied after the next write to its key, or else at the end. That needs a cluster of several members"
+                "the write timed out, and was applied after the next write to its key, or else at the end. So it can create a key again that was deleted. That needs a cluster of several members"
             }
             Fault::Expire => "a lease expired while this request and its renewals were held up",
             Fault::Restart => {
@@ -140,17 +142,8 @@ impl Plan {
         let is_hidden =
             later.iter().any(|one| one.is_like(read) && one.sent < read.ended + REPEAT_TIME);
         let is_read = self.fault == Fault::Fail && read.has_error(&[Error::LeaderChanged]);
-        self.with(Action::FailRead(Selector::default())).filter(|_| is_read && is_hidden)
-    }
-
-    /// The plan in which its write fails without an effect, if this one applies the write.
-    pub(super) fn without_effect(&self) -> Option<Plan> {
-        let applies = [Fault::Lose, Fault::Silence, Fault::Kill, Fault::Late].contains(&self.fault);
-        self.with(Action::FailRequest(Error::Timeout, Selector::default())).filter(|_| applies)
-    }
-
-    fn with(&self, action: Action) -> Option<Plan> {
-        Plan::of(Schedule::at_request(&self.point, false, vec![(Duration::ZERO, action)]))
+        let actions = vec![(Duration::ZERO, Action::FailRead(Selector::default()))];
+        Plan::of(Schedule::at_request(&self.point, false, actions)).filter(|_| is_read && is_hidden)
     }
 }
 

@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::{Value, json};
 
 use super::outcome::{Exploration, Group, Report, Symptom, Verdict};
-use super::output::last_lines;
+use super::output::shortened;
 use crate::testing::report::junit;
 use crate::testing::report::{document, escaped, table};
 
@@ -13,9 +13,9 @@ use crate::testing::report::{document, escaped, table};
 const JSON_VERSION: u32 = 1;
 /// The most symptoms and other plans that a report shows, except in JSON.
 const SHOWN_MAX: usize = 5;
-/// A terminal shows so many groups of undecided runs, each with so many lines of its output.
+/// A terminal shows so many groups of undecided runs, each with so many of its first and of its last lines.
 const UNDECIDED_MAX: usize = 10;
-const UNDECIDED_LINES_MAX: usize = 10;
+const UNDECIDED_LINES_MAX: usize = 8;
 
 /// Lines with their label.
 type Parts = Vec<(&'static str, Vec<String>)>;
@@ -77,11 +77,14 @@ impl Exploration {
         ]
     }
 
-    /// The notes and the undecided runs, each with its title. Of an output, they have so many lines.
+    /// The notes and the undecided runs, each with its title. Of an output, they have so many first and last lines.
     fn groups(&self, lines: usize) -> impl Iterator<Item = (String, Parts)> {
         let parts = move |group: &Group, label| {
             vec![
-                (label, last_lines(&group.example, lines)),
+                (
+                    label,
+                    shortened(group.example.lines().map(str::to_owned).collect(), lines, lines),
+                ),
                 ("plans", some(group.schedules.iter().cloned())),
             ]
         };

@@ -42,6 +42,10 @@ impl Results {
         self.plan_time += took;
     }
 
+    pub(super) fn has_met_nothing(&self) -> bool {
+        self.plans.values().all(|(_, verdict, _)| *verdict == Verdict::MetNothing)
+    }
+
     fn left(&self) -> impl Iterator<Item = Duration> {
         self.plans
             .values()

@@ -100,25 +100,41 @@ pub(super) async fn explore<T: Test>(
 impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
     async fn all(&self, earlier: Vec<Plan>) -> Result<(), Error> {
         self.record().await?;
-        let plans = self.plans(earlier);
+        let (known, mut kinds) = (earlier.len(), self.explorer.faults.clone());
+        if let Some(plan) = &self.explorer.only {
+            self.plans(vec![plan.clone()], &BTreeSet::new());
+            self.attempt((0, false), plan, true).await;
+            if !self.results.borrow().has_met_nothing() {
+                return Ok(());
+            }
+            // A fix often changes the requests of a program.
+            kinds = [plan.fault.kind()].into();
+            self.warn(format!(
+                "`{}` met no request, so all plans with {} were tried instead",
+                plan.schedule,
+                plan.fault.kind()
+            ));
+            self.results.borrow_mut().remove((0, false));
+        }
+        let plans = self.plans(earlier, &kinds);
         let tries = stream::iter(plans.iter().enumerate());
         let tries = tries.for_each_concurrent(self.parallel.get(), async |(index, plan)| {
-            if plan.fault == Fault::Silence && self.is_patient.get() {
+            if plan.fault == Fault::Silence && self.is_patient.get() && index >= known {
                 self.results.borrow_mut().remove((index, false));
-            } else if let Some(next) = self.attempt((index, false), plan).await {
-                self.attempt((index, true), &next).await;
+            } else if let Some(next) = self.attempt((index, false), plan, false).await {
+                self.attempt((index, true), &next, false).await;
             }
         });
         tries.await;
         Ok(())
     }
 
-    /// Records the verdict of a plan. Returns a plan that must follow it.
-    async fn attempt(&self, place: Place, plan: &Plan) -> Option<Plan> {
-        let (Explorer { budget, only, .. }, began) = (self.explorer, Instant::now());
+    /// Records the verdict of a plan. One that the user has asked for needs no budget. Returns a plan that must follow it.
+    async fn attempt(&self, place: Place, plan: &Plan, is_asked: bool) -> Option<Plan> {
+        let (Explorer { budget, .. }, began) = (self.explorer, Instant::now());
         let least = plan.ttl().saturating_mul(TTLS_IN_BUDGET);
         self.results.borrow_mut().add(place, plan, least);
-        if only.is_none() && (self.began.elapsed() >= *budget || least > *budget) {
+        if !is_asked && (self.began.elapsed() >= *budget || least > *budget) {
             return None;
         }
         let next = Cell::new(None);
@@ -131,7 +147,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
             Verdict::Trouble
         });
         self.results.borrow_mut().set(place, verdict, began.elapsed() / self.parallel.get() as u32);
-        next.take().filter(|_| only.is_none())
+        next.take()
     }
 
     /// Makes the clean runs.
@@ -182,21 +198,26 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         Ok(())
     }
 
-    fn plans(&self, earlier: Vec<Plan>) -> Vec<Plan> {
+    /// Returns these plans, and then those of these kinds.
+    fn plans(&self, earlier: Vec<Plan>, kinds: &BTreeSet<&str>) -> Vec<Plan> {
         let baseline = self.baseline.borrow();
         // The other runs probably have its requests too.
         let Some(shortest) = baseline.runs.iter().min_by_key(|run| run.calls.len()) else {
             return earlier;
         };
-        let (mut plans, mut texts) = (Vec::from_iter(self.explorer.only.clone()), BTreeSet::new());
-        if plans.is_empty() {
-            let (own, more) = plan::plans(&shortest.calls, &baseline.mask, &self.explorer.faults);
-            plans.extend(
-                earlier.into_iter().chain(own).filter(|it| texts.insert(it.schedule.to_string())),
-            );
-            if more > 0 {
-                self.warn(format!("there are {more} plans beyond the limit of {PLANS_MAX}; explore a part of the test"));
-            }
+        let ((own, more), mut texts) =
+            (plan::plans(&shortest.calls, &baseline.mask, kinds), BTreeSet::new());
+        let plans = Vec::from_iter(
+            earlier.into_iter().chain(own).filter(|it| texts.insert(it.schedule.to_string())),
+        );
+        if more > 0 {
+            self.warn(format!(
+                "there are {more} plans beyond the limit of {PLANS_MAX}; explore a part of the test"
+            ));
+        }
+        let ttl = plans.iter().map(Plan::ttl).max().unwrap_or_default();
+        if !kinds.is_empty() && ttl.saturating_mul(TTLS_IN_BUDGET) > self.explorer.budget {
+            self.warn(format!("a lease with a TTL of {ttl:?} expires only if the budget is {TTLS_IN_BUDGET} times as long"));
         }
         let mut results = self.results.borrow_mut();
         for (index, plan) in plans.iter().enumerate() {
@@ -220,15 +241,28 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         plan: &Plan,
         next: &Cell<Option<Plan>>,
     ) -> Result<Verdict, Error> {
-        let first = self.run(Some(&plan.schedule), false, self.limit(plan, HANG_AFTER)).await?;
+        let mut first = self.run(Some(&plan.schedule), false, self.limit(plan, HANG_AFTER)).await?;
+        let (schedule, patience) = (plan.schedule.to_string(), self.limit(plan, HANG_AGAIN_AFTER));
+        // A test that seems to hang may only wait for a timeout. What it does then counts.
+        let mut again = None;
+        if first.code.is_none() && !self.is_known_hang(place, plan, &first) {
+            let (seconds, more) = (first.length.as_secs(), patience.as_secs());
+            self.say(&format!(
+                "the test still ran after {seconds} s with `{schedule}`; repeating it for {more} s"
+            ));
+            again = Some(self.run(Some(&plan.schedule), false, patience).await?);
+            first = again.take_if(|run| run.code.is_some()).unwrap_or(first);
+        }
         let Some(met) = first.met(plan) else { return Ok(Verdict::MetNothing) };
         next.set(plan.until_given_up(met.call, met.later));
-        if plan.fault == Fault::Silence && !met.call.has_given_up() {
-            self.is_patient.set(first.calls.iter().all(|call| call.deadline.is_none()));
+        let is_patient =
+            !met.call.has_given_up() && first.calls.iter().all(|call| call.deadline.is_none());
+        if plan.fault == Fault::Silence && is_patient && !self.is_patient.replace(true) {
+            self.say("the client has no deadline below 7 s, so the other plans with hold-response are left out");
         }
         let judged = |run: &Trial, met| judge(&self.baseline.borrow(), plan.fault, run, met);
         let judgement = judged(&first, met);
-        let (mut symptoms, schedule) = (judgement.bugs, plan.schedule.to_string());
+        let mut symptoms = judgement.bugs;
         let has_note =
             judgement.note.map(|note| self.results.borrow_mut().note(note, &schedule)).is_some();
         // A failure that is no bug stays undecided.
@@ -251,24 +285,16 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
             return Ok(Verdict::Reported(report));
         }
         let has = |kinds: &[&str]| symptoms.iter().any(|symptom| kinds.contains(&symptom.kind));
-        if has(&[HANG]) {
-            let (seconds, again) =
-                (first.length.as_secs(), self.limit(plan, HANG_AGAIN_AFTER).as_secs());
-            self.say(&format!(
-                "the test still ran after {seconds} s with `{schedule}`; repeating it for {again} s"
-            ));
-        }
-        if has(&[WRONG_ANSWER]) {
-            self.control_answer(plan).await?;
-        }
         if has(&[ASSERTION, WRONG_ANSWER, HANG, CHECK, LATE_FAILURE, OTHER_DATA]) {
             let without_fault = self.control(plan, met).await?;
             symptoms = judged(&first, met).bugs;
             symptoms.retain(|one| !without_fault.contains(&one.kind) && !self.known.accepts(one));
         }
         if !symptoms.is_empty() {
-            let again =
-                self.run(Some(&plan.schedule), false, self.limit(plan, HANG_AGAIN_AFTER)).await?;
+            let again = match again {
+                Some(run) => run,
+                None => self.run(Some(&plan.schedule), false, patience).await?,
+            };
             let found = again
                 .met(plan)
                 .map(|met| judge(&self.baseline.borrow(), plan.fault, &again, met).bugs);
@@ -297,17 +323,12 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         Ok(Verdict::Reported(index))
     }
 
-    /// Lets the same request fail without an effect. The lines that change then are about the retry.
-    async fn control_answer(&self, plan: &Plan) -> Result<(), Error> {
-        let Some(control) = plan.without_effect() else { return Ok(()) };
-        let run = self.run(Some(&control.schedule), false, self.limit(plan, HANG_AFTER)).await?;
-        let mut baseline = self.baseline.borrow_mut();
-        if run.code == Some(0)
-            && run.met(&control).is_some_and(|met| baseline.is_repeated(control.fault, &run, met))
-        {
-            baseline.add_answer(&run);
-        }
-        Ok(())
+    /// Whether all symptoms of a run that hangs are accepted or reported.
+    fn is_known_hang(&self, place: Place, plan: &Plan, run: &Trial) -> bool {
+        let Some(met) = run.met(plan) else { return true };
+        let mut symptoms = judge(&self.baseline.borrow(), plan.fault, run, met).bugs;
+        symptoms.retain(|symptom| !self.known.accepts(symptom));
+        symptoms.is_empty() || self.results.borrow().known_report(place, &symptoms).is_some()
     }
 
     /// Adds a control to the clean runs. If it does not succeed, returns the kinds of symptoms that need no fault.
@@ -420,7 +441,7 @@ fn clean(run: Trial, passed: usize) -> Result<Trial, Error> {
             )
         }
         (_, Some(output)) => format!("--check fails without faults ({output}); fix that first"),
-        _ if run.calls.is_empty() && passed > 0 => {
+        _ if run.calls.is_empty() && passed > 0 && !run.has_framework => {
             format!("the test sent requests only in its first run. {SHARED}")
         }
         _ if run.is_too_long => {
@@ -429,10 +450,8 @@ fn clean(run: Trial, passed: usize) -> Result<Trial, Error> {
                 BYTES_MAX >> 20
             )
         }
-        _ if run.calls.is_empty() && run.has_framework => {
-            "the test sent no request outside of its set-up and clean-up".to_owned()
-        }
-        _ if run.calls.is_empty() => String::new(),
+        // A test of a suite may need the store only in its set-up.
+        _ if run.calls.is_empty() && !run.has_framework => String::new(),
         _ => return Ok(run),
     };
     if run.calls.is_empty() && passed == 0 && run.code != Some(127) && !run.has_framework {

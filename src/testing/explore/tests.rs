@@ -74,6 +74,7 @@ fn only_what_is_the_same_in_the_clean_runs_is_compared() {
 
 #[test]
 fn the_faults_take_turns_and_the_first_and_the_last_of_similar_requests_come_first() {
+    use Fault::{Fail, Kill, Late, Lose, Silence};
     let call = |method, key: String| {
         let (key, is_write) = (Bytes::from(key), method == Method::Put);
         let (ranges, value) = (vec![(key.clone(), Bytes::new())], is_write.then(Bytes::new));
@@ -89,11 +90,8 @@ fn the_faults_take_turns_and_the_first_and_the_last_of_similar_requests_come_fir
     let runs = [calls("7"), calls("8")];
     let mask = Mask::new(runs.iter().map(|run| run.iter().map(|call| &call.key[..])));
     let (plans, _) = plans(&runs[0], &mask, &usual_kinds());
-    let first = Vec::from_iter(plans.iter().take(6).map(|plan| plan.fault));
-    assert_eq!(
-        first,
-        [Fault::Lose, Fault::Fail, Fault::Fail, Fault::Fail, Fault::Kill, Fault::Late]
-    );
+    let first = Vec::from_iter(plans.iter().take(9).map(|plan| plan.fault));
+    assert_eq!(first, [Lose, Fail, Silence, Fail, Silence, Fail, Silence, Kill, Late]);
     let of = |fault| {
         plans
             .iter()

@@ -10,7 +10,7 @@ use prost::Message as _;
 use tokio::sync::oneshot;
 
 use super::calls::{Call, Calls};
-use super::data::Facts;
+use super::data::{FIELDS_MAX, Facts};
 use super::output::Output;
 use super::plan::{Fault, Plan};
 use crate::error::Error as Refusal;
@@ -25,7 +25,7 @@ use crate::testing::error::Error;
 use crate::testing::schedule::Schedule;
 use crate::testing::timeline::Timeline;
 use crate::testing::timeline::clients::Held;
-use crate::testing::trace::{Entry, Event, Exception, Reader};
+use crate::testing::trace::{Entry, Event, Exception, Raised, Reader};
 
 /// Time for the cluster to recover after the test, and to list its keys.
 const DATA_TIME_MAX: Duration = Duration::from_secs(30);
@@ -96,6 +96,11 @@ impl Trial {
         if self.has_framework { BTreeSet::new() } else { self.output.answer() }
     }
 
+    /// The text of its exception, if that is of this kind.
+    pub(super) fn raised(&self, kind: Raised) -> Option<&str> {
+        self.exception.as_ref().filter(|it| it.raised == kind).map(|it| &*it.text)
+    }
+
     /// The number of calls whose client has not waited for their response.
     pub(super) fn given_up(&self) -> usize {
         self.calls.iter().filter(|call| call.has_given_up()).count()
@@ -147,9 +152,12 @@ impl Reader for TrialReader {
             Event::CheckFailed(output) => trial.check = Some(output.clone()),
             Event::Stored(entries) => {
                 let data = trial.data.insert(Facts::default());
-                entries
-                    .iter()
-                    .for_each(|one| data.add(&one.key, &one.value, self.calls.has_fields));
+                for one in entries {
+                    trial.is_too_long |= self.calls.has_fields && data.len() > 2 * FIELDS_MAX;
+                    if !trial.is_too_long {
+                        data.add(&one.key, &one.value, self.calls.has_fields);
+                    }
+                }
             }
             _ if self.ended.is_some() => return,
             Event::Started if self.began.is_none() => {
@@ -191,7 +199,7 @@ impl TrialReader {
             calls.give_up(silence.at, now);
         }
         let (length, is_too_long) =
-            (now.saturating_sub(began.unwrap_or_default()), calls.is_full());
+            (now.saturating_sub(began.unwrap_or_default()), calls.is_full() || trial.is_too_long);
         let Calls { mut calls, written, leased, .. } = calls;
         for call in calls.iter().filter(|call| call.is_removal() && !call.has_failed_comparison) {
             if call.ranges.iter().all(|(_, end)| end.is_empty()) && written.has_key(&call.key) {

@@ -187,7 +187,7 @@ pub struct Exception {
 }
 
 /// The kinds of [`Exception`].
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub enum Raised {
     /// The test has found a wrong result.
     Assertion,

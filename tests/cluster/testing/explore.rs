@@ -84,6 +84,17 @@ async fn an_ignored_error_is_a_bug_and_a_late_plain_put_is_a_note() {
 }
 
 #[tokio::test]
+async fn the_order_of_the_puts_in_a_transaction_does_not_count() {
+    let runs = std::cell::Cell::new(0);
+    let found = explore("lose-response", async |etcd| {
+        let mut keys = ["alice", "bob"];
+        keys.rotate_left(runs.replace(runs.get() + 1) % 2);
+        etcd.txn().then(etcd.put(keys[0], "1")).then(etcd.put(keys[1], "1")).await.map(drop)
+    });
+    assert_eq!(found.await.tried(), 1);
+}
+
+#[tokio::test]
 async fn a_skipped_id_is_a_note() {
     let found = explore("lose-response", async |etcd| {
         let mut id = 1;

@@ -75,6 +75,7 @@ fn the_exit_code_tells_what_was_found() {
         (&["--faults=hold-response"], "ctl --command-timeout=1s put a 1", 0, "deadline exceeded"),
         (&["--faults=lose-response"], "ctl put a 1 || kill -SEGV $$", 1, "crash put a"),
         (&["--schedule=at 1s: heal"], "true", 2, "is no plan"),
+        (&["--schedule=at the 1st txn: lose-response"], "ctl put a 1", 0, "were tried instead"),
         (&["--faults=watchers"], "ctl put a 1", 125, "nothing was tested"),
         (
             &["--budget=1ms", "--faults=lose-response,kill"],
@@ -130,13 +131,10 @@ fn neither_the_wording_of_a_log_nor_an_assertion_changes_a_report() {
             None,
             format!("[ {} = running ]", get("job")),
         ),
-        (
-            "lose-response",
-            "i=1; until ctl put a 1; do log; i=$((i + 1)); done; echo attempts: $i".to_owned(),
-            None,
-            ":".to_owned(),
-        ),
-    ] {
+        ("lose-response", "if ctl put a 1 >/dev/null; then echo INFO saved; else log; ctl get a >/dev/null; echo INFO recovered; fi".to_owned(), None, ":".to_owned()),
+("lose-response", "ctl put a 1; until ctl del a; do log; done".to_owned(), None, ":".to_owned()),
+("fail-request", "ctl put step/1 a || log; ctl put step/2 b".to_owned(), Some("other-data step/*"), format!("v={}; [ $v = a ]", get("step/1"))),
+] {
         for (log, assertion) in
             [("echo etcdserver: request timed out", ":"), ("echo oops >&2", &assertion)]
         {

@@ -37,34 +37,44 @@ TEXT_CHARS_MAX = 300
 
 # The mistakes that Python itself detects. A subclass can be an error of a library.
 CRASHES = (
-    AttributeError, IndexError, KeyError, NameError, RecursionError, TypeError, UnboundLocalError, ZeroDivisionError,
+    AttributeError,
+    IndexError,
+    KeyError,
+    NameError,
+    RecursionError,
+    TypeError,
+    UnboundLocalError,
+    ZeroDivisionError,
 )
 REPEAT = re.compile(r"^  repeat: +kvorum test-cluster explore .*? --schedule '(.*?)' -- .*", re.MULTILINE)
 LIBRARIES = tuple(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib"))
 
 
 def explore(item: pytest.Item, options: Mapping[str, Any], plan: str | None) -> tuple[int, str]:
-    """Returns the exit code and the result of `explore` for one test."""
+    """Returns the exit code and the result of `explore` for one test. The code is 1 if it could not begin."""
     config = item.config
     flags = [f"--{option}" for option in _options(options)]
     flags += [BUDGET, *shlex.split(config.getoption("kvorum_explore_flags"))]
     if plan:
         flags = [*(flag for flag in flags if not flag.startswith("--faults")), f"--schedule={plan}"]
-    # The other options stay, because fixtures can depend on them.
-    arguments = [word for word in config.invocation_params.args if word not in config.args]
-    test = f"{item.path}::{item.nodeid.partition('::')[2]}"
-    command = [sys.executable, "-m", "pytest", *arguments, "--capture=no", "--tb=short", test]
+    # The options stay, because fixtures can depend on them.
+    command = [sys.executable, "-m", "pytest", *config.invocation_params.args, "--capture=no", "--tb=short"]
     done = subprocess.run(
         [find_binary(), "test-cluster", "explore", "--start=request", *flags, "--", *command],
         cwd=config.invocation_params.dir,
-        env={**os.environ, VARIABLE: item.nodeid, "PYTHONUNBUFFERED": "1"},
+        env={
+            **os.environ,
+            VARIABLE: f"{item.path}::{item.nodeid.partition('::')[2]}",
+            "PYTHONUNBUFFERED": "1",
+        },
         stdin=subprocess.DEVNULL,
         capture_output=True,
         check=False,
     )
-    text = done.stdout if done.returncode in (0, 1) else done.stdout + done.stderr
+    text = done.stdout or done.stderr
     mark = r'  repeat:    with this line above the test, it is a regression test:\n             @pytest.mark.kvorum_explore("\1")'
-    return done.returncode, REPEAT.sub(mark, text.decode(errors="replace").strip())
+    code = 1 if done.returncode != 2 and not done.stdout else done.returncode
+    return code, REPEAT.sub(mark, text.decode(errors="replace").strip())
 
 
 def _own(stack: traceback.StackSummary) -> list[traceback.FrameSummary]:
@@ -86,8 +96,14 @@ class Explored:
         # The files and the workers are those of the first pytest.
         directory = os.environ["KVORUM_TEST_DIRECTORY"]
         vars(config.option).update(
-            basetemp=f"{directory}/pytest", xmlpath=None, numprocesses=0, usepdb=False, no_cov=True, verbose=-2
+            basetemp=f"{directory}/pytest",
+            xmlpath=None,
+            numprocesses=0,
+            usepdb=False,
+            no_cov=True,
+            verbose=-2,
         )
+        config.args = [os.environ[VARIABLE]]
         self._control = os.environ["KVORUM_TEST_CLUSTER"]
         self._dead_thread: str | None = None
         self._exceptions_left = EXCEPTIONS_MAX
@@ -102,7 +118,9 @@ class Explored:
             if json.loads(_request(self._control, "GET", "/progress", TIMEOUT_SECS))["faults"]:
                 self._exceptions_left = 0
                 stack = "".join(traceback.format_list(_own(traceback.extract_stack(frame))))
-                sys.stderr.write(f"The first exception after the fault is {argument[0].__name__}, in:\n{stack}")
+                sys.stderr.write(
+                    f"The first exception after the fault is {argument[0].__name__}, in:\n{stack}"
+                )
         return self._trace if self._exceptions_left else None
 
     @pytest.hookimpl(hookwrapper=True, trylast=True)
@@ -131,5 +149,6 @@ class Explored:
         if call.excinfo and not end:
             error = call.excinfo.value
             is_assertion = isinstance(error, (AssertionError, pytest.fail.Exception))
-            end = {"assertion" if is_assertion else "crash" if type(error) in CRASHES else "error": _described(error)}
+            kind = "assertion" if is_assertion else "crash" if type(error) in CRASHES else "error"
+            end = {kind: _described(error)}
         _request(self._control, "POST", f"/end?{urlencode(end)}", TIMEOUT_SECS)

@@ -24,7 +24,11 @@ _ATTACHED = pytest.StashKey[list[str]]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     add = parser.getgroup("kvorum").addoption
-    add("--kvorum-explore", action="store_true", help="try faults at the requests of each test with a kvorum fixture")
+    add(
+        "--kvorum-explore",
+        action="store_true",
+        help="try faults at the requests of each test with a kvorum fixture",
+    )
     add("--kvorum-explore-flags", default="", metavar="FLAGS", help="flags of `kvorum test-cluster explore`")
 
 
@@ -41,9 +45,13 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Explores the test before its own fixtures exist, because they can take ports or files."""
-    marks = [mark.args[0] if mark.args else mark.kwargs.get("plan") for mark in item.iter_markers("kvorum_explore")]
+    marks = [
+        mark.args[0] if mark.args else mark.kwargs.get("plan") for mark in item.iter_markers("kvorum_explore")
+    ]
     fixtures = sorted(MEMBERS.keys() & set(getattr(item, "fixturenames", [])))
-    explores_all = fixtures and item.config.getoption("kvorum_explore") and not item.get_closest_marker("xfail")
+    explores_all = (
+        fixtures and item.config.getoption("kvorum_explore") and not item.get_closest_marker("xfail")
+    )
     if _explore.VARIABLE in os.environ or not (marks or explores_all):
         return
     if len(fixtures) != 1:
@@ -61,7 +69,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 def _note(item: pytest.Item, text: str, is_failure: bool) -> None:
     if is_failure:
-        item.stash[_FAILURE] = text
+        item.stash[_FAILURE] = f"{item.stash.get(_FAILURE, '')}\n\n{text}".strip()
     else:
         item.add_report_section("setup", "kvorum explore", text)
 

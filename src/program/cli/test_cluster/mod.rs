@@ -409,7 +409,15 @@ fn only(arguments: &Arguments, groups: &[&[&str]], purpose: &str) -> Result<(), 
 /// Starts a cluster, and waits for its end.
 fn start(arguments: &Arguments, mode: Mode) -> Result<(), Failure> {
     // First of all, so that no earlier report survives a failed start.
-    files(arguments).iter().for_each(|file| Report::remove(file));
+    for file in files(arguments) {
+        match mode {
+            Mode::Serve | Mode::Run => Report::new(file).iter().for_each(Report::remove),
+            // Both have the same extensions.
+            Mode::Explore | Mode::Failover => {
+                Report::of(file, runs::OF_EXPLORATION).iter().for_each(Report::remove)
+            }
+        }
+    }
     let (has_command, is_explored) = (mode != Mode::Serve, mode == Mode::Explore);
     let members = members(if is_explored {
         arguments.given("members").unwrap_or("1")

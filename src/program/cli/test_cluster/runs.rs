@@ -25,6 +25,10 @@ const START_MAX: Duration = Duration::from_secs(120);
 /// The default of `--known`.
 const KNOWN: &str = "kvorum-explore.txt";
 
+/// The formats of the report of `explore`.
+pub(super) const OF_EXPLORATION: [fn(&Exploration) -> String; 3] =
+    [Exploration::to_json, Exploration::to_html, Exploration::to_junit];
+
 /// Flags that exclude each other, and why.
 const EXCLUSIVE: [(&str, &str, &str); 2] = [
     ("faults", "schedule", "selects kinds of faults"),
@@ -157,8 +161,7 @@ fn explore(
     if let Some(file) = known.filter(|file| !file.is_empty()) {
         explorer = explorer.known(file);
     }
-    let reports =
-        reports(arguments, [Exploration::to_json, Exploration::to_html, Exploration::to_junit])?;
+    let reports = reports(arguments, OF_EXPLORATION)?;
     let flags =
         same_flags(arguments, &["check", "known", "parallel", "start", "strict", "timeout"]);
     let repeat =
