@@ -1,11 +1,12 @@
 //! What the clean runs have in common, and how the data and the answer of another run differ. This module has no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::calls::Call;
 use super::crash::crashes;
 use super::data::{Change, Difference, Facts, differences};
-use super::mask::{Mask, without_numbers};
+use super::mask::{Mask, numbers, without_numbers};
 use super::output::is_changed;
 use super::plan::Fault;
 use super::trial::{Met, Trial};
@@ -13,6 +14,8 @@ use crate::testing::trace::seen::{contains, overlap};
 
 /// Clean runs differ too much if another one lacks this part of the requests of one, or has so many times its writes.
 const DIFFERENT_PART: usize = 3;
+/// A shorter delay is within the usual variation of the length of a run.
+const LOST_MIN: Duration = Duration::from_millis(500);
 /// So many of the last lines tell how a run has ended.
 const ENDING_LINES: usize = 3;
 /// The most lines or calls that are compared with each of the others.
@@ -110,13 +113,38 @@ impl Baseline {
         }
     }
 
-    /// A line of the answer that has changed, or else one that is missing if that counts.
-    pub(super) fn other_answer(&self, run: &Trial, counts_missing: bool) -> Option<String> {
-        let (usual, answer) = (self.answer.as_ref().filter(|_| !run.output.is_cut)?, run.answer());
+    /// Whether the run has taken its usual time, although the fault has held a request up. Such a test works until a
+    /// timer ends it, so it has done less.
+    fn is_timed(&self, run: &Trial, Met { call, later }: Met<'_>) -> bool {
+        let failures =
+            later.iter().filter(|one| one.is_like(call)).take_while(|one| one.error.is_some());
+        let lost = failures.last().unwrap_or(call).ended.saturating_sub(call.sent);
+        lost >= LOST_MIN
+            && self.runs.iter().take(1).any(|clean| clean.length.abs_diff(run.length) < lost / 2)
+    }
+
+    /// A line of the answer that has changed, or else one that is missing after the fault of a read or a watch.
+    pub(super) fn other_answer(&self, fault: Fault, run: &Trial, met: Met<'_>) -> Option<String> {
+        let is_of_watch = [Fault::Cancel, Fault::Compact].contains(&fault);
+        let counts_missing =
+            fault == Fault::Cancel || !met.call.is_write && !self.is_repeated(fault, run, met);
+        // After a write has failed, a lower number can tell honestly that less was done.
+        let is_less = |line: &str, other: &str| {
+            let (usual, now) = (
+                Vec::from_iter(numbers(line.as_bytes())),
+                Vec::from_iter(numbers(other.as_bytes())),
+            );
+            met.call.is_write && !is_of_watch && now < usual
+        };
+        let (usual, answer) = (
+            self.answer.as_ref().filter(|_| !run.output.is_cut && !self.is_timed(run, met))?,
+            run.answer(),
+        );
         let mut missing = usual.difference(&answer).take(COMPARED_MAX);
         let added = Vec::from_iter(answer.difference(usual).take(COMPARED_MAX));
         let changed = missing.clone().find_map(|line| {
-            let other = added.iter().find(|other| is_changed(line, other))?;
+            let other =
+                added.iter().find(|other| is_changed(line, other) && !is_less(line, other))?;
             Some(format!("It printed {other:?}. The clean runs print {line:?}."))
         });
         let first = missing.next().filter(|_| counts_missing);
@@ -132,7 +160,9 @@ impl Baseline {
     /// Its wrong data. The data at the end counts only after a success, and none counts after the loss of a lease.
     pub(super) fn other_data(&self, fault: Fault, run: &Trial, met: Met<'_>) -> Vec<Wrong> {
         let all = self.left(fault, run, met.call).into_iter().chain(self.written(fault, run, met));
-        all.filter(|_| fault != Fault::Expire).collect()
+        let is_timed = self.is_timed(run, met);
+        let is_unfinished = |one: &Difference| is_timed && one.extra.is_empty();
+        all.filter(|(one, _)| fault != Fault::Expire && !is_unfinished(one)).collect()
     }
 
     /// How the data at the end differs.

@@ -60,7 +60,6 @@ fn rules(
     let assertion = run.raised(Raised::Assertion).filter(|_| !is_expired);
     // The repetition of a delete finds nothing, in every client.
     let has_answer = !(has_failed || is_expired || is_repeated && is_removal);
-    let has_missed = fault == Fault::Cancel || !met.call.is_write && !is_repeated;
     // A program that has failed to remove something, and says so, has to leave it.
     let check = run.check.as_ref().filter(|_| !(has_failed && is_removal));
     let has_recovered = match fault {
@@ -76,7 +75,7 @@ fn rules(
     [
         (CRASH, crash.map(|text| format!("It crashed: {text}"))),
         (ASSERTION, assertion.map(|text| format!("An assertion failed at {text}"))),
-        (WRONG_ANSWER, has_answer.then(|| clean.other_answer(run, has_missed)).flatten()),
+        (WRONG_ANSWER, has_answer.then(|| clean.other_answer(fault, run, met)).flatten()),
         (HANG, run.code.is_none().then(|| format!("It still ran after {:.0?}.", run.length))),
         (CHECK, check.map(|output| format!("The check failed: {output}"))),
         (

@@ -95,6 +95,20 @@ async fn the_order_of_the_puts_in_a_transaction_does_not_count() {
 }
 
 #[tokio::test]
+async fn a_test_whose_time_ends_during_the_fault_gets_no_report() {
+    let found = explore("hold-response", async |etcd| {
+        let work = async {
+            etcd.get("settings").await?;
+            etcd.put("ready", "1").await?;
+            std::future::pending().await
+        };
+        tokio::time::timeout(Duration::from_secs(2), work).await.unwrap_or(Ok(()))
+    });
+    let found = found.await;
+    assert!(found.has_passed() && found.tried() == 2, "{found}");
+}
+
+#[tokio::test]
 async fn a_skipped_id_is_a_note() {
     let found = explore("lose-response", async |etcd| {
         let mut id = 1;

@@ -74,6 +74,7 @@ fn the_exit_code_tells_what_was_found() {
         (&["--faults=lose-response", "--strict"], "ctl put a 1", 1, "request timed out"),
         (&["--faults=hold-response"], "ctl --command-timeout=1s put a 1", 0, "deadline exceeded"),
         (&["--faults=lose-response"], "ctl put a 1 || kill -SEGV $$", 1, "crash put a"),
+        (&["--faults=lose-response"], "n=1; ctl put a 1 || n=0; echo saved: $n", 0, "1 passed"),
         (&["--schedule=at 1s: heal"], "true", 2, "is no plan"),
         (&["--schedule=at the 1st txn: lose-response"], "ctl put a 1", 0, "were tried instead"),
         (&["--faults=watchers"], "ctl put a 1", 125, "nothing was tested"),

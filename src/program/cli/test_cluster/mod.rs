@@ -180,50 +180,12 @@ const OF_START: [&str; 9] = [
     "save-traces",
 ];
 const OF_SCHEDULE: [&str; 3] = ["schedule", "report", "max-unavailable"];
-const OF_RUN: [&str; 14] = [
-    "runs",
-    "seed",
-    "start",
-    "faults",
-    "strict",
-    "shrink",
-    "parallel",
-    "timeout",
-    "duration",
-    "quiet-time",
-    "ready",
-    "check",
-    "clients",
-    "endpoints-variable",
-];
-
-const OF_EXPLORE: [&str; 12] = [
-    "faults",
-    "parallel",
-    "timeout",
-    "clients",
-    "endpoints-variable",
-    "report",
-    "schedule",
-    "strict",
-    "start",
-    "check",
-    "budget",
-    "known",
-];
-
-const OF_FAILOVER: [&str; 10] = [
-    "faults",
-    "parallel",
-    "timeout",
-    "clients",
-    "endpoints-variable",
-    "report",
-    "ready",
-    "probe",
-    "within",
-    "supervised",
-];
+/// The flags of all three commands that run a program, and those that each one adds.
+const OF_COMMAND: [&str; 5] = ["faults", "parallel", "timeout", "clients", "endpoints-variable"];
+const OF_RUN: [&str; 9] =
+    ["runs", "seed", "start", "strict", "shrink", "duration", "quiet-time", "ready", "check"];
+const OF_EXPLORE: [&str; 5] = ["strict", "start", "check", "budget", "known"];
+const OF_FAILOVER: [&str; 4] = ["ready", "probe", "within", "supervised"];
 
 /// What follows the start of a cluster.
 #[derive(Clone, Copy, PartialEq)]
@@ -315,23 +277,26 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     if is(supervisor::WORD) {
         supervisor::run(arguments.positional.get(1..).unwrap_or_default())?;
     } else if is("run") {
-        only(arguments, &[&OF_START, &OF_SCHEDULE, &OF_RUN], "`run`")?;
+        only(arguments, &[&OF_START, &OF_SCHEDULE, &OF_COMMAND, &OF_RUN], "`run`")?;
         start(arguments, Mode::Run)?;
     } else if is("explore") {
-        only(arguments, &[&OF_START, &OF_EXPLORE], "`explore`")?;
+        only(
+            arguments,
+            &[&OF_START, &["schedule", "report"], &OF_COMMAND, &OF_EXPLORE],
+            "`explore`",
+        )?;
         start(arguments, Mode::Explore)?;
     } else if is("failover") {
         // It has three members, with etcd's errors.
         let of_start = Vec::from_iter(
             OF_START.into_iter().filter(|flag| !["members", "errors"].contains(flag)),
         );
-        only(arguments, &[&of_start, &OF_FAILOVER], "`failover`")?;
+        only(arguments, &[&of_start, &["report"], &OF_COMMAND, &OF_FAILOVER], "`failover`")?;
         start(arguments, Mode::Failover)?;
     } else if arguments.before_dashes == Some(0)
-        && OF_RUN
+        && [&OF_COMMAND[..], &OF_RUN, &OF_EXPLORE, &OF_FAILOVER]
+            .concat()
             .iter()
-            .chain(&OF_EXPLORE[10..])
-            .chain(&OF_FAILOVER[7..])
             .any(|flag| arguments.given.contains(flag))
     {
         return Err(Failure::usage(
