@@ -60,6 +60,10 @@ test-examples *filters: build-third-party
     {{cargo_outside}} test --locked --manifest-path tests/third-party/Cargo.toml --lib
     RUST_TEST_THREADS=1 tests/run.sh test-examples "$@"
 
+# Run the example services with `kvorum test-cluster failover`. Needs Go, Python and Node.js.
+test-services *filters:
+    RUST_TEST_THREADS=1 tests/run.sh test-services "$@"
+
 # Run the examples with Kubernetes. Needs Go, and a kube-apiserver in TEST_ASSET_KUBE_APISERVER, beside Kubernetes' other programs.
 test-envtest *filters: build-envtest
     RUST_TEST_THREADS=2 tests/run.sh test-envtest "$@"

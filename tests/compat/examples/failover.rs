@@ -8,26 +8,31 @@ use super::{common, go, node, printed, python};
 
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples");
 
-/// One test, because the services mostly wait, and no compiler may run beside them.
 #[test]
-#[ignore = "needs other languages and protoc: just test-examples"]
-fn the_services_in_go_python_and_node_need_their_settings() {
+#[ignore = "needs other languages: just test-services"]
+fn the_go_service_needs_its_settings() {
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("failover-example");
     printed(
         go::go().args(["build", "-o"]).arg(&program).current_dir(format!("{EXAMPLES}/go/failover")),
     );
+    check(&[program.to_str().unwrap()], "DialKeepAliveTime");
+}
+
+#[test]
+#[ignore = "needs other languages: just test-services"]
+fn the_python_service_needs_its_settings() {
     let python = python::environment().join("bin/python");
+    check(
+        &[python.to_str().unwrap(), "python/failover/service.py"],
+        "grpc.keepalive_time_ms=10000",
+    );
+}
+
+#[test]
+#[ignore = "needs other languages: just test-services"]
+fn the_node_service_needs_its_settings() {
     let packages = format!("NODE_PATH={}", node::packages().display());
-    thread::scope(|scope| {
-        scope.spawn(|| check(&[program.to_str().unwrap()], "DialKeepAliveTime"));
-        scope.spawn(|| {
-            check(
-                &[python.to_str().unwrap(), "python/failover/service.py"],
-                "grpc.keepalive_time_ms=10000",
-            )
-        });
-        check(&["env", &packages, "node", "node/failover/service.js"], "grpcOptions");
-    });
+    check(&["env", &packages, "node", "node/failover/service.js"], "grpcOptions");
 }
 
 /// `fix` is a part of the advice for this language.

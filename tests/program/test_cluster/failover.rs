@@ -1,4 +1,4 @@
-//! `kvorum test-cluster failover`. The rules of its verdicts have unit tests, and `just test-examples` has real clients.
+//! `kvorum test-cluster failover`. The rules of its verdicts have unit tests, and `just test-services` has real clients.
 
 use super::json_file;
 use super::run::{text, with_script};
