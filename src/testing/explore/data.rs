@@ -16,6 +16,7 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use super::mask::{Mask, numbers, shown};
+use super::output::at_most;
 
 /// If a test writes more fields, each value counts as one. A field takes about 200 bytes in each run.
 pub(super) const FIELDS_MAX: usize = 50_000;
@@ -238,10 +239,7 @@ fn surplus<'a, 'b>(
 }
 
 fn some(all: impl Iterator<Item = String>) -> String {
-    let mut all = Vec::from_iter(all);
-    let more = all.drain(NAMED_MAX.min(all.len())..).count();
-    all.extend((more > 0).then(|| format!("and {more} more")));
-    all.join(", ")
+    at_most(NAMED_MAX, all).join(", ")
 }
 
 fn are_equal<T: PartialEq>(mut all: impl Iterator<Item = T>) -> bool {

@@ -65,6 +65,14 @@ impl Output {
     }
 }
 
+/// So many of the first texts, and how many more there are.
+pub(super) fn at_most(count: usize, texts: impl Iterator<Item = String>) -> Vec<String> {
+    let mut texts = Vec::from_iter(texts);
+    let more = texts.drain(count.min(texts.len())..).count();
+    texts.extend((more > 0).then(|| format!("and {more} more")));
+    texts
+}
+
 /// So many of the first and of the last lines.
 pub(super) fn shortened(mut lines: Vec<String>, first: usize, last: usize) -> Vec<String> {
     if lines.len() > first.saturating_add(last).saturating_add(1) {

@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::{Value, json};
 
 use super::outcome::{Exploration, Group, Report, Symptom, Verdict};
-use super::output::shortened;
+use super::output::{at_most, shortened};
 use crate::testing::report::junit;
 use crate::testing::report::{document, escaped, table};
 
@@ -37,14 +37,6 @@ impl Verdict {
     }
 }
 
-/// The first lines, and how many more there are.
-fn some(lines: impl Iterator<Item = String>) -> Vec<String> {
-    let mut lines: Vec<String> = lines.collect();
-    let more = lines.drain(SHOWN_MAX.min(lines.len())..).count();
-    lines.extend((more > 0).then(|| format!("and {more} more")));
-    lines
-}
-
 impl Exploration {
     /// The other plans that belong to a report.
     fn others<'a>(&'a self, index: usize, report: &'a Report) -> impl Iterator<Item = String> + 'a {
@@ -69,10 +61,13 @@ impl Exploration {
             ("request", vec![report.request.clone()]),
             ("fault", vec![report.fault.to_owned()]),
             ("then", report.next.iter().cloned().chain(none).collect()),
-            ("result", some(report.symptoms.iter().map(|symptom| symptom.text.clone()))),
+            (
+                "result",
+                at_most(SHOWN_MAX, report.symptoms.iter().map(|symptom| symptom.text.clone())),
+            ),
             ("output", report.output.lines().map(str::to_owned).collect()),
             ("repeat", self.repeating(&report.schedule)),
-            ("also with", some(self.others(index, report))),
+            ("also with", at_most(SHOWN_MAX, self.others(index, report))),
             ("to accept", report.symptoms.iter().map(accept).collect()),
         ]
     }
@@ -85,7 +80,7 @@ impl Exploration {
                     label,
                     shortened(group.example.lines().map(str::to_owned).collect(), lines, lines),
                 ),
-                ("plans", some(group.schedules.iter().cloned())),
+                ("plans", at_most(SHOWN_MAX, group.schedules.iter().cloned())),
             ]
         };
         let notes = self
