@@ -12,7 +12,7 @@ use super::plan::Fault;
 use super::trial::{Met, Trial};
 use crate::testing::trace::seen::{contains, overlap};
 
-/// Clean runs differ too much if another one lacks this part of the requests of one, or has so many times its writes.
+/// Clean runs differ too much if another one lacks this part of the writes of one, or has so many times fewer.
 const DIFFERENT_PART: usize = 3;
 /// A shorter delay is within the usual variation of the length of a run.
 const LOST_MIN: Duration = Duration::from_millis(500);
@@ -148,7 +148,9 @@ impl Baseline {
             Some(format!("It printed {other:?}. The clean runs print {line:?}."))
         });
         let first = missing.next().filter(|_| counts_missing);
-        changed.or(first.map(|line| format!("It did not print {line:?}, as the clean runs do.")))
+        changed
+            .or(first
+                .map(|line| format!("It did not print {line:?}. All clean runs print that line.")))
     }
 
     fn differences(&self, run: &Trial, facts: fn(&Trial) -> Option<&Facts>) -> Vec<Difference> {

@@ -315,7 +315,10 @@ impl fmt::Display for Exploration {
             writeln!(f, "{}", text(&title, parts))?;
         }
         if let Some(more @ 1..) = self.undecided.len().checked_sub(UNDECIDED_MAX) {
-            writeln!(f, "More groups of undecided runs: {more}. --report has all.")?;
+            writeln!(
+                f,
+                "Groups of undecided runs that are not shown: {more}. Add --report=FILE.html to see them."
+            )?;
         }
         self.warnings.iter().try_for_each(|warning| writeln!(f, "warning: {warning}."))?;
         writeln!(f, "{}.", self.summary())

@@ -403,8 +403,11 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
             tokio::time::sleep(PROGRESS_INTERVAL).await;
             let (progress, time) = (self.results.borrow().progress(), self.began.elapsed());
             let is_over = time > self.explorer.budget;
-            let end =
-                if is_over { "; the budget is over, and plans that have begun go on" } else { "" };
+            let end = if is_over {
+                "; the budget is used up; waiting for the plans that have started"
+            } else {
+                ""
+            };
             self.say(&format!("{} s: {progress}{end}", time.as_secs()));
         }
     }
