@@ -174,6 +174,10 @@ state-reset *flags: contestants
 api-server: contestants
     TEST_ASSET_ETCD=$PWD/target/release/kvorum go test -C examples/envtest -run '^$' -bench APIServer -benchtime 5x . -etcd $PWD/target/judge/etcd
 
+# Start a Kubernetes API server on 5,000 nodes and 150,000 pods. Needs Linux, TEST_ASSET_KUBE_APISERVER and TEST_ASSET_KUBECTL.
+large-cluster: contestants
+    TEST_ASSET_ETCD=$PWD/target/release/kvorum go test -C examples/envtest -run '^$' -bench LargeCluster -benchtime 1x . -etcd $PWD/target/judge/etcd
+
 # Restart members in turn under load from etcd's Go client, and show which requests fail.
 rolling *flags: contestants
     target/release/examples/kvorum-bench rolling {{flags}}

@@ -18,7 +18,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/log"
 )
 
-var etcd = flag.String("etcd", "", "the etcd that BenchmarkAPIServer compares with")
+var etcd = flag.String("etcd", "", "the etcd that the benchmarks compare with")
 
 // The objects of one round, and how often it lists them.
 const objects, lists = 500, 100
@@ -28,8 +28,7 @@ const objects, lists = 500, 100
 // of that time for which the API server has waited for the store.
 func BenchmarkAPIServer(b *testing.B) {
 	log.SetLogger(log.Log.WithSink(log.NullLogSink{}))
-	stores := [][2]string{{"etcd", *etcd}, {"kvorum", os.Getenv("TEST_ASSET_ETCD")}}
-	stores = slices.DeleteFunc(stores, func(store [2]string) bool { return store[1] == "" })
+	stores := namedStores()
 	sums := map[string]map[string]float64{"etcd": {}, "kvorum": {}}
 	for b.Loop() {
 		for _, store := range stores {
@@ -44,34 +43,41 @@ func BenchmarkAPIServer(b *testing.B) {
 	}
 }
 
-func round(b *testing.B, store string, sums map[string]float64) {
-	must := func(err error) {
-		if err != nil {
-			b.Helper()
-			b.Fatal(err)
-		}
+// namedStores returns the name and the program of each store that was given.
+func namedStores() [][2]string {
+	stores := [][2]string{{"etcd", *etcd}, {"kvorum", os.Getenv("TEST_ASSET_ETCD")}}
+	return slices.DeleteFunc(stores, func(store [2]string) bool { return store[1] == "" })
+}
+
+func must(b *testing.B, err error) {
+	if err != nil {
+		b.Helper()
+		b.Fatal(err)
 	}
+}
+
+func round(b *testing.B, store string, sums map[string]float64) {
 	kubernetes := envtest.Environment{ControlPlane: envtest.ControlPlane{Etcd: &envtest.Etcd{Path: store}}}
 	began := time.Now()
 	config, err := kubernetes.Start()
-	must(err)
-	defer func() { must(kubernetes.Stop()) }()
+	must(b, err)
+	defer func() { must(b, kubernetes.Stop()) }()
 	sums["ready-ms"] += time.Since(began).Seconds() * 1e3
 
 	// The client must not limit its own rate.
 	config.QPS = -1
 	api, err := client.New(config, client.Options{})
-	must(err)
+	must(b, err)
 	raw, err := discovery.NewDiscoveryClientForConfig(config)
-	must(err)
+	must(b, err)
 	// The time that the API server has waited for the store with requests for ConfigMaps.
 	waitedSeconds := func() (sum float64) {
 		metrics, err := raw.RESTClient().Get().AbsPath("/metrics").DoRaw(b.Context())
-		must(err)
+		must(b, err)
 		for line := range strings.Lines(string(metrics)) {
 			if strings.HasPrefix(line, "etcd_request_duration_seconds_sum") && strings.Contains(line, "configmaps") {
 				seconds, err := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndex(line, " "):]), 64)
-				must(err)
+				must(b, err)
 				sum += seconds
 			}
 		}
@@ -80,7 +86,7 @@ func round(b *testing.B, store string, sums map[string]float64) {
 	measure := func(name string, count int, request func(int) error) {
 		waited, began := waitedSeconds(), time.Now()
 		for number := range count {
-			must(request(number))
+			must(b, request(number))
 		}
 		seconds := time.Since(began).Seconds()
 		sums[name+"-µs"] += seconds * 1e6 / float64(count)
@@ -104,4 +110,12 @@ func round(b *testing.B, store string, sums map[string]float64) {
 		return api.List(ctx, &corev1.ConfigMapList{}, client.InNamespace("default"), client.Limit(objects))
 	})
 	measure("delete", objects, func(number int) error { return api.Delete(ctx, &maps[number]) })
+
+	// The list waits until the watch of Secrets has reached the revision of the ConfigMap. No event tells it so.
+	began = time.Now()
+	for range lists {
+		must(b, api.Create(ctx, &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Namespace: "default", GenerateName: "map-"}}))
+		must(b, api.List(ctx, &corev1.SecretList{}))
+	}
+	sums["create-and-list-ms"] += time.Since(began).Seconds() * 1e3 / lists
 }
