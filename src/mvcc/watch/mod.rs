@@ -155,6 +155,8 @@ struct Watcher<O> {
     prev_kv: bool,
     fragment: bool,
     progress_notify: bool,
+    /// See [`Watchers::notify_caches`].
+    is_cache: bool,
     /// Whether no event was sent since the last tick.
     quiet: bool,
     batch: Batch,
@@ -289,6 +291,7 @@ impl<O: Outbox> Watchers<O> {
             prev_kv: request.prev_kv,
             fragment: request.fragment,
             progress_notify: request.progress_notify,
+            is_cache: request.progress_notify && request.prev_kv && !request.range_end.is_empty(),
             quiet: true,
             batch: Batch::default(),
         });
@@ -360,16 +363,23 @@ impl<O: Outbox> Watchers<O> {
             let watcher = self.slab.get_mut(slot);
             if watcher.progress_notify {
                 asked = true;
-                let quiet = std::mem::replace(&mut watcher.quiet, true);
-                let up_to_date = !watcher.behind && watcher.may_hear_of(self.position);
-                if quiet && up_to_date && watcher.outbox.has_room() {
-                    let header = header(self.position);
-                    let watch_id = watcher.id;
-                    watcher.outbox.push(WatchResponse { header, watch_id, ..Default::default() });
+                if std::mem::replace(&mut watcher.quiet, true) {
+                    watcher.notify(self.position);
                 }
             }
         }
         asked
+    }
+
+    /// Sends a progress notification to each Live watcher of the stream that looks like the watch cache of a
+    /// Kubernetes API server: it has a range, `prev_kv` and `progress_notify`. Returns whether there is such a watcher.
+    pub(crate) fn notify_caches(&self, stream: StreamId) -> bool {
+        let slots = self.streams.get(&stream).into_iter().flat_map(|state| state.watchers.values());
+        let mut caches =
+            slots.map(|&slot| self.slab.get(slot)).filter(|watcher| watcher.is_cache).peekable();
+        let has_caches = caches.peek().is_some();
+        caches.for_each(|watcher| watcher.notify(self.position));
+        has_caches
     }
 
     // Changes.
@@ -462,6 +472,17 @@ impl<O: Outbox> Watchers<O> {
 }
 
 impl<O: Outbox> Watcher<O> {
+    /// Sends a progress notification, if the watcher has all events up to the registry's position.
+    fn notify(&self, position: i64) {
+        if !self.behind && self.may_hear_of(position) && self.outbox.has_room() {
+            self.outbox.push(WatchResponse {
+                header: header(position),
+                watch_id: self.id,
+                ..Default::default()
+            });
+        }
+    }
+
     /// Whether a response may report that everything up to `revision` was sent.
     fn may_hear_of(&self, revision: i64) -> bool {
         self.start <= revision && self.next <= revision + 1

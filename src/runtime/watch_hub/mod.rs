@@ -33,6 +33,7 @@
 // etcd #13541 (a lock is released too early: segmentation fault) cannot occur here: `src/lib.rs`
 // forbids unsafe code, and one task owns the watchers.
 
+mod early_progress;
 #[cfg(test)]
 mod tests;
 
@@ -48,6 +49,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::Stream;
 
+use self::early_progress::EarlyProgress;
 use crate::mvcc::Change;
 use crate::mvcc::watch::{Compacted, History, Outbox, Page, StreamId, Watchers, change_bytes};
 use crate::os::task;
@@ -492,6 +494,7 @@ pub(crate) struct WatchHub<H> {
     streams: HashMap<StreamId, HubStream>,
     /// The time of each stream's next progress notifications.
     ticks: BTreeSet<(Instant, StreamId)>,
+    early: EarlyProgress,
     /// The next feed message, if it was left for a turn that may block.
     postponed: Option<Published>,
     /// Whether the last turn has left work that may block.
@@ -558,6 +561,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
             control,
             streams: HashMap::new(),
             ticks: BTreeSet::new(),
+            early: EarlyProgress::default(),
             postponed: None,
             must_block: false,
         };
@@ -633,6 +637,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
             self.must_block |= self.watchers.has_turns();
         }
         self.tick();
+        self.early.send(&self.watchers);
         let stats = &self.shared.stats;
         stats.watchers.store(self.watchers.watcher_count(), Ordering::Relaxed);
         stats.streams.store(self.watchers.stream_count(), Ordering::Relaxed);
@@ -656,6 +661,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
                 Ok(Control::Close(stream)) => {
                     self.watchers.close(stream);
                     self.streams.remove(&stream);
+                    self.early.forget(stream);
                     // Its entry in `ticks`, if any, is skipped later.
                 }
                 Err(_) => return false,
@@ -699,6 +705,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
                 }
                 Some(RequestUnion::ProgressRequest(_)) => {
                     self.watchers.progress(id, self.history.revision());
+                    self.early.asked(id, self.history.revision());
                 }
                 // A request type from a later protocol version.
                 None => {}

@@ -296,6 +296,57 @@ async fn progress_notifications_come_in_the_interval_and_to_the_quiet_only() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn after_a_progress_request_only_a_watch_cache_hears_of_each_revision_for_a_short_time() {
+    let member = Member::start(7);
+    let cache = WatchCreateRequest {
+        range_end: "b".into(),
+        prev_kv: true,
+        progress_notify: true,
+        ..watch("a", 0)
+    };
+    let mut others = Vec::new();
+    for request in [
+        WatchCreateRequest { range_end: "".into(), ..cache.clone() },
+        WatchCreateRequest { prev_kv: false, ..cache.clone() },
+        WatchCreateRequest { progress_notify: false, ..cache.clone() },
+    ] {
+        let mut other = member.watch(request).await;
+        other.requests.send(progress()).await.unwrap();
+        other.responses.recv().await.unwrap();
+        others.push(other);
+    }
+    others.push(member.watch(cache.clone()).await);
+    let mut stream = member.watch(cache).await;
+    // The watch ID, the revision and the number of events of each response to a put.
+    let put = async |stream: &mut WatchStream, key| {
+        member.put(key, b"");
+        for _ in 0..10 {
+            tokio::task::yield_now().await;
+        }
+        let responses = std::iter::from_fn(|| stream.responses.try_recv());
+        Vec::from_iter(
+            responses.map(|one| (one.watch_id, one.header.unwrap().revision, one.events.len())),
+        )
+    };
+    let ask = async |stream: &mut WatchStream| {
+        stream.requests.send(progress()).await.unwrap();
+        assert_eq!(stream.responses.recv().await.unwrap().watch_id, -1);
+    };
+    ask(&mut stream).await;
+    assert_eq!(put(&mut stream, "z").await, [(0, 2, 0)]);
+    assert!(others.iter_mut().all(|other| other.responses.try_recv().is_none()));
+    assert_eq!(put(&mut stream, "a").await, [(0, 3, 1), (0, 3, 0)]);
+    tokio::time::sleep(early_progress::TIME).await;
+    assert_eq!(put(&mut stream, "z").await, []);
+
+    ask(&mut stream).await;
+    for _ in 0..early_progress::NOTIFICATIONS_MAX {
+        assert_eq!(put(&mut stream, "z").await, [(0, member.revision(), 0)]);
+    }
+    assert_eq!(put(&mut stream, "z").await, []);
+}
+
+#[tokio::test(start_paused = true)]
 async fn intervals_are_spread_by_the_seed() {
     let config =
         |seed| WatchConfig { progress_interval: PROGRESS_INTERVAL, max_request_bytes: 1, seed };
