@@ -184,6 +184,9 @@ macro_rules! flags {
 use Effect::{Nothing, Works};
 use YamlKey::{Absent, At, Same};
 
+/// In [`Config::cors`], refuses the requests of web pages of all origins that are not listed.
+pub const SAME_ORIGIN: &str = "same-origin";
+
 fn urls(text: &str) -> Vec<Url> {
     text.parse().into_iter().collect()
 }
@@ -404,6 +407,7 @@ flags! {
         /// TLS 1.3 are always offered.
         "cipher-suites" cipher_suites: Vec<String> = Vec::new(), Same, Works;
         /// Origins that may use the HTTP API from a browser; empty or * means all.
+        /// With same-origin in the list, requests of other pages are refused, not only hidden from them.
         "cors" cors: Vec<String> = vec!["*".to_owned()], Same, Works;
         /// Host names by which HTTP clients may address a server without TLS; empty or * means all.
         "host-whitelist" host_whitelist: Vec<String> = vec!["*".to_owned()], Same, Works;

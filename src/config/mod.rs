@@ -64,7 +64,7 @@ pub use effective::AutoCompaction;
 #[doc(hidden)]
 pub use encoding::decode as decode_text;
 pub use features::{FeatureGates, Gate, Stage};
-pub use flag::Config;
+pub use flag::{Config, SAME_ORIGIN};
 pub use go_number::parse_int;
 #[doc(hidden)]
 pub use help::{FlagHelp, Values, flags, flags_help, wrapped};

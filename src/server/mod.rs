@@ -533,6 +533,10 @@ impl Routers {
         let timeout = engine.request_timeout();
         let access = AccessControl {
             cors: config.cors.iter().cloned().collect(),
+            refuses_other_origins: config
+                .cors
+                .iter()
+                .any(|origin| origin == crate::config::SAME_ORIGIN),
             host_whitelist: config.host_whitelist.iter().cloned().collect(),
         };
         let mut routes = api::grpc_routes(engine.clone(), Arc::clone(metrics));

@@ -20,6 +20,9 @@ pub struct AccessControl {
     /// Origins that can read responses and open WebSockets. If the set is empty or contains `*`, all
     /// origins can.
     pub cors: BTreeSet<String>,
+    /// Whether pages of other origins can send no request at all. Otherwise their requests are carried out, as in
+    /// etcd, and the browser only hides the response.
+    pub refuses_other_origins: bool,
     /// Host names that are accepted in requests without TLS. If the set is empty or contains `*`,
     /// all are. Requests to other names get status 421, as a protection against DNS rebinding.
     pub host_whitelist: BTreeSet<String>,
@@ -70,6 +73,10 @@ async fn control(
     let origin = access.allow_origin(request.headers().get(ORIGIN));
     if origin.is_none() && is_websocket(&request) && is_foreign(&request) {
         let text = "WebSockets are not allowed from this origin: add it to --cors";
+        return error(StatusCode::FORBIDDEN, text);
+    }
+    if origin.is_none() && access.refuses_other_origins && is_foreign(&request) {
+        let text = "requests of web pages from this origin are not allowed: add it to --cors";
         return error(StatusCode::FORBIDDEN, text);
     }
     let mut response = if request.method() == Method::OPTIONS {

@@ -318,11 +318,22 @@ async fn cors_headers_go_to_the_origins_allowed() {
     assert_eq!(from(&open, "POST", "a", None).await, (405, star), "errors too");
 
     let access = AccessControl { cors: set(&["http://a", "http://b"]), ..Default::default() };
-    let some = guarded(fixture().router, access);
+    let some = guarded(fixture().router, access.clone());
     let b = Some("http://b".to_owned());
     assert_eq!(from(&some, "GET", "h", Some("http://b")).await, (200, b));
     assert_eq!(from(&some, "GET", "h", Some("http://c")).await, (200, None));
     assert_eq!(from(&some, "GET", "h", None).await, (200, None));
+
+    let strict = guarded(fixture().router, AccessControl { refuses_other_origins: true, ..access });
+    for (origin, status) in [
+        (Some("http://c"), 403),
+        (Some("null"), 403),
+        (Some("http://b"), 200),
+        (Some("http://h"), 200),
+        (None, 200),
+    ] {
+        assert_eq!(from(&strict, "GET", "h", origin).await.0, status, "{origin:?}");
+    }
 }
 
 #[tokio::test]

@@ -31,7 +31,9 @@ impl Check<'_> {
                 }
             }
         }
-        let origins = config.cors.iter().filter(|origin| !["", "*"].contains(&origin.as_str()));
+        let origins = config.cors.iter().filter(|origin| {
+            !["", "*", crate::config::flag::SAME_ORIGIN].contains(&origin.as_str())
+        });
         // A password with commas is spread over several items.
         let has_user = without_users(&config.cors.text()) != config.cors.text();
         for origin in origins {
