@@ -89,6 +89,7 @@ const COMMANDS: &[Command] = &[
         more: kubernetes::more_help,
         flags: &[(kubernetes::FLAGS, "")],
         run: kubernetes::run,
+        explain: kubernetes::explain,
         ..PLAIN
     },
     Command {

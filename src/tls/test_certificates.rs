@@ -9,7 +9,7 @@ use rcgen::{
 
 /// Returns the CA, a certificate for servers and clients on this machine, and its key, in PEM. The
 /// certificate has no common name, so it stands for no user.
-pub(crate) fn test_certificates() -> io::Result<[String; 3]> {
+pub(crate) fn test_certificates(more_hosts: &[String]) -> io::Result<[String; 3]> {
     let params = |organization: &str, hosts: &[&str]| {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts)?;
@@ -22,7 +22,9 @@ pub(crate) fn test_certificates() -> io::Result<[String; 3]> {
         let mut ca = params("kvorum test CA", &[])?;
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        let mut leaf = params("kvorum test cluster", &["127.0.0.1", "localhost"])?;
+        let hosts =
+            ["127.0.0.1", "localhost"].into_iter().chain(more_hosts.iter().map(String::as_str));
+        let mut leaf = params("kvorum test cluster", &Vec::from_iter(hosts))?;
         leaf.use_authority_key_identifier_extension = true;
         leaf.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];

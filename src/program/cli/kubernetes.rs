@@ -1,19 +1,45 @@
 //! Reads the flags of `kvorum kubernetes`.
 
+use std::ffi::OsString;
 use std::path::Path;
 
+use kvorum::config::parse_int;
+
 use super::Failure;
-use super::arguments::{Arguments, Flag, items, list, switch, uint};
+use super::arguments::{Arguments, Flag, items, list, string, switch, uint};
 use super::test_cluster::{flag_words, members};
-use crate::program::test_cluster::kubernetes::{self, Kubernetes};
+use crate::program::failure::EXIT_ERROR;
+use crate::program::test_cluster::kubernetes::{self, Kubernetes, NODES_MAX, Name};
+
+/// The port on which controller-runtime serves webhooks.
+const WEBHOOK_PORT: u16 = 9443;
 
 pub(crate) const FLAGS: &[Flag] = &[
     switch(
         "controllers",
         "also run kube-controller-manager, which collects garbage and ends namespaces",
     ),
+    uint(
+        "nodes",
+        "0",
+        "number of imitated nodes, on which pods become ready; implies --controllers",
+    ),
     uint("members", "1", "number of members of the store; 3 can lose their leader"),
     list("apply", "", "files or directories with manifests to apply first, in this order"),
+    list(
+        "webhook",
+        "",
+        "NAMESPACE/SERVICE=PORT: the API server reaches this Service at a local port, by default 9443",
+    ),
+    string(
+        "service-account",
+        "",
+        "NAMESPACE/NAME: the command has only the rights of this service account",
+    ),
+    switch(
+        "tls",
+        "the store demands a client certificate, so other users of this machine cannot read it",
+    ),
     list(
         "api-server-flags",
         "",
@@ -25,9 +51,17 @@ pub(crate) fn more_help() -> String {
     "COMMAND gets KUBECONFIG, ETCDCTL_ENDPOINTS and KVORUM_TEST_CLUSTER, and has\n\
      kubectl and kvorum in its PATH. Without a command, the variables are printed.\n\
      The programs come from $KUBEBUILDER_ASSETS or $PATH. The exit code is that of\n\
-     COMMAND, or 125 if Kubernetes does not run. Below `kvorum test-cluster run`,\n\
-     the store is that cluster.\n"
+     COMMAND, or 125 if Kubernetes does not run. Below `kvorum test-cluster run`\n\
+     or `failover`, the store is their cluster.\n"
         .to_owned()
+}
+
+/// The exit code 1 is left to the command, whose failure has no text.
+pub(crate) fn explain(_: &[OsString], failure: Failure) -> Failure {
+    match failure.exit_code {
+        EXIT_ERROR if !failure.message.is_empty() => Failure::usage(failure.message),
+        _ => failure,
+    }
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
@@ -38,8 +72,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         )));
     }
     let manifests: Vec<String> = items(arguments.get("apply")).map(str::to_owned).collect();
-    if let Some(missing) =
-        manifests.iter().find(|path| !path.contains("://") && !Path::new(path).exists())
+    if let Some(missing) = manifests
+        .iter()
+        .find(|path| *path != "-" && !path.contains("://") && !Path::new(path).exists())
     {
         return Err(Failure::usage(format!(
             "--apply: there is no file {missing:?}; check the path"
@@ -51,12 +86,56 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     {
         return Err(Failure::usage(format!("kvorum sets {name} of the API server; leave it out")));
     }
+    let nodes =
+        parse_int(arguments.get("nodes").trim()).ok().and_then(|count| usize::try_from(count).ok());
+    let nodes = nodes.filter(|count| *count <= NODES_MAX).ok_or_else(|| {
+        Failure::usage(format!(
+            "--nodes={}: give a number from 0 to {NODES_MAX}; kwok imitates more",
+            arguments.get("nodes")
+        ))
+    })?;
+    let account = arguments.given("service-account").map(|text| name("service-account", text));
     kubernetes::run(&Kubernetes {
         members: members(arguments.get("members"))?,
-        has_controllers: arguments.is_set("controllers"),
+        has_tls: arguments.is_set("tls"),
+        has_controllers: arguments.is_set("controllers") || nodes > 0,
+        nodes,
+        webhooks: items(arguments.get("webhook")).map(webhook).collect::<Result<_, _>>()?,
+        service_account: account.transpose()?,
         manifests,
         api_server_flags: flag_words(arguments.get("api-server-flags")),
         command: arguments.positional.clone(),
     })?;
     Ok(String::new())
+}
+
+/// Reads `NAMESPACE/NAME`, or `NAMESPACE:NAME` as kubectl takes it.
+fn name(flag: &str, text: &str) -> Result<Name, Failure> {
+    let clean = text.trim().trim_matches(['"', '\'']).to_lowercase();
+    let is_name = |name: &str| {
+        !name.is_empty()
+            && name.chars().all(|char| char.is_ascii_alphanumeric() || "-.".contains(char))
+    };
+    match clean.trim_start_matches("system:serviceaccount:").split_once(['/', ':']) {
+        Some((namespace, name)) if is_name(namespace) && is_name(name) => {
+            Ok(Name { namespace: namespace.to_owned(), name: name.to_owned() })
+        }
+        _ => Err(Failure::usage(format!(
+            "--{flag}: {text:?} is not NAMESPACE/NAME; write, for example, system/operator"
+        ))),
+    }
+}
+
+fn webhook(text: &str) -> Result<(Name, u16), Failure> {
+    let with_colon = || text.rsplit_once(':').filter(|(service, _)| service.contains('/'));
+    let (service, port) = match text.split_once('=').or_else(with_colon) {
+        Some((service, port)) => (service, port.trim().parse().ok().filter(|port| *port > 0)),
+        None => (text, Some(WEBHOOK_PORT)),
+    };
+    let wrong = || {
+        Failure::usage(format!(
+            "--webhook: {text:?} has no valid port; write, for example, {service}={WEBHOOK_PORT}"
+        ))
+    };
+    Ok((name("webhook", service)?, port.ok_or_else(wrong)?))
 }

@@ -10,7 +10,7 @@
 //! POST /schedule                  runs the schedule in the body, and answers with its report
 //! GET  /report                    what has happened since the start
 //! POST /start                     begins the faults of `kvorum test-cluster run`
-//! POST /starting, POST /ready     lets them begin with the second, and not with the command's first request
+//! POST /starting, POST /ready     a control plane of Kubernetes starts between these, and gets no faults meanwhile
 //! POST /end?assertion=TEXT        tells `explore` how a test has ended, before its clean-up
 //! GET  /progress                  the numbers of the requests and of the faults so far
 //! ```
@@ -56,19 +56,28 @@ pub(super) struct Control {
 #[derive(Default)]
 pub(super) struct Told {
     pub(super) start: Notify,
-    pub(super) starting: Notify,
-    pub(super) ready: Notify,
+    pub(super) planes: watch::Sender<Planes>,
     /// Whether the test has passed, after `POST /end`.
     pub(super) has_passed: watch::Sender<Option<bool>>,
     /// The response to this request waits.
     pub(super) held: watch::Sender<Option<Turn>>,
 }
 
-/// A request with which a test leaves its set-up, or begins its clean-up.
+/// The control planes of Kubernetes that use the cluster.
+#[derive(Default)]
+pub(super) struct Planes {
+    /// Whether the last request of one was `POST /starting`.
+    pub(super) is_starting: bool,
+    /// The number of `POST /ready`.
+    pub(super) ready: usize,
+}
+
+/// A request with which a test leaves its set-up, begins its clean-up, or starts a control plane.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Turn {
     Start,
     End,
+    Starting,
 }
 
 impl Told {
@@ -266,15 +275,19 @@ async fn respond(
             let (requests, faults) = cluster.progress();
             return (StatusCode::OK, json!({ "requests": requests, "faults": faults }));
         }
-        (&Method::POST, path @ ("start" | "starting" | "ready")) => {
-            let Told { start, starting, ready, .. } = &*context.told;
-            match path {
-                "start" => start.notify_one(),
-                "starting" => starting.notify_one(),
-                _ => ready.notify_one(),
-            }
-            if path == "start" {
-                context.told.wait(Turn::Start).await;
+        (&Method::POST, "start") => {
+            context.told.start.notify_one();
+            context.told.wait(Turn::Start).await;
+            Ok(())
+        }
+        (&Method::POST, path @ ("starting" | "ready")) => {
+            cluster.journal().control_plane();
+            context.told.planes.send_modify(|planes| {
+                planes.is_starting = path == "starting";
+                planes.ready += usize::from(path == "ready");
+            });
+            if path == "starting" {
+                context.told.wait(Turn::Starting).await;
             }
             Ok(())
         }

@@ -4,7 +4,7 @@
 //! API server ──▶ --listen-client-urls ──▶ the next member that accepts the connection
 //! ```
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum::config::{Config, Scheme};
 use kvorum::pb::etcdserverpb::RangeRequest;
@@ -19,10 +19,21 @@ use super::api::overview;
 use super::store::Store;
 use crate::program::ready_file::ReadyFile;
 
-/// An API server writes this key when it is ready. envtest then installs CRDs, for which it gets this time.
+/// An API server writes this key while it starts.
 const READY_KEY: &str = "/registry/services/specs/default/kubernetes";
-const SETUP_TIME: Duration = Duration::from_secs(3);
-/// The pause between two looks at that key, and after a connection that cannot be accepted.
+/// It also writes keys with these prefixes, and envtest then installs CRDs and webhooks. That is over when none has changed
+/// for the first time, or after the second.
+const SETUP_PREFIXES: [&str; 6] = [
+    "/registry/apiextensions.k8s.io/",
+    "/registry/apiregistration.k8s.io/",
+    "/registry/clusterrole",
+    "/registry/rolebindings/kube-",
+    "/registry/mutatingwebhookconfigurations/",
+    "/registry/validatingwebhookconfigurations/",
+];
+const SETUP_PAUSE: Duration = Duration::from_secs(3);
+const SETUP_MAX: Duration = Duration::from_secs(120);
+/// The pause between two looks at these keys, and after a connection that cannot be accepted.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Serves until the future is dropped. `port` is that of the HTTP API.
@@ -109,6 +120,23 @@ async fn wait_for_api_server(store: &Store) -> Result<(), String> {
     while !channel.range(request.clone()).await.is_ok_and(|found| found.count > 0) {
         sleep(PAUSE).await;
     }
-    sleep(SETUP_TIME).await;
+    let (began, mut changed, mut newest) = (Instant::now(), Instant::now(), 0);
+    while changed.elapsed() < SETUP_PAUSE && began.elapsed() < SETUP_MAX {
+        sleep(PAUSE).await;
+        for prefix in SETUP_PREFIXES {
+            let range_end = [prefix.as_bytes(), b"\xff"].concat().into();
+            let request = RangeRequest {
+                key: prefix.into(),
+                range_end,
+                keys_only: true,
+                min_mod_revision: newest + 1,
+                ..RangeRequest::default()
+            };
+            let found = channel.range(request).await.ok().filter(|found| !found.kvs.is_empty());
+            if let Some(header) = found.and_then(|found| found.header) {
+                (changed, newest) = (Instant::now(), header.revision);
+            }
+        }
+    }
     store.ready()
 }

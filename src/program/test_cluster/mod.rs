@@ -35,6 +35,7 @@ use serde_json::{Value, json};
 use self::api::Control;
 pub(crate) use self::report::Report;
 pub(crate) use self::run::{Explore, Runs, Scenarios, say};
+pub(crate) use self::store::refuse_web_pages;
 use super::failure::Failure;
 use super::ready_file::ReadyFile;
 use super::signals::Signals;

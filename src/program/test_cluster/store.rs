@@ -1,11 +1,13 @@
 //! The store of a control plane: a new test cluster, or that of the `run` which has started this process.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use kvorum::config::{Config, SAME_ORIGIN};
 use kvorum::testing::{Builder, Cluster};
 
-use super::api::Control;
+use super::api::{Control, HOSTS};
 use super::request;
 
 /// The named client of a new cluster.
@@ -14,6 +16,19 @@ const CLIENT: &str = "api-server";
 /// The variable that always has the endpoints of `run`, and that of its directory.
 pub(super) const ENDPOINTS: &str = "KVORUM_TEST_ENDPOINTS";
 pub(super) const DIRECTORY: &str = "KVORUM_TEST_DIRECTORY";
+
+/// The variables with the CA, the certificate and the key for clients.
+pub(super) const CERTIFICATES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
+/// With this variable, `failover --supervised` tells `kvorum kubernetes` to restart its command, and not the API server.
+pub(super) const SUPERVISED: &str = "KVORUM_TEST_SUPERVISED";
+/// A file in the directory of `run`. It sets the variables that lead `--ready`, `--probe` and `--check` to the control plane.
+pub(super) const FOR_SCRIPTS: &str = "kubernetes.env";
+
+/// Without this, any web page in a browser on this machine could read and change the Secrets in the store.
+pub(crate) fn refuse_web_pages(member: &mut Config) {
+    member.cors = vec![SAME_ORIGIN.to_owned()];
+    member.host_whitelist = HOSTS.map(str::to_owned).into();
+}
 
 pub(super) struct Store {
     /// For the API server.
@@ -55,6 +70,21 @@ impl Store {
             directory: cluster.scratch_directory().map_err(text)?,
             own: Some((control, cluster)),
         })
+    }
+
+    /// The files of [`CERTIFICATES`], if the store has TLS.
+    pub(super) fn certificates(&self) -> Option<[OsString; 3]> {
+        match &self.own {
+            Some((_, cluster)) => cluster
+                .certificates()
+                .cloned()
+                .map(|files| [files.ca, files.cert, files.key].map(Into::into)),
+            None if self.endpoints.iter().any(|url| url.starts_with("https:")) => {
+                let [ca, cert, key] = CERTIFICATES.map(std::env::var_os);
+                Some([ca?, cert?, key?])
+            }
+            None => None,
+        }
     }
 
     /// Lets the faults of `run` begin.

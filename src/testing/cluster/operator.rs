@@ -27,6 +27,15 @@ impl Cluster {
     /// Those of [`Cluster::heal`] and [`Cluster::restart`].
     pub async fn quiet(&self) -> Result<(), Error> {
         self.layer.quiets.send_replace(());
+        self.without_faults(async {}).await
+    }
+
+    /// Ends all faults, and lets schedules wait until this future has ended.
+    ///
+    /// # Errors
+    /// Those of [`Cluster::quiet`].
+    #[doc(hidden)]
+    pub async fn without_faults(&self, during: impl Future<Output = ()>) -> Result<(), Error> {
         // An action in progress may wait for the end of a fault.
         self.heal().await?;
         let _acting = self.acting.write().await;
@@ -34,7 +43,9 @@ impl Cluster {
         self.layer.change(|rules| rules.end(None));
         self.restart_down().await?;
         drop(self.layer.delayed.write().await);
-        self.leader().await.map(drop)
+        self.leader().await?;
+        during.await;
+        Ok(())
     }
 
     async fn restart_down(&self) -> Result<(), Error> {

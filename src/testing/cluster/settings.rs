@@ -249,11 +249,20 @@ impl Certificates {
     /// [`Error::Io`].
     #[doc(hidden)]
     pub fn generate(directory: &Path) -> Result<Certificates, Error> {
+        Certificates::generate_for(directory, &[])
+    }
+
+    /// [`Certificates::generate`] with further host names.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    #[doc(hidden)]
+    pub fn generate_for(directory: &Path, hosts: &[String]) -> Result<Certificates, Error> {
         let paths = ["ca.pem", "cert.pem", "key.pem"].map(|name| directory.join(name));
         let write = || {
             paths
                 .iter()
-                .zip(test_certificates()?)
+                .zip(test_certificates(hosts)?)
                 .try_for_each(|(path, pem)| std::fs::write(path, pem))
         };
         let (what, next) =

@@ -11,6 +11,10 @@ use crate::testing::trace::seen::Library;
 
 const SUPERVISED: &str = "If a supervisor restarts the service in production, add --supervised.";
 
+const LOST_LEASE: &str = "An operator stops leading if it cannot renew its Lease within RenewDeadline, by default 10 s. Longer times outlast \
+    the loss of a member, such as LeaseDuration 137 s, RenewDeadline 107 s and RetryPeriod 26 s.";
+const RESTARTED_POD: &str = "If a restart of its pod is acceptable, add --supervised.";
+
 impl Cause {
     /// Its name in JSON.
     pub(super) fn name(&self) -> &'static str {
@@ -24,7 +28,7 @@ impl Cause {
     }
 
     /// The sentence names the client if the service has several.
-    pub(super) fn text(&self, within: Duration, has_several: bool) -> String {
+    pub(super) fn text(&self, within: Duration, has_several: bool, library: Library) -> String {
         match self {
             Cause::Client(problem) if !has_several => {
                 format!("The service {}.", problem.symptom)
@@ -36,6 +40,9 @@ impl Cause {
                     "The service was not ready after three times its normal start time plus {within:?}{}.",
                     last_words(output)
                 )
+            }
+            Cause::Silent if library == Library::Operator => {
+                "The operator no longer renewed its Lease.".to_owned()
             }
             Cause::Silent => {
                 "The members that work got no more requests from the service.".to_owned()
@@ -57,6 +64,14 @@ impl Cause {
         };
         let notice = notice(lost, library);
         let sentences = match self {
+            Cause::Exit(_) if library == Library::Operator => [LOST_LEASE, RESTARTED_POD],
+            Cause::Silent if library == Library::Operator => {
+                ["After it has lost its Lease, let it exit or campaign again.", LOST_LEASE]
+            }
+            _ if library == Library::Operator => [
+                "Look for a write that is not repeated after an error, and for a watch that is not started again.",
+                "",
+            ],
             Cause::Client(problem) => problem.fix(lost),
             Cause::Exit(_) if scenario.fault == Fault::Start => [ALL_ENDPOINTS, ""],
             Cause::Exit(_) => {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
+use super::control_plane::LOSS;
 use super::judge::{Judge, PROBES_MIN, Verdict};
 use super::scenario::{Fault, MEMBERS, Scenario};
 use super::survey::Survey;
@@ -31,7 +32,7 @@ const WARM_UP: Duration = Duration::from_millis(500);
 const WATCHERS_MAX: Duration = Duration::from_secs(5);
 const CAREFUL_WARM_UP: Duration = Duration::from_secs(10);
 /// A supervisor starts the service again after this time.
-const RESTART_PAUSE: Duration = Duration::from_secs(1);
+pub const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// A scenario without a verdict ends so long after twice its limit.
 const VERDICT_MAX: Duration = Duration::from_secs(120);
 
@@ -108,6 +109,10 @@ impl<'a, S: Service> Attempt<'a, S> {
                 }
             }
             scenario.cause(self.cluster).await?;
+            if self.usual.is_operator && matches!(scenario.fault, Fault::Pause | Fault::Isolate) {
+                sleep(LOSS).await;
+                self.cluster.apply(&Action::Kill(Target::Member(scenario.member))).await?;
+            }
             self.verdict().await.map(Some)
         })
         .await

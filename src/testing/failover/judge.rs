@@ -6,9 +6,10 @@ use std::collections::VecDeque;
 use std::mem::{Discriminant, discriminant};
 use std::time::Duration;
 
+use super::control_plane::{RENEWAL_MAX, is_of_api_server};
 use crate::testing::error::GIVE_ENDPOINTS;
 use crate::testing::recovery::{CALM, Problem, Recovery, SUCCESSES_MIN, Symptom};
-use crate::testing::trace::seen::Seen;
+use crate::testing::trace::seen::{Library, Seen};
 use crate::testing::trace::{Event, Expected, Reader, UNNAMED};
 
 /// A service with regular requests has stopped if it sends none for this time, and for three of its usual pauses.
@@ -106,15 +107,31 @@ pub(super) struct Probes {
 impl Reader for Judge {
     fn read(&mut self, now: Duration, event: &Event) {
         let had_begun = self.recovery.cluster.began.is_some();
-        self.recovery.read(now, event);
+        let is_operator = self.expected.usual.is_operator;
+        if is_operator && is_of_api_server(event) {
+            return;
+        } else if !is_operator || !matches!(event, Event::Client { .. }) {
+            self.recovery.read(now, event);
+        }
+        if is_operator && matches!(event, Event::Probe { failure: None, .. }) {
+            // An operator needs no Lease.
+            self.answered = Some(now);
+        }
         let cluster = &self.recovery.cluster;
         self.first_success.take_if(|_| cluster.works_since.is_none());
         match event {
             Event::Expected(expected) => self.expected = *expected,
+            Event::ControlPlane if !is_operator => {
+                (self.expected.usual.is_operator, self.answered) = (true, None);
+                self.successes.clear();
+            }
             Event::Action { .. } if !had_begun => {
                 let is_recent = |gap: Duration| {
                     self.successes.back().is_none_or(|last| now < *last + 2 * gap + CALM)
                 };
+                if is_operator && !self.successes.is_empty() {
+                    self.expected.usual.gap.get_or_insert(RENEWAL_MAX);
+                }
                 self.is_regular = self.expected.usual.gap.is_some_and(is_recent);
                 self.probes = Probes::default();
             }
@@ -170,6 +187,10 @@ impl Probes {
 }
 
 impl Judge {
+    pub(super) fn library(&self) -> Library {
+        if self.expected.usual.is_operator { Library::Operator } else { self.recovery.library() }
+    }
+
     /// Why the service cannot be judged, even though there was no fault yet.
     pub(super) fn without_fault(&self, now: Duration) -> Option<String> {
         let reason = self.trouble(now)?;
@@ -187,9 +208,9 @@ impl Judge {
 
     fn trouble(&self, now: Duration) -> Option<String> {
         let Probes { all, failed, output, .. } = &self.probes;
-        let limit = self.expected.start_max;
+        let (limit, is_operator) = (self.expected.start_max, self.expected.usual.is_operator);
         match (self.exit, self.ready) {
-            (Some((_, code)), _) if self.answered.is_none() => Some(format!(
+            (Some((_, code)), _) if self.answered.is_none() && !is_operator => Some(format!(
                 "the service exited with {code} before its first request; {GIVE_ENDPOINTS}"
             )),
             (Some((_, code)), _) => Some(format!(
@@ -200,11 +221,14 @@ impl Judge {
                 last_words(output)
             )),
             (_, None) if now > self.started? + limit => Some(match self.answered {
-                None => format!(
+                None if is_operator && !self.expected.has_probe => format!(
+                    "the operator wrote no Lease within {limit:?}, so nothing shows that it works; give a --probe, or turn on its leader election"
+                ),
+                None if !is_operator => format!(
                     "the service sent no request within {limit:?}{}; {GIVE_ENDPOINTS}",
                     last_words(output)
                 ),
-                Some(_) => format!(
+                _ => format!(
                     "--ready or --probe did not succeed within {limit:?}{}",
                     last_words(output)
                 ),
@@ -262,6 +286,7 @@ impl Judge {
         let is_steady = self.successes.len() == SUCCESSES_MIN as usize
             && self.successes.front() > Some(&trouble);
         if !problems.is_empty()
+            || is_silent
             || gap.is_some() && !is_steady && now < limit
             || now < trouble + CALM
             || self.recovery.awaits_request(now)

@@ -8,10 +8,12 @@
 //! | `scenario` | the scenarios, and their faults |
 //! | `attempt` | one run of the service |
 //! | `survey`, `judge` | read its trace: what is usual, and the verdict |
+//! | `control_plane` | what differs for an operator of Kubernetes |
 //! | `advice`, `summary` | the causes and fixes in words; the result, and its formats |
 
 mod advice;
 mod attempt;
+mod control_plane;
 mod judge;
 mod scenario;
 mod summary;
@@ -28,7 +30,9 @@ use std::time::{Duration, Instant};
 use futures_util::{StreamExt as _, stream};
 
 use self::attempt::Attempt;
+pub use self::attempt::RESTART_PAUSE;
 use self::judge::{Cause, Verdict};
+use self::scenario::Fault;
 pub use self::scenario::{MEMBERS, Scenario};
 use self::summary::Outcome;
 pub use self::summary::Summary;
@@ -107,9 +111,18 @@ impl Failover {
             (Instant::now(), Runner { settings: self, prepare, usual: Cell::default() });
         let (usual, program) = Box::pin(runner.survey()).await?;
         runner.usual.set(usual);
-        let left = RefCell::new(BTreeSet::from_iter(self.scenarios.iter().copied()));
-        let outcomes =
-            stream::iter(&self.scenarios).map(|like| Box::pin(runner.next(*like, &left)));
+        let mut scenarios = self.scenarios.clone();
+        scenarios.retain(|one| !usual.is_operator || one.fault != Fault::Start);
+        if scenarios.len() < self.scenarios.len() {
+            let reason =
+                "start-without-m1 is left out, because it would test the start of the API server";
+            if scenarios.is_empty() {
+                return Err(Error::Untested(format!("{reason}; choose other --faults")));
+            }
+            (self.say)(reason);
+        }
+        let left = RefCell::new(BTreeSet::from_iter(scenarios.iter().copied()));
+        let outcomes = stream::iter(&scenarios).map(|like| Box::pin(runner.next(*like, &left)));
         let outcomes: Vec<_> = outcomes.buffer_unordered(self.parallel).collect().await;
         let mut outcomes = outcomes.into_iter().collect::<Result<Vec<_>, _>>()?;
         outcomes.sort_by_key(|outcome| outcome.scenario);
@@ -263,7 +276,7 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
         let (judge, timeline) = (attempt.judge, cluster.report());
         let (failed_requests, library) = {
             let judge = judge.reader();
-            (judge.failed_requests, judge.recovery.library())
+            (judge.failed_requests, judge.library())
         };
         let output = service.stop().await;
         // Its end takes time, in which other scenarios must go on.

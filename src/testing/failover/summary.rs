@@ -136,7 +136,7 @@ impl Summary {
     /// The sentences about a scenario, and last the command that repeats it, with their labels.
     fn parts(&self, outcome: &Outcome) -> Vec<(&'static str, String)> {
         let named = outcome.timeline.clients().iter().filter(|one| one.name != UNNAMED).count();
-        let text = |cause: &Cause| cause.text(self.within, named > 1);
+        let text = |cause: &Cause| cause.text(self.within, named > 1, outcome.library);
         let mut parts = match (&outcome.verdict, &outcome.earlier) {
             (Verdict::Recovered(_), None) => return Vec::new(),
             (Verdict::Recovered(_), Some(cause)) => {

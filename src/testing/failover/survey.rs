@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::control_plane::is_of_api_server;
 use crate::testing::recovery::Rate;
 use crate::testing::trace::seen::Seen;
 use crate::testing::trace::{Event, Reader, UNNAMED, Usual};
@@ -35,6 +36,8 @@ pub(super) struct Survey {
 impl Reader for Survey {
     fn read(&mut self, now: Duration, event: &Event) {
         match event {
+            Event::ControlPlane => self.usual.is_operator = true,
+            _ if self.usual.is_operator && is_of_api_server(event) => {}
             Event::Started => self.started = now,
             Event::Ready => self.ready = Some(now),
             Event::Probe { took, failure: None } if self.ready.is_some() => {

@@ -63,7 +63,7 @@ fn keepalive(library: Library) -> &'static str {
         Library::Http => {
             "Give each connection a read timeout, and connect to another member after it."
         }
-        Library::Other => {
+        Library::Operator | Library::Other => {
             "Turn on gRPC's keepalive, for example with pings every 10 s and a timeout of 3 s."
         }
     }

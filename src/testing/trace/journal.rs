@@ -68,6 +68,11 @@ impl Journal {
         self.write(&Event::Started);
     }
 
+    /// Records that it runs on a control plane of Kubernetes.
+    pub fn control_plane(&self) {
+        self.write(&Event::ControlPlane);
+    }
+
     /// Records what it has printed. Its standard output is its answer.
     pub fn printed(&self, output: &[u8], is_answer: bool) {
         let text = String::from_utf8_lossy(output).into_owned();

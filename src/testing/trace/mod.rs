@@ -84,6 +84,8 @@ pub(crate) enum Event {
     },
     /// The program under test has started.
     Started,
+    /// It runs on a control plane of Kubernetes.
+    ControlPlane,
     /// What `failover` expects of it.
     Expected(Expected),
     /// It has become ready.
@@ -158,6 +160,9 @@ pub(crate) struct Usual {
     /// The most requests and new watchers in one second.
     #[serde(default)]
     pub(crate) per_second: u64,
+    /// Whether it runs on a control plane of Kubernetes.
+    #[serde(default)]
+    pub(crate) is_operator: bool,
 }
 
 /// Whom a fault concerns.

@@ -117,6 +117,8 @@ pub(crate) enum Library {
     Java,
     Rust,
     Http,
+    /// The program uses an API server of Kubernetes.
+    Operator,
     #[default]
     Other,
 }

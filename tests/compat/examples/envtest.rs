@@ -87,32 +87,22 @@ fn the_script_starts_a_control_plane_that_can_be_reset() {
 }
 
 #[test]
-#[ignore = "needs Go and a kube-apiserver: just test-envtest"]
-fn a_control_plane_loses_its_leader_and_collects_garbage() {
-    let assets = assets();
-    let script = r#"set -e; kubectl get widgets; kubectl create namespace shop
-        kubectl -n shop create deployment web --image=none --replicas=2
-        until [ "$(kubectl -n shop get pods -o name | wc -l)" = 2 ]; do sleep 0.2; done
-        kvorum test-cluster kill leader
-        until kubectl delete namespace shop --ignore-not-found --timeout=3m; do sleep 0.2; done
-        echo "left: <$(kubectl get pods -A -o name)>, settle: $KVORUM_STATE_SETTLE"; exit 7"#;
-    let (_, output) = run_in("envtest/controller", || {
+#[ignore = "needs curl, Python and a kube-apiserver: just test-envtest"]
+fn a_control_plane_runs_workloads_and_webhooks_and_loses_its_leader() {
+    let (assets, port) = (assets(), common::ports::free_port().to_string());
+    let script = r#"timeout 10m "$KVORUM" kubernetes --nodes=2 --members=3 --tls --apply=manifests,/dev/stdin \
+        --webhook="shop/hooks=$0" --service-account=shop/operator -- sh test.sh "$0"; echo "exit code $?""#;
+    let (_, output) = run_in("../tests/compat/examples/kubernetes", || {
         let mut command = Command::new("sh");
-        command
-            .args(["-c", r#"timeout 10m "$@"; echo "exit code $?""#, "sh"])
-            .arg(common::server::kvorum());
-        command.args([
-            "kubernetes",
-            "--controllers",
-            "--members=3",
-            "--apply=widget.yaml",
-            "--",
-            "sh",
-            "-c",
-            script,
+        command.args(["-c", &format!("cat operator.yaml | {{ {script}; }}"), &port]);
+        command.env("KUBEBUILDER_ASSETS", &assets).env_remove("NO_PROXY").envs([
+            ("KUBERNETES_SERVICE_HOST", "127.0.0.1"),
+            ("HELM_KUBEAPISERVER", "https://127.0.0.1:1"),
+            ("HTTPS_PROXY", "http://127.0.0.1:1"),
+            ("no_proxy", "example.com"),
         ]);
-        command.env("KUBEBUILDER_ASSETS", &assets);
         command
     });
-    assert!(output.contains("left: <>, settle: 2s") && output.contains("exit code 7"), "{output}");
+    let warning = "warning: cannot apply manifests/values: ";
+    assert!(output.contains(warning) && output.contains("exit code 7"), "{output}");
 }

@@ -5,6 +5,7 @@ mod command;
 mod explore;
 mod failover;
 mod flags;
+mod kubernetes;
 mod processes;
 mod run;
 mod schedules;

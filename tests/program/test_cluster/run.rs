@@ -368,31 +368,3 @@ fn a_server_with_test_members_loses_its_leader_behind_one_url() {
         );
     }
 }
-
-#[test]
-fn kubernetes_says_what_is_missing() {
-    let directory = tempfile::tempdir().unwrap();
-    for (flags, variable, code, part) in [
-        (&[][..], "", 125, "micromamba create"),
-        (&[], "/bin/false", 125, "kube-apiserver has ended with the exit code 1"),
-        (&[], "/nowhere", 125, "$TEST_ASSET_KUBE_APISERVER is /nowhere"),
-        (&["--apply=crds"], "", 2, "no file \"crds\""),
-        (&["kubectl"], "", 2, "write -- before"),
-    ] {
-        let mut command = Command::new(kvorum());
-        command
-            .arg("kubernetes")
-            .args(flags)
-            .env("PATH", directory.path())
-            .env("KUBEBUILDER_ASSETS", directory.path());
-        let output = command
-            .env("TEST_ASSET_KUBE_APISERVER", variable)
-            .env("TEST_ASSET_KUBECTL", "/bin/false")
-            .output()
-            .unwrap();
-        assert!(
-            output.status.code() == Some(code) && text(&output.stderr).contains(part),
-            "{output:?}"
-        );
-    }
-}

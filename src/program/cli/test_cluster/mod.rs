@@ -20,6 +20,7 @@ use super::arguments::{
 };
 use super::help::{Rows, columns};
 use crate::program::failure::EXIT_ERROR;
+use crate::program::test_cluster::refuse_web_pages;
 use crate::program::test_cluster::{self, Options, Report, request, supervisor};
 
 const LOG_LEVELS: [LogLevel; 4] =
@@ -451,7 +452,11 @@ fn builder(arguments: &Arguments, members: usize, mode: Mode) -> Result<Builder,
             flag.contains("-heartbeat-interval") || flag.contains("-election-timeout")
         };
         let (has_processes, has_timing) = (!program.is_empty(), flags.iter().any(is_timing));
+        let has_secrets = !has_processes && runs::starts_kubernetes(&arguments.positional);
         builder = builder.config(move |config| {
+            if has_secrets {
+                refuse_web_pages(config);
+            }
             config.snapshot_count = RUN_LOG_ENTRIES;
             if !has_processes {
                 (config.snapshot_catchup_entries, config.value_cache_bytes) =

@@ -1,5 +1,6 @@
 //! Reads the flags of `kvorum test-cluster run`, `explore` and `failover`.
 
+use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
 
@@ -106,6 +107,7 @@ pub(super) fn read(
     let fixed = (is_given("parallel") || !ports.is_empty()).then_some(parallel);
     Ok(Runs {
         command: command.to_vec(),
+        starts_kubernetes: starts_kubernetes(command),
         clients: clients(arguments.get("clients"))?,
         ports,
         variable: variable.to_owned(),
@@ -244,4 +246,16 @@ fn clients(text: &str) -> Result<Vec<String>, Failure> {
         )));
     }
     Ok(names)
+}
+
+/// Whether a command has the words `kvorum kubernetes`, also inside a script for `sh -c`.
+pub(super) fn starts_kubernetes(command: &[OsString]) -> bool {
+    let line = command.join(" ".as_ref());
+    let line = line.to_string_lossy().to_lowercase();
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let is_own = |word: &str| {
+        word.rsplit('/').next().is_some_and(|name| name.contains("kvorum"))
+            || std::env::args_os().next().is_some_and(|own| own.eq_ignore_ascii_case(word))
+    };
+    words.windows(2).any(|pair| matches!(pair, [program, "kubernetes"] if is_own(program)))
 }

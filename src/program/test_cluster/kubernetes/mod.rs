@@ -1,97 +1,221 @@
 //! `kvorum kubernetes`: a store, the user's API server and perhaps a controller manager, for the time of one command.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `programs`, `plane` | find the programs of Kubernetes, and run them |
+//! | `manifests`, `nodes`, `webhooks` | `--apply`, `--nodes` and `--webhook` |
+//! | `client`, `kubectl` | their requests |
+//! | `variables` | what the command gets |
 
+mod client;
+mod kubectl;
+mod manifests;
+mod nodes;
 mod plane;
 mod programs;
+mod variables;
+mod webhooks;
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
+use std::{env, fs};
 
-use kvorum::config::LogLevel;
+use kvorum::config::{Config, LogLevel};
 use kvorum::testing::Cluster;
+use kvorum::testing::failover::RESTART_PAUSE;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use self::plane::Plane;
+use self::client::{Client, Error};
+pub(crate) use self::nodes::NODES_MAX;
+use self::plane::{OF_SERVICE_ACCOUNT, Plane};
 use self::programs::Programs;
-use super::process::{Output, Process, command_line};
-use super::store::Store;
+use self::webhooks::{Ports, Webhooks};
+use super::process::{Output, Process, Variables};
+use super::store::{FOR_SCRIPTS, SUPERVISED, Store, refuse_web_pages};
 use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
-use super::{block_on, write_line};
+use super::{block_on, say, write_line};
 use crate::program::failure::Failure;
 
 /// Time for the command to end after a signal. A second signal kills it at once.
 const STOP_MAX: Duration = Duration::from_secs(10);
+/// How long a reset waits for the controllers: see `--settle` of `kvorum state reset`.
+const SETTLE: &str = "2s";
+/// With this file, a pod can use the cluster that it runs in.
+const TOKEN_OF_POD: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
 /// What to start.
 pub(crate) struct Kubernetes {
     pub(crate) members: usize,
+    pub(crate) has_tls: bool,
     pub(crate) has_controllers: bool,
+    pub(crate) nodes: usize,
     pub(crate) manifests: Vec<String>,
+    pub(crate) webhooks: Ports,
+    pub(crate) service_account: Option<Name>,
     pub(crate) api_server_flags: Vec<String>,
     /// It may be empty.
     pub(crate) command: Vec<OsString>,
 }
 
+/// The name of an object. Both parts have only characters of DNS names.
+pub(crate) struct Name {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+}
+
 /// The failure has the exit code of the command.
 pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
-    let trouble = |message| Failure::with_code(message, EXIT_TROUBLE);
     let programs = Programs::find(options.has_controllers).map_err(trouble)?;
     block_on(LogLevel::Error, async |_| {
         let mut signals = Signals::listen(&[])
             .map_err(|error| trouble(format!("cannot get signals: {error}")))?;
-        let store =
-            Store::start(Cluster::builder().members(options.members), 0).await.map_err(trouble)?;
+        let builder = Cluster::builder().members(options.members).config(protect);
+        let builder = if options.has_tls { builder.tls() } else { builder };
+        let store = Store::start(builder, 0).await.map_err(trouble)?;
+        if options.has_tls && store.certificates().is_none() {
+            return Err(Failure::usage(
+                "the store is that of `kvorum test-cluster`; give --tls to that command",
+            ));
+        }
         let faults = if store.own.is_none() { "; faults begin when it is ready" } else { "" };
-        let _ = writeln!(io::stderr(), "kvorum: starting Kubernetes{faults}");
-        let mut plane = tokio::select! {
-            plane = Plane::start(options, programs, &store) => plane.map_err(trouble)?,
+        say(&format!("starting Kubernetes{faults}"));
+        if Path::new(TOKEN_OF_POD).exists() {
+            say(&format!(
+                "warning: a client that prefers {TOKEN_OF_POD} to KUBECONFIG reaches the cluster of this pod; set \
+                 automountServiceAccountToken: false in the pod"
+            ));
+        }
+        let (mut plane, client, webhooks) = tokio::select! {
+            started = Plane::start(options, programs, &store) => started.map_err(trouble)?,
             signal = signals.next() => return interrupted(signal),
         };
-        store.ready().map_err(trouble)?;
-        if options.command.is_empty() {
-            for (name, value) in &plane.variables {
-                let set = |value: &OsString| {
-                    format!("export {name}={}", command_line(std::slice::from_ref(value)))
-                };
-                write_line(&value.as_ref().map_or_else(|| format!("unset {name}"), set));
-            }
-            write_line("# Kubernetes is ready. Ctrl-C ends it.");
-            return tokio::select! {
-                error = plane.failure() => Err(trouble(error)),
-                _ = signals.next() => Ok(()),
+        let client = Arc::new(client);
+        let work = async {
+            let variables = tokio::select! {
+                variables = set_up(options, &plane, &client, &webhooks, &store) => variables.map_err(trouble)?,
+                signal = signals.next() => return interrupted(signal),
             };
-        }
-        let is_interactive = io::stdin().is_terminal();
-        let command = match is_interactive {
-            true => Process::start_on_terminal(&options.command, &plane.variables),
-            false => {
-                Process::start(&options.command, &plane.variables, &Output::new(true, false), true)
+            tokio::select! {
+                ended = run_command(&options.command, &variables, &mut signals) => ended,
+                error = plane.failure() => Err(trouble(error)),
             }
         };
-        let mut command = command.map_err(|error| {
-            trouble(format!("cannot start the command: {error}; check the words after --"))
-        })?;
-        let mut stopped = None;
-        loop {
-            let signal = tokio::select! {
-                code = command.ended() => return exit(code),
-                error = plane.failure() => return Err(trouble(error)),
-                signal = signals.next() => signal,
-                () = sleep(STOP_MAX), if stopped.is_some() => return interrupted(stopped.unwrap_or(Signal::TERM)),
-            };
-            // The terminal sends its own signals to the command too. An interactive shell ignores SIGTERM, but not SIGHUP.
-            if !is_interactive || ![Signal::INT, Signal::QUIT].contains(&signal) {
-                command.signal(signal);
-                if is_interactive {
-                    command.signal(Signal::HUP);
-                }
-                if stopped.replace(signal).is_some() {
-                    return interrupted(signal);
-                }
-            }
+        tokio::select! {
+            ended = Box::pin(work) => ended,
+            never = Box::pin(webhooks.serve(&client)) => match never {},
+            never = Box::pin(nodes::imitate(&client, options.nodes)), if options.nodes > 0 => match never {},
         }
     })
+}
+
+/// A member can read all data of another, so the peer port needs the certificate too.
+fn protect(member: &mut Config) {
+    refuse_web_pages(member);
+    member.peer_cert_file = member.cert_file.clone();
+    member.peer_key_file = member.key_file.clone();
+    member.peer_trusted_ca_file = member.trusted_ca_file.clone();
+    member.peer_client_cert_auth = member.client_cert_auth;
+}
+
+/// Creates the first objects, and lets faults begin. Returns the variables of the command.
+async fn set_up(
+    options: &Kubernetes,
+    Plane { kubectl, .. }: &Plane,
+    client: &Client,
+    webhooks: &Webhooks,
+    store: &Store,
+) -> Result<Variables, String> {
+    nodes::create(client, options.nodes)
+        .await
+        .map_err(|error| format!("cannot create the nodes: {error}"))?;
+    for manifest in &options.manifests {
+        manifests::apply(manifest, kubectl, client).await?;
+    }
+    let (directory, mut variables) = (&kubectl.directory, kubectl.variables.clone());
+    let set = |name: &str, value: OsString| (name.to_owned(), Some(value));
+    variables.extend(options.has_controllers.then(|| set("KVORUM_STATE_SETTLE", SETTLE.into())));
+    // It appears as a whole, because a script may read it at any time.
+    fs::write(directory.join(FOR_SCRIPTS), variables::script(&variables))
+        .and_then(|()| fs::rename(directory.join(FOR_SCRIPTS), store.directory.join(FOR_SCRIPTS)))
+        .map_err(|error| {
+            format!("cannot write to {}: {error}; check the free space", directory.display())
+        })?;
+    variables.push(set("ETCDCTL_ENDPOINTS", store.own_endpoints.join(",").into()));
+    if !options.webhooks.is_empty() {
+        variables.push(set("KVORUM_WEBHOOK_CERT_DIR", webhooks.directory.clone().into()));
+    }
+    if let Some(Name { namespace, name }) = &options.service_account {
+        let found =
+            client.get(&format!("/api/v1/namespaces/{namespace}/serviceaccounts/{name}")).await;
+        if matches!(found, Err(Error::Outdated)) && name != "default" {
+            say(&format!(
+                "warning: there is no service account {namespace}/{name}; check --service-account, unless the command creates it"
+            ));
+        }
+        variables.retain(|(name, _)| name != "KUBECONFIG");
+        variables.push(set("KUBECONFIG", directory.join(OF_SERVICE_ACCOUNT).into()));
+        variables.push(set("KVORUM_ADMIN_KUBECONFIG", directory.join("kubeconfig").into()));
+    }
+    store.ready().map(|()| variables)
+}
+
+async fn run_command(
+    words: &[OsString],
+    variables: &Variables,
+    signals: &mut Signals,
+) -> Result<(), Failure> {
+    if words.is_empty() {
+        write_line(&format!(
+            "{}# Kubernetes is ready. Ctrl-C ends it.",
+            variables::script(variables)
+        ));
+        signals.next().await;
+        return Ok(());
+    }
+    let is_interactive = io::stdin().is_terminal();
+    let start = || {
+        let command = match is_interactive {
+            true => Process::start_on_terminal(words, variables),
+            false => Process::start(words, variables, &Output::new(true, false), true),
+        };
+        command.map_err(|error| {
+            trouble(format!("cannot start the command: {error}; check the words after --"))
+        })
+    };
+    let (mut command, mut stopped) = (start()?, None);
+    loop {
+        let signal = tokio::select! {
+            code = command.ended() => {
+                if stopped.is_some() || env::var_os(SUPERVISED).is_none() {
+                    return exit(code);
+                }
+                say(&format!("the command exited with {code}, so it starts again"));
+                sleep(RESTART_PAUSE).await;
+                command = start()?;
+                continue;
+            }
+            signal = signals.next() => signal,
+            () = sleep(STOP_MAX), if stopped.is_some() => return interrupted(stopped.unwrap_or(Signal::TERM)),
+        };
+        // The terminal sends its own signals to the command too. An interactive shell ignores SIGTERM, but not SIGHUP.
+        if !is_interactive || ![Signal::INT, Signal::QUIT].contains(&signal) {
+            command.signal(signal);
+            if is_interactive {
+                command.signal(Signal::HUP);
+            }
+            if stopped.replace(signal).is_some() {
+                return interrupted(signal);
+            }
+        }
+    }
+}
+
+fn trouble(message: String) -> Failure {
+    Failure::with_code(message, EXIT_TROUBLE)
 }
 
 fn interrupted(signal: Signal) -> Result<(), Failure> {

@@ -9,7 +9,7 @@ use kvorum::testing::Cluster;
 
 use super::super::api::Control;
 use super::super::process::Variables;
-use super::super::store::{DIRECTORY, ENDPOINTS};
+use super::super::store::{CERTIFICATES, DIRECTORY, ENDPOINTS, FOR_SCRIPTS, SUPERVISED};
 use super::super::{Options, request};
 use super::{Runs, trouble};
 use crate::program::failure::Failure;
@@ -38,10 +38,28 @@ pub(super) struct Environment<'a> {
     pub(super) clients: Vec<Variables>,
     /// Those of `--ready` and `--check`. Their requests meet no faults of clients.
     pub(super) scripts: Variables,
+    /// The number of control planes that the command is known to start.
+    planes: usize,
     _slot: Slot<'a>,
 }
 
 impl Environment<'_> {
+    /// Waits until no control plane starts.
+    pub(super) async fn planes_ready(&self) {
+        let mut planes = self.control.told.planes.subscribe();
+        // The sender exists, so this does not fail.
+        let _ = planes.wait_for(|planes| !planes.is_starting && planes.ready >= self.planes).await;
+    }
+
+    /// A script of the user as it must run. Before a control plane is ready, its kubectl would reach another cluster.
+    pub(super) async fn script(&self, script: &str) -> String {
+        if self.planes > 0 {
+            self.planes_ready().await;
+        }
+        let file = format!("\"${DIRECTORY}/{FOR_SCRIPTS}\"");
+        format!("if [ -e {file} ]; then . {file}; fi; {script}")
+    }
+
     /// The variables of scripts, with these endpoints. They also have `ETCDCTL_ENDPOINTS` if the command has not.
     pub(super) fn scripts_with(&self, runs: &Runs, endpoints: &[String]) -> Variables {
         let names = [ETCDCTL_ENDPOINTS, ENDPOINTS, &runs.variable]
@@ -81,9 +99,12 @@ impl Environment<'_> {
                 .iter()
                 .map(|password| ("ETCDCTL_USER", format!("root:{password}").into())),
         );
+        let is_supervised = runs.failover.as_ref().is_some_and(|it| it.failover.is_supervised);
+        common
+            .extend((is_supervised && runs.starts_kubernetes).then(|| (SUPERVISED, "true".into())));
         if let Some(files) = cluster.certificates().cloned() {
             let paths = [files.ca, files.cert, files.key].map(OsString::from);
-            common.extend(["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"].into_iter().zip(paths));
+            common.extend(CERTIFICATES.into_iter().zip(paths));
         }
         let variables = |client: &str, endpoints: Vec<String>| -> Variables {
             let names = [ENDPOINTS, &runs.variable].into_iter().filter(|name| !name.is_empty());
@@ -103,6 +124,7 @@ impl Environment<'_> {
             control,
             clients,
             scripts: variables("", cluster.endpoints()),
+            planes: if runs.starts_kubernetes { runs.clients.len() } else { 0 },
             _slot: slot,
         })
     }

@@ -20,6 +20,9 @@ use crate::program::failure::{EXIT_ERROR, Failure};
 /// The time for the set-up of a test, for its clean-up, and for `--check`, unless there is a `--timeout`.
 const STEP_MAX: Duration = Duration::from_secs(120);
 
+const NO_KUBERNETES: &str = "the command starts a control plane of Kubernetes, whose own requests would take all plans; \
+    use `kvorum test-cluster failover` or `run` with it, or Explore of the Go package controlplane for a controller";
+
 /// What `explore` needs beyond the command.
 pub(crate) struct Explore {
     pub(crate) explorer: Explorer,
@@ -159,6 +162,7 @@ impl Test for Command<'_> {
         let (told, cluster) =
             (Arc::clone(&self.environment.control.told), Arc::clone(&self.cluster));
         told.held.send_replace(Some(Turn::End));
+        let mut planes = told.planes.subscribe();
         if self.processes.is_empty() {
             self.start()?;
         }
@@ -166,6 +170,7 @@ impl Test for Command<'_> {
         self.code = loop {
             let _restart = tokio::select! {
                 biased;
+                _ = planes.changed() => return Err(Error::Untested(NO_KUBERNETES.to_owned())),
                 request = cluster.restart_request() => request,
                 Ok(has_passed) = has_passed.wait_for(Option::is_some) => break Some(u8::from(*has_passed != Some(true))),
                 code = timeout(limit, self.exited()) => {

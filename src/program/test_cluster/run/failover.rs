@@ -84,7 +84,8 @@ impl failover::Service for Service<'_> {
     }
 
     async fn shell(&self, script: &str, endpoints: Vec<String>) -> Result<(), String> {
-        Process::passes(script, &self.environment.scripts_with(self.runs, &endpoints)).await
+        let script = self.environment.script(script).await;
+        Process::passes(&script, &self.environment.scripts_with(self.runs, &endpoints)).await
     }
 
     async fn stop(self) -> String {

@@ -41,6 +41,8 @@ use crate::program::failure::Failure;
 pub(crate) struct Runs {
     /// The program and its arguments.
     pub(crate) command: Vec<OsString>,
+    /// Whether it has the words `kvorum kubernetes`. A script that starts a control plane is known only when that starts.
+    pub(crate) starts_kubernetes: bool,
     /// The command runs once for each of these names.
     pub(crate) clients: Vec<String>,
     /// The ports of the first client's endpoints.

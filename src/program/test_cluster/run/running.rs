@@ -18,6 +18,7 @@ use rustix::process::Signal;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::super::api::Turn;
 use super::super::process::{INTERVAL, Output, Process};
 use super::super::supervisor;
 use super::environment::Environment;
@@ -79,13 +80,14 @@ pub(super) async fn run(
     running.start().map_err(|error| trouble(cannot_start(error)))?;
     let told = &environment.control.told;
     let faults = async {
+        let mut planes = told.planes.subscribe();
         let first_request = async {
             tokio::select! {
                 biased;
-                () = told.starting.notified() => held = None,
+                _ = planes.wait_for(|planes| planes.is_starting || planes.ready > 0) => held = None,
                 () = cluster.first_request() => return,
             }
-            told.ready.notified().await;
+            environment.planes_ready().await;
         };
         tokio::select! {
             biased;
@@ -96,7 +98,10 @@ pub(super) async fn run(
             () = set(&running.is_over) => return,
         }
         running.has_begun.send_replace(true);
-        running.cause_faults(held).await;
+        tokio::select! {
+            () = running.cause_faults(held) => {}
+            never = running.spare_planes(), if trial.schedule.is_none() => match never {},
+        }
     };
     let end = async {
         tokio::select! {
@@ -157,6 +162,32 @@ impl Running<'_> {
         }
     }
 
+    /// Suspends the mix while a further control plane starts.
+    async fn spare_planes(&self) -> Infallible {
+        let told = &self.environment.control.told;
+        let started = async || {
+            told.held.send_replace(None);
+            self.environment.planes_ready().await;
+        };
+        let spare = async {
+            loop {
+                told.held.send_replace(Some(Turn::Starting));
+                let _ = told.planes.subscribe().wait_for(|planes| planes.is_starting).await;
+                // The verdict names the trouble of a cluster.
+                if self.cluster.without_faults(started()).await.is_err() {
+                    started().await;
+                }
+            }
+        };
+        tokio::select! {
+            () = spare => {}
+            () = set(&self.is_quiet) => {}
+            () = set(&self.is_over) => {}
+        }
+        told.held.send_replace(None);
+        pending().await
+    }
+
     /// Waits for the end of the command, or of its time, and checks the result.
     async fn end(&self) -> End {
         let runs = self.trial.runner.runs;
@@ -174,7 +205,14 @@ impl Running<'_> {
             if has_exited {
                 self.quiet().await?;
             }
-            let mut check = self.shell(check, &self.trial.output)?;
+            let is_unready = self.environment.planes_ready().now_or_never().is_none();
+            if is_unready && runs.starts_kubernetes {
+                return Err((
+                    EXIT_TROUBLE,
+                    "Kubernetes was not ready, so the check did not run".to_owned(),
+                ));
+            }
+            let mut check = self.shell(check, &self.trial.output).await?;
             let mut signals = self.trial.runner.signal.subscribe();
             tokio::select! {
                 code = check.ended() => Ok((code, format!("the check exited with {code}"))),
@@ -245,7 +283,8 @@ impl Running<'_> {
         let attempts = async {
             loop {
                 let output = Output::new(false, true);
-                if self.shell(ready, &output)?.ended().await == 0 {
+                if self.shell(ready, &output).await?.ended().await == 0 {
+                    self.environment.planes_ready().await;
                     return Ok(());
                 }
                 last = output.end().await;
@@ -287,8 +326,9 @@ impl Running<'_> {
         ended.map_err(|error| (EXIT_TROUBLE, format!("the cluster did not recover ({error})")))
     }
 
-    fn shell(&self, script: &str, output: &Output) -> Result<Process, End> {
-        let started = Process::shell(script, &self.environment.scripts, output);
+    async fn shell(&self, script: &str, output: &Output) -> Result<Process, End> {
+        let script = self.environment.script(script).await;
+        let started = Process::shell(&script, &self.environment.scripts, output);
         started.map_err(|error| (EXIT_TROUBLE, cannot_start(error).to_string()))
     }
 

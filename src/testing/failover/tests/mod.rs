@@ -10,7 +10,7 @@ use crate::testing::actions::method::Method;
 use crate::testing::state::State;
 use crate::testing::timeline::Timeline;
 use crate::testing::trace::file::replay;
-use crate::testing::trace::seen::{CallError, Interruption, Request, Seen};
+use crate::testing::trace::seen::{CallError, Interruption, Put, Request, Seen};
 use crate::testing::trace::{Event, Expected, Member, Reader, Situation, Usual};
 
 const STEP: Duration = Duration::from_millis(250);
@@ -98,6 +98,14 @@ fn events(step: &str, number: u64) -> Vec<Event> {
         }
         "renew" => vec![client(Seen::Renewed { lease: id as i64, exists: true })],
         "expire" => vec![Event::Expired(id as i64)],
+        "operator" => vec![Event::ControlPlane],
+        "leads" | "api-server" => {
+            let name =
+                if words[0] == "leads" { "shop/operator" } else { "kube-system/apiserver-1" };
+            let put =
+                vec![Put { key: format!("/registry/leases/{name}").into(), ..Put::default() }];
+            call(Arc::new(Request { number, put, ..Request::default() }), None)
+        }
         "good" => probe(None),
         "bad" => probe(Some("stale".to_owned())),
         "exit" => vec![Event::Ended { code: Some(2), output: String::new() }],
@@ -189,6 +197,12 @@ fn each_rule_blames_its_bug_and_no_correct_service() {
         ("kill 1 | good, good, bad", "probe"),
         (&format!("kill 1 | {}bad", "good, ".repeat(12)), "passed"),
         ("kill 1, stall | bad", "undecided"),
+        ("operator, leads 1, watch 1 1, pause 1 | lose 1 *, leads 2", "passed"),
+        ("operator, leads 1, kill 1 | put 2 *, api-server 2", "no-requests"),
+        (&format!("operator, leads 1, kill 1 | {}leads 2", wait(40)), "passed"),
+        ("operator, leads 1, kill 1, exit", "exit"),
+        ("operator, good, watch 1 1, pause 1 | good", "passed"),
+        ("operator, good, kill 1 | bad", "probe"),
     ] {
         let found = verdict(steps);
         wrong.extend(
@@ -208,6 +222,7 @@ fn a_timeline_has_the_same_findings_after_a_long_loss() {
     for (steps, expected) in [
         (format!("watch 1 1, pause 1, {long}heal"), "watch-on-lost-member"),
         (format!("watch 1 1, pause 1, {long}wait"), "watch-on-lost-member"),
+        (format!("operator, watch 1 1, pause 1, {long}wait"), ""),
         (format!("watch 1 1, pause 1, {short}heal, pause 1, {short}heal"), ""),
         (format!("watch 1 1, pause 1, {short}closed 1 1, watch 2 2, {short}heal"), ""),
         (format!("watch 1 1, pause 1, {short}closed 1 1, {short}heal"), ""),
@@ -256,5 +271,5 @@ fn a_saved_trace_has_its_verdict() {
     replay(include_str!("watch-on-paused-member.jsonl"), &mut first);
     let Some(Verdict::Failed(cause)) = first.1 else { panic!("{:?}", first.1) };
     let text = "The service kept its watch of \"greeting\" on m1, where it gets no events.";
-    assert_eq!(cause.text(Duration::ZERO, false), text);
+    assert_eq!(cause.text(Duration::ZERO, false, Default::default()), text);
 }

@@ -78,6 +78,8 @@ pub(crate) struct Findings {
     losses: Losses,
     situation: Situation,
     found: Vec<Finding>,
+    /// Whether the client is an API server of Kubernetes. Its user cannot change what it does.
+    pub(super) is_of_api_server: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -217,6 +219,9 @@ impl Findings {
     }
 
     pub(super) fn finish(&mut self, now: Duration) -> Vec<Finding> {
+        if self.is_of_api_server {
+            return Vec::new();
+        }
         self.judge_loss(now);
         self.check(now, true);
         std::mem::take(&mut self.found)

@@ -1,0 +1,58 @@
+//! Runs kubectl as the administrator.
+
+use std::ffi::OsString;
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::super::process::{Output, Process, Variables};
+
+/// Time for a program or a CRD to get ready, and the pause between two looks.
+pub(super) const START_MAX: Duration = Duration::from_secs(120);
+pub(super) const INTERVAL: Duration = Duration::from_millis(200);
+/// An error has the first so many lines that kubectl has written.
+const ERROR_LINES_MAX: usize = 30;
+
+pub(super) struct Kubectl {
+    pub(super) program: PathBuf,
+    /// That of the control plane.
+    pub(super) directory: PathBuf,
+    pub(super) variables: Variables,
+}
+
+impl Kubectl {
+    /// Returns its standard output, or why it has failed.
+    pub(super) async fn run(&self, arguments: &[&str]) -> Result<String, String> {
+        let (answer, error) = self.output(arguments).await?;
+        error.map_or(Ok(answer), Err)
+    }
+
+    /// Returns both. The error says why it has not run.
+    pub(super) async fn output(
+        &self,
+        arguments: &[&str],
+    ) -> Result<(String, Option<String>), String> {
+        let (file, errors) = (self.directory.join("kubectl-output"), Output::new(false, true));
+        // An `Output` keeps only the end of a long text.
+        let shell = [
+            "/bin/sh".into(),
+            "-c".into(),
+            r#"exec "$@" >"$0""#.into(),
+            file.clone(),
+            self.program.clone(),
+        ];
+        let words =
+            shell.map(OsString::from).into_iter().chain(arguments.iter().map(OsString::from));
+        let process = Process::start(&Vec::from_iter(words), &self.variables, &errors, true);
+        let code = process.map_err(|error| format!("cannot start kubectl: {error}"))?.ended().await;
+        let answer = fs::read_to_string(file)
+            .map_err(|error| format!("cannot read the output of kubectl: {error}"))?;
+        let errors = errors.all().await;
+        let mut lines: Vec<&str> =
+            errors.lines().filter(|line| !line.starts_with("Warning: ")).collect();
+        if lines.len() > ERROR_LINES_MAX {
+            lines.splice(ERROR_LINES_MAX.., ["(kubectl has written more lines)"]);
+        }
+        Ok((answer, (code != 0).then(|| lines.join("\n"))))
+    }
+}

@@ -1,0 +1,1 @@
+replicas: 2 # This is no manifest, so it causes a warning.

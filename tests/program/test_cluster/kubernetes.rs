@@ -1,0 +1,138 @@
+//! `kvorum kubernetes` alone, and inside `run`, `failover` and `explore`. Scripts stand in for the programs of Kubernetes.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
+
+use super::common::server::kvorum;
+use super::run::text;
+
+/// An API server that writes a key while it starts, and notes each write that fails. Another kvorum takes its port.
+const API_SERVER: &str = r#"#!/bin/sh
+for flag; do
+    case $flag in --etcd-servers=*) store=${flag#*=} ;; --secure-port=*) port=${flag#*=} ;; esac
+done
+for _ in 1 2 3 4 5; do "$KVORUM" etcdctl --endpoints="$store" put /registry/own 1 || echo failed >>met; done
+export ETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:$port ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:$port
+exec "$KVORUM" --in-memory --listen-peer-urls=http://127.0.0.1:0"#;
+
+/// Runs a script with the stand-ins. No fault may meet an API server. Returns what it has printed.
+fn script(script: &str) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    for (name, content) in [("kube-apiserver", API_SERVER), ("kubectl", "#!/bin/sh\n")] {
+        // A file that this process has open for writing could not be run by another thread's child.
+        let write = r#"printf '%s\n' "$1" >"$0""#;
+        let path = directory.path().join(name);
+        assert!(
+            Command::new("sh")
+                .args(["-c", write])
+                .arg(&path)
+                .arg(content)
+                .status()
+                .unwrap()
+                .success()
+        );
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let mut command = Command::new("sh");
+    command
+        .args(["-c", &format!(r#"exec 2>&1; {script}; echo "exit code $?""#)])
+        .current_dir(&directory);
+    command
+        .env("KVORUM", kvorum())
+        .env("KUBEBUILDER_ASSETS", directory.path())
+        .env("KUBECONFIG", "production");
+    let output = command
+        .env_remove("TEST_ASSET_KUBE_APISERVER")
+        .env_remove("TEST_ASSET_KUBECTL")
+        .output()
+        .unwrap();
+    let output = text(&output.stdout);
+    assert!(!directory.path().join("met").exists(), "{output}");
+    output
+}
+
+#[test]
+fn explore_refuses_a_control_plane() {
+    let output = script(r#""$KVORUM" test-cluster explore -- "$KVORUM" kubernetes -- true"#);
+    assert!(
+        output.contains("use `kvorum test-cluster failover`") && output.contains("exit code 125"),
+        "{output}"
+    );
+}
+
+#[test]
+fn the_mix_spares_the_start_of_each_control_plane() {
+    let output = script(
+        r#""$KVORUM" test-cluster run --faults=lose-response --timeout=5m -- sh -c '
+            for _ in 1 2; do "$KVORUM" kubernetes -- sh -c "while kvorum etcdctl put a b; do :; done" || exit; done'"#,
+    );
+    assert!(output.contains("exit code 0"), "{output}");
+}
+
+#[test]
+fn a_probe_reaches_only_the_control_plane_and_only_the_command_is_restarted() {
+    let output = script(
+        r#""$KVORUM" test-cluster failover --faults=start,kill-m1 --supervised --probe='echo "$KUBECONFIG" >>seen; [ -e started ]' \
+            -- "$KVORUM" kubernetes -- sh -c '[ -e once ] || exec touch once; touch started; exec sleep 600' &&
+            ! grep production seen && echo "control planes: $(sort -u seen | wc -l | tr -d ' ')""#,
+    );
+    for part in
+        ["start-without-m1 is left out", "in 1 of 1 scenarios", "control planes: 2", "exit code 0"]
+    {
+        assert!(output.contains(part), "{part}: {output}");
+    }
+}
+
+#[test]
+fn faults_wait_until_envtest_has_installed_its_crds() {
+    let output = script(
+        r#""$KVORUM" test-cluster run --schedule='at 0s: fail-request too-many-requests --prefix /registry/ --count 100' -- sh -c '
+            ETCD_TEST_MEMBERS=3 "$KVORUM" --listen-client-urls=http://127.0.0.1:0 --listen-urls-file=urls.json --exit-with-parent &
+            until [ -e urls.json ] || ! kill -0 $!; do sleep 0.05; done
+            "$KVORUM" etcdctl put /registry/services/specs/default/kubernetes 1 || touch met
+            for crd in 1 2 3 4 5 6 7 8; do sleep 0.5; "$KVORUM" etcdctl put /registry/apiextensions.k8s.io/$crd 1 || touch met; done
+            while "$KVORUM" etcdctl put /registry/configmaps/a 1; do sleep 0.2; done'"#,
+    );
+    assert!(output.contains("exit code 0"), "{output}");
+}
+
+#[test]
+fn kubernetes_says_what_is_missing() {
+    let directory = tempfile::tempdir().unwrap();
+    for (flags, variable, code, part) in [
+        (&[][..], "", 125, "micromamba create"),
+        (&[], "/bin/false", 125, "kube-apiserver has ended with the exit code 1"),
+        (&[], "/nowhere", 125, "$TEST_ASSET_KUBE_APISERVER is /nowhere"),
+        (&["--apply=crds"], "", 2, "no file \"crds\""),
+        (&["kubectl"], "", 2, "write -- before"),
+        (&["--node=1"], "", 2, "--node"),
+        (&["--tls=perhaps"], "", 2, "give true or false"),
+        (&["--nodes=101"], "", 2, "from 0 to 100"),
+        (&["--webhook=hooks"], "", 2, "is not NAMESPACE/NAME"),
+        (&["--webhook=shop/hooks=70000"], "", 2, "no valid port"),
+        (&["--service-account=shop/a,b"], "", 2, "is not NAMESPACE/NAME"),
+        (
+            &["--service-account=\"Shop:operator\"\r", "--webhook=shop/hooks:1"],
+            "",
+            125,
+            "micromamba create",
+        ),
+    ] {
+        let mut command = Command::new(kvorum());
+        command
+            .arg("kubernetes")
+            .args(flags)
+            .env("PATH", directory.path())
+            .env("KUBEBUILDER_ASSETS", directory.path());
+        let output = command
+            .env("TEST_ASSET_KUBE_APISERVER", variable)
+            .env("TEST_ASSET_KUBECTL", "/bin/false")
+            .output()
+            .unwrap();
+        assert!(
+            output.status.code() == Some(code) && text(&output.stderr).contains(part),
+            "{output:?}"
+        );
+    }
+}
