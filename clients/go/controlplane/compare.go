@@ -15,15 +15,6 @@ const valueMax = 120
 // symptoms has the text of each difference. Its key is the same in each run with that difference.
 type symptoms map[string]string
 
-func (s symptoms) sharesOneWith(other symptoms) bool {
-	for key := range s {
-		if _, has := other[key]; has {
-			return true
-		}
-	}
-	return false
-}
-
 // compare returns how a snapshot differs from those of the clean runs after the same step.
 func compare(clean []snapshot, got snapshot) symptoms {
 	all := mergeRandomNames(clean, got)

@@ -63,8 +63,11 @@ type Plane struct {
 	// if controllers run in other processes, such as a kube-controller-manager.
 	Settle time.Duration
 	// RepairTimeout is how long Explore waits for the state of the clean runs before it reports a difference.
-	// The default is 5 seconds, or 65 seconds if a reconcile has returned RequeueAfter.
+	// By default it waits for 5 seconds, and for up to 65 seconds if a reconcile is going to be repeated. If that
+	// comes even later, the plan is undecided. The first clean run also waits this long for timers.
 	RepairTimeout time.Duration
+	// Strict makes Explore fail the test also if a result is undecided, or if a plan is left at the deadline.
+	Strict bool
 	// Ignore has what Explore does not compare: a kind, such as "Pod", or a field with all below it, such as
 	// "Widget.status.attempts".
 	Ignore []string
@@ -78,6 +81,8 @@ type Plane struct {
 	hasFaults atomic.Bool
 	// The requests of managers pass it.
 	traffic traffic
+	// The log of the manager of StartManager passes it.
+	requeues requeues
 	// It is nil before StartManager.
 	manager *runningManager
 

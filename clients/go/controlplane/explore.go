@@ -1,11 +1,12 @@
 package controlplane
 
-// This file chooses the plans of Explore, and decides which of them show a bug.
+// This file makes the runs that the judge asks for, until it has decided all plans or the time is over.
 
 import (
 	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"slices"
@@ -15,49 +16,26 @@ import (
 	"k8s.io/client-go/dynamic"
 )
 
-// The faults of plans.
 const (
-	loseResponse = "lose-response"
-	failRequest  = "fail-request"
-	staleCache   = "stale-cache"
-	restart      = "restart"
-)
-
-const (
-	// This variable selects one plan.
-	planVariable = "KVORUM_PLAN"
 	// Plans are compared with at least so many clean runs.
 	cleanRunsMin = 2
-	// So many clean runs are tried. One that writes a new resource makes the earlier ones useless.
+	// So many clean runs are tried for these. One that writes a new resource makes the earlier ones useless.
 	cleanRunsMax = 8
-	// Before a report, so many clean runs are added, up to this total. A value can vary among few choices.
-	cleanRunsMore, cleanRunsTotal = 4, 12
-	// Of similar writes in a step, so many of the first get faults, and the last.
-	similarMax = 2
-	plansMax   = 500
-	// A suspicious plan is repeated at most so often, until two runs in a row share a symptom.
-	repeatsMax = 2
-	// The first run of a plan waits this long for the clean state. Only a repetition waits for RepairTimeout.
-	firstPatience = 500 * time.Millisecond
-	// The defaults of RepairTimeout. The second is longer than the usual RequeueAfter of a minute.
-	repairDefault, laterRepairDefault = 5 * time.Second, 65 * time.Second
+	// The decision of one plan can take so many runs, with the clean ones.
+	decisionRunsMax = 64
+	// Explore takes at most this part of the time until the test's deadline.
+	deadlinePart = 0.75
 )
+
+// The timeouts of `go test` and Ginkgo count from about this time.
+var processStart = time.Now()
 
 // Step changes objects as a user does, with the test's own client. It need not wait for the controller.
 type Step = func(context.Context) error
 
-// plan is one fault at one write.
-type plan struct {
-	point
-	fault string
-	// So many similar writes without an effect come directly before it.
-	futile int
-}
-
-// String returns a text such as "1/create/configmaps/2/restart".
-func (p plan) String() string { return fmt.Sprintf("%d/%s/%d/%s", p.step, p.call, p.number, p.fault) }
-
 type exploration struct {
+	// It ends before the test's deadline.
+	ctx   context.Context
 	t     T
 	plane *Plane
 	steps []Step
@@ -66,31 +44,57 @@ type exploration struct {
 	newManager NewManager
 	// The objects of the resources that the manager has written are compared.
 	resources []schema.GroupVersionResource
-	// For each step, the snapshot of each clean run.
-	clean [][]snapshot
-	// The writes of all clean runs.
-	points []point
-	// For each of them, the least trial.futile of these runs.
-	futile map[point]int
-	// It is true if one of the clean runs has waited for late writes.
-	hasSlowRun bool
-	results
+	planner   planner
+	judge     judge
+	results   results
 }
 
 // Explore finds bugs of the controllers without assertions. It runs the steps of a scenario without a fault,
-// and then again with one fault at each write of the manager. It fails the test if the objects after a step
-// do not become those of the clean runs. Each run begins with a reset.
+// and then again with one fault at each write and each uncached read of the manager. It fails the test if the
+// objects after a step do not become those of the clean runs. Each run begins with a reset.
+//
+// It ends before the test's deadline, and then says how many plans are left.
 func (p *Plane) Explore(t T, steps ...Step) {
 	t.Helper()
 	p.Heal(t)
-	e := &exploration{t: t, plane: p, steps: steps, futile: map[point]int{}}
-	if err := e.explore(); err != nil {
-		t.Fatalf("%scannot explore: %v", e.render(t, 0), err)
+	began := time.Now()
+	e := &exploration{ctx: context.Background(), t: t, plane: p, steps: steps}
+	e.planner.futile = map[attempt]int{}
+	e.judge = judge{make([][]observation, len(steps)), map[difference]bool{}, p.RepairTimeout}
+	e.results = results{isStrict: p.Strict, selection: selection(t)}
+	if deadline := deadlineOf(t); !deadline.IsZero() {
+		var cancel func()
+		e.ctx, cancel = context.WithTimeout(e.ctx, time.Duration(deadlinePart*float64(time.Until(deadline))))
+		defer cancel()
 	}
-	if len(e.reports) > 0 {
-		t.Fatalf("%s%s", e.render(t, 0), e.summary())
+	err := e.explore()
+	e.results.duration, e.results.earlier = time.Since(began), began.Sub(processStart)
+	switch {
+	case err != nil:
+		t.Fatalf("\n%s\ncannot explore: %v", e.results, err)
+	case e.results.hasFailed():
+		t.Fatalf("\n%s", e.results)
+	default:
+		t.Logf("\n%s", e.results)
 	}
-	t.Logf("%s", e.summary())
+}
+
+// deadlineOf returns the time at which the test is aborted, or the zero time.
+func deadlineOf(t T) (deadline time.Time) {
+	if test, has := t.(interface{ Deadline() (time.Time, bool) }); has {
+		deadline, _ = test.Deadline()
+		return deadline
+	}
+	// The T of Ginkgo has no such method.
+	for _, name := range []string{"test.timeout", "ginkgo.timeout"} {
+		if set := flag.Lookup(name); set != nil {
+			limit, _ := time.ParseDuration(set.Value.String())
+			if end := processStart.Add(limit); limit > 0 && (deadline.IsZero() || end.Before(deadline)) {
+				deadline = end
+			}
+		}
+	}
+	return deadline
 }
 
 func (e *exploration) explore() (err error) {
@@ -104,215 +108,181 @@ func (e *exploration) explore() (err error) {
 		// After an error, the next test needs a manager too.
 		defer func() {
 			if e.plane.manager == nil {
-				err = cmp.Or(err, e.plane.StartManager(e.newManager))
+				err = cmp.Or(err, e.plane.startManager(e.newManager, true))
 			}
 		}()
 	}
 	if e.api, err = dynamic.NewForConfig(e.plane.environment.Config); err != nil {
 		return err
 	}
-	if err := e.learn(false); err != nil {
+	if err := e.learn(); errors.Is(err, errDeadline) {
+		return errors.New("the test's deadline leaves no time for the clean runs; raise the -timeout of go test")
+	} else if err != nil {
 		return err
 	}
-	plans, err := e.plans()
+	plans, err := e.planner.plans(os.Getenv(planVariable), e.newManager != nil, e.plane.traffic.isWatched)
 	if err != nil {
 		return err
 	}
-	began := time.Now()
-	for _, one := range plans {
-		known := len(e.reports)
-		if err := e.judge(one); err != nil {
-			return fmt.Errorf("plan %s: %w", one, err)
-		}
-		if len(e.reports) > known {
-			// The test may time out before its end.
-			e.t.Logf("%s", e.render(e.t, known))
-		}
+	e.results.plans = len(plans)
+	if err := e.tryAll(plans); err != nil && !errors.Is(err, errDeadline) {
+		return err
 	}
-	if e.duration = time.Since(began); e.tried == 0 {
-		return fmt.Errorf("no plan has tested the controller: %s; let the scenario cause the same writes in each run", e.summary())
+	switch {
+	case e.results.tried() > 0:
+		return nil
+	case e.results.left() > 0:
+		return errors.New("the test's deadline leaves no time for the plans; raise the -timeout of go test")
+	default:
+		return errors.New("no plan has tested the controller; let the scenario cause the same writes in each run")
 	}
-	return nil
 }
 
-// learn adds clean runs: at least one, and until there are enough. A slow one waits after each step for
-// writes that come late.
-func (e *exploration) learn(isSlow bool) error {
-	for range cleanRunsMax {
-		run := &trial{exploration: e}
-		var snapshots []snapshot
-		err := run.run(func(step int) (bool, error) {
-			err := run.waitForQuiet()
-			if isSlow && err == nil {
-				pause := time.Second
-				if run.hasAskedForLater() {
-					pause = e.repairTimeout(true)
-				}
-				time.Sleep(pause)
-				err = run.waitForQuiet()
-			}
-			if e.addResources(run.recorded()) && step > 0 {
-				// The snapshots of the earlier steps lack a resource.
-				snapshots = nil
-			}
-			got, errList := e.snapshot()
-			snapshots = append(snapshots, got)
-			return true, cmp.Or(err, errList)
-		})
-		if err != nil {
-			return fmt.Errorf("without a fault, %w", err)
+// tryAll runs each plan once before it repeats any, because a repetition can wait for a minute.
+func (e *exploration) tryAll(plans []plan) (err error) {
+	var suspicious []run
+	for _, one := range plans {
+		var first run
+		if first, err = e.try(run{plan: one}); err != nil {
+			break
 		}
-		for _, write := range run.recorded() {
-			futile := run.futileBefore(write)
-			if least, isKnown := e.futile[write]; isKnown {
-				e.futile[write] = min(least, futile)
-			} else if write.step > 0 {
-				e.points, e.futile[write] = append(e.points, write), futile
-			}
+		if result, next := e.judge.decide([]run{first}); next == nil {
+			e.add(result)
+		} else {
+			suspicious = append(suspicious, first)
+		}
+	}
+	for _, first := range suspicious {
+		if err != nil && !errors.Is(err, errDeadline) {
+			break
+		}
+		err = e.confirm(first)
+	}
+	return err
+}
+
+// confirm makes the runs that decide a suspicious plan. After the deadline, it adds what is known so far.
+func (e *exploration) confirm(first run) (err error) {
+	runs := []run{first}
+	var result verdict
+	for range decisionRunsMax {
+		runs = slices.DeleteFunc(runs, func(one run) bool { return one.resources != len(e.resources) })
+		next := &run{plan: first.plan}
+		if len(runs) > 0 && len(e.judge.clean[0]) >= cleanRunsMin {
+			result, next = e.judge.decide(runs)
+		}
+		switch {
+		case next == nil:
+			e.add(result)
+			return nil
+		case next.plan == first.plan:
+			var record run
+			record, err = e.try(*next)
+			runs = append(runs, record)
+		case next.isPatient:
+			err = e.learnPatiently(*next)
+		default:
+			err = e.learn()
+		}
+		if errors.Is(err, errDeadline) && result.run.hasMet {
+			e.add(result)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("plan %s is not decided after %d runs; let the scenario cause the same writes in each run", first.plan, decisionRunsMax)
+}
+
+func (e *exploration) add(result verdict) {
+	e.results.verdicts = append(e.results.verdicts, result)
+	for _, bug := range result.bugs {
+		if !e.judge.reported[bug] {
+			e.judge.reported[bug] = true
+			e.t.Logf("plan %s shows a bug after step %d: %s", result.run.plan, bug.step, bug.text)
+		}
+	}
+}
+
+// try runs a plan once.
+func (e *exploration) try(wanted run) (run, error) {
+	one := &trial{exploration: e, record: wanted}
+	err := one.run()
+	if err == nil && e.addResources(one.recorded()) {
+		// The fault has made the manager write a resource that this run and the clean ones have not compared.
+		if err = e.learn(); err == nil {
+			// This ends, because the API server has a limited number of resources.
+			return e.try(wanted)
+		}
+	}
+	if err != nil {
+		err = fmt.Errorf("plan %s: %w", wanted.plan, err)
+	}
+	return one.record, err
+}
+
+// learn adds clean runs: at least one, and until there are enough.
+func (e *exploration) learn() error {
+	for range cleanRunsMax {
+		one, err := e.runClean(run{})
+		if err != nil {
+			return err
 		}
 		if len(e.resources) == 0 {
-			return errors.New("the manager writes nothing in this scenario; let a step create an object of its controller, " +
-				"and wait in the step if the controller reacts late")
+			return errors.New(section("the manager writes nothing in this scenario; let a step create an object of its controller, "+
+				"and wait in the step if the controller reacts late", part{"result", one.record.steps[len(e.steps)-1].failures()}))
 		}
-		if len(snapshots) == len(e.steps) {
-			for step, got := range snapshots {
-				e.clean[step] = append(e.clean[step], got)
+		if one.record.resources != len(e.resources) {
+			// The snapshots of its first steps lack a resource.
+			continue
+		}
+		for at, got := range one.record.steps {
+			e.judge.clean[at] = append(e.judge.clean[at], got)
+		}
+		requests, futile := one.recorded(), one.recordedFutile()
+		if len(e.judge.clean[0]) == 1 {
+			// Only this run has waited for the timers, and a plan would not meet the reads that they cause.
+			requests = slices.DeleteFunc(requests, attempt.isRead)
+			if e.results.unfinished, e.results.notes, err = e.judge.reviewCleanRun(one.record); err != nil {
+				return err
 			}
-			e.hasSlowRun, isSlow = e.hasSlowRun || isSlow, false
 		}
-		if len(e.clean[0]) >= cleanRunsMin {
+		if e.planner.add(requests, futile); len(e.judge.clean[0]) >= cleanRunsMin {
 			return nil
 		}
 	}
 	return errors.New("the manager writes other resources in each run; let the scenario cause the same writes")
 }
 
-// addResources returns true if one of them is new. It then forgets the clean runs, which lack it.
-func (e *exploration) addResources(writes []point) (isNew bool) {
-	for _, write := range writes {
+// learnPatiently adds the last step of a patient clean run, so that what changes late does not count.
+func (e *exploration) learnPatiently(wanted run) error {
+	one, err := e.runClean(wanted)
+	if err == nil {
+		at := wanted.lastStep - 1
+		one.record.steps[at].isPatient = true
+		e.judge.clean[at] = append(e.judge.clean[at], one.record.steps[at])
+	}
+	return err
+}
+
+func (e *exploration) runClean(wanted run) (*trial, error) {
+	one := &trial{exploration: e, record: wanted}
+	if err := one.run(); err != nil {
+		return nil, fmt.Errorf("without a fault, %w", err)
+	}
+	return one, nil
+}
+
+// addResources returns true if one of the writes has a new one. It then forgets the clean runs, which lack it.
+func (e *exploration) addResources(requests []attempt) (isNew bool) {
+	for _, one := range requests {
 		isSame := func(known schema.GroupVersionResource) bool {
-			return known.GroupResource() == write.resource.GroupResource()
+			return known.GroupResource() == one.resource.GroupResource()
 		}
-		if !slices.ContainsFunc(e.resources, isSame) {
-			e.resources, isNew = append(e.resources, write.resource), true
-			e.clean, e.hasSlowRun = make([][]snapshot, len(e.steps)), false
+		if !one.isRead() && !slices.ContainsFunc(e.resources, isSame) {
+			e.resources, isNew = append(e.resources, one.resource), true
+			clear(e.judge.clean)
 		}
 	}
 	return isNew
-}
-
-func (e *exploration) snapshot() (snapshot, error) {
-	return takeSnapshot(e.api, e.resources, e.plane.Ignore)
-}
-
-func (e *exploration) repairTimeout(hasAskedForLater bool) time.Duration {
-	if hasAskedForLater {
-		return cmp.Or(e.plane.RepairTimeout, laterRepairDefault)
-	}
-	return cmp.Or(e.plane.RepairTimeout, repairDefault)
-}
-
-func (e *exploration) plans() (plans []plan, err error) {
-	only := os.Getenv(planVariable)
-	for _, at := range e.points {
-		isLast := !slices.Contains(e.points, point{at.step, at.call, at.number + 1})
-		for _, fault := range []string{loseResponse, failRequest, staleCache, restart} {
-			switch one := (plan{at, fault, e.futile[at]}); {
-			case fault == staleCache && !e.plane.traffic.isWatched(at.resource.GroupResource()):
-			case fault == restart && e.newManager == nil:
-			case only == one.String() || only == "" && (at.number <= similarMax || isLast):
-				plans = append(plans, one)
-			}
-		}
-	}
-	switch {
-	case only != "" && len(plans) == 0:
-		return nil, fmt.Errorf("this scenario has no plan %q; unset %s, or run only the test of its report", only, planVariable)
-	case len(plans) > plansMax:
-		return nil, fmt.Errorf("there are %d plans, and the limit is %d; split the scenario", len(plans), plansMax)
-	}
-	return plans, nil
-}
-
-// judge runs a plan, and repeats it if it is suspicious.
-func (e *exploration) judge(one plan) error {
-	last, err := e.try(one, false)
-	if err != nil {
-		return err
-	}
-	if !last.hasMet {
-		e.missed++
-		return nil
-	}
-	e.tried++
-	for repeats := 0; len(last.symptoms) > 0 || last.isIncomplete; repeats++ {
-		if !last.isIncomplete && e.addIfKnown(last) {
-			return nil
-		}
-		if repeats == repeatsMax {
-			break
-		}
-		if err := e.learn(!e.hasSlowRun); err != nil {
-			return err
-		}
-		next, err := e.try(one, true)
-		if err == nil && next.hasMet && next.symptoms.sharesOneWith(last.symptoms) {
-			last = next
-			next, err = e.confirm(one)
-		}
-		if err != nil {
-			return err
-		}
-		if next.hasMet && next.symptoms.sharesOneWith(last.symptoms) {
-			e.add(next)
-			return nil
-		}
-		if next.hasMet {
-			last = next
-		}
-	}
-	if len(last.symptoms) > 0 {
-		e.unconfirmed = append(e.unconfirmed, one.String())
-	}
-	return nil
-}
-
-// confirm runs a plan once more, after more clean runs.
-func (e *exploration) confirm(one plan) (outcome, error) {
-	for range min(cleanRunsMore, cleanRunsTotal-len(e.clean[0])) {
-		if err := e.learn(false); err != nil {
-			return outcome{}, err
-		}
-	}
-	return e.try(one, true)
-}
-
-// try runs a plan once, up to the first step that leaves a difference.
-func (e *exploration) try(one plan, isPatient bool) (result outcome, err error) {
-	run := &trial{exploration: e, plan: one}
-	result.plan = one
-	patience := func() time.Duration {
-		result.waited = firstPatience
-		if isPatient {
-			result.waited = e.repairTimeout(run.hasAskedForLater())
-		}
-		return result.waited
-	}
-	err = run.run(func(step int) (_ bool, err error) {
-		result.step = step + 1
-		result.symptoms, err = run.waitForCleanState(step, patience)
-		// The fault cannot come after its step.
-		return len(result.symptoms) == 0 && (step+1 < one.step || run.hasMet()), err
-	})
-	result.hasMet, result.object = run.hasMet(), run.object
-	if failure := (stepError{}); errors.As(err, &failure) {
-		result.symptoms, result.waited, err = symptoms{fmt.Sprint("step ", failure.step): failure.Error()}, 0, nil
-	} else if errors.Is(err, errDisturbed) {
-		result.hasMet, err = false, nil
-	}
-	if err == nil && e.addResources(run.recorded()) {
-		result.isIncomplete = true
-		err = e.learn(false)
-	}
-	return result, err
 }

@@ -157,25 +157,15 @@ func waitForWorkers(timeout time.Duration) bool {
 	return false
 }
 
-func activeWorkers() float64 { return metric("controller_runtime_active_workers", "") }
+func activeWorkers() float64 { return metric("controller_runtime_active_workers") }
 
-// laterReconciles counts the reconciles of this process that have returned RequeueAfter.
-func laterReconciles() float64 { return metric("controller_runtime_reconcile_total", "requeue_after") }
-
-// metric returns the sum of a gauge or counter for all controllers, with this value of the label "result".
-func metric(name, result string) (sum float64) {
+// metric returns the sum of a gauge or counter for all controllers.
+func metric(name string) (sum float64) {
 	// After an error, the other metrics are returned.
 	families, _ := metrics.Registry.Gather()
 	for _, family := range families {
-		if family.GetName() != name {
-			continue
-		}
-		for _, one := range family.GetMetric() {
-			isSelected := result == ""
-			for _, label := range one.GetLabel() {
-				isSelected = isSelected || label.GetName() == "result" && label.GetValue() == result
-			}
-			if isSelected {
+		if family.GetName() == name {
+			for _, one := range family.GetMetric() {
 				sum += one.GetGauge().GetValue() + one.GetCounter().GetValue()
 			}
 		}

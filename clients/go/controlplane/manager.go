@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"k8s.io/client-go/rest"
+	"sigs.k8s.io/controller-runtime/pkg/log"
 	"sigs.k8s.io/controller-runtime/pkg/manager"
 )
 
@@ -37,7 +38,9 @@ func (p *Plane) ManagerConfig() *rest.Config {
 
 // StartManager starts a manager with ManagerConfig and NewInformer, instead of the one that it has started
 // before. Explore can restart it. Call StopManager before environment.Stop.
-func (p *Plane) StartManager(create NewManager) (err error) {
+func (p *Plane) StartManager(create NewManager) error { return p.startManager(create, false) }
+
+func (p *Plane) startManager(create NewManager, isOnlyCandidate bool) (err error) {
 	if p.environment.Config == nil {
 		return errNotStarted
 	}
@@ -55,7 +58,12 @@ func (p *Plane) StartManager(create NewManager) (err error) {
 	// The controllers of the next manager have the same names.
 	yes := true
 	options.Controller.SkipNameValidation = &yes
-	created, err := create(p.ManagerConfig(), options)
+	options.Logger = p.requeues.logger(log.Log)
+	config := p.ManagerConfig()
+	if isOnlyCandidate {
+		config.Wrap(func(next http.RoundTripper) http.RoundTripper { return onlyCandidate{next} })
+	}
+	created, err := create(config, options)
 	if err != nil {
 		return fmt.Errorf("cannot create the manager: %w", err)
 	}
@@ -81,7 +89,7 @@ func (p *Plane) StartManager(create NewManager) (err error) {
 	case <-created.Elected():
 	}
 	// The controllers now create their informers. One that is busy all the time has started too.
-	if err := p.waitForQuiet(shortQuiet); !errors.Is(err, errBusy) {
+	if err := p.waitForQuiet(context.Background()); !errors.Is(err, errBusy) {
 		return err
 	}
 	return nil
@@ -90,6 +98,7 @@ func (p *Plane) StartManager(create NewManager) (err error) {
 // StopManager stops the manager of StartManager, if there is one.
 func (p *Plane) StopManager() error {
 	defer p.dropManagedInformers()
+	defer p.requeues.clear()
 	running := p.manager
 	if running == nil {
 		return nil

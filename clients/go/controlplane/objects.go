@@ -4,10 +4,12 @@ package controlplane
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -36,15 +38,25 @@ var (
 func takeSnapshot(api dynamic.Interface, resources []schema.GroupVersionResource, ignored []string) (snapshot, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	var objects []unstructured.Unstructured
-	for _, resource := range resources {
-		list, err := api.Resource(resource).List(ctx, metav1.ListOptions{})
-		if err == nil {
-			objects = append(objects, list.Items...)
-		} else if !apierrors.IsNotFound(err) && !apierrors.IsMethodNotSupported(err) {
-			return nil, fmt.Errorf("cannot list %s: %w", resource.GroupResource(), err)
-		}
+	// The API server can take 100 ms for each list, while it waits for its cache.
+	lists, errs := make([][]unstructured.Unstructured, len(resources)), make([]error, len(resources))
+	var group sync.WaitGroup
+	for at, resource := range resources {
+		group.Add(1)
+		go func() {
+			defer group.Done()
+			if list, err := api.Resource(resource).List(ctx, metav1.ListOptions{}); err == nil {
+				lists[at] = list.Items
+			} else if !apierrors.IsNotFound(err) && !apierrors.IsMethodNotSupported(err) {
+				errs[at] = fmt.Errorf("cannot list %s: %w", resource.GroupResource(), err)
+			}
+		}()
 	}
+	group.Wait()
+	if err := errors.Join(errs...); err != nil {
+		return nil, err
+	}
+	objects := slices.Concat(lists...)
 	// The longest name comes first, because that of a child can begin with that of its parent.
 	slices.SortFunc(objects, func(a, b unstructured.Unstructured) int { return len(b.GetName()) - len(a.GetName()) })
 	var pairs []string
@@ -62,6 +74,10 @@ func takeSnapshot(api dynamic.Interface, resources []schema.GroupVersionResource
 	for _, object := range objects {
 		kind, found := object.GetKind(), fields{"": {""}}
 		if slices.Contains(ignored, kind) {
+			continue
+		}
+		if kind == "Namespace" && object.GetDeletionTimestamp() != nil && len(object.GetFinalizers()) == 0 {
+			// A cluster would remove it, but under envtest it stays with the fields that it had.
 			continue
 		}
 		flatten("", object.Object, func(path string, value any) {

@@ -19,11 +19,11 @@ const (
 
 var errBusy = fmt.Errorf("the manager is still busy after %v; a controller must stop writing when its work is done", busyMax)
 
-// waitForQuiet waits until the informers are current, and the managers have been idle for the duration.
-func (p *Plane) waitForQuiet(duration time.Duration) error {
-	ctx, cancel := context.WithTimeout(context.Background(), busyMax)
+// waitForQuiet waits until the informers are current, and the managers have been idle for shortQuiet.
+func (p *Plane) waitForQuiet(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, busyMax)
 	defer cancel()
-	for p.waitForIdle(ctx, duration) {
+	for p.waitForIdle(ctx, shortQuiet) {
 		before := p.traffic.activity.Load()
 		if _, err := p.catchUp(ctx); err != nil {
 			return err

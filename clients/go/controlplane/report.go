@@ -1,11 +1,11 @@
 package controlplane
 
-// This file groups and prints what Explore has found.
+// This file groups and prints what Explore has found, in the words of `kvorum test-cluster explore`.
 
 import (
 	"flag"
 	"fmt"
-	"maps"
+	"math"
 	"regexp"
 	"slices"
 	"strings"
@@ -13,105 +13,202 @@ import (
 	"time"
 )
 
-// A report shows so many differences.
-const symptomsMax = 10
-
 var faultTexts = map[string]string{
-	loseResponse: "is applied, but the manager gets an error",
-	failRequest:  "fails without an effect",
-	staleCache:   "is applied, but the manager's cache of that resource stays behind for a moment",
-	restart:      "is applied, and the manager restarts before it gets the response",
-}
-
-// outcome is the result of one run of a plan.
-type outcome struct {
-	plan   plan
-	object string
-	hasMet bool
-	// It is true if the manager has written a resource that was not compared.
-	isIncomplete bool
-	// The differences after this step, and after so much time.
-	symptoms symptoms
-	step     int
-	waited   time.Duration
-}
-
-// report has the plans that probably have one cause.
-type report struct {
-	// That of the first plan.
-	outcome
-	others []string
-	// Those of all its plans.
-	all symptoms
+	loseResponse: "the write is applied, but the manager gets an error",
+	failRequest:  "the write fails without an effect",
+	staleCache:   "the write is applied, but the manager's cache of that resource stays behind for a moment",
+	restart:      "the write is applied, and the manager restarts before it gets the response",
+	failRead:     "the read fails",
 }
 
 type results struct {
-	reports       []*report
-	tried, missed int
-	unconfirmed   []string
-	duration      time.Duration
+	// The number of all plans, and the verdicts of those that have run.
+	plans    int
+	verdicts []verdict
+	// The undecided results and the notes of the clean runs, as text.
+	unfinished, notes []string
+	isStrict          bool
+	// The flag of `go test` that runs only this test.
+	selection string
+	runs      int
+	// The time of Explore, and that of the process before it.
+	duration, earlier time.Duration
 }
 
-// addIfKnown adds a plan to a report that has all its symptoms.
-func (r *results) addIfKnown(found outcome) bool {
-	for _, known := range r.reports {
-		if len(keysOf(known.all, found.symptoms)) == len(known.all) {
-			known.others = append(known.others, found.plan.String())
-			return true
+// group has the differences that exactly the same plans show. So each difference is printed once, and a
+// harmless one that many plans share cannot hide another.
+type group struct {
+	differences []difference
+	// The positions of the plans in results.verdicts.
+	plans []int
+}
+
+func (r results) groups(of func(verdict) []difference) (groups []group) {
+	var all []difference
+	plans := map[difference][]int{}
+	for at, one := range r.verdicts {
+		for _, found := range of(one) {
+			if plans[found] = append(plans[found], at); len(plans[found]) == 1 {
+				all = append(all, found)
+			}
 		}
 	}
-	return false
+	for _, found := range all {
+		at := slices.IndexFunc(groups, func(one group) bool { return slices.Equal(one.plans, plans[found]) })
+		if at < 0 {
+			at, groups = len(groups), append(groups, group{plans: plans[found]})
+		}
+		groups[at].differences = append(groups[at].differences, found)
+	}
+	return groups
 }
 
-// add adds a plan to a report with one of its symptoms, or with its fault at a similar write, or to a new one.
-func (r *results) add(found outcome) {
-	for _, known := range r.reports {
-		if known.all.sharesOneWith(found.symptoms) || known.plan.call == found.plan.call && known.plan.fault == found.plan.fault {
-			known.others = append(known.others, found.plan.String())
-			maps.Copy(known.all, found.symptoms)
-			return
+func (r results) reports() []group {
+	return r.groups(func(one verdict) []difference { return one.bugs })
+}
+
+func (r results) undecided() []group {
+	return r.groups(func(one verdict) []difference { return one.undecided })
+}
+
+// outcome returns the word for a plan in the summary.
+func (v verdict) outcome() string {
+	switch {
+	case !v.run.hasMet:
+		return "met nothing"
+	case len(v.bugs) > 0:
+		return "reported"
+	case len(v.undecided) > 0:
+		return "undecided"
+	case v.isNotRepeated:
+		return "not repeated"
+	default:
+		return "passed"
+	}
+}
+
+func (r results) count(outcome string) (count int) {
+	for _, one := range r.verdicts {
+		if one.outcome() == outcome {
+			count++
 		}
 	}
-	r.reports = append(r.reports, &report{outcome: found, all: maps.Clone(found.symptoms)})
+	return count
 }
 
-func (r *results) summary() string {
-	each := r.duration / time.Duration(max(1, r.tried+r.missed))
-	text := fmt.Sprintf("reports: %d, plans tried: %d, plans that met nothing: %d, time for each plan: %v",
-		len(r.reports), r.tried, r.missed, each.Round(10*time.Millisecond))
-	if len(r.unconfirmed) > 0 {
-		text += "\nThese plans showed a difference that did not repeat: " + strings.Join(r.unconfirmed, " ")
+func (r results) tried() int { return len(r.verdicts) - r.count("met nothing") }
+
+func (r results) left() int { return r.plans - len(r.verdicts) }
+
+func (r results) hasUndecided() bool { return len(r.unfinished)+len(r.undecided()) > 0 }
+
+func (r results) hasFailed() bool {
+	return len(r.reports()) > 0 || r.isStrict && (r.hasUndecided() || r.left() > 0)
+}
+
+// String returns the reports, the notes, the undecided plans and the summary.
+func (r results) String() string {
+	var sections []string
+	if r.left() > 0 {
+		needed := r.duration.Minutes() * float64(r.plans) / float64(max(1, len(r.verdicts)))
+		sections = append(sections, fmt.Sprintf("incomplete: %d of %d plans not tried; -timeout=%.0fm is probably enough.\n",
+			r.left(), r.plans, math.Ceil(r.earlier.Minutes()+needed/deadlinePart)))
+	}
+	for at, one := range r.reports() {
+		kind := one.differences[0].key
+		if kind != hang && kind != lateFailure {
+			kind = "other-data " + kind
+		}
+		sections = append(sections, section(fmt.Sprintf("report %d: %s", at+1, kind), r.parts(one)...))
+	}
+	if len(r.reports()) > 0 {
+		sections = append(sections, "If the controller repairs a difference later, raise plane.RepairTimeout. If it is intended, add it to plane.Ignore.\n")
+	}
+	sections = append(sections, r.notes...)
+	var notRepeated []string
+	for _, one := range r.verdicts {
+		if one.isNotRepeated {
+			notRepeated = append(notRepeated, one.run.plan.String())
+		}
+	}
+	if len(notRepeated) > 0 {
+		sections = append(sections, section("note: a difference did not appear again when its plan was repeated", part{"plans", notRepeated}))
+	}
+	sections = append(sections, r.unfinished...)
+	for _, one := range r.undecided() {
+		title := fmt.Sprintf("undecided, in %s: %s", counted(len(one.plans), "plan"), r.verdicts[one.plans[0]].reason)
+		sections = append(sections, section(title, r.parts(one)...))
+	}
+	return strings.Join(append(sections, r.summary()), "\n")
+}
+
+// parts describes the first plan of a group, and names the others.
+func (r results) parts(g group) []part {
+	first := r.verdicts[g.plans[0]].run
+	var result, others []string
+	for at, one := range g.differences {
+		if at == 0 || one.step != g.differences[at-1].step {
+			result = append(result, fmt.Sprintf("%v after step %d:", first.steps[one.step-1].waited.Round(time.Second), one.step))
+		}
+		result = append(result, one.text)
+	}
+	for _, at := range g.plans[1:] {
+		others = append(others, r.verdicts[at].run.plan.String())
+	}
+	request := strings.TrimSpace(first.plan.words() + " " + first.object)
+	return []part{
+		{"request", []string{fmt.Sprintf("%s (number %d of these in step %d)", request, first.plan.number, first.plan.step)}},
+		{"fault", []string{faultTexts[first.plan.fault]}},
+		{"result", result},
+		{"repeat", []string{fmt.Sprintf("%s=%s go test%s", planVariable, first.plan, r.selection)}},
+		{"also with", others},
+	}
+}
+
+func (r results) summary() string {
+	found := "no bug was found"
+	switch {
+	case len(r.reports()) > 0:
+		found = counted(len(r.reports()), "report")
+	case r.tried() == 0:
+		found = "nothing was tested"
+	case r.hasFailed():
+		found += ", but plane.Strict allows nothing that is undecided or left"
+	case r.hasUndecided():
+		found += ", but read what is undecided"
+	}
+	var outcomes []string
+	for _, outcome := range []string{"reported", "passed", "undecided", "not repeated"} {
+		if count := r.count(outcome); count > 0 {
+			outcomes = append(outcomes, fmt.Sprint(count, " ", outcome))
+		}
+	}
+	tried := strings.TrimSuffix(fmt.Sprintf("%d tried (%s)", r.tried(), strings.Join(outcomes, ", ")), " ()")
+	return fmt.Sprintf("%s. Plans: %s, %d met nothing, %d left. Runs: %d in %.1f s.",
+		found, tried, r.count("met nothing"), r.left(), r.runs, r.duration.Seconds())
+}
+
+// part has the lines of a section that share a label.
+type part struct {
+	label string
+	lines []string
+}
+
+func section(title string, parts ...part) string {
+	text := title + "\n"
+	for _, one := range parts {
+		if len(one.lines) > 0 {
+			text += fmt.Sprintf("  %-11s%s\n", one.label+":", strings.Join(one.lines, "\n             "))
+		}
 	}
 	return text
 }
 
-// render returns the reports without the first ones.
-func (r *results) render(t T, skipped int) string {
-	var text strings.Builder
-	line := func(format string, arguments ...any) { fmt.Fprintf(&text, format+"\n", arguments...) }
-	for at, one := range r.reports[skipped:] {
-		write := strings.TrimSpace(strings.Replace(one.plan.call.String(), "/", " ", 1) + " " + one.object)
-		line("\nReport %d: %s", skipped+at+1, one.plan.fault)
-		line("  In step %d, the write %q (number %d of these) %s.", one.plan.step, write, one.plan.number, faultTexts[one.plan.fault])
-		if one.waited > 0 {
-			line("  %v after step %d:", one.waited, one.step)
-		}
-		differences := slices.Sorted(maps.Values(one.symptoms))
-		for _, difference := range differences[:min(len(differences), symptomsMax)] {
-			line("    %s", difference)
-		}
-		if len(differences) > symptomsMax {
-			line("    and %d more", len(differences)-symptomsMax)
-		}
-		if len(one.others) > 0 {
-			line("  Also after: %s", strings.Join(one.others, " "))
-		}
-		line("  Run only this plan: %s=%s go test%s", planVariable, one.plan, selection(t))
+func counted(count int, noun string) string {
+	if count != 1 {
+		noun += "s"
 	}
-	if len(r.reports) > 0 {
-		line("\nIf the controller repairs this later, raise plane.RepairTimeout. If it is intended, add it to plane.Ignore.")
-	}
-	return text.String()
+	return fmt.Sprint(count, " ", noun)
 }
 
 // selection returns the flag of `go test` that runs only this test.

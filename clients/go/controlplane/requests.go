@@ -4,9 +4,11 @@ package controlplane
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"io"
 	"net/http"
+	"path"
 	"slices"
 	"strings"
 
@@ -14,11 +16,12 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/client-go/kubernetes/scheme"
+	"sigs.k8s.io/controller-runtime/pkg/controller"
 )
 
 var verbs = map[string]string{"POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
 
-// call is a watch or a write. Other requests have no verb.
+// call is a watch, a write, or a read of a reconcile. Other requests have no verb.
 type call struct {
 	verb        string
 	resource    schema.GroupVersionResource
@@ -32,7 +35,8 @@ type object struct {
 	isDeleted bool
 }
 
-func parse(request *http.Request) (c call) {
+// parse also returns the name of the object. For a collection or a generated name, it has only the namespace.
+func parse(request *http.Request) (c call, name string) {
 	parts := strings.Split(strings.Trim(request.URL.Path, "/"), "/")
 	switch {
 	case len(parts) > 2 && parts[0] == "api":
@@ -40,23 +44,37 @@ func parse(request *http.Request) (c call) {
 	case len(parts) > 3 && parts[0] == "apis":
 		c.resource.Group, c.resource.Version, parts = parts[1], parts[2], parts[3:]
 	default:
-		return call{}
+		return call{}, ""
 	}
 	if len(parts) > 2 && parts[0] == "namespaces" && parts[2] != "status" && parts[2] != "finalize" {
-		parts = parts[2:]
+		name, parts = parts[1]+"/", parts[2:]
 	}
 	c.resource.Resource = parts[0]
+	if len(parts) > 1 {
+		name += parts[1]
+	} else if request.Method == "POST" {
+		name += path.Base("/" + objectIn(bodyOf(request)).name)
+	}
 	if len(parts) > 2 {
 		c.subresource = parts[2]
 	}
-	query := request.URL.Query()
-	if request.Method == "GET" && query.Get("watch") == "true" {
+	switch {
+	case request.Method == "GET" && request.URL.Query().Get("watch") == "true":
 		c.verb = "watch"
-	} else if !isDryRun(request) && request.Header.Get("Upgrade") == "" {
+	case isDryRun(request) || request.Header.Get("Upgrade") != "":
+	case request.Method != "GET":
 		c.verb = verbs[request.Method]
+	case controller.ReconcileIDFromContext(request.Context()) == "":
+		// An informer repeats its own lists.
+	case len(parts) > 1:
+		c.verb = "get"
+	default:
+		c.verb = "list"
 	}
-	return c
+	return c, strings.TrimRight(name, "/")
 }
+
+func (c call) isRead() bool { return c.verb == "get" || c.verb == "list" }
 
 func isDryRun(request *http.Request) bool {
 	var options metav1.DeleteOptions
@@ -94,24 +112,43 @@ func (c call) String() string {
 	return strings.TrimSuffix(c.verb+"/"+c.resource.GroupResource().String()+"/"+c.subresource, "/")
 }
 
-// readObject returns the object of a response, and leaves the body readable. It is empty if there is none.
-func readObject(response *http.Response) (object, error) {
+// words returns a text such as "update widgets.example.com/status".
+func (c call) words() string { return strings.Replace(c.String(), "/", " ", 1) }
+
+// isRefusal is true for the status of a failed write, except for those that a correct controller gets too: a
+// conflict, an object that exists already or is gone, and a request to slow down.
+func isRefusal(c call, status int) bool {
+	return status != http.StatusConflict && status != http.StatusTooManyRequests && (status != http.StatusNotFound || c.verb == "create")
+}
+
+// readBody leaves the body readable.
+func readBody(response *http.Response) ([]byte, error) {
 	body, err := io.ReadAll(response.Body)
 	response.Body.Close()
 	response.Body = io.NopCloser(bytes.NewReader(body))
+	return body, err
+}
+
+// objectIn returns the object in a body. It is empty if there is none, or if it has no name.
+func objectIn(body []byte) object {
 	var found metav1.Object = &metav1.PartialObjectMetadata{}
 	if json.Unmarshal(body, found) != nil {
 		// Built-in objects are protobuf.
 		decoded, _, _ := scheme.Codecs.UniversalDeserializer().Decode(body, nil, nil)
-		if found, _ = meta.Accessor(decoded); found == nil {
-			return object{}, err
-		}
+		found, _ = meta.Accessor(decoded)
 	}
-	if found.GetName() == "" {
-		return object{}, err
+	if found == nil || found.GetName() == "" {
+		return object{}
 	}
 	isDeleted := found.GetDeletionTimestamp() != nil && len(found.GetFinalizers()) == 0
-	return object{fullName(found), found.GetResourceVersion(), isDeleted}, err
+	return object{fullName(found), found.GetResourceVersion(), isDeleted}
+}
+
+// messageIn returns the message in the body of an error, or else the fallback.
+func messageIn(body []byte, fallback string) string {
+	var status metav1.Status
+	_, _, _ = scheme.Codecs.UniversalDeserializer().Decode(body, nil, &status)
+	return cmp.Or(status.Message, fallback)
 }
 
 func fullName(object metav1.Object) string {

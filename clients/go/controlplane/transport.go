@@ -1,6 +1,6 @@
 package controlplane
 
-// This file is between the managers and the API server. It lets a hook answer writes, and holds watches.
+// This file is between the managers and the API server. It lets faults answer requests, and holds watches.
 
 import (
 	"bytes"
@@ -24,7 +24,7 @@ type traffic struct {
 	// It grows with each write and each new watch.
 	activity atomic.Int64
 	// Explore sets it during a run.
-	explorer atomic.Pointer[hook]
+	explorer atomic.Pointer[interceptor]
 
 	mutex   sync.Mutex
 	faults  []*managerFault
@@ -62,7 +62,7 @@ func (t *transport) RoundTrip(request *http.Request) (*http.Response, error) {
 			request.Body.Close()
 		}
 	}()
-	c := parse(request)
+	c, name := parse(request)
 	switch {
 	case c.verb == "":
 		return send()
@@ -74,15 +74,16 @@ func (t *transport) RoundTrip(request *http.Request) (*http.Response, error) {
 		return response, err
 	case t.isKilled.Load() && !c.isBackground():
 		return nil, errKilled
-	}
-	if !c.isBackground() {
-		defer t.traffic.activity.Add(1)
-	}
-	if fault := t.traffic.faultOf(c, request); fault != nil {
-		return fault(c, send)
+	case !c.isRead():
+		if !c.isBackground() {
+			defer t.traffic.activity.Add(1)
+		}
+		if fault := t.traffic.faultOf(c, request); fault != nil {
+			return fault(c, send)
+		}
 	}
 	if explorer := t.traffic.explorer.Load(); explorer != nil && !c.isBackground() {
-		return (*explorer)(c, send)
+		return explorer.answer(c, name, send)
 	}
 	return send()
 }
@@ -113,7 +114,7 @@ func (t *traffic) newLife() *atomic.Bool {
 	return t.life
 }
 
-// kill lets no further write of the newest manager pass.
+// kill lets no further write or read of the newest manager pass.
 func (t *traffic) kill() {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()

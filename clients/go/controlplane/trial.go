@@ -1,99 +1,52 @@
 package controlplane
 
-// This file runs a scenario once: it records the manager's writes, and causes the fault of a plan.
+// This file runs a scenario once, and records the state after each step.
 
 import (
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
-	"slices"
+	"maps"
 	"strings"
-	"sync"
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 )
 
-const (
-	// A stale cache lasts until the manager is idle, or this long.
-	staleMax = 2 * time.Second
-	// The objects are compared again after this time.
-	comparePoll = 50 * time.Millisecond
-	// A run can have so many writes.
-	writesMax = 10_000
-)
+// The objects are compared again after this time.
+const comparePoll = 50 * time.Millisecond
 
-// point is a write with an effect: the one with this number among the similar ones of a step. Both count from 1.
-type point struct {
-	step int
-	call
-	number int
-}
+var errDeadline = errors.New("the test's deadline is near")
 
-// trial is one run. A clean run has no plan.
+// trial is a run in progress.
 type trial struct {
 	*exploration
-	plan plan
-	// The value of laterReconciles at the start.
-	laterBefore float64
-
-	mutex  sync.Mutex
-	step   int
-	writes []point
-	// The number of writes with an effect, for points without a number.
-	counts map[point]int
-	// The number of similar writes without an effect directly before each point.
-	futile map[point]int
-	seen   map[object]bool
-	// It is true from the fault on. The name of its object is empty if the write was not sent.
-	hasFired bool
-	object   string
-	held     *hold
-	// It is closed when the fault has ended. It is nil before the fault.
-	ended chan struct{}
-	err   error
+	// It says which run is wanted, and gets the result.
+	record run
+	*interceptor
+	// The value of requeues.unlogged before the first step.
+	unloggedBefore float64
 }
 
-// errDisturbed means that a fault has met the scenario itself, so that the run says nothing about the controller.
-var errDisturbed = errors.New("the fault has disturbed the scenario")
-
-// stepError is an error of the scenario.
-type stepError struct {
-	error
-	step int
-}
-
-// run resets the control plane and runs the steps. It calls after when a step and its fault have ended, and
-// continues if that returns true.
-func (r *trial) run(after func(step int) (bool, error)) (err error) {
+// run resets the control plane and runs the steps.
+func (r *trial) run() (err error) {
+	if r.ctx.Err() != nil {
+		return errDeadline
+	}
 	if err := r.restore(); err != nil {
 		return err
 	}
-	r.counts, r.futile, r.seen, r.laterBefore = map[point]int{}, map[point]int{}, map[object]bool{}, laterReconciles()
-	var record hook = r.write
-	r.plane.traffic.explorer.Store(&record)
+	r.results.runs++
+	r.record.before, r.unloggedBefore = r.plane.requeues.list(), r.plane.requeues.unlogged()
+	r.interceptor = newInterceptor(r.plane, r.newManager, r.record.plan, r.planner.futile)
 	defer func() {
-		r.plane.traffic.explorer.Store(nil)
-		r.enter(0)
-		err = cmp.Or(r.waitForFault(), err)
-		r.plane.traffic.heal()
-	}()
-	for at, step := range r.steps {
-		r.enter(at + 1)
-		ctx, cancel := context.WithTimeout(context.Background(), timeout+r.repairTimeout(true))
-		err := step(ctx)
-		cancel()
-		// The webhooks of a manager are down during its restart, and a late repair can meet an update of the step.
-		// The errors of InterceptGomegaFailure are only text.
-		says := func(text string) bool { return strings.Contains(err.Error(), text) }
-		if err != nil && r.hasMet() && (apierrors.IsConflict(err) || says("the object has been modified") || says("failed calling webhook")) {
-			return errDisturbed
-		} else if err != nil {
-			return stepError{fmt.Errorf("step %d fails: %w", at+1, err), at + 1}
+		if err = cmp.Or(r.end(), err); r.ctx.Err() != nil {
+			err = errDeadline
 		}
-		if goesOn, err := after(at); err != nil || !goesOn {
+	}()
+	for at := range cmp.Or(r.record.lastStep, len(r.steps)) {
+		if goesOn, err := r.runStep(at + 1); err != nil || !goesOn {
 			return err
 		}
 	}
@@ -108,164 +61,84 @@ func (r *trial) restore() error {
 	if err := r.plane.reset(r.t); err != nil || r.newManager == nil {
 		return err
 	}
-	return r.plane.StartManager(r.newManager)
+	return r.plane.startManager(r.newManager, true)
 }
 
-// enter begins a step. No fault begins in step 0.
-func (r *trial) enter(step int) {
-	r.mutex.Lock()
-	defer r.mutex.Unlock()
-	r.step = step
+// runStep goes on after a difference, because a harmless one must not hide a bug in a later step.
+func (r *trial) runStep(step int) (goesOn bool, err error) {
+	r.enter(step)
+	r.record.steps = append(r.record.steps, observation{})
+	got, isClean := &r.record.steps[step-1], r.record.plan == plan{}
+	ctx, cancel := context.WithTimeout(r.ctx, timeout+cmp.Or(r.plane.RepairTimeout, repairMax))
+	defer cancel()
+	if err := r.steps[step-1](ctx); err != nil && isClean {
+		return false, fmt.Errorf("step %d fails: %w", step, err)
+	} else if err != nil {
+		got.failure = err.Error()
+		r.record.hasMet, r.record.object = r.met()
+		// The webhooks of a manager are down during its restart, and a late repair can meet an update of the step.
+		// Such a run says nothing about the controller. The errors of InterceptGomegaFailure are only text.
+		says := func(text string) bool { return strings.Contains(got.failure, text) }
+		if apierrors.IsConflict(err) || says("the object has been modified") || says("failed calling webhook") {
+			r.record.hasMet = false
+		}
+		return false, nil
+	}
+	if err := r.watch(step, isClean); err != nil {
+		return false, err
+	}
+	if got.isBusy && isClean {
+		return false, errBusy
+	}
+	// The fault cannot come after its step.
+	return !got.isBusy && (isClean || step < r.record.plan.step || r.record.hasMet), nil
 }
 
-// write is the hook of the run.
-func (r *trial) write(c call, send func() (*http.Response, error)) (*http.Response, error) {
-	r.mutex.Lock()
-	similar := point{step: r.step, call: c}
-	fault := ""
-	next := point{r.step, c, r.counts[similar] + 1}
-	// A request that fails cannot show whether it has an effect, so as many pass first as had none in the clean runs.
-	isDue := r.plan.fault != failRequest || r.futile[next] >= r.plan.futile
-	if !r.hasFired && r.plan.point == next && isDue {
-		// Until it is clear whether this write has an effect, no other one gets the fault.
-		fault, r.hasFired = r.plan.fault, true
-	}
-	r.mutex.Unlock()
-	var held *hold
-	switch fault {
-	case failRequest:
-		return timedOut()
-	case staleCache:
-		held = r.plane.traffic.hold(c.resource.GroupResource())
-	}
-
-	response, err := send()
-	var written object
-	hasEffect := hasSucceeded(response, err)
-	if hasEffect {
-		if written, err = readObject(response); err != nil {
-			response, hasEffect = nil, false
+// watch observes the run until the judge has seen enough. It leaves the last observation in the record.
+func (r *trial) watch(step int, isClean bool) error {
+	got := &r.record.steps[step-1]
+	var began, changed time.Time
+	for ; r.ctx.Err() == nil; time.Sleep(comparePoll) {
+		last, lastSymptoms := *got, r.judge.symptoms(r.record, step)
+		if err := r.observe(got, isClean); err != nil {
+			return err
 		}
-	}
-	r.mutex.Lock()
-	defer r.mutex.Unlock()
-	// An update that changes nothing returns the version that the object had. So does one that ends a deletion.
-	hasEffect = hasEffect && (written == object{} || written.isDeleted || c.verb == "delete" || !r.seen[written])
-	if hasEffect && len(r.writes) < writesMax {
-		r.seen[written] = true
-		r.counts[similar]++
-		r.writes = append(r.writes, point{similar.step, c, r.counts[similar]})
-	} else if !hasEffect {
-		r.futile[next]++
-	}
-	if fault == "" {
-		return response, err
-	}
-	if r.hasFired = hasEffect && r.step != 0; !r.hasFired {
-		if held != nil {
-			held.release()
+		if step == 1 {
+			r.record.resources = len(r.resources)
 		}
-		return response, err
-	}
-	r.object, r.held = written.name, held
-	switch fault {
-	case loseResponse:
-		return timedOut()
-	case restart:
-		r.plane.traffic.kill()
-		r.endFault(func() error { return r.plane.StartManager(r.newManager) })
-		return nil, errKilled
-	default:
-		r.endFault(func() error {
-			ctx, cancel := context.WithTimeout(context.Background(), staleMax)
-			defer cancel()
-			r.plane.waitForIdle(ctx, shortQuiet)
-			held.release()
+		// Only the first clean run must take each change for progress. The others know which ones do not count.
+		hasChanged := !maps.Equal(lastSymptoms, r.judge.symptoms(r.record, step)) ||
+			len(r.judge.clean[step-1]) == 0 && len(compare([]snapshot{last.objects}, got.objects)) > 0
+		if began.IsZero() {
+			began, changed, hasChanged = got.at, got.at, true
+		}
+		if hasChanged {
+			got.pause, changed = max(got.pause, got.at.Sub(changed)), got.at
+			r.plane.requeues.resetRepeats()
+			for at := range got.requeues {
+				got.requeues[at].repeats = 0
+			}
+		}
+		got.waited, got.unchanged = got.at.Sub(began), got.at.Sub(changed)
+		if got.isBusy && isClean || r.judge.isStepOver(r.record) {
 			return nil
-		})
-		return response, nil
+		}
 	}
+	return errDeadline
 }
 
-// endFault runs in the background, because the step may be waiting for the controller.
-func (r *trial) endFault(end func() error) {
-	ended := make(chan struct{})
-	r.ended = ended
-	go func() {
-		defer close(ended)
-		r.err = end()
-	}()
-}
-
-func (r *trial) waitForFault() error {
-	r.mutex.Lock()
-	ended := r.ended
-	r.mutex.Unlock()
-	if ended == nil {
-		return nil
-	}
-	<-ended
-	return r.err
-}
-
-func (r *trial) hasMet() bool {
-	r.mutex.Lock()
-	defer r.mutex.Unlock()
-	return r.hasFired && (r.held == nil || r.held.hasMet.Load())
-}
-
-func (r *trial) recorded() []point {
-	r.mutex.Lock()
-	defer r.mutex.Unlock()
-	return slices.Clone(r.writes)
-}
-
-func (r *trial) futileBefore(write point) int {
-	r.mutex.Lock()
-	defer r.mutex.Unlock()
-	return r.futile[write]
-}
-
-// hasAskedForLater is true if a reconcile of this run has returned RequeueAfter.
-func (r *trial) hasAskedForLater() bool { return laterReconciles() > r.laterBefore }
-
-// waitForQuiet waits until the fault has ended and the manager is quiet.
-func (r *trial) waitForQuiet() error {
-	r.mutex.Lock()
-	endedBefore := r.ended
-	r.mutex.Unlock()
-	if err := r.waitForFault(); err != nil {
+// observe lists the objects last, so that they include the work of each reconcile that counts as done.
+func (r *trial) observe(got *observation, isClean bool) (err error) {
+	err = r.waitForQuiet(r.ctx)
+	if got.isBusy = errors.Is(err, errBusy); err != nil && !got.isBusy {
 		return err
 	}
-	err := r.plane.waitForQuiet(shortQuiet)
-	r.mutex.Lock()
-	hasBegun := r.ended != endedBefore
-	r.mutex.Unlock()
-	if hasBegun {
-		// A run has only one fault, so this happens once.
-		return r.waitForQuiet()
+	r.record.hasMet, r.record.object = r.met()
+	got.at, got.requeues, got.refusals = time.Now(), r.plane.requeues.list(), r.refused()
+	got.hasUnknownTimer = r.plane.requeues.unlogged() > r.unloggedBefore
+	if isClean && !r.record.isPatient {
+		r.addResources(r.recorded())
 	}
+	got.objects, err = takeSnapshot(r.api, r.resources, r.plane.Ignore)
 	return err
-}
-
-// waitForCleanState returns the differences that are left after the patience.
-func (r *trial) waitForCleanState(step int, patience func() time.Duration) (symptoms, error) {
-	var began time.Time
-	for ; ; time.Sleep(comparePoll) {
-		if err := r.waitForQuiet(); errors.Is(err, errBusy) {
-			return symptoms{"busy": fmt.Sprintf("the manager is still busy after %v", busyMax)}, nil
-		} else if err != nil {
-			return nil, err
-		}
-		got, err := r.snapshot()
-		if err != nil {
-			return nil, err
-		}
-		if began.IsZero() {
-			began = time.Now()
-		}
-		if found := compare(r.clean[step], got); len(found) == 0 || time.Since(began) >= patience() {
-			return found, nil
-		}
-	}
 }

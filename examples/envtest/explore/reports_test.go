@@ -1,7 +1,7 @@
 package explore
 
 // These tests check Explore itself. A suite of your own needs none of them. `go test -run TestExplore` runs
-// only these, without the slow ones.
+// only these, without the slow ones. The rules of its verdicts have unit tests in the package.
 
 import (
 	"context"
@@ -34,11 +34,15 @@ type failure struct{ *testing.T }
 
 func (failure) Fatalf(format string, arguments ...any) { panic(fmt.Sprintf(format, arguments...)) }
 
+// waitBriefly suits a controller that has no timer.
+func waitBriefly(t *testing.T) {
+	plane.RepairTimeout = 300 * time.Millisecond
+	t.Cleanup(func() { plane.RepairTimeout = 0 })
+}
+
 func failsWith(t *testing.T, test func(controlplane.T), texts ...string) {
 	t.Helper()
-	plane.RepairTimeout = 500 * time.Millisecond
 	defer func() {
-		plane.RepairTimeout = 0
 		output := fmt.Sprint(recover())
 		for _, text := range texts {
 			if !strings.Contains(output, text) {
@@ -57,37 +61,30 @@ func only(t *testing.T, plan string) {
 
 func TestExploreFindsAChildThatIsCreatedTwice(t *testing.T) {
 	only(t, "1/create/configmaps/1/stale-cache")
+	waitBriefly(t)
 	failsWith(t, func(t controlplane.T) { exploreChild(t, true) },
-		"reports: 1,", "ConfigMap default/lamp-* was created twice", "1/create/configmaps/1/stale-cache")
-	exploreChild(t, false)
+		"1 report.", "ConfigMap default/lamp-* was created twice", "1/create/configmaps/1/stale-cache")
 }
 
-func TestExploreGroupsPlansWithOneCause(t *testing.T) {
+func TestExploreFindsASkippedWrite(t *testing.T) {
+	only(t, "1/create/configmaps/1/lose-response")
+	waitBriefly(t)
 	failsWith(t, func(t controlplane.T) { exploreRollout(t, true) },
-		"reports: 1,", `"create configmaps default/lamp"`, "1/patch/deployments.apps/1/fail-request",
+		"1 report.", "create configmaps default/lamp (",
 		`Deployment default/lamp .spec.template.metadata.annotations.size is missing, and "large" after a clean run`,
 		"KVORUM_PLAN=1/create/configmaps/1/lose-response go test -run '^"+t.Name()+"$'")
 }
 
 func TestSlowExploreFindsASkippedCleanup(t *testing.T) {
 	only(t, "1/create/configmaps/1/restart")
+	waitBriefly(t)
 	failsWith(t, func(t controlplane.T) { exploreCleanup(t, true) },
-		"reports: 1,", "after step 2", "ConfigMap kube-public/lamp exists, but not after a clean run")
-	exploreCleanup(t, false)
-}
-
-func TestExploreAcceptsAnIgnoredField(t *testing.T) {
-	only(t, "1/create/configmaps/1/lose-response")
-	plane.Ignore = []string{"Deployment.spec.template.metadata"}
-	defer func() { plane.Ignore = nil }()
-	exploreRollout(t, true)
+		"1 report.", "after step 2", "ConfigMap kube-public/lamp exists, but not after a clean run")
 }
 
 // This controller is correct. It chooses names and values at random, and repeats a failed write only after a second.
 func TestExploreAcceptsRandomValuesAndALateRepair(t *testing.T) {
 	only(t, "1/create/secrets/1/fail-request")
-	plane.RepairTimeout = 30 * time.Second
-	defer func() { plane.RepairTimeout = 0 }()
 	startManager(t, func(m manager.Manager) error {
 		return forWidgets(m, reconcile.Func(func(ctx context.Context, request reconcile.Request) (reconcile.Result, error) {
 			var secrets corev1.SecretList
@@ -109,24 +106,62 @@ func TestExploreAcceptsRandomValuesAndALateRepair(t *testing.T) {
 	plane.Explore(t, createWidget)
 }
 
-// The size is "small" only in the first two runs of the plan, and in the second of the clean runs after them.
-func TestSlowExploreAcceptsAValueWithFewChoices(t *testing.T) {
-	t.Setenv("KVORUM_PLAN", "1/create/configmaps/1/lose-response")
-	plane.RepairTimeout = 100 * time.Millisecond
+func createSecret(ctx context.Context, m manager.Manager, name string) error {
+	secret := &corev1.Secret{ObjectMeta: metav1.ObjectMeta{Namespace: "default", Name: name}}
+	return client.IgnoreAlreadyExists(m.GetClient().Create(ctx, secret))
+}
+
+func TestExploreFailsAReadThatFollowsATimer(t *testing.T) {
+	t.Setenv("KVORUM_PLAN", "1/get/widgets.example.com/1/fail-read")
+	plane.RepairTimeout = time.Second
 	defer func() { plane.RepairTimeout = 0 }()
-	startManager(t, func(m manager.Manager) error { return forWidgets(m, &Rollout{m.GetClient(), false}) })
-	runs := 0
-	plane.Explore(t, func(ctx context.Context) error {
-		widget := controller.NewWidget("default", "lamp")
-		if runs++; runs == 3 || runs == 5 || runs == 7 {
-			widget.Object["size"] = "small"
-		}
-		return errors.Join(createDeployment(ctx), api.Create(ctx, widget))
+	var failures atomic.Int32
+	startManager(t, func(m manager.Manager) error {
+		hasWaited := false
+		return forWidgets(m, reconcile.Func(func(ctx context.Context, request reconcile.Request) (reconcile.Result, error) {
+			if !hasWaited {
+				hasWaited = true
+				return reconcile.Result{RequeueAfter: 500 * time.Millisecond}, nil
+			}
+			if err := m.GetAPIReader().Get(ctx, request.NamespacedName, controller.NewWidget("", "")); client.IgnoreNotFound(err) != nil {
+				failures.Add(1)
+				return reconcile.Result{}, err
+			}
+			return reconcile.Result{}, createSecret(ctx, m, "late")
+		}))
 	})
+	plane.Explore(t, createWidget)
+	if failures.Load() != 1 {
+		t.Errorf("%d reads have failed", failures.Load())
+	}
+}
+
+func TestExploreDoesNotWaitForTheLeaseOfAnEndedManager(t *testing.T) {
+	only(t, "1/create/configmaps/1/restart")
+	waitBriefly(t)
+	err := plane.StartManager(func(config *rest.Config, options manager.Options) (manager.Manager, error) {
+		options.LeaderElection, options.LeaderElectionNamespace, options.LeaderElectionID = true, "default", "widgets"
+		options.LeaseDuration = ptr.To(time.Hour)
+		m, err := manager.New(config, options)
+		if err != nil {
+			return nil, err
+		}
+		return m, controller.Add(m)
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	plane.Explore(t, createWidget)
+	if err := plane.StopManager(); err != nil {
+		t.Fatal(err)
+	}
+	// This removes the Lease.
+	plane.Reset(t)
 }
 
 func TestExploreFailsNoRequestThatChangesNothing(t *testing.T) {
 	t.Setenv("KVORUM_PLAN", "1/patch/widgets.example.com/2/fail-request")
+	waitBriefly(t)
 	var failed atomic.Value
 	startManager(t, func(m manager.Manager) error {
 		return forWidgets(m, reconcile.Func(func(ctx context.Context, request reconcile.Request) (reconcile.Result, error) {
@@ -164,14 +199,14 @@ func TestExploreCanResetAfterAFailedManager(t *testing.T) {
 	plane.Reset(t)
 }
 
-// This manager is not of StartManager, so it gets no restarts.
-func TestExploreTakesTheUsersManager(t *testing.T) {
+// This manager is not of StartManager, so it gets no restarts. Its bug shows only in the ignored field.
+func TestExploreTakesTheUsersManagerAndIgnoresAField(t *testing.T) {
 	var options manager.Options
 	options.Cache.NewInformer, options.Metrics.BindAddress = plane.NewInformer, "0"
 	options.Controller.SkipNameValidation = ptr.To(true)
 	m, err := manager.New(plane.ManagerConfig(), options)
 	if err == nil {
-		err = errors.Join(plane.StopManager(), forWidgets(m, &Rollout{m.GetClient(), false}))
+		err = errors.Join(plane.StopManager(), forWidgets(m, &Rollout{m.GetClient(), true}))
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -180,11 +215,15 @@ func TestExploreTakesTheUsersManager(t *testing.T) {
 	go func() { ended <- m.Start(t.Context()) }()
 	t.Cleanup(func() { <-ended })
 	<-m.Elected()
+	plane.Ignore = []string{"Deployment.spec.template.metadata"}
+	defer func() { plane.Ignore = nil }()
+	waitBriefly(t)
 	only(t, "1/create/configmaps/1/lose-response")
 	plane.Explore(t, func(ctx context.Context) error { return errors.Join(createDeployment(ctx), createWidget(ctx)) })
 }
 
 func TestExploreFailsIfItTestsNothing(t *testing.T) {
+	waitBriefly(t)
 	startManager(t, controller.Add)
 	failsWith(t, func(t controlplane.T) { plane.Explore(t, createDeployment) }, "the manager writes nothing")
 	failsWith(t, func(t controlplane.T) { plane.Explore(t, deleteWidget) }, "without a fault, step 1 fails")
@@ -199,5 +238,33 @@ func TestExploreFailsIfItTestsNothing(t *testing.T) {
 			}
 			return createWidget(ctx)
 		})
-	}, "plans tried: 0, plans that met nothing: 1")
+	}, "Plans: 0 tried, 1 met nothing")
+}
+
+func TestExploreFailsIfTheControllerNeverSucceeds(t *testing.T) {
+	waitBriefly(t)
+	startManager(t, func(m manager.Manager) error {
+		return forWidgets(m, reconcile.Func(func(ctx context.Context, request reconcile.Request) (reconcile.Result, error) {
+			return reconcile.Result{}, errors.Join(createSecret(ctx, m, "valid"), createSecret(ctx, m, "INVALID"))
+		}))
+	})
+	failsWith(t, func(t controlplane.T) { plane.Explore(t, createWidget) },
+		"still fails after each step", `refused "create secrets": Secret "INVALID" is invalid`)
+}
+
+type withDeadline struct {
+	controlplane.T
+	deadline time.Time
+}
+
+func (t withDeadline) Deadline() (time.Time, bool) { return t.deadline, true }
+
+func TestExploreEndsAStepAtTheDeadline(t *testing.T) {
+	startManager(t, controller.Add)
+	failsWith(t, func(t controlplane.T) {
+		plane.Explore(withDeadline{t, time.Now().Add(time.Second)}, func(ctx context.Context) error {
+			<-ctx.Done()
+			return ctx.Err()
+		})
+	}, "the test's deadline leaves no time")
 }
