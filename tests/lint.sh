@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the linters and type checkers for Python, C, JavaScript and Go. It installs ruff, mypy, biome and tsc in
-# target/. Needs Python with venv, npm, Go and cppcheck.
+# Runs the linters and type checkers for Python, C, JavaScript and Go, and the unit tests in Go. It installs ruff,
+# mypy, biome and tsc in target/. Needs Python with venv, npm, Go and cppcheck.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -30,3 +30,7 @@ echo "Go: gofmt and go vet"
 go vet -C examples/bugs/go .
 go vet -C examples/go ./...
 go vet -C examples/envtest ./... kvorum/...
+
+# They need the modules of this example, which go vet has just compiled, and no API server.
+echo "Go: the unit tests of controlplane"
+go test -C examples/envtest -vet=off kvorum/controlplane
