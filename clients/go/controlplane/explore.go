@@ -196,11 +196,12 @@ func (e *exploration) confirm(first run) (err error) {
 
 func (e *exploration) add(result verdict) {
 	e.results.verdicts = append(e.results.verdicts, result)
+	if at := slices.IndexFunc(result.bugs, func(one difference) bool { return !e.judge.reported[one] }); at >= 0 {
+		// With `go test -v`, this shows the progress.
+		e.t.Logf("plan %s shows a bug: %s", result.run.plan, result.bugs[at].text)
+	}
 	for _, bug := range result.bugs {
-		if !e.judge.reported[bug] {
-			e.judge.reported[bug] = true
-			e.t.Logf("plan %s shows a bug after step %d: %s", result.run.plan, bug.step, bug.text)
-		}
+		e.judge.reported[bug] = true
 	}
 }
 
