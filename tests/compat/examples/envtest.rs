@@ -103,6 +103,6 @@ fn a_control_plane_runs_workloads_and_webhooks_and_loses_its_leader() {
         ]);
         command
     });
-    let warning = "warning: cannot apply manifests/values: ";
+    let warning = "warning: a part of manifests/values is not applied: ";
     assert!(output.contains(warning) && output.contains("exit code 7"), "{output}");
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use serde_json::{Deserializer, Value, json};
+use serde_json::{Deserializer, Value};
 use tokio::time::sleep;
 
 use super::super::say;
@@ -26,24 +26,45 @@ const SERVER_FIELDS: [&str; 5] =
 /// Applies a file, a pipe, a URL, or a directory with those below it.
 pub(super) async fn apply(
     manifest: &str,
+    has_controllers: bool,
     kubectl: &Kubectl,
     client: &Client,
 ) -> Result<(), String> {
     // A directory below the given one may have patches, or YAML of other tools.
     let failed = |source: &Path, error: String| {
-        let error = format!("cannot apply {}: {error}", source.display());
         if source == Path::new(manifest) {
-            return Err(error);
+            return Err(format!("cannot apply {manifest}: {error}"));
         }
-        say(&format!("warning: {error}"));
+        say(&format!("warning: a part of {} is not applied: {error}", source.display()));
         Ok(())
     };
-    let mut left = Vec::new();
+    let (mut left, mut known) = (Vec::new(), BTreeSet::new());
     for source in sources(manifest)? {
-        match read(&source, kubectl).await {
-            Ok(objects) => left.push((source, objects)),
-            Err(error) => failed(&source, error)?,
+        let (mut objects, error) = read(&source, kubectl).await?;
+        error.map(|error| failed(&source, error)).transpose()?;
+        // Otherwise they would conflict with those that the controllers create.
+        let uids: BTreeSet<String> =
+            objects.iter().map(|one| text(one, "/metadata/uid").to_owned()).collect();
+        let is_built_in = |owner: &Value| {
+            ["apps/v1", "batch/v1"].contains(&text(owner, "/apiVersion"))
+                && uids.contains(text(owner, "/uid"))
+        };
+        objects.retain(|one| {
+            !has_controllers || !items(one, "/metadata/ownerReferences").any(is_built_in)
+        });
+        let (count, earlier) = (objects.len(), known.clone());
+        known.extend(objects.iter().map(identity));
+        objects.retain(|object| !earlier.contains(&identity(object)));
+        if objects.len() < count {
+            say(&format!(
+                "warning: {} has objects that are defined twice, perhaps as patches; they are left out",
+                source.display()
+            ));
         }
+        left.extend(
+            (!objects.is_empty())
+                .then(|| (source, Vec::from_iter(objects.into_iter().map(as_new)))),
+        );
     }
     let file = kubectl.directory.join("manifests.json");
     let name = file.to_string_lossy();
@@ -52,7 +73,7 @@ pub(super) async fn apply(
         for (source, objects) in std::mem::take(&mut left) {
             fs::write(
                 &file,
-                json!({ "apiVersion": "v1", "kind": "List", "items": objects }).to_string(),
+                objects.iter().map(|object| format!("{object}\n")).collect::<String>(),
             )
             .map_err(|error| format!("cannot write {name}: {error}; check the free space"))?;
             let applied = kubectl
@@ -73,6 +94,13 @@ pub(super) async fn apply(
         }
     }
     Ok(())
+}
+
+fn identity(object: &Value) -> [String; 4] {
+    let group = text(object, "/apiVersion").rsplit_once('/').map_or("", |(group, _)| group);
+    let namespace = Some(text(object, "/metadata/namespace")).filter(|name| *name != "default");
+    [group, text(object, "/kind"), namespace.unwrap_or_default(), text(object, "/metadata/name")]
+        .map(str::to_owned)
 }
 
 fn is_kustomized(directory: &Path) -> bool {
@@ -108,35 +136,57 @@ fn sources(manifest: &str) -> Result<Vec<PathBuf>, String> {
         (true, true) => Err(format!(
             "cannot apply {manifest}: it has no .yaml, .yml or .json file; check the path"
         )),
-        _ => Err(format!(
-            "cannot apply {manifest}: it has more than {DIRECTORIES_MAX} directories; name those with manifests"
-        )),
+        _ => {
+            say(&format!(
+                "warning: {manifest} has more than {DIRECTORIES_MAX} subdirectories, so none is applied; name those that you need"
+            ));
+            Ok(vec![manifest.into()])
+        }
     }
 }
 
-async fn read(source: &Path, kubectl: &Kubectl) -> Result<Vec<Value>, String> {
+/// Returns the objects that can be read, and why the others cannot.
+async fn read(source: &Path, kubectl: &Kubectl) -> Result<(Vec<Value>, Option<String>), String> {
     let flag = if is_kustomized(source) { "kustomize" } else { "filename" };
     // An empty patch converts any manifests to JSON, also those whose CRDs do not exist yet.
     let source = format!("--{flag}={}", source.display());
-    let all = kubectl
-        .run(&["patch", "--local", "--type=merge", "--patch={}", "--output=json", &source])
+    let (all, error) = kubectl
+        .output(&["patch", "--local", "--type=merge", "--patch={}", "--output=json", &source])
         .await?;
-    let objects = Deserializer::from_str(&all).into_iter().map(|object| object.map(as_new));
-    objects.collect::<Result<_, _>>().map_err(|error| error.to_string())
+    Ok(match Deserializer::from_str(&all).into_iter().collect() {
+        Ok(objects) => (
+            objects,
+            error.map(|error| error.replace("no objects passed to patch", "it has no objects")),
+        ),
+        Err(error) => (Vec::new(), Some(error.to_string())),
+    })
 }
 
 /// Removes what belongs to the cluster that an object was read from.
 fn as_new(mut object: Value) -> Value {
-    let has_address = text(&object, "/apiVersion") == "v1"
-        && text(&object, "/kind") == "Service"
-        && !text(&object, "/metadata/uid").is_empty()
-        && text(&object, "/spec/clusterIP") != "None";
+    let is_exported = !text(&object, "/metadata/uid").is_empty();
+    let is = |version, kind| {
+        is_exported && text(&object, "/apiVersion") == version && text(&object, "/kind") == kind
+    };
+    let has_address = is("v1", "Service") && text(&object, "/spec/clusterIP") != "None";
+    let selects_uid = is("batch/v1", "Job") && field(&object, "/spec/manualSelector") != true;
     let mut remove = |pointer, names: &[&str]| {
         if let Some(Value::Object(fields)) = object.pointer_mut(pointer) {
             fields.retain(|name, _| !names.contains(&name.as_str()));
         }
     };
     remove("/metadata", &SERVER_FIELDS);
+    if is_exported {
+        // The owners get new UIDs, so the garbage collector would delete it.
+        remove("/metadata", &["ownerReferences"]);
+    }
+    if selects_uid {
+        remove("/spec", &["selector"]);
+        remove(
+            "/spec/template/metadata/labels",
+            &["controller-uid", "batch.kubernetes.io/controller-uid"],
+        );
+    }
     if has_address {
         remove("/spec", &["clusterIP", "clusterIPs"]);
     }

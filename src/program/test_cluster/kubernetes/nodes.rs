@@ -75,8 +75,8 @@ pub(super) async fn imitate(client: &Client, count: usize) -> Infallible {
             None if node.is_empty() && is_unstarted(&pod) => {
                 bound += 1;
                 // A DaemonSet names the node of its pod.
-                let wanted = text(&pod, "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchFields/0/values/0");
-                let node = if wanted.is_empty() { name(bound % count) } else { wanted.to_owned() };
+                let rule = field(&pod, "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchFields/0");
+                let node = if text(rule, "/operator") == "In" { text(rule, "/values/0").to_owned() } else { name(bound % count) };
                 let metadata = json!({ "name": field(&pod, "/metadata/name"), "uid": field(&pod, "/metadata/uid") });
                 let binding = json!({ "metadata": metadata, "target": { "name": node } });
                 client.send(Method::POST, &format!("{path}/binding"), &binding).await
@@ -183,7 +183,8 @@ fn volume(claim: &Value) -> Option<Value> {
         let spec = json!({
             "claimRef": { "namespace": of("/metadata/namespace"), "name": of("/metadata/name"), "uid": of("/metadata/uid") },
             "capacity": of("/spec/resources/requests"), "accessModes": of("/spec/accessModes"), "volumeMode": of("/spec/volumeMode"),
-            "storageClassName": of("/spec/storageClassName"), "hostPath": { "path": "/nonexistent" },
+            "storageClassName": of("/spec/storageClassName"), "volumeAttributesClassName": of("/spec/volumeAttributesClassName"),
+            "csi": { "driver": "kvorum", "volumeHandle": of("/metadata/uid") },
         });
         json!({ "metadata": { "name": format!("{VOLUME}{}", text(claim, "/metadata/uid")) }, "spec": spec })
     })

@@ -73,8 +73,9 @@ impl Plane {
                 flag("secure-port", "0"),
                 flag("flex-volume-plugin-dir", directory.join("plugins")),
             ];
-            // This controller would evict the pods of nodes that send no heartbeats.
-            let of_nodes = (options.nodes > 0).then(|| flag("controllers", "*,-nodelifecycle"));
+            // These controllers would wait for the heartbeats of nodes, and for the driver of their volumes.
+            let of_nodes =
+                (options.nodes > 0).then(|| flag("controllers", "*,-nodelifecycle,-attachdetach"));
             plane.spawn("kube-controller-manager", program, flags.into_iter().chain(of_nodes))?;
             plane
                 .wait_for(&[

@@ -20,6 +20,8 @@ says 'User "system:serviceaccount:shop:operator" cannot list resource "secrets"'
 export KUBECONFIG="$KVORUM_ADMIN_KUBECONFIG"
 kubectl config set-context --current --namespace=shop
 
+says 443/TCP kubectl get service hooks
+
 # Webhooks.
 create() { echo '{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "second"}}' | kubectl create -f -; }
 python3 webhook.py "$1" &
@@ -36,7 +38,7 @@ kvorum test-cluster kill leader
 repeat kubectl set image statefulset/db main=new
 repeat kubectl rollout status statefulset/db
 repeat kubectl rollout status daemonset/agent
-repeat kubectl wait --for=condition=Complete job/migrate
+repeat kubectl wait --for=condition=Complete job/migrate job/exported
 repeat kubectl wait --for=jsonpath=.status.phase=Bound pvc/data-db-0 pvc/data-db-1
 repeat kubectl wait --for=jsonpath=.status.loadBalancer.ingress service/db
 repeat kubectl delete namespace shop --ignore-not-found
