@@ -241,7 +241,12 @@ impl Command {
         arguments: impl Iterator<Item = OsString>,
         variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Option<Arguments>, Failure> {
-        arguments::parse(self.flags, &|| self.help_text(), arguments, variable)
+        // etcd's tools print their whole help after an error. That of the others would hide the error in the end of a log.
+        let help = || match self.path.starts_with("snapshot") || self.path.starts_with(ETCDUTL) {
+            true => self.help_text(),
+            false => format!("`kvorum {} --help` lists the flags.", self.path),
+        };
+        arguments::parse(self.flags, &help, arguments, variable)
     }
 
     fn answer(&self, arguments: &[OsString]) -> Result<String, Failure> {

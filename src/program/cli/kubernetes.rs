@@ -68,7 +68,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     if let Some(word) = arguments.positional.first().filter(|_| arguments.before_dashes != Some(0))
     {
         return Err(Failure::usage(format!(
-            "{word:?} belongs to no flag; write -- before the command"
+            "{word:?} belongs to no flag; write -- before the command, give each flag its value, and separate several values with commas"
         )));
     }
     let manifests: Vec<String> = items(arguments.get("apply")).map(str::to_owned).collect();
@@ -94,7 +94,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
             arguments.get("nodes")
         ))
     })?;
-    let account = arguments.given("service-account").map(|text| name("service-account", text));
+    let account = arguments
+        .given("service-account")
+        .map(|text| name("service-account", text, "shop/operator"));
     kubernetes::run(&Kubernetes {
         members: members(arguments.get("members"))?,
         has_tls: arguments.is_set("tls"),
@@ -110,7 +112,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
 }
 
 /// Reads `NAMESPACE/NAME`, or `NAMESPACE:NAME` as kubectl takes it.
-fn name(flag: &str, text: &str) -> Result<Name, Failure> {
+fn name(flag: &str, text: &str, example: &str) -> Result<Name, Failure> {
     let clean = text.trim().trim_matches(['"', '\'']).to_lowercase();
     let is_name = |name: &str| {
         !name.is_empty()
@@ -121,7 +123,7 @@ fn name(flag: &str, text: &str) -> Result<Name, Failure> {
             Ok(Name { namespace: namespace.to_owned(), name: name.to_owned() })
         }
         _ => Err(Failure::usage(format!(
-            "--{flag}: {text:?} is not NAMESPACE/NAME; write, for example, system/operator"
+            "--{flag}: {text:?} is not NAMESPACE/NAME; write, for example, --{flag} {example}"
         ))),
     }
 }
@@ -137,5 +139,5 @@ fn webhook(text: &str) -> Result<(Name, u16), Failure> {
             "--webhook: {text:?} has no valid port; write, for example, {service}={WEBHOOK_PORT}"
         ))
     };
-    Ok((name("webhook", service)?, port.ok_or_else(wrong)?))
+    Ok((name("webhook", service, "shop/webhook-service=9443")?, port.ok_or_else(wrong)?))
 }

@@ -10,7 +10,8 @@
 //! POST /schedule                  runs the schedule in the body, and answers with its report
 //! GET  /report                    what has happened since the start
 //! POST /start                     begins the faults of `kvorum test-cluster run`
-//! POST /starting, POST /ready     a control plane of Kubernetes starts between these, and gets no faults meanwhile
+//! POST /starting, POST /ready     lets them begin with the second; `?kubernetes=PID` marks a control plane
+//! POST /exited?code=1             a control plane restarts its command for `failover --supervised`
 //! POST /end?assertion=TEXT        tells `explore` how a test has ended, before its clean-up
 //! GET  /progress                  the numbers of the requests and of the faults so far
 //! ```
@@ -18,6 +19,7 @@
 //! Answers are JSON, unless a report has another `format`. One that is not 200 has an `error`. Browsers tell which site a request comes from, so
 //! that a web page cannot cause faults.
 
+use std::collections::HashSet;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Weak};
 
@@ -31,6 +33,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use kvorum::config::{decode_text, parse_duration};
 use kvorum::testing::{Action, Cluster, Error, Exception, Raised, Schedule, Target};
 use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
+use rustix::process::Pid;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
@@ -63,13 +66,16 @@ pub(super) struct Told {
     pub(super) held: watch::Sender<Option<Turn>>,
 }
 
-/// The control planes of Kubernetes that use the cluster.
+/// What the command has said about its start.
 #[derive(Default)]
 pub(super) struct Planes {
-    /// Whether the last request of one was `POST /starting`.
-    pub(super) is_starting: bool,
-    /// The number of `POST /ready`.
-    pub(super) ready: usize,
+    /// Whether there was a `POST /starting`, and a `POST /ready`.
+    pub(super) has_begun: bool,
+    pub(super) is_ready: bool,
+    /// Whether one of them came from a control plane of Kubernetes.
+    pub(super) is_kubernetes: bool,
+    /// The processes of the control planes that have sent only the first. They may have ended since.
+    pub(super) starting: HashSet<Pid>,
 }
 
 /// A request with which a test leaves its set-up, begins its clean-up, or starts a control plane.
@@ -281,14 +287,32 @@ async fn respond(
             Ok(())
         }
         (&Method::POST, path @ ("starting" | "ready")) => {
-            cluster.journal().control_plane();
+            let is_ready = path == "ready";
+            let plane = query
+                .strip_prefix("kubernetes=")
+                .and_then(|id| Pid::from_raw(id.parse::<u32>().ok()?.try_into().ok()?));
+            plane.iter().for_each(|_| cluster.journal().control_plane(is_ready));
             context.told.planes.send_modify(|planes| {
-                planes.is_starting = path == "starting";
-                planes.ready += usize::from(path == "ready");
+                (planes.has_begun, planes.is_ready) =
+                    (planes.has_begun || !is_ready, planes.is_ready || is_ready);
+                planes.is_kubernetes |= plane.is_some();
+                planes.starting.retain(|one| Some(*one) != plane);
+                planes.starting.extend(plane.filter(|_| !is_ready));
             });
-            if path == "starting" {
+            if plane.is_some() && !is_ready {
                 context.told.wait(Turn::Starting).await;
             }
+            Ok(())
+        }
+        (&Method::POST, "exited") => {
+            let Some(code) = query.strip_prefix("code=").and_then(|code| code.parse().ok()) else {
+                return failure(
+                    StatusCode::BAD_REQUEST,
+                    &"give the exit code, as in /exited?code=1",
+                );
+            };
+            cluster.journal().ended(Some(code), String::new());
+            cluster.journal().started();
             Ok(())
         }
         (&Method::POST, "end") => {

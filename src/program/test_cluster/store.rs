@@ -1,7 +1,7 @@
 //! The store of a control plane: a new test cluster, or that of the `run` which has started this process.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kvorum::config::{Config, SAME_ORIGIN};
@@ -23,6 +23,18 @@ pub(super) const CERTIFICATES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "E
 pub(super) const SUPERVISED: &str = "KVORUM_TEST_SUPERVISED";
 /// A file in the directory of `run`. It sets the variables that lead `--ready`, `--probe` and `--check` to the control plane.
 pub(super) const FOR_SCRIPTS: &str = "kubernetes.env";
+
+/// controller-runtime reads its certificate below this entry of the temporary directory, so `--webhook` puts a link there.
+pub(super) const WEBHOOK_FILES: &str = "k8s-webhook-server";
+
+/// Removes the link [`WEBHOOK_FILES`] if it leads into this directory.
+pub(super) fn remove_link_into(directory: &Path) {
+    let link = std::env::temp_dir().join(WEBHOOK_FILES);
+    if link.read_link().is_ok_and(|target| target.starts_with(directory)) {
+        // Otherwise the next `--webhook` removes it.
+        let _ = std::fs::remove_file(link);
+    }
+}
 
 /// Without this, any web page in a browser on this machine could read and change the Secrets in the store.
 pub(crate) fn refuse_web_pages(member: &mut Config) {
@@ -49,7 +61,7 @@ impl Store {
         if let [Some(endpoints), Some(control), Some(directory)] =
             [ENDPOINTS, request::VARIABLE, DIRECTORY].map(variable)
         {
-            request::post(&control, "starting")?;
+            tell(&control, "starting")?;
             let endpoints: Vec<String> = endpoints.split(',').map(str::to_owned).collect();
             return Ok(Store {
                 own_endpoints: endpoints.clone(),
@@ -89,6 +101,11 @@ impl Store {
 
     /// Lets the faults of `run` begin.
     pub(super) fn ready(&self) -> Result<(), String> {
-        if self.own.is_some() { Ok(()) } else { request::post(&self.control, "ready") }
+        if self.own.is_some() { Ok(()) } else { tell(&self.control, "ready") }
     }
+}
+
+/// With the ID of this process, `run` notices if the control plane ends before it is ready.
+fn tell(control: &str, state: &str) -> Result<(), String> {
+    request::post(control, &format!("{state}?kubernetes={}", std::process::id()))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-/// So much is kept of the output before the fault, of that after it, and of the answer.
+/// So much is kept of the output before the fault, and of that after it. The answer is a part of these two.
 pub(super) const BYTES_MAX: usize = 1 << 20;
 /// A report shows so many lines before the fault, after it, and at the end.
 const SHOWN: (usize, usize, usize) = (3, 15, 25);

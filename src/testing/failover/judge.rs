@@ -87,6 +87,8 @@ pub(super) struct Judge {
     pub(super) failed_requests: u64,
     pub(super) probes: Probes,
     stalled: Duration,
+    /// Whether the control plane of an operator starts. A Lease is then written by `--apply`.
+    is_plane_starting: bool,
 }
 
 /// The probes before the faults, and then those that began when the cluster worked again.
@@ -108,12 +110,16 @@ impl Reader for Judge {
     fn read(&mut self, now: Duration, event: &Event) {
         let had_begun = self.recovery.cluster.began.is_some();
         let is_operator = self.expected.usual.is_operator;
-        if is_operator && is_of_api_server(event) {
+        let is_of_client = matches!(event, Event::Client { .. });
+        if is_operator && is_of_client && (self.is_plane_starting || is_of_api_server(event)) {
             return;
-        } else if !is_operator || !matches!(event, Event::Client { .. }) {
+        } else if !is_operator || !is_of_client {
             self.recovery.read(now, event);
         }
-        if is_operator && matches!(event, Event::Probe { failure: None, .. }) {
+        if is_operator
+            && self.expected.has_probe
+            && matches!(event, Event::Probe { failure: None, .. })
+        {
             // An operator needs no Lease.
             self.answered = Some(now);
         }
@@ -121,7 +127,8 @@ impl Reader for Judge {
         self.first_success.take_if(|_| cluster.works_since.is_none());
         match event {
             Event::Expected(expected) => self.expected = *expected,
-            Event::ControlPlane if !is_operator => {
+            Event::ControlPlane { is_ready } => {
+                self.is_plane_starting = !is_ready;
                 (self.expected.usual.is_operator, self.answered) = (true, None);
                 self.successes.clear();
             }
@@ -129,7 +136,7 @@ impl Reader for Judge {
                 let is_recent = |gap: Duration| {
                     self.successes.back().is_none_or(|last| now < *last + 2 * gap + CALM)
                 };
-                if is_operator && !self.successes.is_empty() {
+                if is_operator && !self.expected.has_probe {
                     self.expected.usual.gap.get_or_insert(RENEWAL_MAX);
                 }
                 self.is_regular = self.expected.usual.gap.is_some_and(is_recent);

@@ -267,7 +267,10 @@ impl fmt::Display for Summary {
                 // A command must stay on one line.
                 writeln!(f, "  repeat: {command}")?;
             }
-            if matches!(outcome.verdict, Verdict::Failed(Cause::Exit(_))) {
+            if matches!(
+                outcome.verdict,
+                Verdict::Failed(Cause::Exit(_) | Cause::Silent | Cause::Probe { .. })
+            ) {
                 let lines = Vec::from_iter(outcome.output.lines().rev().take(OUTPUT_LINES_MAX));
                 lines.iter().rev().try_for_each(|line| {
                     writeln!(f, "  | {}", line.replace(char::is_control, " "))

@@ -36,7 +36,7 @@ pub(super) struct Survey {
 impl Reader for Survey {
     fn read(&mut self, now: Duration, event: &Event) {
         match event {
-            Event::ControlPlane => self.usual.is_operator = true,
+            Event::ControlPlane { .. } => self.usual.is_operator = true,
             _ if self.usual.is_operator && is_of_api_server(event) => {}
             Event::Started => self.started = now,
             Event::Ready => self.ready = Some(now),

@@ -13,7 +13,7 @@ impl Reader for Timeline {
         match event {
             Event::Client { name, seen, .. } => self.record_seen(name, now, seen),
             Event::Expired(lease) => self.clients.record_expiry(now, *lease),
-            Event::ControlPlane => self.clients.findings.is_of_api_server = true,
+            Event::ControlPlane { .. } => self.clients.findings.is_of_api_server = true,
             Event::Restored => self.clients.findings.reset(),
             Event::Situation(situation) => {
                 for &Member { ref name, state, is_leader, term, .. } in &situation.members {

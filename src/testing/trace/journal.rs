@@ -68,9 +68,9 @@ impl Journal {
         self.write(&Event::Started);
     }
 
-    /// Records that it runs on a control plane of Kubernetes.
-    pub fn control_plane(&self) {
-        self.write(&Event::ControlPlane);
+    /// Records that its control plane of Kubernetes starts, or is ready.
+    pub fn control_plane(&self, is_ready: bool) {
+        self.write(&Event::ControlPlane { is_ready });
     }
 
     /// Records what it has printed. Its standard output is its answer.

@@ -84,8 +84,10 @@ pub(crate) enum Event {
     },
     /// The program under test has started.
     Started,
-    /// It runs on a control plane of Kubernetes.
-    ControlPlane,
+    /// Its control plane of Kubernetes starts, or is ready.
+    ControlPlane {
+        is_ready: bool,
+    },
     /// What `failover` expects of it.
     Expected(Expected),
     /// It has become ready.

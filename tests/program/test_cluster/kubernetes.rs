@@ -54,7 +54,9 @@ fn script(script: &str) -> String {
 
 #[test]
 fn explore_refuses_a_control_plane() {
-    let output = script(r#""$KVORUM" test-cluster explore -- "$KVORUM" kubernetes -- true"#);
+    let output = script(
+        r#"echo '"$KVORUM" kubernetes -- true' >test.sh; "$KVORUM" test-cluster explore -- sh test.sh"#,
+    );
     assert!(
         output.contains("use `kvorum test-cluster failover`") && output.contains("exit code 125"),
         "{output}"
@@ -62,10 +64,11 @@ fn explore_refuses_a_control_plane() {
 }
 
 #[test]
-fn the_mix_spares_the_start_of_each_control_plane() {
+fn the_mix_spares_the_start_of_each_control_plane_and_goes_on_after_one_has_failed() {
     let output = script(
         r#""$KVORUM" test-cluster run --faults=lose-response --timeout=5m -- sh -c '
-            for _ in 1 2; do "$KVORUM" kubernetes -- sh -c "while kvorum etcdctl put a b; do :; done" || exit; done'"#,
+            plane() { "$KVORUM" kubernetes -- sh -c "while kvorum etcdctl put a b; do :; done"; }
+            plane && ! TEST_ASSET_KUBE_APISERVER=/bin/false "$KVORUM" kubernetes -- true && plane'"#,
     );
     assert!(output.contains("exit code 0"), "{output}");
 }
@@ -73,9 +76,11 @@ fn the_mix_spares_the_start_of_each_control_plane() {
 #[test]
 fn a_probe_reaches_only_the_control_plane_and_only_the_command_is_restarted() {
     let output = script(
-        r#""$KVORUM" test-cluster failover --faults=start,kill-m1 --supervised --probe='echo "$KUBECONFIG" >>seen; [ -e started ]' \
-            -- "$KVORUM" kubernetes -- sh -c '[ -e once ] || exec touch once; touch started; exec sleep 600' &&
-            ! grep production seen && echo "control planes: $(sort -u seen | wc -l | tr -d ' ')""#,
+        r#"TMPDIR=$PWD "$KVORUM" test-cluster failover --faults=start,kill-m1 --supervised \
+            --probe='echo "$KUBECONFIG" >>seen; [ -e started ] && { [ -e exited ] || ! kvorum test-cluster members | grep -q down; }' \
+            -- "$KVORUM" kubernetes --webhook=shop/hooks -- sh -c '[ -e exited ] && exec sleep 600; touch started
+                until kvorum test-cluster members | grep -q down; do sleep 0.1; done; touch exited' &&
+            [ -e exited ] && [ ! -L k8s-webhook-server ] && ! grep production seen && echo "control planes: $(sort -u seen | wc -l | tr -d ' ')""#,
     );
     for part in
         ["start-without-m1 is left out", "in 1 of 1 scenarios", "control planes: 2", "exit code 0"]
@@ -134,5 +139,18 @@ fn kubernetes_says_what_is_missing() {
             output.status.code() == Some(code) && text(&output.stderr).contains(part),
             "{output:?}"
         );
+    }
+}
+
+#[test]
+fn an_operator_that_shows_no_sign_of_work_or_keeps_exiting_does_not_pass() {
+    for (flags, command, reason) in [
+        ("--ready=true --timeout=10s", "sleep 600", "give a --probe"),
+        ("--probe=true --supervised", "false", "exited with 1 before any fault"),
+    ] {
+        let output = script(&format!(
+            r#""$KVORUM" test-cluster failover {flags} -- "$KVORUM" kubernetes -- {command}"#
+        ));
+        assert!(output.contains(reason) && output.contains("exit code 125"), "{output}");
     }
 }

@@ -37,7 +37,7 @@ use self::webhooks::{Ports, Webhooks};
 use super::process::{Output, Process, Variables};
 use super::store::{FOR_SCRIPTS, SUPERVISED, Store, refuse_web_pages};
 use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
-use super::{block_on, say, write_line};
+use super::{block_on, request, say, write_line};
 use crate::program::failure::Failure;
 
 /// Time for the command to end after a signal. A second signal kills it at once.
@@ -100,7 +100,7 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
                 signal = signals.next() => return interrupted(signal),
             };
             tokio::select! {
-                ended = run_command(&options.command, &variables, &mut signals) => ended,
+                ended = run_command(&options.command, &variables, &store.control, &mut signals) => ended,
                 error = plane.failure() => Err(trouble(error)),
             }
         };
@@ -133,7 +133,7 @@ async fn set_up(
         .await
         .map_err(|error| format!("cannot create the nodes: {error}"))?;
     for manifest in &options.manifests {
-        manifests::apply(manifest, kubectl, client).await?;
+        manifests::apply(manifest, options.has_controllers, kubectl, client).await?;
     }
     let (directory, mut variables) = (&kubectl.directory, kubectl.variables.clone());
     let set = |name: &str, value: OsString| (name.to_owned(), Some(value));
@@ -166,6 +166,7 @@ async fn set_up(
 async fn run_command(
     words: &[OsString],
     variables: &Variables,
+    control: &str,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
     if words.is_empty() {
@@ -193,7 +194,7 @@ async fn run_command(
                 if stopped.is_some() || env::var_os(SUPERVISED).is_none() {
                     return exit(code);
                 }
-                say(&format!("the command exited with {code}, so it starts again"));
+                request::post(control, &format!("exited?code={code}")).map_err(trouble)?;
                 sleep(RESTART_PAUSE).await;
                 command = start()?;
                 continue;

@@ -27,11 +27,10 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::server::ParsedCertificate;
 
 use super::super::say;
+use super::super::store::{WEBHOOK_FILES, remove_link_into};
 use super::client::{Client, Error, field, items, text};
 use super::{Name, nodes};
 
-/// controller-runtime reads its certificate from this directory below the temporary one.
-const USUAL_DIRECTORY: [&str; 2] = ["k8s-webhook-server", "serving-certs"];
 /// The longest head of a request to connect.
 const HEAD_BYTES_MAX: u64 = 8 << 10;
 /// The pause after a connection that cannot be accepted.
@@ -56,8 +55,6 @@ pub(super) struct Webhooks {
     pub(super) directory: PathBuf,
     /// The CA, in Base64.
     ca: String,
-    /// From the usual directory to this one. It is removed with this value.
-    link: Option<PathBuf>,
 }
 
 impl Webhooks {
@@ -74,8 +71,8 @@ impl Webhooks {
             "egressSelections": [{ "name": "cluster", "connection": connection }],
         });
         fs::write(&egress, config.to_string())?;
-        let own = parent.join(USUAL_DIRECTORY[0]);
-        let directory = own.join(USUAL_DIRECTORY[1]);
+        let own = parent.join(WEBHOOK_FILES);
+        let directory = own.join("serving-certs");
         fs::create_dir_all(&directory)?;
         let hosts: Vec<String> = ports.iter().map(|(service, _)| host(service)).collect();
         let files = Certificates::generate_for(&directory, &hosts).map_err(io::Error::other)?;
@@ -84,9 +81,11 @@ impl Webhooks {
         {
             fs::rename(file, directory.join(name))?;
         }
-        let link = if ports.is_empty() { None } else { link_to(&own) };
+        if !ports.is_empty() {
+            link_to(&own);
+        }
         let egress = listener.as_ref().map(|_| egress);
-        Ok(Webhooks { ports: Arc::clone(ports), listener, egress, directory, ca, link })
+        Ok(Webhooks { ports: Arc::clone(ports), listener, egress, directory, ca })
     }
 
     pub(super) async fn serve(&self, client: &Arc<Client>) -> Infallible {
@@ -167,25 +166,24 @@ impl Webhooks {
 
 impl Drop for Webhooks {
     fn drop(&mut self) {
-        // The next start removes a link that leads nowhere.
-        let _ = self.link.as_ref().map(fs::remove_file);
+        self.directory.parent().into_iter().for_each(remove_link_into);
     }
 }
 
 /// Lets the usual directory lead to this one, unless it exists.
-fn link_to(directory: &Path) -> Option<PathBuf> {
-    let link = env::temp_dir().join(USUAL_DIRECTORY[0]);
+fn link_to(directory: &Path) {
+    let link = env::temp_dir().join(WEBHOOK_FILES);
+    // After a SIGKILL, an earlier link leads nowhere.
     if !link.exists() {
         let _ = fs::remove_file(&link);
     }
-    let warn = |error: &io::Error| {
+    if let Err(error) = symlink(directory, &link) {
         say(&format!(
             "warning: cannot put the certificate of the webhooks into {}: {error}; remove that directory, or set TMPDIR \
              to another one, or let the operator read $KVORUM_WEBHOOK_CERT_DIR",
             link.display()
         ));
-    };
-    symlink(directory, &link).inspect_err(warn).ok().map(|()| link)
+    }
 }
 
 fn host(service: &Name) -> String {

@@ -3,13 +3,17 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use kvorum::testing::Cluster;
+use rustix::process::test_kill_process;
 
 use super::super::api::Control;
-use super::super::process::Variables;
-use super::super::store::{CERTIFICATES, DIRECTORY, ENDPOINTS, FOR_SCRIPTS, SUPERVISED};
+use super::super::process::{INTERVAL, Variables};
+use super::super::store::{
+    CERTIFICATES, DIRECTORY, ENDPOINTS, FOR_SCRIPTS, SUPERVISED, remove_link_into,
+};
 use super::super::{Options, request};
 use super::{Runs, trouble};
 use crate::program::failure::Failure;
@@ -38,22 +42,44 @@ pub(super) struct Environment<'a> {
     pub(super) clients: Vec<Variables>,
     /// Those of `--ready` and `--check`. Their requests meet no faults of clients.
     pub(super) scripts: Variables,
-    /// The number of control planes that the command is known to start.
-    planes: usize,
+    /// Whether the command is known to start a control plane.
+    starts_kubernetes: bool,
+    directory: PathBuf,
     _slot: Slot<'a>,
 }
 
+/// A control plane that was killed could not do this.
+impl Drop for Environment<'_> {
+    fn drop(&mut self) {
+        remove_link_into(&self.directory);
+    }
+}
+
 impl Environment<'_> {
-    /// Waits until no control plane starts.
+    /// Waits until each control plane is ready, or has ended.
+    pub(super) async fn none_starts(&self) {
+        let planes = &self.control.told.planes;
+        loop {
+            planes.send_modify(|planes| {
+                planes.starting.retain(|one| test_kill_process(*one).is_ok())
+            });
+            if planes.borrow().starting.is_empty() {
+                return;
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    /// The same after the first `POST /ready`.
     pub(super) async fn planes_ready(&self) {
-        let mut planes = self.control.told.planes.subscribe();
         // The sender exists, so this does not fail.
-        let _ = planes.wait_for(|planes| !planes.is_starting && planes.ready >= self.planes).await;
+        let _ = self.control.told.planes.subscribe().wait_for(|planes| planes.is_ready).await;
+        self.none_starts().await;
     }
 
     /// A script of the user as it must run. Before a control plane is ready, its kubectl would reach another cluster.
     pub(super) async fn script(&self, script: &str) -> String {
-        if self.planes > 0 {
+        if self.starts_kubernetes {
             self.planes_ready().await;
         }
         let file = format!("\"${DIRECTORY}/{FOR_SCRIPTS}\"");
@@ -90,7 +116,7 @@ impl Environment<'_> {
         let directory = cluster.scratch_directory().map_err(trouble)?;
         let mut common = vec![
             (request::VARIABLE, control.url.clone().into()),
-            (DIRECTORY, directory.into_os_string()),
+            (DIRECTORY, directory.clone().into_os_string()),
             ("KVORUM_TEST_SLOT", slot.1.to_string().into()),
         ];
         common.extend(
@@ -124,7 +150,8 @@ impl Environment<'_> {
             control,
             clients,
             scripts: variables("", cluster.endpoints()),
-            planes: if runs.starts_kubernetes { runs.clients.len() } else { 0 },
+            starts_kubernetes: runs.starts_kubernetes,
+            directory,
             _slot: slot,
         })
     }

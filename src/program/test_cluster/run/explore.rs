@@ -37,6 +37,9 @@ pub(super) async fn run(
     explore: &Explore,
     mut signals: Signals,
 ) -> Result<(), Failure> {
+    if runs.starts_kubernetes {
+        return Err(trouble(format!("nothing was tested: {NO_KUBERNETES}")));
+    }
     let (slots, signal, checks_failures) = (Slots::default(), Cell::new(None), Cell::new(None));
     let new = async |cluster: &Arc<Cluster>| {
         let environment = Environment::new(options, runs, cluster, &slots).await;
@@ -170,7 +173,7 @@ impl Test for Command<'_> {
         self.code = loop {
             let _restart = tokio::select! {
                 biased;
-                _ = planes.changed() => return Err(Error::Untested(NO_KUBERNETES.to_owned())),
+                _ = planes.wait_for(|planes| planes.is_kubernetes) => return Err(Error::Untested(NO_KUBERNETES.to_owned())),
                 request = cluster.restart_request() => request,
                 Ok(has_passed) = has_passed.wait_for(Option::is_some) => break Some(u8::from(*has_passed != Some(true))),
                 code = timeout(limit, self.exited()) => {

@@ -84,7 +84,7 @@ pub(super) async fn run(
         let first_request = async {
             tokio::select! {
                 biased;
-                _ = planes.wait_for(|planes| planes.is_starting || planes.ready > 0) => held = None,
+                _ = planes.wait_for(|planes| planes.has_begun) => held = None,
                 () = cluster.first_request() => return,
             }
             environment.planes_ready().await;
@@ -167,12 +167,13 @@ impl Running<'_> {
         let told = &self.environment.control.told;
         let started = async || {
             told.held.send_replace(None);
-            self.environment.planes_ready().await;
+            self.environment.none_starts().await;
         };
         let spare = async {
             loop {
                 told.held.send_replace(Some(Turn::Starting));
-                let _ = told.planes.subscribe().wait_for(|planes| planes.is_starting).await;
+                let _ =
+                    told.planes.subscribe().wait_for(|planes| !planes.starting.is_empty()).await;
                 // The verdict names the trouble of a cluster.
                 if self.cluster.without_faults(started()).await.is_err() {
                     started().await;
@@ -205,8 +206,7 @@ impl Running<'_> {
             if has_exited {
                 self.quiet().await?;
             }
-            let is_unready = self.environment.planes_ready().now_or_never().is_none();
-            if is_unready && runs.starts_kubernetes {
+            if runs.starts_kubernetes && !self.environment.control.told.planes.borrow().is_ready {
                 return Err((
                     EXIT_TROUBLE,
                     "Kubernetes was not ready, so the check did not run".to_owned(),
@@ -284,7 +284,7 @@ impl Running<'_> {
             loop {
                 let output = Output::new(false, true);
                 if self.shell(ready, &output).await?.ended().await == 0 {
-                    self.environment.planes_ready().await;
+                    self.environment.none_starts().await;
                     return Ok(());
                 }
                 last = output.end().await;

@@ -54,8 +54,8 @@ impl Trial<'_> {
             .into_iter()
             .for_each(|schedule| timeline.set_schedule(&schedule.with_seed(self.seed)));
         // Its end takes time, in which other runs must go on.
-        let control = environment.control;
-        let _ = tokio::task::spawn_blocking(move || drop((control, cluster))).await;
+        drop(environment);
+        let _ = tokio::task::spawn_blocking(move || drop(cluster)).await;
         Ok(Outcome {
             timeline,
             verdict,

@@ -98,7 +98,7 @@ fn events(step: &str, number: u64) -> Vec<Event> {
         }
         "renew" => vec![client(Seen::Renewed { lease: id as i64, exists: true })],
         "expire" => vec![Event::Expired(id as i64)],
-        "operator" => vec![Event::ControlPlane],
+        "operator" => vec![Event::ControlPlane { is_ready: true }],
         "leads" | "api-server" => {
             let name =
                 if words[0] == "leads" { "shop/operator" } else { "kube-system/apiserver-1" };
@@ -203,6 +203,7 @@ fn each_rule_blames_its_bug_and_no_correct_service() {
         ("operator, leads 1, kill 1, exit", "exit"),
         ("operator, good, watch 1 1, pause 1 | good", "passed"),
         ("operator, good, kill 1 | bad", "probe"),
+        ("operator, leads 1, good, kill 1 | good", "passed"),
     ] {
         let found = verdict(steps);
         wrong.extend(
