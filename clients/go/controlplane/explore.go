@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"testing"
 	"time"
 
 	"k8s.io/apimachinery/pkg/runtime/schema"
@@ -69,6 +70,7 @@ func (p *Plane) Explore(t T, steps ...Step) {
 	}
 	err := e.explore()
 	e.results.duration, e.results.earlier = time.Since(began), began.Sub(processStart)
+	e.results.isLate = e.ctx.Err() != nil
 	switch {
 	case err != nil:
 		t.Fatalf("\n%s\ncannot explore: %v", e.results, err)
@@ -76,6 +78,10 @@ func (p *Plane) Explore(t T, steps ...Step) {
 		t.Fatalf("\n%s", e.results)
 	default:
 		t.Logf("\n%s", e.results)
+		// The log of a test that passes is hidden, and that of Ginkgo even with `go test -v`.
+		if _, isPlain := t.(*testing.T); !isPlain || !testing.Verbose() {
+			fmt.Fprint(os.Stderr, e.results.warning())
+		}
 	}
 }
 

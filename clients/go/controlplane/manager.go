@@ -61,7 +61,7 @@ func (p *Plane) startManager(create NewManager, isOnlyCandidate bool) (err error
 	options.Logger = p.requeues.logger(log.Log)
 	config := p.ManagerConfig()
 	if isOnlyCandidate {
-		config.Wrap(func(next http.RoundTripper) http.RoundTripper { return onlyCandidate{next} })
+		config.Wrap(func(next http.RoundTripper) http.RoundTripper { return &onlyCandidate{next: next} })
 	}
 	created, err := create(config, options)
 	if err != nil {

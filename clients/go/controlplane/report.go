@@ -28,6 +28,8 @@ type results struct {
 	// The undecided results and the notes of the clean runs, as text.
 	unfinished, notes []string
 	isStrict          bool
+	// It is true if the time for Explore is over. An error leaves plans too.
+	isLate bool
 	// The flag of `go test` that runs only this test.
 	selection string
 	runs      int
@@ -102,14 +104,22 @@ func (r results) left() int { return r.plans - len(r.verdicts) }
 
 func (r results) hasUndecided() bool { return len(r.unfinished)+len(r.undecided()) > 0 }
 
-func (r results) hasFailed() bool {
-	return len(r.reports()) > 0 || r.isStrict && (r.hasUndecided() || r.left() > 0)
+func (r results) isOpen() bool { return r.hasUndecided() || r.left() > 0 }
+
+func (r results) hasFailed() bool { return len(r.reports()) > 0 || r.isStrict && r.isOpen() }
+
+// warning returns what the user must see although the test passes.
+func (r results) warning() string {
+	if !r.isOpen() {
+		return ""
+	}
+	return fmt.Sprintf("\nExplore has not decided everything in `go test%s`:\n%s\n", r.selection, r)
 }
 
 // String returns the reports, the notes, the undecided plans and the summary.
 func (r results) String() string {
 	var sections []string
-	if r.left() > 0 {
+	if r.left() > 0 && r.isLate {
 		needed := r.duration.Minutes() * float64(r.plans) / float64(max(1, len(r.verdicts)))
 		sections = append(sections, fmt.Sprintf("incomplete: %d of %d plans not tried; -timeout=%.0fm is probably enough.\n",
 			r.left(), r.plans, math.Ceil(r.earlier.Minutes()+needed/deadlinePart)))

@@ -59,7 +59,7 @@ func TestManyDifferencesDoNotPushOneOutOfAReport(t *testing.T) {
 func TestOnlyStrictFailsForWhatIsUndecidedOrLeft(t *testing.T) {
 	passed := resultsOf(state(), state())
 	left, unfinished, noted := passed, passed, passed
-	left.plans, left.duration = 4, time.Minute
+	left.plans, left.duration, left.isLate = 4, time.Minute, true
 	unfinished.unfinished, noted.notes = []string{"undecided: a refusal"}, []string{"note: a timer"}
 	undecided := resultsOf(state("a"), state())
 	undecided.verdicts[0] = verdict{run: undecided.verdicts[0].run, undecided: undecided.verdicts[0].bugs, reason: "a timer"}
@@ -73,8 +73,18 @@ func TestOnlyStrictFailsForWhatIsUndecidedOrLeft(t *testing.T) {
 		if !strings.HasPrefix(one.String(), start) || one.hasFailed() {
 			t.Errorf("want a passed test with %q, got:\n%s", start, one)
 		}
-		if one.isStrict = true; one.hasFailed() == strings.HasPrefix(start, "no") {
+		isOpen := strings.HasPrefix(start, "incomplete") || strings.HasPrefix(start, "undecided")
+		if strings.Contains(one.warning(), start) != isOpen {
+			t.Errorf("%q has the warning %q", start, one.warning())
+		}
+		if one.isStrict = true; one.hasFailed() != isOpen {
 			t.Errorf("Strict has the wrong effect:\n%s", one)
 		}
+	}
+}
+
+func TestPlansThatAnErrorLeavesDoNotAskForMoreTime(t *testing.T) {
+	if got := (results{plans: 4}).String(); strings.Contains(got, "-timeout") || !strings.Contains(got, "4 left") {
+		t.Error(got)
 	}
 }

@@ -49,6 +49,8 @@ type requeues struct {
 	pending map[string]requeue
 	// The number of all requeues that were logged.
 	logged float64
+	// By this time, the timers have ended that were running when a reconcile of their object succeeded.
+	leftoverEnd time.Time
 }
 
 // set records the result of a reconcile. It is nil if the controller is done with the object.
@@ -56,6 +58,12 @@ func (q *requeues) set(name string, next *requeue) {
 	q.mutex.Lock()
 	defer q.mutex.Unlock()
 	if next == nil {
+		last := q.pending[name]
+		// Its reconcile needs a moment to begin.
+		end := last.due.Add(shortQuiet)
+		if left := time.Until(last.due); left > 0 && left <= repairMax && end.After(q.leftoverEnd) {
+			q.leftoverEnd = end
+		}
 		delete(q.pending, name)
 		return
 	}
@@ -87,7 +95,14 @@ func (q *requeues) resetRepeats() {
 func (q *requeues) clear() {
 	q.mutex.Lock()
 	defer q.mutex.Unlock()
-	q.pending = nil
+	q.pending, q.leftoverEnd = nil, time.Time{}
+}
+
+// hasLeftover is true while a timer may run whose object is done. Only a priority queue cancels such a timer.
+func (q *requeues) hasLeftover() bool {
+	q.mutex.Lock()
+	defer q.mutex.Unlock()
+	return time.Now().Before(q.leftoverEnd)
 }
 
 // unlogged counts the other delayed items of the work queues in this process: those of event handlers, and
@@ -107,8 +122,8 @@ type resultSink struct {
 }
 
 func (q *requeues) logger(next logr.Logger) logr.Logger {
-	// A call passes a method of Logger and one of resultSink.
-	return logr.New(resultSink{next: next.WithCallDepth(2), requeues: q})
+	// A call passes a method of Logger and one of resultSink. log.Log ignores a depth, but what it derives does not.
+	return logr.New(resultSink{next: next.WithValues().WithCallDepth(2), requeues: q})
 }
 
 func (s resultSink) Init(logr.RuntimeInfo) {}

@@ -12,6 +12,7 @@ import (
 	"github.com/go-logr/logr/funcr"
 	"k8s.io/client-go/util/workqueue"
 	"sigs.k8s.io/controller-runtime/pkg/controller"
+	"sigs.k8s.io/controller-runtime/pkg/log"
 	"sigs.k8s.io/controller-runtime/pkg/reconcile"
 	"sigs.k8s.io/controller-runtime/pkg/source"
 )
@@ -80,6 +81,33 @@ func TestOnlyAReconcileWhoseTimeHasComeIsARepeat(t *testing.T) {
 	}{{requeue{failure: "no"}, 0}, {requeue{failure: "no"}, 1}, {requeue{after: time.Hour}, 2}, {requeue{after: time.Hour}, 0}} {
 		if q.set("widget lamp", &test.next); q.list()[0].repeats != test.repeats {
 			t.Errorf("%v has %d repeats, want %d", test.next, q.list()[0].repeats, test.repeats)
+		}
+	}
+}
+
+// Only the first call of SetLogger in a process has an effect.
+var globalLog []string
+
+func TestTheUsersLoggerStillNamesTheCaller(t *testing.T) {
+	globalLog = nil
+	log.SetLogger(funcr.New(func(_, line string) { globalLog = append(globalLog, line) }, funcr.Options{LogCaller: funcr.All}))
+	logger := new(requeues).logger(log.Log)
+	logger.Info("one")
+	logger.WithName("a").WithValues("b", "c").Error(nil, "two")
+	if got := strings.Join(globalLog, "\n"); strings.Count(got, `"requeues_test.go"`) != 2 {
+		t.Error(got)
+	}
+}
+
+func TestATimerOutlivesAnEarlierReconcileThatSucceeds(t *testing.T) {
+	for after, want := range map[time.Duration]bool{0: false, time.Minute: true, time.Hour: false} {
+		var q requeues
+		q.set("widget lamp", &requeue{after: after})
+		if q.set("widget lamp", nil); q.hasLeftover() != want || len(q.list()) > 0 {
+			t.Errorf("after a timer of %v: got %v and %v", after, q.hasLeftover(), q.list())
+		}
+		if q.clear(); q.hasLeftover() {
+			t.Errorf("a timer of %v outlives its manager", after)
 		}
 	}
 }

@@ -135,7 +135,7 @@ func (r *trial) observe(got *observation, isClean bool) (err error) {
 	}
 	r.record.hasMet, r.record.object = r.met()
 	got.at, got.requeues, got.refusals = time.Now(), r.plane.requeues.list(), r.refused()
-	got.hasUnknownTimer = r.plane.requeues.unlogged() > r.unloggedBefore
+	got.hasUnknownTimer = r.plane.requeues.unlogged() > r.unloggedBefore || r.record.isPatient && r.plane.requeues.hasLeftover()
 	if isClean && !r.record.isPatient {
 		r.addResources(r.recorded())
 	}
