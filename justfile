@@ -172,7 +172,7 @@ state-reset *flags: contestants
 
 # Measure a Kubernetes API server on etcd and on kvorum. Needs TEST_ASSET_KUBE_APISERVER and TEST_ASSET_KUBECTL.
 api-server: contestants
-    TEST_ASSET_ETCD=$PWD/target/release/kvorum go test -C examples/envtest -run '^$' -bench APIServer -benchtime 5x . -etcd $PWD/target/judge/etcd
+    TEST_ASSET_ETCD=$PWD/target/release/kvorum go test -C examples/envtest -run '^$' -bench APIServer -benchtime 3x . -etcd $PWD/target/judge/etcd
 
 # Start a Kubernetes API server on 5,000 nodes and 150,000 pods. Needs Linux, TEST_ASSET_KUBE_APISERVER and TEST_ASSET_KUBECTL.
 large-cluster: contestants
