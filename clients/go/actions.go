@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// Selector says which requests or watchers a fault meets. An empty one means the next write, or all watchers.
+// Selector says which requests or watchers a fault affects. An empty one means the next write, or all watchers.
 type Selector struct {
 	// Prefix selects those that concern a key with this prefix.
 	Prefix string

@@ -40,7 +40,7 @@ type ExploreOptions struct {
 	Options
 	// SetUp runs before the test, without faults.
 	SetUp func(t *testing.T, cluster *Cluster)
-	// Schedule is the only plan to try. Each report has one.
+	// Schedule is the only plan to try. The output of each bug has one.
 	Schedule string
 	// Flags are more flags of `kvorum test-cluster explore`, such as "--strict" or "--budget=5m".
 	Flags []string
@@ -123,7 +123,7 @@ func runExplored(t *testing.T, test func(t *testing.T, cluster *Cluster) error, 
 	}
 	cluster.Start(t)
 	var end url.Values
-	// t.Fatal ends the goroutine. A panic ends the process, and kvorum reads its report.
+	// t.Fatal ends the goroutine. A panic ends the process, and kvorum reads its message.
 	defer func() {
 		if len(end) == 0 && t.Failed() {
 			end = url.Values{"assertion": {t.Name() + "; the output has its line"}}

@@ -56,7 +56,7 @@ type T interface {
 type Options struct {
 	// Members is 3 by default.
 	Members int
-	// Errors is "etcd" if requests that meet a change of leader fail as in etcd. By default they are repeated.
+	// Errors is "etcd" if requests during a change of leader fail as in etcd. By default they are repeated.
 	Errors string
 	// MemberFlags are flags for each member, such as "--max-txn-ops=10".
 	MemberFlags []string
@@ -140,7 +140,7 @@ func NewCluster(options Options) (*Cluster, error) {
 		_, options.RootPassword, _ = strings.Cut(os.Getenv("ETCDCTL_USER"), "root:")
 		c, err := AttachCluster(options)
 		if err == nil {
-			// Faults of clients meet only these.
+			// Faults of clients affect only these.
 			c.Endpoints = strings.Split(endpoints, ",")
 		}
 		return c, err

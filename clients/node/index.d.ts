@@ -2,7 +2,7 @@
 export interface Options {
   /** The default is 3. */
   members?: number;
-  /** "etcd": requests that meet a change of leader fail as in etcd. "kvorum": they are repeated. */
+  /** "etcd": requests during a change of leader fail as in etcd. "kvorum": they are repeated. */
   errors?: 'etcd' | 'kvorum';
   /** Flags for each member, such as "--max-txn-ops=10". */
   memberFlags?: readonly string[];
@@ -15,11 +15,11 @@ export interface Options {
   logLevel?: 'debug' | 'info' | 'warn' | 'error';
   /** Milliseconds for the start and for each call. The default is one minute. */
   timeout?: number;
-  /** Below `kvorum test-cluster run` or `explore`, use that cluster. The flags then have no effect. */
+  /** Inside `kvorum test-cluster run` or `explore`, use that cluster. The flags then have no effect. */
   attach?: boolean;
 }
 
-/** Which requests or watchers a fault meets. The default is the next write, or all watchers. */
+/** Which requests or watchers a fault affects. The default is the next write, or all watchers. */
 export interface Selector {
   prefix?: string;
   client?: string;

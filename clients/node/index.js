@@ -58,7 +58,7 @@ async function startCluster({ timeout = TIMEOUT_MS, attach, ...options } = {}) {
   const endpoints = process.env.KVORUM_TEST_ENDPOINTS;
   if (attach && endpoints) {
     const rootPassword = process.env.ETCDCTL_USER?.match(/^root:(.*)/s)?.[1];
-    // Faults of clients meet only these endpoints.
+    // Faults of clients affect only these endpoints.
     return Object.assign(await attachCluster({ rootPassword, timeout }), { endpoints: endpoints.split(',') });
   }
   const binary = findBinary();

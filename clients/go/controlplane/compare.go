@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// A report shows so many characters of a value.
+// The output shows so many characters of a value.
 const valueMax = 120
 
 // symptoms has the text of each difference. Its key is the same in each run with that difference.

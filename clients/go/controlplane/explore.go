@@ -51,10 +51,10 @@ type exploration struct {
 }
 
 // Explore finds bugs of the controllers without assertions. It runs the steps of a scenario without a fault,
-// and then again with one fault at each write and each uncached read of the manager. It fails the test if the
-// objects after a step do not become those of the clean runs. Each run begins with a reset.
+// and then repeats them, each time with one fault at a write or an uncached read of the manager. It fails the
+// test if the objects after a step do not become those of the runs without a fault. Each run begins with a reset.
 //
-// It ends before the test's deadline, and then says how many plans are left.
+// It ends before the test's deadline, and then says how many plans it has not tried.
 func (p *Plane) Explore(t T, steps ...Step) {
 	t.Helper()
 	p.Heal(t)
@@ -248,7 +248,7 @@ func (e *exploration) learn() error {
 		}
 		requests, futile := one.recorded(), one.recordedFutile()
 		if len(e.judge.clean[0]) == 1 {
-			// Only this run has waited for the timers, and a plan would not meet the reads that they cause.
+			// Only this run has waited for the timers, and a plan would not affect the reads that they cause.
 			requests = slices.DeleteFunc(requests, attempt.isRead)
 			if e.results.unfinished, e.results.notes, err = e.judge.reviewCleanRun(one.record); err != nil {
 				return err

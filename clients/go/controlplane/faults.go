@@ -34,7 +34,7 @@ var (
 	ofClusters = []string{"kill", "stop", "restart", "cut", "isolate", "partition", "delay-network", "no-leader", "move-leader", "fail-disk"}
 )
 
-// Fault causes a fault of the store, until Heal or the end of the test. It meets the test and the controller.
+// Fault causes a fault of the store, until Heal or the end of the test. It affects the test and the controller.
 //
 // The action is one of `kvorum test-cluster`, with its flags: "hold-watch", "delay-watch 1s",
 // "lose-response --count 3", "fail-request too-many-requests", and after UseMembers also "kill leader". The
@@ -59,7 +59,7 @@ func (p *Plane) fault(words []string, resource string) error {
 	name := strings.TrimSuffix(strings.TrimSuffix(words[0], "-leader"), "-follower")
 	if slices.Contains(ofClusters, words[0]) || slices.Contains(ofClusters, name) {
 		if resource != "" {
-			return errors.New(`a fault of members meets all resources; give "" as the resource`)
+			return errors.New(`a fault of members affects all resources; give "" as the resource`)
 		}
 		output, err := p.control("members")
 		if err != nil {

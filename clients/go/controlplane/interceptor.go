@@ -191,7 +191,7 @@ func (i *interceptor) waitForQuiet(ctx context.Context) error {
 	return err
 }
 
-// met says whether the fault has met a request, and for which object that was.
+// met says whether the fault has affected a request, and for which object that was.
 func (i *interceptor) met() (bool, string) {
 	i.mutex.Lock()
 	defer i.mutex.Unlock()

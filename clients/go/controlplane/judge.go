@@ -11,12 +11,12 @@ import (
 
 const (
 	// A difference must remain after so many clean runs, because a value can vary among few choices.
-	cleanRunsForReport = 7
-	// A plan runs at most so often, because its fault can meet nothing in a repetition.
+	cleanRunsForBug = 7
+	// A plan runs at most so often, because its fault can have no effect in a repetition.
 	planRunsMax = 5
 )
 
-// The keys of the symptoms that are not about an object. They are also the kinds of their reports.
+// The keys of the differences that are not about an object. They are also the kinds of their bugs.
 const (
 	hang        = "hang"
 	lateFailure = "late-failure"
@@ -38,7 +38,7 @@ type observation struct {
 	at time.Time
 	// The time since the end of the step, since the last change, and the longest time before a change.
 	waited, unchanged, pause time.Duration
-	// It is true for a clean run that has waited as long as a plan does before a report.
+	// It is true for a clean run that has waited as long as a plan does before it counts as a bug.
 	isPatient bool
 }
 
@@ -48,7 +48,7 @@ type run struct {
 	// A patient run waits for a repair. A clean one does that only after its last step.
 	isPatient bool
 	lastStep  int
-	// It is true if the fault has met a request, which was for this object.
+	// It is true if the fault has affected a request, which was for this object.
 	hasMet bool
 	object string
 	// The reconciles that were to be repeated before the first step.
@@ -58,7 +58,7 @@ type run struct {
 	resources int
 }
 
-// difference is a symptom that a run has after a step, and did not have after the step before.
+// difference is something that a run has after a step, and did not have after the step before.
 type difference struct {
 	step      int
 	key, text string
@@ -155,14 +155,14 @@ func (j *judge) decide(runs []run) (_ verdict, next *run) {
 			}
 		}
 		if next.plan != (plan{}) && len(runs) >= planRunsMax {
-			result.reason = "the fault has met nothing when the plan was repeated"
+			result.reason = "the fault had no effect when the plan was repeated"
 			return result, nil
 		}
 		result.reason = "the test's deadline has left no time to confirm this difference"
 		return result, &next
 	}
 	switch {
-	case len(j.clean[0]) < cleanRunsForReport:
+	case len(j.clean[0]) < cleanRunsForBug:
 		return needs(run{})
 	case len(met) == 1:
 		return needs(run{plan: latest.plan, isPatient: true})

@@ -113,34 +113,34 @@ func TestAPlanGetsItsVerdictWithTheFewestRuns(t *testing.T) {
 		want, asked string
 	}{
 		{"the clean state", judgeOf(both), recording{plan: runs{faulty(both)}}, "passed", ""},
-		{"a fault that meets nothing", judgeOf(both), recording{plan: runs{{plan: planAt(1, 1), steps: []observation{lost}}}}, "met nothing", ""},
-		{"a lost object", judgeOf(both), recording{plan: runs{faulty(lost)}}, "reported; 1 b", "cccccPb"},
+		{"a fault that has no effect", judgeOf(both), recording{plan: runs{{plan: planAt(1, 1), steps: []observation{lost}}}}, "without effect", ""},
+		{"a lost object", judgeOf(both), recording{plan: runs{faulty(lost)}}, "with a bug; 1 b", "cccccPb"},
 		{"a late repair", judgeOf(both), recording{plan: runs{faulty(lost.after(0.5)), faulty(both.after(10))}}, "passed", "cccccP"},
 		{"a difference in one run", judgeOf(both), recording{plan: runs{faulty(lost.after(0.5)), faulty(both)}}, "not repeated", "cccccP"},
 		{"a difference in two runs", judgeOf(both), recording{plan: runs{faulty(lost), faulty(lost), faulty(both)}}, "not repeated", "cccccPb"},
 		{"a value with few choices", judgeOf(state("a=1")),
 			recording{plan: runs{faulty(state("a=2"))}, clean: runs{faulty(state("a=1")), faulty(state("a=2"))}}, "passed", "cc"},
 		{"another wrong value in each run", judgeOf(state("a=1")),
-			recording{plan: runs{faulty(state("a=2")), faulty(state("a=3")), faulty(state("a=4"))}}, "reported; 1 a .data.size", "cccccPb"},
+			recording{plan: runs{faulty(state("a=2")), faulty(state("a=3")), faulty(state("a=4"))}}, "with a bug; 1 a .data.size", "cccccPb"},
 		{"a difference that needs time", judgeOf(both),
-			recording{plan: runs{faulty(lost), faulty(state("a", "b", "c"))}}, "reported; 1 c", "cccccPP"},
+			recording{plan: runs{faulty(lost), faulty(state("a", "b", "c"))}}, "with a bug; 1 c", "cccccPP"},
 		{"a retry that has not come", judgeOf(both), recording{plan: runs{faulty(lost.with(retry(0)))}}, "undecided; 1 b", "cccccP"},
-		{"retries that keep failing", judgeOf(both), recording{plan: runs{faulty(lost.with(retry(5)))}}, "reported; 1 b", "cccccPb"},
+		{"retries that keep failing", judgeOf(both), recording{plan: runs{faulty(lost.with(retry(5)))}}, "with a bug; 1 b", "cccccPb"},
 		{"a timer that has not come", judgeOf(rare), recording{plan: runs{faulty(lost.with(rare.requeues...))}}, "undecided; 1 b", "cccccP"},
 		{"a timer that repairs nothing", judgeOf(periodic),
-			recording{plan: runs{faulty(lost.with(periodic.requeues...))}, patient: periodic}, "reported; 1 b", "cccccPCb"},
+			recording{plan: runs{faulty(lost.with(periodic.requeues...))}, patient: periodic}, "with a bug; 1 b", "cccccPCb"},
 		{"work that a clean run does later", judgeOf(lost.with(timer(time.Minute, 0))),
 			recording{plan: runs{faulty(both)}, patient: both}, "passed", "cccccPC"},
 		{"work that a clean run may do much later", judgeOf(lost.with(rare.requeues...)),
 			recording{plan: runs{faulty(both)}, patient: lost.with(rare.requeues...)}, "undecided; 1 b", "cccccPC"},
 		{"a bug in the step after another difference", judgeOf(state("a=1", "b"), state("a=1")),
-			recording{plan: runs{faulty(state("a=2", "b"), state("a=2", "b"))}}, "reported; 1 a .data.size; 2 b", "cccccPb"},
+			recording{plan: runs{faulty(state("a=2", "b"), state("a=2", "b"))}}, "with a bug; 1 a .data.size; 2 b", "cccccPb"},
 		{"a step after an undecided one", judgeOf(both, state()),
 			recording{plan: runs{faulty(lost.with(retry(0)), observation{failure: "b is missing"})}}, "undecided; 1 b; 2 late-failure", "cccccP"},
 		{"a difference before the fault", judgeOf(both, both),
 			recording{plan: runs{{plan: planAt(2, 1), hasMet: true, steps: []observation{lost, lost}}}}, "passed", ""},
-		{"a busy manager", judgeOf(both), recording{plan: runs{faulty(observation{isBusy: true})}}, "reported; 1 hang", "cccccPb"},
-		{"repetitions that meet nothing", judgeOf(both), recording{plan: runs{faulty(lost), {plan: planAt(1, 1)}}}, "undecided; 1 b", "cccccPPPP"},
+		{"a busy manager", judgeOf(both), recording{plan: runs{faulty(observation{isBusy: true})}}, "with a bug; 1 hang", "cccccPb"},
+		{"repetitions that have no effect", judgeOf(both), recording{plan: runs{faulty(lost), {plan: planAt(1, 1)}}}, "undecided; 1 b", "cccccPPPP"},
 	} {
 		if got, asked := test.play(t, test.judge); describe(got) != test.want || asked != test.asked {
 			t.Errorf("%s: got %q after the runs %q, want %q after %q", test.name, describe(got), asked, test.want, test.asked)
@@ -151,7 +151,7 @@ func TestAPlanGetsItsVerdictWithTheFewestRuns(t *testing.T) {
 func TestRepairTimeoutDecidesAPlanWhoseTimerHasNotCome(t *testing.T) {
 	j := judgeOf(state("a").with(timer(time.Hour, 0)))
 	j.repairTimeout = time.Second
-	if got, _ := (recording{plan: []run{faulty(state().with(timer(time.Hour, 0)))}}).play(t, j); describe(got) != "reported; 1 a" {
+	if got, _ := (recording{plan: []run{faulty(state().with(timer(time.Hour, 0)))}}).play(t, j); describe(got) != "with a bug; 1 a" {
 		t.Error(describe(got))
 	}
 }
@@ -163,9 +163,9 @@ func TestOnlyAPlanWithoutANewDifferenceIsNotRepeated(t *testing.T) {
 		got         observation
 		want, asked string
 	}{
-		{state("a=2", "b"), "reported; 1 a .data.size", ""},
-		{state("a=2"), "reported; 1 a .data.size; 1 b", "cccccPb"},
-		{state("a=3", "b"), "reported; 1 a .data.size", "Pb"},
+		{state("a=2", "b"), "with a bug; 1 a .data.size", ""},
+		{state("a=2"), "with a bug; 1 a .data.size; 1 b", "cccccPb"},
+		{state("a=3", "b"), "with a bug; 1 a .data.size", "Pb"},
 	} {
 		if got, asked := (recording{plan: []run{faulty(test.got)}}).play(t, j); describe(got) != test.want || asked != test.asked {
 			t.Errorf("got %q after the runs %q, want %q after %q", describe(got), asked, test.want, test.asked)

@@ -24,7 +24,7 @@ type runningManager struct {
 	stop func() error
 }
 
-// ManagerConfig returns the config for a manager that you start yourself. ManagerFault and Explore meet only
+// ManagerConfig returns the config for a manager that you start yourself. ManagerFault and Explore affect only
 // its requests, so give the test's client the config of envtest. Call it after environment.Start.
 func (p *Plane) ManagerConfig() *rest.Config {
 	if p.environment.Config == nil {

@@ -1,6 +1,6 @@
 package controlplane
 
-// This file causes faults that meet only the managers.
+// This file causes faults that affect only the managers.
 
 import (
 	"errors"
@@ -19,7 +19,7 @@ type managerFault struct {
 	action string
 	// An empty one means all but the writes in the background.
 	resource schema.GroupResource
-	// The number of writes that it will meet.
+	// The number of writes that it will affect.
 	left int
 }
 
@@ -72,7 +72,7 @@ func (p *Plane) managerFault(action, resource string) (err error) {
 	return nil
 }
 
-// faultOf returns the first fault that meets a write, or nil.
+// faultOf returns the first fault that affects a write, or nil.
 func (t *traffic) faultOf(c call, request *http.Request) hook {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()

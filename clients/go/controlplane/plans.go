@@ -97,7 +97,7 @@ func (p *planner) plans(only string, canRestart bool, isWatched func(schema.Grou
 	}
 	switch {
 	case only != "" && len(writes)+len(reads) == 0:
-		return nil, fmt.Errorf("this scenario has no plan %q; unset %s, or run only the test of its report", only, planVariable)
+		return nil, fmt.Errorf("this scenario has no plan %q; unset %s, or run only the test that printed it", only, planVariable)
 	case len(writes) > plansMax:
 		return nil, fmt.Errorf("the writes have %d plans, and the limit is %d; split the scenario", len(writes), plansMax)
 	}

@@ -65,7 +65,7 @@ func (r results) groups(of func(verdict) []difference) (groups []group) {
 	return groups
 }
 
-func (r results) reports() []group {
+func (r results) bugs() []group {
 	return r.groups(func(one verdict) []difference { return one.bugs })
 }
 
@@ -77,9 +77,9 @@ func (r results) undecided() []group {
 func (v verdict) outcome() string {
 	switch {
 	case !v.run.hasMet:
-		return "met nothing"
+		return "without effect"
 	case len(v.bugs) > 0:
-		return "reported"
+		return "with a bug"
 	case len(v.undecided) > 0:
 		return "undecided"
 	case v.isNotRepeated:
@@ -98,7 +98,7 @@ func (r results) count(outcome string) (count int) {
 	return count
 }
 
-func (r results) tried() int { return len(r.verdicts) - r.count("met nothing") }
+func (r results) tried() int { return len(r.verdicts) - r.count("without effect") }
 
 func (r results) left() int { return r.plans - len(r.verdicts) }
 
@@ -106,7 +106,7 @@ func (r results) hasUndecided() bool { return len(r.unfinished)+len(r.undecided(
 
 func (r results) isOpen() bool { return r.hasUndecided() || r.left() > 0 }
 
-func (r results) hasFailed() bool { return len(r.reports()) > 0 || r.isStrict && r.isOpen() }
+func (r results) hasFailed() bool { return len(r.bugs()) > 0 || r.isStrict && r.isOpen() }
 
 // warning returns what the user must see although the test passes.
 func (r results) warning() string {
@@ -116,7 +116,7 @@ func (r results) warning() string {
 	return fmt.Sprintf("\nExplore has not decided everything in `go test%s`:\n%s\n", r.selection, r)
 }
 
-// String returns the reports, the notes, the undecided plans and the summary.
+// String returns the bugs, the notes, the undecided plans and the summary.
 func (r results) String() string {
 	var sections []string
 	if r.left() > 0 && r.isLate {
@@ -124,14 +124,14 @@ func (r results) String() string {
 		sections = append(sections, fmt.Sprintf("incomplete: %d of %d plans not tried; -timeout=%.0fm is probably enough.\n",
 			r.left(), r.plans, math.Ceil(r.earlier.Minutes()+needed/deadlinePart)))
 	}
-	for at, one := range r.reports() {
+	for at, one := range r.bugs() {
 		kind := one.differences[0].key
 		if kind != hang && kind != lateFailure {
 			kind = "other-data " + kind
 		}
-		sections = append(sections, section(fmt.Sprintf("report %d: %s", at+1, kind), r.parts(one)...))
+		sections = append(sections, section(fmt.Sprintf("bug %d: %s", at+1, kind), r.parts(one)...))
 	}
-	if len(r.reports()) > 0 {
+	if len(r.bugs()) > 0 {
 		sections = append(sections, "If the controller repairs a difference later, raise plane.RepairTimeout. If it is intended, add it to plane.Ignore.\n")
 	}
 	sections = append(sections, r.notes...)
@@ -178,24 +178,26 @@ func (r results) parts(g group) []part {
 func (r results) summary() string {
 	found := "no bug was found"
 	switch {
-	case len(r.reports()) > 0:
-		found = counted(len(r.reports()), "report")
+	case len(r.bugs()) == 1:
+		found = "1 bug was found"
+	case len(r.bugs()) > 1:
+		found = fmt.Sprint(len(r.bugs()), " bugs were found")
 	case r.tried() == 0:
 		found = "nothing was tested"
 	case r.hasFailed():
-		found += ", but plane.Strict allows nothing that is undecided or left"
+		found += ", but plane.Strict allows nothing that is undecided or not tried"
 	case r.hasUndecided():
 		found += ", but read what is undecided"
 	}
 	var outcomes []string
-	for _, outcome := range []string{"reported", "passed", "undecided", "not repeated"} {
+	for _, outcome := range []string{"with a bug", "passed", "undecided", "not repeated"} {
 		if count := r.count(outcome); count > 0 {
 			outcomes = append(outcomes, fmt.Sprint(count, " ", outcome))
 		}
 	}
 	tried := strings.TrimSuffix(fmt.Sprintf("%d tried (%s)", r.tried(), strings.Join(outcomes, ", ")), " ()")
-	return fmt.Sprintf("%s. Plans: %s, %d met nothing, %d left. Runs: %d in %.1f s.",
-		found, tried, r.count("met nothing"), r.left(), r.runs, r.duration.Seconds())
+	return fmt.Sprintf("%s. Plans: %s, %d without effect, %d not tried. Runs: %d in %.1f s.",
+		found, tried, r.count("without effect"), r.left(), r.runs, r.duration.Seconds())
 }
 
 // part has the lines of a section that share a label.

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// resultsOf reports all differences of each observation, as those of a plan of its own.
+// resultsOf treats all differences of each observation as the bugs of a plan of its own.
 func resultsOf(clean observation, all ...observation) results {
 	r := results{plans: len(all)}
 	for at, got := range all {
@@ -20,7 +20,7 @@ func resultsOf(clean observation, all ...observation) results {
 
 func TestEachDifferenceIsPrintedOnceWithItsOwnPlans(t *testing.T) {
 	got := resultsOf(state("a=1", "b", "c"), state("a=2", "b", "c"), state("a=2").after(5), state("a=2"), state("a=1", "b", "c"))
-	want := `report 1: other-data ConfigMap a .data.size
+	want := `bug 1: other-data ConfigMap a .data.size
   request:   create secrets (number 1 of these in step 1)
   fault:     the write fails without an effect
   result:    0s after step 1:
@@ -29,7 +29,7 @@ func TestEachDifferenceIsPrintedOnceWithItsOwnPlans(t *testing.T) {
   also with: 1/create/secrets/2/fail-request
              1/create/secrets/3/fail-request
 
-report 2: other-data ConfigMap b
+bug 2: other-data ConfigMap b
   request:   create secrets (number 2 of these in step 1)
   fault:     the write fails without an effect
   result:    5s after step 1:
@@ -40,13 +40,13 @@ report 2: other-data ConfigMap b
 
 If the controller repairs a difference later, raise plane.RepairTimeout. If it is intended, add it to plane.Ignore.
 
-2 reports. Plans: 4 tried (3 reported, 1 passed), 0 met nothing, 0 left. Runs: 0 in 0.0 s.`
+2 bugs were found. Plans: 4 tried (3 with a bug, 1 passed), 0 without effect, 0 not tried. Runs: 0 in 0.0 s.`
 	if got.String() != want || !got.hasFailed() {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
 }
 
-func TestManyDifferencesDoNotPushOneOutOfAReport(t *testing.T) {
+func TestManyDifferencesDoNotPushOneOutOfABug(t *testing.T) {
 	var clean, got []string
 	for number := range 100 {
 		clean, got = append(clean, fmt.Sprintf("a%d=1", number)), append(got, fmt.Sprintf("a%d=2", number))
@@ -84,7 +84,7 @@ func TestOnlyStrictFailsForWhatIsUndecidedOrLeft(t *testing.T) {
 }
 
 func TestPlansThatAnErrorLeavesDoNotAskForMoreTime(t *testing.T) {
-	if got := (results{plans: 4}).String(); strings.Contains(got, "-timeout") || !strings.Contains(got, "4 left") {
+	if got := (results{plans: 4}).String(); strings.Contains(got, "-timeout") || !strings.Contains(got, "4 not tried") {
 		t.Error(got)
 	}
 }

@@ -76,7 +76,7 @@ func (r *trial) runStep(step int) (goesOn bool, err error) {
 	} else if err != nil {
 		got.failure = err.Error()
 		r.record.hasMet, r.record.object = r.met()
-		// The webhooks of a manager are down during its restart, and a late repair can meet an update of the step.
+		// The webhooks of a manager are down during its restart, and a late repair can conflict with an update of the step.
 		// Such a run says nothing about the controller. The errors of InterceptGomegaFailure are only text.
 		says := func(text string) bool { return strings.Contains(got.failure, text) }
 		if apierrors.IsConflict(err) || says("the object has been modified") || says("failed calling webhook") {

@@ -16,7 +16,7 @@ import (
 	"kvorum/controlplane"
 )
 
-// With -wrong, each of these tests fails with a report.
+// With -wrong, each of these tests fails with a bug.
 var wrong = flag.Bool("wrong", false, "test the wrong versions of the controllers")
 
 func TestChild(t *testing.T)   { exploreChild(t, *wrong) }

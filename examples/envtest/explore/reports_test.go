@@ -63,14 +63,14 @@ func TestExploreFindsAChildThatIsCreatedTwice(t *testing.T) {
 	only(t, "1/create/configmaps/1/stale-cache")
 	waitBriefly(t)
 	failsWith(t, func(t controlplane.T) { exploreChild(t, true) },
-		"1 report.", "ConfigMap default/lamp-* was created twice", "1/create/configmaps/1/stale-cache")
+		"1 bug was found.", "ConfigMap default/lamp-* was created twice", "1/create/configmaps/1/stale-cache")
 }
 
 func TestExploreFindsASkippedWrite(t *testing.T) {
 	only(t, "1/create/configmaps/1/lose-response")
 	waitBriefly(t)
 	failsWith(t, func(t controlplane.T) { exploreRollout(t, true) },
-		"1 report.", "create configmaps default/lamp (",
+		"1 bug was found.", "create configmaps default/lamp (",
 		`Deployment default/lamp .spec.template.metadata.annotations.size is missing, and "large" after a clean run`,
 		"KVORUM_PLAN=1/create/configmaps/1/lose-response go test -run '^"+t.Name()+"$'")
 }
@@ -79,7 +79,7 @@ func TestSlowExploreFindsASkippedCleanup(t *testing.T) {
 	only(t, "1/create/configmaps/1/restart")
 	waitBriefly(t)
 	failsWith(t, func(t controlplane.T) { exploreCleanup(t, true) },
-		"1 report.", "after step 2", "ConfigMap kube-public/lamp exists, but not after a clean run")
+		"1 bug was found.", "after step 2", "ConfigMap kube-public/lamp exists, but not after a clean run")
 }
 
 // This controller is correct. It chooses names and values at random, and repeats a failed write only after a second.
@@ -181,7 +181,7 @@ func TestExploreFailsNoRequestThatChangesNothing(t *testing.T) {
 	})
 	plane.Explore(t, createWidget)
 	if failed.Load() != "last" {
-		t.Errorf("the fault has met the patch %v", failed.Load())
+		t.Errorf("the fault has affected the patch %v", failed.Load())
 	}
 }
 
@@ -238,7 +238,7 @@ func TestExploreFailsIfItTestsNothing(t *testing.T) {
 			}
 			return createWidget(ctx)
 		})
-	}, "Plans: 0 tried, 1 met nothing")
+	}, "Plans: 0 tried, 1 without effect")
 }
 
 func TestExploreFailsIfTheControllerNeverSucceeds(t *testing.T) {

@@ -20,7 +20,7 @@ import (
 
 var (
 	plane *controlplane.Plane
-	// The client of the tests. No fault meets it.
+	// The client of the tests. No fault affects it.
 	api client.Client
 )
 

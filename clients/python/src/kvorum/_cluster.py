@@ -39,11 +39,11 @@ class Options(TypedDict, total=False):
     log_level: Literal["debug", "info", "warn", "error"]
     timeout: float
     attach: bool
-    """Below `kvorum test-cluster run` or `explore`, use that cluster. The flags then have no effect."""
+    """Inside `kvorum test-cluster run` or `explore`, use that cluster. The flags then have no effect."""
 
 
 class Selector(TypedDict, total=False):
-    """Which requests or watchers a fault meets. The default is the next write, or all watchers."""
+    """Which requests or watchers a fault affects. The default is the next write, or all watchers."""
 
     prefix: str
     client: str
@@ -70,7 +70,7 @@ def start_cluster(**options: Unpack[Options]) -> Cluster:
     if options.pop("attach", False) and (endpoints := os.environ.get("KVORUM_TEST_ENDPOINTS")):
         password = os.environ.get("ETCDCTL_USER", "").partition("root:")[2]
         cluster = attach_cluster(root_password=password or None, timeout=timeout)
-        # Faults of clients meet only these.
+        # Faults of clients affect only these.
         cluster.endpoints = endpoints.split(",")
         return cluster
     process = Process(binary, [f"--{option}" for option in _options(options)], timeout)

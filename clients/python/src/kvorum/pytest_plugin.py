@@ -116,7 +116,7 @@ def _fixture_options(item: pytest.Item) -> dict[str, Any]:
         return {**options, "attach": True}
     if options.get("attach") and os.environ.get("KVORUM_TEST_ENDPOINTS"):
         item.config.stash.setdefault(_ATTACHED, []).append(item.nodeid)
-        # A report of kvorum shows the last lines before its fault.
+        # With a bug, kvorum shows the last lines before its fault.
         if capture := item.config.pluginmanager.getplugin("capturemanager"):
             with capture.global_and_fixture_disabled():
                 os.write(2, f"\nkvorum: {item.nodeid} begins\n".encode())
