@@ -145,7 +145,7 @@ def explore(name: str, program: list[str]) -> list[str]:
     command = [options.kvorum, "test-cluster", "explore", "--", *program, *arguments]
     result = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
     (logs / f"{name}.log").write_text(result.stdout)
-    reports = ", ".join(re.findall(r"^report \d+: (.*)", result.stdout, re.MULTILINE))
+    reports = ", ".join(re.findall(r"^bug \d+: (.*)", result.stdout, re.MULTILINE))
     tried = re.search(r"\d+ tried", result.stdout)
     is_met = result.returncode == (1 if name in BUGS else 0)
     seconds = f"{time.monotonic() - began:.0f} s"

@@ -37,6 +37,8 @@ pub(super) struct Command {
     path: &'static str,
     /// Its arguments, for the help text.
     arguments: &'static str,
+    /// Its most usual arguments, with which its help text begins.
+    example: &'static str,
     /// What it does, for lists. It fits into the line of its path.
     help: &'static str,
     /// The end of its help text.
@@ -54,6 +56,7 @@ pub(super) struct Command {
 const PLAIN: Command = Command {
     path: "",
     arguments: "<filename> [options]",
+    example: "",
     help: "",
     more: String::new,
     flags: &[],
@@ -67,23 +70,25 @@ const OUTPUT: (&[Flag], &str) = (&[WRITE_OUT], "");
 
 /// It has a table of its own, and gets its arguments unchanged.
 const ETCDCTL: &str = "etcdctl";
+/// It has a help text for each of its commands, which also work without this word.
+const TEST_CLUSTER: &str = "test-cluster";
 /// It also has the commands of `kvorum`.
 const ETCDUTL: &str = "etcdutl";
 
 const COMMANDS: &[Command] = &[
     Command { path: ETCDCTL, help: "Runs a command of etcdctl, such as put or get", ..PLAIN },
     Command {
-        path: "test-cluster",
-        arguments: "[flags] | run|explore|failover [flags] -- COMMAND | ACTION",
-        help: "Starts a cluster for tests, with faults on demand",
-        more: test_cluster::more_help,
-        flags: &[(test_cluster::FLAGS, "")],
+        path: TEST_CLUSTER,
+        help: "Tests programs with faults: explore, failover, run",
+        flags: test_cluster::FLAGS,
         words: test_cluster::words,
         run: test_cluster::run,
         explain: test_cluster::explain,
+        ..PLAIN
     },
     Command {
         path: "kubernetes",
+        example: "--nodes 1 -- helm install shop ./chart --wait",
         arguments: "[flags] [-- COMMAND]",
         help: "Starts a Kubernetes control plane for tests",
         more: kubernetes::more_help,
@@ -94,6 +99,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         path: "top",
+        example: "--endpoints 127.0.0.1:2379",
         arguments: "[options]",
         help: "Shows the members, the largest keys and the busiest clients",
         more: || "On a terminal, it repeats this until you press q.\n".to_owned(),
@@ -103,6 +109,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         path: "history",
+        example: "/config/mode",
         arguments: "<key> [options]",
         help: "Shows the versions of a key, with their differences",
         flags: &[(history::FLAGS, ""), CONNECTION],
@@ -111,6 +118,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         path: "state save",
+        example: "clean.state",
         help: "Saves the keys of a running kvorum or etcd to a file",
         flags: &[(state::FLAGS, ""), CONNECTION],
         run: state::save,
@@ -119,6 +127,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         path: "state diff",
+        example: "clean.state",
         help: "Shows the keys that differ from a saved state",
         more: || {
             "Exits with 0 if no key differs, with 1 if some do, and with 2 after an error.\n"
@@ -131,6 +140,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         path: "state reset",
+        example: "clean.state",
         help: "Deletes added keys, and restores changed and deleted ones",
         flags: &[
             (state::FLAGS, ""),
@@ -144,6 +154,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         path: "snapshot save",
+        example: "backup.db",
         help: "Saves a snapshot of a server to a file",
         flags: &[(connection::FLAGS, "ETCDCTL_")],
         run: save::run,
@@ -151,6 +162,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         path: "snapshot status",
+        example: "backup.db -w table",
         arguments: "<filename or data-dir>",
         help: "Shows the hash, revision, keys and size of a snapshot",
         flags: &[OUTPUT],
@@ -159,6 +171,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         path: "snapshot restore",
+        example: "backup.db --data-dir restored.etcd",
         arguments: "<filename or data-dir> --data-dir <new> [options]",
         help: "Creates a member of a new cluster from a snapshot",
         flags: &[(restore::FLAGS, ""), OUTPUT],
@@ -167,6 +180,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         path: "snapshot rescue",
+        example: "default.etcd rescued.db",
         arguments: "<data-dir> <filename> [options]",
         help: "Saves what is intact in a damaged data directory",
         more: || "The member must be stopped. The command lists what is missing.\n".to_owned(),
@@ -176,6 +190,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         path: "etcdutl defrag",
+        example: "--data-dir default.etcd",
         arguments: "--data-dir <directory>",
         help: "Frees the disk space of a stopped member",
         flags: &[(offline::DEFRAG_FLAGS, "")],
@@ -184,6 +199,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         path: "etcdutl hashkv",
+        example: "backup.db",
         arguments: "<filename or data-dir> [options]",
         help: "Prints a checksum of the keys and revisions in a snapshot",
         flags: &[(offline::HASHKV_FLAGS, "")],
@@ -200,6 +216,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         path: "completion",
+        example: "bash >~/.local/share/bash-completion/completions/kvorum",
         arguments: "bash|fish|zsh",
         help: "Prints a script for shell completion of commands and flags",
         words: completion::shells,
@@ -222,6 +239,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         path: "help",
+        example: "snapshot restore",
         arguments: "[command]",
         help: "Shows this text, or the flags of a command",
         words: || completion::next_words("", rows()),
@@ -241,12 +259,13 @@ impl Command {
         arguments: impl Iterator<Item = OsString>,
         variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Option<Arguments>, Failure> {
+        let arguments = Vec::from_iter(arguments);
         // etcd's tools print their whole help after an error. That of the others would hide the error in the end of a log.
         let help = || match self.path.starts_with("snapshot") || self.path.starts_with(ETCDUTL) {
-            true => self.help_text(),
-            false => format!("`kvorum {} --help` lists the flags.", self.path),
+            true => self.help(&arguments).1,
+            false => format!("`kvorum {} --help` lists the flags.", self.help(&arguments).0),
         };
-        arguments::parse(self.flags, &help, arguments, variable)
+        arguments::parse(self.flags, &help, arguments.iter().cloned(), variable)
     }
 
     fn answer(&self, arguments: &[OsString]) -> Result<String, Failure> {
@@ -254,17 +273,25 @@ impl Command {
             arguments.iter().map(without_line_end).collect::<Result<_, _>>()?;
         match self.parse(clean.into_iter(), &variable)? {
             Some(arguments) => (self.run)(&arguments),
-            None => Ok(self.help_text()),
+            None => Ok(self.help(arguments).1),
         }
     }
 
-    fn help_text(&self) -> String {
+    /// The words that name it with these arguments, and its help text.
+    fn help(&self, arguments: &[OsString]) -> (String, String) {
+        if self.path == TEST_CLUSTER {
+            return test_cluster::help(arguments);
+        }
+        let example = help::example(format!("kvorum {} {}", self.path, self.example).trim_end());
         let text = help::of_command(
             self.help,
             &format!("kvorum {} {}", self.path, self.arguments),
             self.flags(),
         );
-        format!("{text}\n{}", (self.more)()).trim_end().to_owned() + "\n"
+        (
+            self.path.to_owned(),
+            format!("{example}{text}\n{}", (self.more)()).trim_end().to_owned() + "\n",
+        )
     }
 }
 
@@ -286,7 +313,10 @@ fn below(group: &str) -> impl Iterator<Item = (&'static str, &'static Command)> 
 
 /// Returns the output of a command, or `None` if the command line starts a server.
 pub(crate) fn answer(arguments: &[OsString]) -> Option<Result<String, Failure>> {
-    let (path, rest) = split(arguments)?;
+    let is_test =
+        arguments.first().and_then(|word| word.to_str()).is_some_and(test_cluster::is_command);
+    let (path, rest) =
+        if is_test { (TEST_CLUSTER.to_owned(), arguments.to_vec()) } else { split(arguments)? };
     if path == ETCDCTL {
         return Some(etcdctl::answer(rest).map(|()| String::new()));
     }
@@ -514,7 +544,17 @@ mod tests {
                 "{} is not on the first screen, in one line",
                 command.path
             );
-            texts.push(command.help_text());
+            texts.push(command.help(&[]).1);
+        }
+        for name in ["explore", "failover", "run"] {
+            let text = answer(&[name.into(), "--help".into()]).unwrap().unwrap();
+            assert_eq!(text, help_on(&[TEST_CLUSTER.into(), name.into()]).unwrap());
+            assert!(
+                text.starts_with(&format!("Example:\n  kvorum test-cluster {name} "))
+                    && text.lines().count() <= 42,
+                "{text}"
+            );
+            texts.push(text);
         }
         texts.extend(etcdctl::help_texts());
         let wide: Vec<_> = texts

@@ -19,4 +19,5 @@ pub(crate) mod signals;
 pub(crate) mod socket_activation;
 pub(crate) mod stdout;
 pub(crate) mod systemd;
+pub(crate) mod terminal;
 pub(crate) mod test_cluster;

@@ -1,9 +1,10 @@
 //! Writes the results of commands. A result that is lost makes the command fail.
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use super::failure::Failure;
+use super::terminal;
 
 /// Writes at once. A reader that has closed the pipe is no error, and the command goes on.
 pub(crate) fn write(bytes: impl AsRef<[u8]>) -> Result<(), Failure> {
@@ -30,7 +31,11 @@ pub(crate) fn print(result: Result<String, Failure>) -> ExitCode {
     };
     // A command that reported the reason itself has no message.
     if !message.is_empty() {
-        let _ = writeln!(io::stderr(), "Error: {}", message.trim_end());
+        let text = format!("Error: {}\n", message.trim_end());
+        // Programs compare the errors of etcdctl, so a pipe gets them unchanged.
+        let text =
+            if io::stderr().is_terminal() { terminal::shown(&text, io::stderr()) } else { text };
+        let _ = io::stderr().write_all(text.as_bytes());
     }
     ExitCode::from(exit_code)
 }

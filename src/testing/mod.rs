@@ -46,7 +46,7 @@
 //! test a program that will run with etcd.
 //!
 //! [`Action`] describes an operation as text. [`Cluster::run`] carries out a [`schedule`] and reports what
-//! clients noticed. An [`Explorer`] tries one fault at each request of a test, and needs no assertions.
+//! clients noticed. An [`Explorer`] runs a test many times, each time with one fault, and needs no assertions.
 //!
 //! All methods need a tokio runtime with I/O and time enabled. They take `&self`, so several tasks can
 //! use one cluster. The members have a runtime of their own.

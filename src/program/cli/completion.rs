@@ -37,6 +37,7 @@ impl Context {
         commands: Rows,
         flags: impl Iterator<Item = &'static Flag>,
     ) -> Context {
+        let mut names = BTreeSet::new();
         let flag = |flag: &Flag| FlagHelp {
             name: flag.name,
             help: flag.help.to_owned(),
@@ -55,7 +56,7 @@ impl Context {
         Context {
             words: words.to_owned(),
             commands,
-            flags: flags.map(flag).chain([help()]).collect(),
+            flags: flags.filter(|flag| names.insert(flag.name)).map(flag).chain([help()]).collect(),
             has_short_flags: true,
         }
     }

@@ -28,6 +28,20 @@ pub(crate) fn of_flags(flags: impl Iterator<Item = &'static Flag> + Clone) -> St
     }))
 }
 
+/// Describes flags with as much room for their texts as there is. It leaves out the types of their values.
+pub(crate) fn narrow(flags: impl Iterator<Item = &'static Flag> + Clone) -> String {
+    columns(flags.map(|Flag { name, default, help, .. }| {
+        let default =
+            if default.is_empty() { String::new() } else { format!(" (default {default})") };
+        (format!("--{name}"), format!("{help}{default}"))
+    }))
+}
+
+/// The beginning of a help text.
+pub(crate) fn example(commands: &str) -> String {
+    format!("Example:\n  {}\n\n", commands.replace('\n', "\n  "))
+}
+
 /// The help text of a command.
 pub(crate) fn of_command(
     help: &str,

@@ -48,11 +48,10 @@ pub(crate) const FLAGS: &[Flag] = &[
 ];
 
 pub(crate) fn more_help() -> String {
-    "COMMAND gets KUBECONFIG, ETCDCTL_ENDPOINTS and KVORUM_TEST_CLUSTER, and has\n\
-     kubectl and kvorum in its PATH. Without a command, the variables are printed.\n\
-     The programs come from $KUBEBUILDER_ASSETS or $PATH. The exit code is that of\n\
-     COMMAND, or 125 if Kubernetes does not run. Below `kvorum test-cluster run`\n\
-     or `failover`, the store is their cluster.\n"
+    "COMMAND gets KUBECONFIG, and has kubectl and kvorum in its PATH. Without a\n\
+     command, kvorum prints the variables. The programs of Kubernetes come from\n\
+     $KUBEBUILDER_ASSETS or $PATH. The exit code is that of COMMAND, or 125 if\n\
+     Kubernetes does not run.\n"
         .to_owned()
 }
 

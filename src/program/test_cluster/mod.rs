@@ -24,6 +24,7 @@ pub(crate) mod single;
 mod store;
 pub(crate) mod supervisor;
 
+use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,11 +35,12 @@ use serde_json::{Value, json};
 
 use self::api::Control;
 pub(crate) use self::report::Report;
-pub(crate) use self::run::{Explore, Runs, Scenarios, say};
+pub(crate) use self::run::{Explore, Runs, Scenarios};
 pub(crate) use self::store::refuse_web_pages;
 use super::failure::Failure;
 use super::ready_file::ReadyFile;
 use super::signals::Signals;
+use super::terminal::{self, say};
 use super::{logging, open_files, parent};
 
 /// Time for ending the members.
@@ -81,7 +83,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let Some(mut timeline) = ended? else { return Ok(()) };
     report::check_limit(&mut timeline, options.max_unavailable);
     if options.reports.is_empty() {
-        write_line(timeline.to_string().trim_end());
+        show(&timeline.to_string());
     }
     options.reports.iter().try_for_each(|report| report.write(&timeline)).map_err(Failure::new)?;
     // Otherwise a test would pass although its fault never happened.
@@ -133,6 +135,12 @@ async fn serve(options: &Options, signals: &mut Signals) -> Result<Option<Timeli
             }
             file.write(&ready)?;
         }
+        None if std::io::stdout().is_terminal() => write_line(&format!(
+            "{ready}\n\nThe cluster is ready, and Ctrl-C ends it. To use it in another terminal, run:\n  export ETCDCTL_ENDPOINTS={}\n  export {}={}",
+            cluster.endpoints().join(","),
+            request::VARIABLE,
+            control.url
+        )),
         None => write_line(&ready),
     }
     let signalled = async {
@@ -147,12 +155,17 @@ async fn serve(options: &Options, signals: &mut Signals) -> Result<Option<Timeli
     };
     for fault in cluster.report().unmet_faults().take(UNMET_MAX) {
         say(&format!(
-            "warning: the fault `{fault}` had no effect, because it met nothing; check its options, and that it comes before the request"
+            "warning: the fault `{fault}` had no effect; check its options, and that it comes before the request"
         ));
     }
     drop((control, output));
     let _ = tokio::time::timeout(END_MAX, cluster.kill_all()).await;
     served.map_err(|error| error.to_string())
+}
+
+/// Writes a result for a person to standard output.
+fn show(text: &str) {
+    write_line(&terminal::shown(text.trim_end(), std::io::stdout()));
 }
 
 fn write_line(line: &str) {

@@ -14,6 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
 use super::supervisor::{self, EXIT_SIGNAL, EXIT_TROUBLE};
+use crate::program::terminal::without_escapes;
 
 /// How much of the output is kept, and how much of it is shown.
 const KEPT_BYTES_MAX: usize = 1 << 20;
@@ -68,7 +69,7 @@ impl Output {
         while Arc::strong_count(kept) > 1 && began.elapsed() < REST_MAX {
             sleep(INTERVAL_MIN).await;
         }
-        String::from_utf8_lossy(kept.lock().make_contiguous()).into_owned()
+        without_escapes(&String::from_utf8_lossy(kept.lock().make_contiguous()))
     }
 
     fn read(

@@ -1,6 +1,6 @@
 //! Sends an action to the HTTP API of a test cluster, for `kvorum test-cluster kill-leader`.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
@@ -10,15 +10,16 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use super::api::FAILED;
-use super::{Report, write_line};
+use super::{Report, show};
+use crate::program::terminal;
 
 /// The variable with the address of the cluster.
 pub(crate) const VARIABLE: &str = "KVORUM_TEST_CLUSTER";
 /// Requests that are no actions: their names and what they do.
 pub(crate) const QUESTIONS: [(&str, &str); 4] = [
     ("members", "shows the members"),
-    ("leader", "waits for a leader that a majority follows, and shows it"),
-    ("report", "shows what has happened so far, or writes it to --report"),
+    ("leader", "waits for a leader, and shows it"),
+    ("report", "shows what has happened so far"),
     ("start", "begins the faults of `run --start request`"),
 ];
 /// How long an answer may take. Actions that cannot take effect fail earlier.
@@ -43,7 +44,49 @@ pub(crate) fn send(control: &str, text: &str) -> Result<String, String> {
             format!("POST /{}?{}", words.join("/"), options.join("&"))
         }
     };
-    Ok(ask(control, &request, "", Some(ANSWER_MAX))?.1)
+    let answer = ask(control, &request, "", Some(ANSWER_MAX))?.1;
+    let done = (!request.starts_with("GET"))
+        .then(|| text.split(' ').filter(|word| !word.contains('=')).collect::<Vec<_>>().join(" "));
+    Ok(match serde_json::from_str(&answer) {
+        Ok(answer) if io::stdout().is_terminal() => {
+            terminal::shown(&sentences(done, &answer), io::stdout())
+        }
+        _ => answer,
+    })
+}
+
+/// An answer in words. `done` is its action.
+fn sentences(done: Option<String>, answer: &Value) -> String {
+    let text = |object: &Value, name| {
+        object.get(name).and_then(Value::as_str).unwrap_or_default().to_owned()
+    };
+    let list = |object: &Value, name| object.get(name).and_then(Value::as_array).cloned();
+    let joined = |texts: Vec<Value>, between| {
+        Vec::from_iter(texts.iter().filter_map(Value::as_str)).join(between)
+    };
+    if let Some(endpoints) = list(answer, "endpoints") {
+        return format!("The endpoints of this client are {}\n", joined(endpoints, ","));
+    }
+    let members =
+        list(answer, "members").unwrap_or_else(|| vec![answer.clone()]).into_iter().map(|member| {
+            let state = if member.get("is_leader") == Some(&true.into()) {
+                "the leader".to_owned()
+            } else {
+                text(&member, "state")
+            };
+            let faults = list(&member, "faults").filter(|faults| !faults.is_empty());
+            let faults =
+                faults.map(|faults| format!(" ({})", joined(faults, ", "))).unwrap_or_default();
+            let place = if done.is_none() {
+                format!(" Its client URL is {}\n", text(&member, "client_url"))
+            } else {
+                " ".to_owned()
+            };
+            format!("{} is {state}{faults}.{place}", text(&member, "name"))
+        });
+    let members: String = members.collect();
+    let done = done.map(|action| format!("The action `{action}` is done. ")).unwrap_or_default();
+    format!("{done}{}\n", members.trim_end())
 }
 
 /// Gets the report of a cluster that runs, or runs a schedule on it. Writes the report to its file, or
@@ -64,7 +107,7 @@ pub(crate) fn report(
     let (head, report) = ask(control, &request, schedule.unwrap_or_default(), None)?;
     match file {
         Some(file) => file.write_text(&report)?,
-        None => write_line(report.trim_end()),
+        None => show(&report),
     }
     let failed = head.lines().find_map(|line| line.strip_prefix(FAILED)?.strip_prefix(": "));
     failed.map_or(Ok(()), |reason| Err(percent_decode_str(reason).decode_utf8_lossy().into_owned()))

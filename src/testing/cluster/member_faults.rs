@@ -18,8 +18,8 @@ const FULL_INSTEAD: &str = "set a small --quota-backend-bytes with Builder::conf
 const NO_LEADER_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 const HIDDEN_ERRORS: &str = "kvorum: note: this cluster hides the errors that etcd gives after a fault of a member, \
-    so a client without retries can pass. Set the option errors to etcd (--errors etcd, Builder::etcd_errors), \
-    or to kvorum to end this note\n";
+    so a client without retries can pass. To get these errors, set the option errors to etcd (--errors etcd, \
+    Builder::etcd_errors). To turn off this note, set it to kvorum\n";
 
 impl Cluster {
     /// Called for each fault of a member. A test shows no log, and hides `eprint!` if it passes.

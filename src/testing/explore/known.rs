@@ -20,7 +20,7 @@ use crate::testing::error::Error;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-const HEAD: &str = "# For `kvorum test-cluster explore`. It tries each `failed` plan first, and reports no symptom after `accept`.\n";
+const HEAD: &str = "# For `kvorum test-cluster explore`. It tries each `failed` plan first, and reports no bug after `accept`.\n";
 
 #[derive(Default)]
 pub(super) struct Known {
@@ -71,7 +71,7 @@ impl Known {
                     if !kinds.iter().any(|known| matches(&kind, known)) {
                         return Err(format!(
                             "line {number}: {}",
-                            unknown("kind of symptoms", &kind, &kinds)
+                            unknown("kind of bug", &kind, &kinds)
                         ));
                     }
                     known.accepted.push((kind, unquoted(subject).to_owned(), is_exact));

@@ -28,10 +28,10 @@ impl Verdict {
             Verdict::PassedOn => ("passed-on", "undecided"),
             Verdict::Accepted => ("accepted", "accepted"),
             Verdict::NotRepeated => ("not-repeated", "not repeated"),
-            Verdict::Reported(_) => ("reported", "reported"),
-            Verdict::MetNothing => ("met-nothing", "met nothing"),
+            Verdict::Reported(_) => ("reported", "with a bug"),
+            Verdict::MetNothing => ("met-nothing", "without effect"),
             Verdict::Trouble => ("trouble", "could not run"),
-            Verdict::Left => ("left", "left"),
+            Verdict::Left => ("left", "not tried"),
             Verdict::Noted => ("noted", "with a note"),
         }
     }
@@ -96,7 +96,7 @@ impl Exploration {
     }
 
     fn text_of(&self, index: usize, report: &Report) -> String {
-        text(&format!("report {}: {}", index + 1, report.title()), self.parts(index, report))
+        text(&format!("bug {}: {}", index + 1, report.title()), self.parts(index, report))
     }
 
     /// Says that plans are left.
@@ -113,12 +113,13 @@ impl Exploration {
         let found = match self.reports.len() {
             0 if self.tried() == 0 => "nothing was tested".to_owned(),
             0 if self.has_failed() => {
-                "no bug was found, but --strict allows no plan that is undecided or left".to_owned()
+                "no bug was found, but --strict allows no plan that is undecided or not tried"
+                    .to_owned()
             }
             0 if self.undecided.is_empty() => "no bug was found".to_owned(),
             0 => "no bug was found, but read how the undecided runs have failed".to_owned(),
-            1 => "1 report".to_owned(),
-            count => format!("{count} reports"),
+            1 => "1 bug was found".to_owned(),
+            count => format!("{count} bugs were found"),
         };
         let count = |like: Verdict| self.count(|verdict| verdict.names() == like.names());
         let kinds = [
@@ -135,7 +136,7 @@ impl Exploration {
             .map(|kind| format!("{} {}", count(kind), kind.names().1));
         let kinds = kinds.collect::<Vec<_>>().join(", ");
         format!(
-            "{found}. Plans: {} tried{}, {} met nothing, {}{} left. Runs: {} in {:.1} s",
+            "{found}. Plans: {} tried{}, {} without effect, {}{} not tried. Runs: {} in {:.1} s",
             self.tried(),
             if kinds.is_empty() { kinds } else { format!(" ({kinds})") },
             count(Verdict::MetNothing),
@@ -235,7 +236,7 @@ impl Exploration {
             let parts = parts.into_iter().skip(1).take(1).chain(rest);
             let (number, title) = (index + 1, escaped(&report.title()));
             body += &format!(
-                "<h2 id=\"report-{number}\">Report {number}: {title}</h2>\n{}{}",
+                "<h2 id=\"report-{number}\">Bug {number}: {title}</h2>\n{}{}",
                 side_by_side(report),
                 list(parts)
             );
@@ -246,7 +247,7 @@ impl Exploration {
         let row = |(schedule, verdict): &(String, Verdict)| {
             let result = match verdict {
                 Verdict::Reported(index) => {
-                    format!("<a class=\"bad\" href=\"#report-{0}\">report {0}</a>", index + 1)
+                    format!("<a class=\"bad\" href=\"#report-{0}\">bug {0}</a>", index + 1)
                 }
                 _ if !verdict.is_tried() => {
                     format!("<span class=\"quiet\">{}</span>", verdict.names().1)

@@ -57,7 +57,7 @@ impl Results {
         match self.plans.len() {
             0 => "recording clean runs".to_owned(),
             all => format!(
-                "{} of {all} plans, reports: {}",
+                "{} of {all} plans, bugs: {}",
                 all - self.left().count(),
                 self.all.reports.len()
             ),

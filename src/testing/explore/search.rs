@@ -110,7 +110,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
             // A fix often changes the requests of a program.
             kinds = [plan.fault.kind()].into();
             self.warn(format!(
-                "`{}` met no request, so all plans with {} were tried instead",
+                "`{}` affected no request, so all plans with {} were tried instead",
                 plan.schedule,
                 plan.fault.kind()
             ));
@@ -143,7 +143,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
             verdict => verdict,
         };
         let verdict = verdict.unwrap_or_else(|error| {
-            self.say(&format!("`{}` could not be tried: {error}", plan.schedule));
+            self.say(&format!("note: `{}` could not be tried: {error}", plan.schedule));
             Verdict::Trouble
         });
         self.results.borrow_mut().set(place, verdict, began.elapsed() / self.parallel.get() as u32);
@@ -175,7 +175,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
                 Err(_) if self.explorer.parallel > 1 => {
                     runs.push(clean(self.run(None, false, limit).await?, runs.len())?);
                     if self.parallel.replace(1) > 1 {
-                        self.say("the test failed beside other runs of it, so they run one after the other");
+                        self.say("note: the test fails while another copy of it runs, so the runs happen one after the other");
                     }
                 }
                 run => runs.push(run?),
@@ -258,7 +258,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         let is_patient =
             !met.call.has_given_up() && first.calls.iter().all(|call| call.deadline.is_none());
         if plan.fault == Fault::Silence && is_patient && !self.is_patient.replace(true) {
-            self.say("the client has no deadline below 7 s, so the other plans with hold-response are left out");
+            self.say("note: the client has no deadline below 7 s, so the other plans with hold-response are left out");
         }
         let judged = |run: &Trial, met| judge(&self.baseline.borrow(), plan.fault, run, met);
         let judgement = judged(&first, met);

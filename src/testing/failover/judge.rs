@@ -150,7 +150,7 @@ impl Reader for Judge {
                 if !had_begun || cluster.works_since.is_some_and(|since| since + *took <= now) =>
             {
                 self.probes.record(now, *took, failure.as_deref());
-                // A later probe that is slow has met a busy machine.
+                // A probe is slow if it takes three times longer than usual. If that happens only later, the machine is busy.
                 let follows = now
                     <= self.probes.trouble.max(cluster.works_since.unwrap_or_default())
                         + CALM

@@ -119,10 +119,13 @@ impl Failover {
             if scenarios.is_empty() {
                 return Err(Error::Untested(format!("{reason}; choose other --faults")));
             }
-            (self.say)(reason);
+            (self.say)(&format!("note: {reason}"));
         }
         let left = RefCell::new(BTreeSet::from_iter(scenarios.iter().copied()));
-        let outcomes = stream::iter(&scenarios).map(|like| Box::pin(runner.next(*like, &left)));
+        let outcomes = stream::iter((1..).zip(&scenarios)).map(|(number, like)| {
+            (self.say)(&format!("scenario {number} of {}: {}", scenarios.len(), like.title()));
+            Box::pin(runner.next(*like, &left))
+        });
         let outcomes: Vec<_> = outcomes.buffer_unordered(self.parallel).collect().await;
         let mut outcomes = outcomes.into_iter().collect::<Result<Vec<_>, _>>()?;
         outcomes.sort_by_key(|outcome| outcome.scenario);
@@ -204,7 +207,8 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
         }
     }
 
-    /// Repeats the scenarios that are undecided, and those that have failed, until their cause has occurred twice.
+    /// Repeats the scenarios that are undecided, and those that have failed, until their cause has occurred twice. Two
+    /// scenarios that share a [sure](Cause::is_sure) cause need no repetition.
     async fn confirm(&self, outcomes: &mut [Outcome]) -> Result<(), Error> {
         let mut sure = Vec::from_iter(outcomes.iter().filter_map(|one| match &one.verdict {
             Verdict::Failed(cause) if cause.is_sure() => Some(cause.kind()),

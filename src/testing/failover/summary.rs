@@ -261,6 +261,8 @@ impl fmt::Display for Summary {
             if let Some(((_, command), sentences)) = parts.split_last() {
                 writeln!(f, "\n{}: {}", outcome.scenario.name, outcome.word())?;
                 for (label, text) in sentences {
+                    // As in the output of `run`. JSON has the released name.
+                    let label = if *label == "fix" { "hint" } else { label };
                     let first = format!("  {:8}", format!("{label}:"));
                     f.write_str(&wrapped(&first, first.len(), text))?;
                 }

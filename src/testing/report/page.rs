@@ -96,7 +96,7 @@ fn summary(timeline: &Timeline) -> String {
 fn actions(timeline: &Timeline) -> String {
     let kinds: Vec<String> =
         timeline.kinds().map(|kind| format!("{} unavailable", capitalized(kind))).collect();
-    let titles = ["#No.", "#Time", "#UTC", "Action", "What it met"]
+    let titles = ["#No.", "#Time", "#UTC", "Action", "What it affected"]
         .into_iter()
         .chain(kinds.iter().map(String::as_str));
     let rows = timeline.actions().iter().enumerate().map(|(index, action)| {

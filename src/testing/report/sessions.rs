@@ -46,7 +46,7 @@ pub(super) fn text(timeline: &Timeline) -> String {
         let fault =
             one.fault.as_ref().map(|fault| format!(", after `{fault}`")).unwrap_or_default();
         let times = if one.count > 1 { format!(" ({} times)", one.count) } else { String::new() };
-        text.push_str(&format!("finding {} at {}{fault}{times}:\n", one.kind, seconds(one.at)));
+        text.push_str(&format!("bug {} at {}{fault}{times}:\n", one.kind, seconds(one.at)));
         text.push_str(&format!("  client {} {}.\n  hint: {}.\n", one.client, one.text, one.fix));
     }
     for client in timeline.clients() {
@@ -71,8 +71,8 @@ pub(super) fn faults(timeline: &Timeline) -> String {
         }
     }
     let lines = all.iter().take(TEXT_LINES_MAX).map(|(action, times, met)| match times {
-        1 => format!("fault `{action}` met {met}\n"),
-        _ => format!("fault `{action}`, {times} times, met {met}\n"),
+        1 => format!("fault `{action}` affected {met}\n"),
+        _ => format!("fault `{action}`, {times} times, affected {met}\n"),
     });
     let more = all
         .len()
@@ -115,7 +115,7 @@ pub(super) fn findings(timeline: &Timeline) -> String {
         rows.collect(),
     ) {
         table if table.is_empty() => table,
-        table => format!("<h2>Findings</h2>\n{table}"),
+        table => format!("<h2>Bugs</h2>\n{table}"),
     }
 }
 

@@ -24,8 +24,8 @@ type Bug = (&'static str, &'static str, &'static str, &'static str);
 const IN_GO: &[Bug] = &[
     ("lock-without-fencing", "1", "hold-renewals", "has written after holder"),
     ("lost-session", "1", "hold-renewals", "has not been registered for"),
-    ("watch-from-now", "1", "cancel-watch", "finding watch-gap"),
-    ("watch-compacted", "1", "compact", "finding watch-gap"),
+    ("watch-from-now", "1", "cancel-watch", "bug watch-gap"),
+    ("watch-compacted", "1", "compact", "bug watch-gap"),
     ("watch-without-leader", "3", "isolate", "on a member without a leader"),
 ];
 
@@ -46,7 +46,7 @@ fn run_exposes_the_bugs_in_go_and_their_twins_pass() {
         &[program.into(), "watch-compacted".into()],
         "compact",
         "--seconds=2",
-        "report 1: watch-gap jobs/",
+        "bug 1: watch-gap jobs/",
     );
 }
 

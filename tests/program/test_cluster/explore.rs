@@ -202,7 +202,7 @@ fn a_failed_read_reaches_a_program_with_the_go_client() {
         etcdctl.display()
     );
     let output = with_script("explore", directory.path(), &["--faults=fail-request"], &script);
-    assert!(text(&output.stdout).contains("report 1: wrong-answer range a"), "{output:?}");
+    assert!(text(&output.stdout).contains("bug 1: wrong-answer range a"), "{output:?}");
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn etcd_confirms_a_report() {
         COUNTER,
     );
     assert!(
-        output.status.code() == Some(1) && text(&output.stdout).contains("(2 reported)"),
+        output.status.code() == Some(1) && text(&output.stdout).contains("(2 with a bug)"),
         "{output:?}"
     );
 }

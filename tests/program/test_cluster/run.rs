@@ -88,22 +88,22 @@ fn the_exit_code_tells_whether_the_command_was_tested() {
             &["--schedule=at 0s: lose-response prefix=b"][..],
             "ctl put a 1",
             125,
-            "`lose-response prefix=b` met nothing",
+            "`lose-response prefix=b` affected nothing",
         ),
         (
             &["--schedule=at 0s: lose-response prefix=b prefix=a"],
             "! ctl put a 1",
             0,
-            "met put \"a\"",
+            "affected put \"a\"",
         ),
         (&[], "true", 125, "sent no request"),
         (
             &["--members=3", "--start=request"],
             &refused("m1"),
             3,
-            "`kill m1` met new connections of client command to m1",
+            "`kill m1` affected new connections of client command to m1",
         ),
-        (&["--members=3", "--start=request"], &refused("m2"), 125, "`kill m2` met nothing"),
+        (&["--members=3", "--start=request"], &refused("m2"), 125, "`kill m2` affected nothing"),
         (&["--seed=0", "--check=\"$KVORUM\" etcdctl put a 1"], "true", 125, "sent no request"),
         (
             &["--ready=true", "--duration=1s", "--quiet-time=0s", "--faults=kill"],
@@ -117,7 +117,12 @@ fn the_exit_code_tells_whether_the_command_was_tested() {
             125,
             "ran for 100ms",
         ),
-        (&["--schedule=at 0s: compact"], "ctl put a 1; sleep 0.5", 125, "`compact` met nothing"),
+        (
+            &["--schedule=at 0s: compact"],
+            "ctl put a 1; sleep 0.5",
+            125,
+            "`compact` affected nothing",
+        ),
         (
             &["--schedule=at write 1: kill all, after 2s restart all; end at 0s"],
             "until ctl put a 1; do :; done",
@@ -132,7 +137,7 @@ fn the_exit_code_tells_whether_the_command_was_tested() {
         ),
         (&["--member-flags=--log-level=debug"], "true", 125, "for a whole process"),
         (&["--timeout=100ms", "--quiet-time=0s"], "sleep 600", 124, "within --timeout"),
-        (&["--start=request"], locked, 0, "finding former-lock-holder"),
+        (&["--start=request"], locked, 0, "bug former-lock-holder"),
         (&["--start=request", "--strict"], locked, 1, "--strict allows no findings"),
         (
             &["--members=2", "--member-flags=--listen-metrics-urls=http://127.0.0.1:1"],
@@ -154,7 +159,7 @@ fn the_exit_code_tells_whether_the_command_was_tested() {
             &["--schedule=at 0s: kill all"],
             "ctl get a || :; act quiet; ctl get a",
             0,
-            "fault `kill all` met",
+            "fault `kill all` affected",
         ),
     ] {
         let output = run(directory.path(), &[&["--members=1"], flags].concat(), script);
@@ -360,7 +365,7 @@ fn a_server_with_test_members_loses_its_leader_behind_one_url() {
         .unwrap();
     // No API server gets ready, so the schedule does not begin, and only the script causes a fault.
     let below_run = run(directory.path(), &["--schedule=at 0s: kill all"], script);
-    assert!(text(&below_run.stderr).contains("fault `kill leader` met"), "{below_run:?}");
+    assert!(text(&below_run.stderr).contains("fault `kill leader` affected"), "{below_run:?}");
     for output in [alone, below_run] {
         assert!(
             output.status.success() && text(&output.stdout).matches("kept").count() == 3,

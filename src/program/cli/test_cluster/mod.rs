@@ -1,192 +1,32 @@
 //! `kvorum test-cluster`: starts a cluster for tests, or applies an action to one that runs.
 
+mod help;
 mod runs;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvorum::config::{Config, LogLevel, decode_text, parse_duration};
-use kvorum::testing::failover::Scenario;
-use kvorum::testing::schedule::Faults;
-use kvorum::testing::{Action, Builder, Cluster, Error, Explorer, MEMBERS_MAX, Schedule, Selector};
+
+use kvorum::testing::{Action, Builder, Cluster, Error, MEMBERS_MAX, Schedule, Selector};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::Failure;
-use super::arguments::{
-    self, Arguments, Flag, did_you_mean, duration, items, list, string, switch, uint,
+pub(crate) use self::help::FLAGS;
+use self::help::{
+    COMMANDS, CONTROL, OF_ACTION, OF_EXPLORE, OF_FAILOVER, OF_RUN, OF_SCHEDULE, OF_START, OUTPUT,
 };
-use super::help::{Rows, columns};
+use super::Failure;
+use super::arguments::{self, Arguments, Flag, did_you_mean, flags_len, items};
+use super::help::Rows;
 use crate::program::failure::EXIT_ERROR;
 use crate::program::test_cluster::refuse_web_pages;
 use crate::program::test_cluster::{self, Options, Report, request, supervisor};
 
 const LOG_LEVELS: [LogLevel; 4] =
     [LogLevel::Debug, LogLevel::Info, LogLevel::Warn, LogLevel::Error];
-
-pub(crate) const FLAGS: &[Flag] = &[
-    uint("members", "3", "number of members; default of explore: 1"),
-    string(
-        "program",
-        "",
-        "run each member as a process of this program, such as etcd, instead of kvorum in one process",
-    ),
-    string(
-        "errors",
-        "",
-        "etcd: requests that meet a change of leader fail as in etcd (default of run); kvorum: they are repeated",
-    ),
-    list(
-        "member-flags",
-        "",
-        "flags for each member, such as \"--quota-backend-bytes=1000000 --max-txn-ops=10\"",
-    ),
-    list(
-        "client-ports",
-        "",
-        "ports for the first members, such as 2379,22379,32379, instead of free ones",
-    ),
-    switch(
-        "tls",
-        "serve clients with generated certificates, and write their paths with the addresses",
-    ),
-    string("root-password", "", "add the user root with this password, and enable authentication"),
-    string(
-        "output",
-        "",
-        "write the addresses to this file when the cluster is ready, instead of to standard output",
-    ),
-    string(
-        "log-level",
-        "error",
-        "least level of the members' log on standard error: debug, info, warn or error",
-    ),
-    string(
-        "save-traces",
-        "",
-        "write all that happens on each cluster to a file in this directory, for a bug report about a verdict",
-    ),
-    string(
-        "schedule",
-        "",
-        "faults to cause, such as \"every 10s for 1m: kill leader, after 2s restart all\", or a file or pipe with them; default of run: a random mix; for explore: the only plan to try",
-    ),
-    list(
-        "report",
-        "",
-        "write the report to these files, as .html, .json or .xml (JUnit); without explore and failover also as .svg, instead of a table to standard output",
-    ),
-    string(
-        "control",
-        "",
-        "for an action or a schedule: the URL of a running cluster's HTTP API, or the file of its --output; default $KVORUM_TEST_CLUSTER",
-    ),
-    duration(
-        "max-unavailable",
-        "",
-        "fail if writes or reads are unavailable for longer during the schedule",
-    ),
-    uint("runs", "1", "for run: try so many seeds, until the command fails"),
-    uint(
-        "seed",
-        "",
-        "for run: the seed of the first run; default: that of --schedule, or a random one",
-    ),
-    string(
-        "start",
-        "first-request",
-        "for run and explore: when faults begin. first-request: with the command's first request; request: after `kvorum test-cluster start`",
-    ),
-    list(
-        "faults",
-        "",
-        "for run, explore and failover: the kinds of faults, such as requests,kill, or changes of the default, such as -pause,+expire-lease",
-    ),
-    switch(
-        "strict",
-        "for run: fail if there is a finding; for explore: fail if a run is undecided or a plan is left",
-    ),
-    switch("shrink", "for run: after a failure, find the few actions that repeat it"),
-    uint(
-        "parallel",
-        "1",
-        "for run, explore and failover: so many runs at a time; only the end of a failed run's output is shown then; default of explore: two for each processor",
-    ),
-    duration(
-        "timeout",
-        "",
-        "for run: after this time, end the faults, and fail if the command still runs after --quiet-time; for explore: a run hangs after this time; for failover: the time for the service to start, by default 2m",
-    ),
-    duration(
-        "duration",
-        "",
-        "for run: the command is a service; end the faults after this time, and stop it after --quiet-time",
-    ),
-    duration("quiet-time", "15s", "for run: the time without faults after --duration or --timeout"),
-    string(
-        "ready",
-        "",
-        "for run and failover: a shell command that is repeated until it succeeds; then faults begin",
-    ),
-    string(
-        "check",
-        "",
-        "for run and explore: a shell command that checks the result after the faults have ended",
-    ),
-    list(
-        "clients",
-        "command",
-        "for run, explore and failover: start the command once for each of these names, each as a client of its own",
-    ),
-    string(
-        "endpoints-variable",
-        "ETCDCTL_ENDPOINTS",
-        "for run, explore and failover: the variable in which the command gets its endpoints; empty for none",
-    ),
-    string(
-        "probe",
-        "",
-        "for failover: a shell command that uses the service from end to end; it is repeated all the time",
-    ),
-    duration("within", "30s", "for failover: the time that the service has to recover"),
-    switch(
-        "supervised",
-        "for failover: start the service again when it exits, as a supervisor does",
-    ),
-    duration("budget", "5m", "for explore: begin no plan after this time"),
-    string(
-        "known",
-        "",
-        "for explore: the file with accepted symptoms and earlier failures; default: kvorum-explore.txt, if it exists",
-    ),
-    list(Selector::OPTIONS[0].0, "", Selector::OPTIONS[0].1),
-    list(Selector::OPTIONS[1].0, "", Selector::OPTIONS[1].1),
-    list(Selector::OPTIONS[2].0, "", Selector::OPTIONS[2].1),
-    string(Selector::OPTIONS[3].0, "", Selector::OPTIONS[3].1),
-    string(Selector::OPTIONS[4].0, "", Selector::OPTIONS[4].1),
-];
-
-/// The flags that shape a new cluster.
-const OF_START: [&str; 9] = [
-    "members",
-    "client-ports",
-    "program",
-    "errors",
-    "member-flags",
-    "tls",
-    "root-password",
-    "log-level",
-    "save-traces",
-];
-const OF_SCHEDULE: [&str; 3] = ["schedule", "report", "max-unavailable"];
-/// The flags of all three commands that run a program, and those that each one adds.
-const OF_COMMAND: [&str; 5] = ["faults", "parallel", "timeout", "clients", "endpoints-variable"];
-const OF_RUN: [&str; 9] =
-    ["runs", "seed", "start", "strict", "shrink", "duration", "quiet-time", "ready", "check"];
-const OF_EXPLORE: [&str; 5] = ["strict", "start", "check", "budget", "known"];
-const OF_FAILOVER: [&str; 4] = ["ready", "probe", "within", "supervised"];
 
 /// What follows the start of a cluster.
 #[derive(Clone, Copy, PartialEq)]
@@ -208,8 +48,7 @@ const SCHEDULE_BYTES_MAX: u64 = 4 << 20;
 pub(crate) fn explain(arguments: &[OsString], failure: Failure) -> Failure {
     let is = |name: &str| arguments.first().is_some_and(|word| word == name);
     let is_run = is("run") || is("explore") || is("failover");
-    let parse =
-        || arguments::parse(&[(FLAGS, "")], &String::new, arguments.iter().cloned(), &|_| None);
+    let parse = || arguments::parse(FLAGS, &String::new, arguments.iter().cloned(), &|_| None);
     match failure.message.lines().next() {
         Some(first) if is_run && !arguments.contains(&"--".into()) && parse().is_err() => {
             Failure::usage(format!("{first}; write -- before the command"))
@@ -222,44 +61,29 @@ pub(crate) fn explain(arguments: &[OsString], failure: Failure) -> Failure {
     }
 }
 
-/// The end of the help text, with all actions.
-pub(crate) fn more_help() -> String {
-    let groups = |kinds: &[(&'static str, &'static str)]| {
-        let mut groups = BTreeMap::<_, Vec<_>>::new();
-        kinds.iter().for_each(|(kind, group)| groups.entry(*group).or_default().push(*kind));
-        columns(groups.iter().map(|(group, kinds)| (*group, kinds.join(", "))))
-    };
-    format!(
-        "A cluster ends with the process that started it.\n\n\
-         run gives COMMAND the variables ETCDCTL_ENDPOINTS and KVORUM_TEST_CLUSTER,\n\
-         causes faults while it runs, and exits with its exit code. It exits with 124\n\
-         after --timeout, and with 125 if no fault met COMMAND or kvorum had trouble.\n\n\
-         explore runs COMMAND without faults, and then with one fault at one request in\n\
-         each run. It exits with 1 if a run crashes, hangs, gives a wrong answer or\n\
-         leaves wrong data, and with 125 if it could test nothing.\n\n\
-         failover runs the service COMMAND while the leader is killed, paused or cut off\n\
-         and stays so. It exits with 1 if the service does not recover, and with 125 if\n\
-         it could not be judged.\n\n\
-         Groups and kinds of --faults for run (the default has all but operator):\n{}\n\
-         For explore (the default has all but command):\n{}\n\
-         For failover (the default has all):\n{}\n\
-         Actions (MEMBER is leader, follower, m1, m2, … or all; OPTIONS are the flags\n\
-         from --prefix to --probability):\n{}",
-        columns(Faults::groups().into_iter().map(|(group, kinds)| (group, kinds.join(", ")))),
-        groups(&Explorer::FAULTS),
-        groups(&Scenario::names()),
-        columns(request::QUESTIONS.iter().copied().chain(Action::explanations()))
-    )
+/// Whether this word of `kvorum test-cluster` is a command that tests a program.
+pub(crate) fn is_command(word: &str) -> bool {
+    COMMANDS.iter().any(|(name, ..)| *name == word)
+}
+
+/// The words that name the command with these arguments, and its help text.
+pub(crate) fn help(arguments: &[OsString]) -> (String, String) {
+    let word = arguments.get(flags_len(arguments, &|| FLAGS.iter().flat_map(|(flags, _)| *flags)));
+    match COMMANDS
+        .into_iter()
+        .find(|(name, ..)| word.is_some_and(|word| word.eq_ignore_ascii_case(name)))
+    {
+        Some((name, mode, _)) => (format!("test-cluster {name}"), help::of(mode)),
+        None => ("test-cluster".to_owned(), help::of(Mode::Serve)),
+    }
 }
 
 /// The names of actions and questions with their help texts, for shell completion.
 pub(crate) fn words() -> Rows {
     let actions = Action::explanations()
         .map(|(syntax, what)| (syntax.split(' ').next().unwrap_or_default(), what));
-    let run = ("run", "runs a command on a cluster with faults");
-    let explore = ("explore", "tries one fault at each request of a command");
-    let failover = ("failover", "tells whether a service survives the loss of the leader");
-    request::QUESTIONS.into_iter().chain([run, explore, failover]).chain(actions).collect()
+    let commands = COMMANDS.map(|(name, _, text)| (name, text));
+    request::QUESTIONS.into_iter().chain(commands).chain(actions).collect()
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
@@ -271,40 +95,31 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let is = |name: &str| words.first().is_some_and(|word| word.eq_ignore_ascii_case(name));
     // A schedule is for a new cluster only if no running one is meant.
     let is_for_running = || {
-        let is_new = OF_START.iter().chain(&["output"]).any(|flag| arguments.given.contains(flag));
+        let is_new = first_given(arguments, &[OF_START, OUTPUT]).is_some();
         arguments.given.contains("control")
             || arguments.given.contains("schedule") && !is_new && request::is_running(control)
     };
     if is(supervisor::WORD) {
         supervisor::run(arguments.positional.get(1..).unwrap_or_default())?;
     } else if is("run") {
-        only(arguments, &[&OF_START, &OF_SCHEDULE, &OF_COMMAND, &OF_RUN], "`run`")?;
+        only(arguments, &[OF_START, OF_SCHEDULE, OF_RUN], "`run`")?;
         start(arguments, Mode::Run)?;
     } else if is("explore") {
-        only(
-            arguments,
-            &[&OF_START, &["schedule", "report"], &OF_COMMAND, &OF_EXPLORE],
-            "`explore`",
-        )?;
+        only(arguments, &[OF_START, OF_EXPLORE], "`explore`")?;
         start(arguments, Mode::Explore)?;
     } else if is("failover") {
         // It has three members, with etcd's errors.
-        let of_start = Vec::from_iter(
-            OF_START.into_iter().filter(|flag| !["members", "errors"].contains(flag)),
-        );
-        only(arguments, &[&of_start, &["report"], &OF_COMMAND, &OF_FAILOVER], "`failover`")?;
+        let (_, of_start) = OF_START.split_at(2);
+        only(arguments, &[of_start, OF_FAILOVER], "`failover`")?;
         start(arguments, Mode::Failover)?;
     } else if arguments.before_dashes == Some(0)
-        && [&OF_COMMAND[..], &OF_RUN, &OF_EXPLORE, &OF_FAILOVER]
-            .concat()
-            .iter()
-            .any(|flag| arguments.given.contains(flag))
+        && only(arguments, &[OF_START, OUTPUT, OF_SCHEDULE, CONTROL, OF_ACTION], "").is_err()
     {
         return Err(Failure::usage(
             "`run`, `explore` or `failover` is missing; write `kvorum test-cluster run [flags] -- COMMAND`",
         ));
     } else if is("report") && words.len() == 1 {
-        only(arguments, &[&["control", "report"]], "a report")?;
+        only(arguments, &[CONTROL, &[help::REPORT]], "a report")?;
         let files = reports(arguments)?;
         for file in files.iter().map(Some).chain(files.is_empty().then_some(None)) {
             request::report(control, None, file, None).map_err(Failure::new)?;
@@ -312,17 +127,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     } else if !words.is_empty() {
         let options = Selector::OPTIONS.map(|(name, _)| name);
         let mut text = words.join(" ");
-        if let Some(flag) = OF_START
-            .iter()
-            .chain(&["output"])
-            .chain(&OF_SCHEDULE)
-            .find(|flag| arguments.given.contains(*flag))
-        {
+        if let Some(flag) = first_given(arguments, &[OF_START, OUTPUT, OF_SCHEDULE]) {
             return Err(Failure::usage(format!(
                 "--{flag} is for the start of a cluster, and {text:?} is for one that runs; remove one of them",
             )));
         }
-        only(arguments, &[&["control"], &options], "an action")?;
+        only(arguments, &[CONTROL, OF_ACTION], "an action")?;
         for (name, value) in options.iter().filter_map(|name| Some((name, arguments.given(name)?)))
         {
             // The comma of a probability is a decimal one.
@@ -333,7 +143,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         }
         return request::send(control, &text).map_err(Failure::new);
     } else if is_for_running() {
-        only(arguments, &[&["control"], &OF_SCHEDULE], "the running cluster of --control")?;
+        only(arguments, &[CONTROL, OF_SCHEDULE], "the running cluster of --control")?;
         let missing =
             || Failure::usage("--control is for a cluster that runs; add an action or --schedule");
         let schedule = schedule(arguments.given("schedule").ok_or_else(missing)?, None)?;
@@ -346,12 +156,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         request::report(control, Some(&schedule.to_string()), files.first(), limit)
             .map_err(Failure::new)?;
     } else {
-        only(
-            arguments,
-            &[&OF_START, &["output"], &OF_SCHEDULE],
-            "the start of a cluster without `run`",
-        )?;
-        if let Some(flag) = OF_SCHEDULE.iter().find(|flag| !arguments.get(flag).is_empty())
+        only(arguments, &[OF_START, OUTPUT, OF_SCHEDULE], "the start of a cluster without `run`")?;
+        if let Some(flag) = names(&[OF_SCHEDULE]).find(|flag| !arguments.get(flag).is_empty())
             && !arguments.given.contains("schedule")
         {
             return Err(Failure::usage(format!("--{flag} needs a --schedule")));
@@ -361,10 +167,19 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     Ok(String::new())
 }
 
+fn names<'a>(groups: &'a [&[Flag]]) -> impl Iterator<Item = &'static str> + 'a {
+    groups.iter().copied().flatten().map(|flag| flag.name)
+}
+
+fn first_given(arguments: &Arguments, groups: &[&[Flag]]) -> Option<&'static str> {
+    names(groups).find(|name| arguments.given.contains(name))
+}
+
 /// Refuses the flags that are not in these groups, because they would be ignored.
-fn only(arguments: &Arguments, groups: &[&[&str]], purpose: &str) -> Result<(), Failure> {
-    match arguments.given.iter().find(|flag| !groups.concat().contains(flag)) {
-        Some(&"client") if groups.concat().contains(&"clients") => {
+fn only(arguments: &Arguments, groups: &[&[Flag]], purpose: &str) -> Result<(), Failure> {
+    let has = |flag: &str| names(groups).any(|name| name == flag);
+    match arguments.given.iter().find(|flag| !has(flag)) {
+        Some(&"client") if has("clients") => {
             Err(Failure::usage("--client is for an action; did you mean --clients?"))
         }
         Some(flag) => Err(Failure::usage(format!("--{flag} is not for {purpose}; remove it"))),

@@ -11,7 +11,8 @@ use kvorum::testing::{Builder, Exploration, Explorer, Schedule};
 use super::super::Failure;
 use super::super::arguments::{Arguments, items};
 use super::{Mode, OF_START, choice, time};
-use crate::program::test_cluster::{Explore, Report, Runs, Scenarios, say};
+use crate::program::terminal::progress;
+use crate::program::test_cluster::{Explore, Report, Runs, Scenarios};
 
 /// A random seed is below this, so that it is short.
 const SEEDS: u32 = 1_000_000;
@@ -193,7 +194,7 @@ fn failover(
         is_supervised: arguments.is_set("supervised"),
         ready,
         probe,
-        say,
+        say: progress,
     };
     let flags = same_flags(arguments, &["ready", "probe", "within", "supervised", "timeout"]);
     Ok(Scenarios {
@@ -223,8 +224,12 @@ fn reports<T: ToString>(
 
 /// The given flags of the cluster and its clients, and those of `more`, for a command that repeats a failure.
 fn same_flags(arguments: &Arguments, more: &[&str]) -> Vec<String> {
-    let flags =
-        OF_START.iter().chain(&["clients", "endpoints-variable"]).chain(more).filter_map(|name| {
+    let flags = OF_START
+        .iter()
+        .map(|flag| &flag.name)
+        .chain(&["clients", "endpoints-variable"])
+        .chain(more)
+        .filter_map(|name| {
             // Reports are often public.
             let value = if *name == "root-password" {
                 arguments.given(name).and(Some("PASSWORD"))

@@ -35,13 +35,15 @@ fn name(index: usize) -> String {
 /// Creates the nodes. They send no heartbeats, so the controller that expects those must not run.
 pub(super) async fn create(client: &Client, count: usize) -> Result<(), Error> {
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+    let version = if count > 0 { client.get("/version").await? } else { Value::Null };
+    let info = json!({ "kubeletVersion": field(&version, "/gitVersion"), "operatingSystem": "linux", "architecture": architecture });
     for index in 0..count {
         let (name, resources) =
             (name(index), json!({ "cpu": "64", "memory": "256Gi", "pods": "1000" }));
         let labels = json!({ "kubernetes.io/hostname": name, "kubernetes.io/os": "linux", "kubernetes.io/arch": architecture });
         let status = json!({
             "capacity": resources, "allocatable": resources, "conditions": conditions(&["Ready"], true),
-            "addresses": [{ "type": "InternalIP", "address": address(index) }],
+            "nodeInfo": info, "addresses": [{ "type": "InternalIP", "address": address(index) }],
         });
         let node = json!({ "metadata": { "name": name, "labels": labels }, "status": status });
         match client.send(Method::POST, "/api/v1/nodes", &node).await {

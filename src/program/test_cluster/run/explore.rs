@@ -14,7 +14,7 @@ use super::super::process::{Output, Process, command_line};
 use super::super::supervisor::Signals;
 use super::super::{Options, Report};
 use super::environment::{Environment, Slots};
-use super::{EXIT_TROUBLE, Runs, cannot_start, interrupted, publish, say, trouble};
+use super::{EXIT_TROUBLE, Runs, cannot_start, interrupted, progress, publish, trouble};
 use crate::program::failure::{EXIT_ERROR, Failure};
 
 /// The time for the set-up of a test, for its clean-up, and for `--check`, unless there is a `--timeout`.
@@ -65,7 +65,7 @@ pub(super) async fn run(
         command.checks_failures = checks_failures.get() == Some(true);
         command.set_up().await.map(|()| command)
     };
-    let explorer = explore.explorer.clone().cluster(options.builder.clone()).progress(say);
+    let explorer = explore.explorer.clone().cluster(options.builder.clone()).progress(progress);
     let explored =
         explorer.run_command(subject, async { signal.set(Some(signals.next().await)) }).await;
     let mut exploration =
@@ -86,7 +86,7 @@ pub(super) async fn run(
             Err(trouble("some plans could not run; try a smaller --parallel"))
         }
         _ => Err(Failure::with_code(
-            "no fault met the command; check --faults, --schedule and --budget",
+            "no fault affected the command; check --faults, --schedule and --budget",
             EXIT_TROUBLE,
         )),
     }

@@ -19,7 +19,7 @@ mod shrink;
 mod trial;
 
 use std::ffi::OsString;
-use std::io::{self, Write as _};
+use std::io;
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
@@ -34,8 +34,9 @@ pub(crate) use self::failover::Scenarios;
 use self::trial::{Outcome, Verdict};
 use super::process::Output;
 use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
-use super::{Options, Report, write_line};
+use super::{Options, Report, show};
 use crate::program::failure::Failure;
+use crate::program::terminal::{progress, say};
 
 /// What to run, and how often.
 pub(crate) struct Runs {
@@ -167,11 +168,11 @@ impl Runner<'_> {
             }
             (None, Some(signal)) => Err(interrupted(signal)),
             (None, None) if untested == ended => {
-                Err(trouble("nothing was tested, because no fault met the command"))
+                Err(trouble("nothing was tested, because no fault affected the command"))
             }
             (None, _) if runs.count > 1 => {
                 say(&format!(
-                    "runs that passed: {}; runs that met no fault: {untested}",
+                    "runs that passed: {}; runs that no fault affected: {untested}",
                     ended - untested
                 ));
                 Ok(())
@@ -208,11 +209,14 @@ impl Runner<'_> {
         if steps.is_empty() {
             return;
         }
-        say(&format!("repeat it with --seed {seed}, or with\n--schedule '{}'", steps.join("; ")));
+        say(&format!(
+            "to repeat the failure, add --seed {seed}, or this flag:\n--schedule '{}'",
+            steps.join("; ")
+        ));
         if self.runs.shrinks {
             shrink::shrink(self, seed, code, steps).await;
         } else if steps.len() > 1 {
-            say("--shrink finds the steps that it needs");
+            say("add --shrink to find out which of these faults cause the failure");
         }
     }
 }
@@ -228,7 +232,7 @@ fn cannot_start(error: io::Error) -> Error {
 
 /// Prints a result, and writes its reports.
 fn publish<T: ToString>(result: &T, reports: &[Report<T>]) {
-    write_line(result.to_string().trim_end());
+    show(&result.to_string());
     for report in reports {
         // The exit code is that of the test.
         report.write_text(&(report.render)(result)).unwrap_or_else(|error| say(&error));
@@ -243,11 +247,4 @@ fn interrupted(signal: Signal) -> Failure {
 /// The schedule with these steps.
 fn schedule_of(steps: &[String]) -> Option<Schedule> {
     steps.join("\n").parse().ok()
-}
-
-pub(crate) fn say(text: &str) {
-    for line in text.lines() {
-        // Standard error may be a closed pipe. Then nobody waits for the text.
-        let _ = io::stderr().write_all(format!("kvorum: {line}\n").as_bytes());
-    }
 }

@@ -355,7 +355,9 @@ impl Running<'_> {
                 let (requests, faults) = self.cluster.progress();
                 let seconds = began.elapsed().as_secs();
                 title.iter().for_each(|title| {
-                    say(&format!("{title}: {seconds} s, requests: {requests}, faults: {faults}"))
+                    // The output of the command would continue a line that stays open.
+                    let tell = if self.trial.output.is_shown { say } else { super::progress };
+                    tell(&format!("{title}: {seconds} s, requests: {requests}, faults: {faults}"));
                 });
             }
         };

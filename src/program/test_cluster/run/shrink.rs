@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 
 use super::super::process::Output;
 use super::trial::Verdict;
-use super::{Runner, Trial, say, schedule_of};
+use super::{Runner, Trial, progress, say, schedule_of};
 
 /// The most runs of the search.
 const RUNS_MAX: usize = 100;
@@ -61,7 +61,7 @@ pub(super) async fn shrink(runner: &Runner<'_>, seed: u64, code: u8, steps: Step
             return false;
         }
         runs.set(runs.get() + 1);
-        say(&format!(
+        progress(&format!(
             "  run {} {} with {shown}",
             runs.get(),
             if has_failed { "fails" } else { "does not fail" }

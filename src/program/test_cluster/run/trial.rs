@@ -106,16 +106,17 @@ impl Trial<'_> {
             _ if code != 0 => return Verdict::Failed(code),
             Some(failed) => (Verdict::Failed(EXIT_TROUBLE), failed),
             None if !timeline.verdict().has_passed => return Verdict::Failed(1),
-            None if runs.is_strict && findings > 0 => {
-                (Verdict::Failed(1), format!("{reason}, but --strict allows no findings"))
-            }
+            None if runs.is_strict && findings > 0 => (
+                Verdict::Failed(1),
+                format!("{reason}, but kvorum has seen a bug, which --strict does not allow"),
+            ),
             None if has_client && timeline.has_met_clients()
                 || self.schedule.as_ref().is_some_and(|it| !it.has_faults()) =>
             {
                 return Verdict::Passed;
             }
             None if has_client && faults > 0 => {
-                (Verdict::Untested, format!("{reason}, and no fault met it"))
+                (Verdict::Untested, format!("{reason}, and no fault affected it"))
             }
             None => (Verdict::Untested, reason),
         };

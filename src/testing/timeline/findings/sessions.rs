@@ -182,7 +182,7 @@ impl Sessions {
                 .map_or_else(|| format!("{lease:x}").into(), |key| Bytes::copy_from_slice(key));
             let cause = dead.end.clone().unwrap_or_else(|| told.clone());
             self.missing = None;
-            // Some libraries replace a lease only at its next renewal.
+            // Some libraries replace a lease only at its next renewal, so a client gets twice the usual time.
             self.used = Some((cause, name));
             if let Some((cause, key)) =
                 self.used.take_if(|_| context.has_had(2 * REPAIR_TIME, &told))

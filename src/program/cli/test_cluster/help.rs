@@ -1,0 +1,202 @@
+//! The flags of `kvorum test-cluster`, and a help text for each of its commands.
+//!
+//! A flag of several commands is in the table of each, with the same type and default.
+
+use std::collections::BTreeMap;
+
+use kvorum::config::wrapped;
+use kvorum::testing::failover::Scenario;
+use kvorum::testing::schedule::Faults;
+use kvorum::testing::{Action, Explorer, Selector};
+
+use super::super::arguments::{Flag, duration, list, string, switch, uint};
+use super::super::help::{columns, example, narrow};
+use super::Mode;
+use crate::program::test_cluster::request;
+
+/// For a new cluster. `failover` does not take the first two.
+pub(super) const OF_START: &[Flag] = &[
+    uint("members", "3", "number of members"),
+    string(
+        "errors",
+        "",
+        "etcd: requests fail at a change of leader, as in etcd; kvorum: the members repeat them",
+    ),
+    string("program", "", "run each member as a process of this program, such as etcd"),
+    list("member-flags", "", "flags for each member, such as \"--max-txn-ops=10\""),
+    list("client-ports", "", "ports of the first members, such as 2379,22379"),
+    switch("tls", "demand TLS, with generated certificates"),
+    string("root-password", "", "enable authentication, with this password for root"),
+    string("log-level", "error", "debug, info, warn or error"),
+    string("save-traces", "", "record all events in this directory, for a bug report"),
+];
+pub(super) const OUTPUT: &[Flag] =
+    &[string("output", "", "write the addresses to this file, as JSON")];
+
+pub(super) const OF_SCHEDULE: &[Flag] = &[
+    string(
+        "schedule",
+        "",
+        "cause these faults, or those in this file, such as \"at 5s: kill leader, after 2s restart all\"",
+    ),
+    list("report", "", "write the result to .html, .json, .svg or .xml files"),
+    duration("max-unavailable", "", "fail if reads or writes are unavailable for longer"),
+];
+pub(super) const CONTROL: &[Flag] = &[string(
+    "control",
+    "",
+    "the URL of a running cluster, or the file of its --output; the default is $KVORUM_TEST_CLUSTER",
+)];
+pub(super) const OF_ACTION: &[Flag] = &[
+    list(Selector::OPTIONS[0].0, "", Selector::OPTIONS[0].1),
+    list(Selector::OPTIONS[1].0, "", Selector::OPTIONS[1].1),
+    list(Selector::OPTIONS[2].0, "", Selector::OPTIONS[2].1),
+    string(Selector::OPTIONS[3].0, "", Selector::OPTIONS[3].1),
+    string(Selector::OPTIONS[4].0, "", Selector::OPTIONS[4].1),
+];
+
+pub(super) const REPORT: Flag =
+    list("report", "", "write the result to .html, .json or .xml (JUnit) files");
+const PARALLEL: Flag = uint("parallel", "1", "number of runs at a time");
+const READY: Flag = string("ready", "", "a shell command that succeeds when COMMAND is ready");
+const START: Flag = string(
+    "start",
+    "first-request",
+    "with request, faults begin after `kvorum test-cluster start`",
+);
+const CLIENTS: Flag = list("clients", "command", "start COMMAND for each name");
+const VARIABLE: Flag =
+    string("endpoints-variable", "ETCDCTL_ENDPOINTS", "variable for the endpoints");
+
+pub(super) const OF_EXPLORE: &[Flag] = &[
+    duration("budget", "5m", "try no further fault after this time"),
+    string("check", "", "a shell command that checks the store after each run"),
+    switch("strict", "also fail if a run is undecided, or a fault untried"),
+    list("faults", "", "only these groups or kinds; -KIND leaves one out"),
+    string("schedule", "", "try only this fault, as a `repeat` line names it"),
+    REPORT,
+    string("known", "", "the file of accepted bugs (default kvorum-explore.txt)"),
+    duration("timeout", "", "a run that takes longer counts as hanging"),
+    uint("parallel", "", "runs at a time (default two for each processor)"),
+    START,
+    CLIENTS,
+    VARIABLE,
+];
+
+pub(super) const OF_FAILOVER: &[Flag] = &[
+    string("probe", "", "a shell command that uses the service once; kvorum repeats it"),
+    duration("within", "30s", "the time that the service has to recover"),
+    switch("supervised", "accept an exit, and start the service again"),
+    list("faults", "", "only these groups or scenarios; -NAME leaves one out"),
+    REPORT,
+    READY,
+    duration("timeout", "", "the time that the service has to start (default 2m)"),
+    PARALLEL,
+    CLIENTS,
+    VARIABLE,
+];
+
+pub(super) const OF_RUN: &[Flag] = &[
+    uint("runs", "1", "try so many seeds, until COMMAND fails"),
+    uint("seed", "", "the seed of the first run (default random)"),
+    switch("shrink", "after a failure, find the few faults that cause it"),
+    switch("strict", "also fail if kvorum sees a bug in the requests"),
+    list("faults", "", "only these groups or kinds; -KIND leaves one out"),
+    duration("timeout", "", "end the faults after this time, and expect an exit"),
+    duration("duration", "", "COMMAND is a service: cause faults for this time"),
+    duration("quiet-time", "15s", "the time to recover after the faults"),
+    READY,
+    string("check", "", "a shell command that checks the result at the end"),
+    START,
+    PARALLEL,
+    CLIENTS,
+    VARIABLE,
+];
+
+/// A later default replaces an earlier one.
+pub(crate) const FLAGS: &[(&[Flag], &str)] = &[
+    (OF_START, ""),
+    (OUTPUT, ""),
+    (OF_SCHEDULE, ""),
+    (CONTROL, ""),
+    (OF_ACTION, ""),
+    (OF_EXPLORE, ""),
+    (OF_FAILOVER, ""),
+    (OF_RUN, ""),
+];
+
+pub(super) fn of(mode: Mode) -> String {
+    let flags = |tables: &[&'static [Flag]]| narrow(tables.iter().copied().flatten());
+    let groups = |kinds: &[(&'static str, &'static str)]| {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        kinds.iter().for_each(|(kind, group)| groups.entry(*group).or_default().push(*kind));
+        columns(groups.iter().map(|(group, kinds)| (*group, kinds.join(", "))))
+    };
+    let page = |line, text: &str, tables, faults: String| {
+        format!(
+            "{}{}\nFlags:\n{}\n{faults}\n`kvorum test-cluster --help` has the flags of the cluster, such as --tls.\n",
+            example(line),
+            wrapped("", 0, text),
+            flags(tables)
+        )
+    };
+    match mode {
+        Mode::Explore => page(
+            "kvorum test-cluster explore -- ./my-test",
+            "Runs the COMMAND after -- many times, each time with one fault at one request, and compares it with runs without \
+             faults. COMMAND gets ETCDCTL_ENDPOINTS. The exit code is 1 if a run crashes, hangs, gives a wrong answer or \
+             leaves wrong data, and 125 if nothing could be tested.",
+            &[OF_EXPLORE],
+            format!(
+                "Faults (all but restart-command are in the default):\n{}",
+                groups(&Explorer::FAULTS)
+            ),
+        ),
+        Mode::Failover => page(
+            "kvorum test-cluster failover --probe ./probe.sh -- ./my-service",
+            "Runs the service COMMAND after -- while the leader is killed, hangs or is cut off. COMMAND gets ETCDCTL_ENDPOINTS. \
+             The exit code is 1 if the service does not recover, and 125 if it could not be judged.",
+            &[OF_FAILOVER],
+            format!("Scenarios:\n{}", groups(&Scenario::names())),
+        ),
+        Mode::Run => page(
+            "kvorum test-cluster run --runs 5 --shrink -- go test ./...",
+            "Runs the COMMAND after -- while random faults happen. COMMAND gets ETCDCTL_ENDPOINTS. The exit code is that of \
+             COMMAND, 124 if it hangs, and 125 if no fault affected it.",
+            &[OF_RUN, OF_SCHEDULE],
+            format!(
+                "Faults (all but the group operator are in the default):\n{}",
+                columns(
+                    Faults::groups().into_iter().map(|(group, kinds)| (group, kinds.join(", ")))
+                )
+            ),
+        ),
+        Mode::Serve => format!(
+            "{}Starts a cluster for tests on free ports, or causes a fault in one that runs.\n\
+             The cluster ends with the process that started it.\n\n\
+             To test a program, use one of these commands. Each has its own --help.\n{}\n\
+             Flags of a new cluster:\n{}\nFlags of a schedule:\n{}\nFlags of an action:\n{}\n\
+             Actions (MEMBER is leader, follower, all, or a name such as m1; OPTIONS are the\n\
+             flags of an action):\n{}",
+            example(
+                "kvorum test-cluster --errors etcd --output cluster.json &\nkvorum test-cluster --control cluster.json kill leader"
+            ),
+            columns(
+                COMMANDS
+                    .into_iter()
+                    .map(|(name, _, text)| (format!("kvorum test-cluster {name}"), text))
+            ),
+            flags(&[OF_START, OUTPUT]),
+            flags(&[OF_SCHEDULE]),
+            flags(&[CONTROL, OF_ACTION]),
+            columns(request::QUESTIONS.iter().copied().chain(Action::explanations()))
+        ),
+    }
+}
+
+/// The commands that test a program.
+pub(super) const COMMANDS: [(&str, Mode, &str); 3] = [
+    ("explore", Mode::Explore, "finds bugs in a short test, one fault at a time"),
+    ("failover", Mode::Failover, "tests a service for the loss of the leader"),
+    ("run", Mode::Run, "runs a long test or service with random faults"),
+];
