@@ -102,13 +102,13 @@ fix:
     cargo update --workspace --manifest-path tests/third-party/Cargo.toml
     cargo fmt --manifest-path tests/chaos/Cargo.toml
 
-# Install kvorum and run the commands of README.md in a new clone. Needs root.
+# Install kvorum in a new clone, and run a guide with it. Needs root, Go and Python.
 readme:
     tests/readme.sh
 
-# The same commands with the kvorum of the tests, without an installation. Needs root.
-readme-commands: build-tests
-    tests/readme.sh {{kvorum}}
+# Run the commands of the guides. --update writes their outputs and pictures. Needs root, Go, Python, helm and Kubernetes.
+manual *arguments: build-tests
+    {{go_settings}} tests/manual.py {{kvorum}} "$@"
 
 # Build the packages for Python, Node.js and Go, and test them in empty projects.
 clients: build-tests

@@ -97,6 +97,10 @@ pip+=(install --quiet --disable-pip-version-check --no-compile)
 if [ -n "$from_git" ]; then
     python3 -m venv .venv
     PATH=$PWD/.venv/bin:$PATH as_in_readme 'pip install git'
+    "${pip[@]}" maturin
+    (cd "$root" && "$OLDPWD/.venv/bin/maturin" sdist --out "$OLDPWD")
+    tar -xzf "kvorum-$version.tar.gz"
+    cargo metadata --locked --format-version=1 --manifest-path "kvorum-$version/Cargo.toml" >/dev/null
 else
     "${pip[@]}" --no-index --find-links "$files" "kvorum==$version"
 fi
@@ -106,8 +110,6 @@ has_version .venv/bin/kvorum
 pytest=(.venv/bin/pytest --quiet --strict-markers -W error)
 block docs/clients.md python RETRIES >test_leader.py
 first_test test_leader.py "${pytest[@]}" test_leader.py
-{ sed '/^RETRIES/,$d' test_leader.py && block README.md python kvorum_cluster; } >test_readme.py
-times_out "${pytest[@]}" test_readme.py
 {
     block docs/clients.md python 'scope="session"'
     echo '@pytest.mark.parametrize("_", [1, 2])
@@ -125,7 +127,7 @@ echo '{}' >package.json
 export npm_config_audit=false npm_config_fund=false npm_config_loglevel=error
 npm install etcd3@1.1.2
 if [ -n "$from_git" ]; then
-    as_in_readme 'npm install'
+    as_in_readme 'npm config set'
 else
     npm install --save-dev "$files/kvorum-$version-any-npm.tgz" "$files/kvorum-$version-$platform-npm.tgz"
     # The lock file lacks the binaries of the other platforms.
@@ -136,12 +138,6 @@ has_version node_modules/.bin/kvorum
 has_version node node_modules/.bin/kvorum
 block docs/clients.md js RETRIES >leader.test.mjs
 first_test leader.test.mjs node --test-reporter=spec leader.test.mjs
-block README.md js 'stm()' >deposit.mjs
-node_modules/.bin/kvorum test-cluster explore -- node deposit.mjs >report.txt || true
-! block README.md text 'report 1' | grep -vxFf report.txt || fail "the report lacks these lines of README.md: $(cat report.txt)"
-repeat=$(sed -n 's/^ *repeat: *//p' report.txt | head -1)
-! PATH=$PWD/node_modules/.bin:$PATH bash -c "$repeat" 2>output.txt && grep -q applied-twice output.txt ||
-    fail "$repeat does not fail with the report's finding: $(cat output.txt)"
 cp "$root"/clients/node/test/*.js .
 node --test-reporter=spec kvorum.test.js
 pass Node.js
@@ -185,6 +181,6 @@ as_in_readme 'cargo add'
 cargo add --dev tokio --features macros
 block docs/embedding.md toml patch | sed -E "s#REPOSITORY_URL|https://[^\"]*#file://$root#" >>Cargo.toml
 mkdir tests
-block docs/testing.md rust RETRIES >tests/leader.rs
+block docs/clients.md rust RETRIES >tests/leader.rs
 first_test tests/leader.rs cargo test --test leader
 pass Rust

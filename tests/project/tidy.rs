@@ -151,6 +151,23 @@ fn dead_paths(name: &str, text: &str) -> Vec<String> {
         let external = target.contains("://") || file.is_empty();
         if !external && !beside.with_file_name(file).exists() {
             found.push(format!("{name}: the link to {target} leads nowhere"));
+        } else if let Some((_, anchor)) = target.split_once('#').filter(|_| !target.contains("://"))
+        {
+            let page = if file.is_empty() {
+                text.to_owned()
+            } else {
+                fs::read_to_string(beside.with_file_name(file)).unwrap()
+            };
+            let anchor_of = |title: &str| {
+                title
+                    .trim_start_matches(['#', ' '])
+                    .to_lowercase()
+                    .replace(' ', "-")
+                    .replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
+            };
+            if !page.lines().any(|line| line.starts_with('#') && anchor_of(line) == anchor) {
+                found.push(format!("{name}: the link to {target} leads to no heading"));
+            }
         }
     }
     let directories =
@@ -418,7 +435,12 @@ fn a_missing_essay_is_found() {
 #[test]
 fn dead_documents_are_found() {
     let paths = |text| dead_paths("README.md", text).len();
-    assert_eq!(paths("[a](docs/flags.md) [b](docs/none.md#x) [c](https://x.y/z) [d](#here)"), 1);
+    assert_eq!(
+        paths(
+            "[a](docs/flags.md) [b](docs/none.md#x) [c](https://x.y/z) [d](#here) [e](#none)\n# Here"
+        ),
+        2
+    );
     assert_eq!(paths("`src/error.rs`, `src/errand.rs`, `src/a or b`"), 1);
 
     let sources = [

@@ -1,22 +1,12 @@
 //! The services in `examples/*/failover`: `kvorum test-cluster failover` finds their bug, and passes them with `--fixed`.
+//! `just manual` does that for the one in Go.
 
-use std::path::Path;
 use std::process::Command;
 use std::thread;
 
-use super::{common, go, node, printed, python};
+use super::{common, node, python};
 
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples");
-
-#[test]
-#[ignore = "needs other languages: just test-services"]
-fn the_go_service_needs_its_settings() {
-    let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("failover-example");
-    printed(
-        go::go().args(["build", "-o"]).arg(&program).current_dir(format!("{EXAMPLES}/go/failover")),
-    );
-    check(&[program.to_str().unwrap()], "DialKeepAliveTime");
-}
 
 #[test]
 #[ignore = "needs other languages: just test-services"]
