@@ -62,6 +62,14 @@ pub(crate) use test_certificates::test_certificates;
 pub(crate) use tests::common_name;
 pub(crate) use verifier::{Outcome, Refusal};
 
+/// Whether a text in PEM begins with a certificate, which is valid for the host if one is given.
+pub fn has_certificate(text: &[u8], host: Option<&str>) -> bool {
+    let first = pem::blocks(text)
+        .ok()
+        .and_then(|blocks| x509::Certificate::parse(&blocks.first()?.der).ok());
+    first.is_some_and(|certificate| host.is_none_or(|host| certificate.is_for(host)))
+}
+
 /// The protocols to offer, in order of preference.
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
 

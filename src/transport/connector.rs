@@ -117,13 +117,17 @@ pub fn lazy_connector(
 }
 
 /// Sends a request in HTTP/1.1, on a connection of its own.
-pub(crate) async fn send_http1(
+///
+/// # Errors
+/// There is no answer.
+pub async fn send_http1(
     url: &str,
+    dial: Dial,
     tls: Option<ClientTls>,
     mut request: axum::extract::Request,
 ) -> io::Result<axum::response::Response> {
     let target = target(url, || tls.map(ClientTls::for_http1)).map_err(io::Error::other)?;
-    let stream = TokioIo::new(target.connect(Dial::default()).await?);
+    let stream = TokioIo::new(target.connect(dial).await?);
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(stream).await.map_err(io::Error::other)?;
     task::spawn(connection);
@@ -148,7 +152,8 @@ pub fn get<'a>(
 ) -> BoxFuture<'a, io::Result<(u16, Bytes)>> {
     Box::pin(async move {
         let request = http::Request::get(path).body(axum::body::Body::empty());
-        let response = send_http1(url, tls, request.map_err(io::Error::other)?).await?;
+        let response =
+            send_http1(url, Dial::default(), tls, request.map_err(io::Error::other)?).await?;
         let status = response.status().as_u16();
         let body = axum::body::to_bytes(response.into_body(), BODY_BYTES_MAX).await;
         Ok((status, body.map_err(io::Error::other)?))

@@ -4,29 +4,25 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use axum::body::Body;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
 use http::{Method, Request, StatusCode};
-use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
+use http_body_util::BodyExt as _;
+use kvorum::tls::client::ClientTls;
+use kvorum::tls::{Side, TlsSettings};
+use kvorum::transport::connector::{Dial, send_http1};
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
-use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::crypto::aws_lc_rs;
-use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use super::super::say;
 
 /// After an error, a watch begins again so much later. Otherwise it does so after the second time.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const WATCH_MAX: Duration = Duration::from_secs(600);
+/// An API server on a busy machine can take long to accept a connection.
+const CONNECT_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
@@ -43,18 +39,17 @@ pub(super) enum Error {
 pub(super) struct Client {
     address: SocketAddr,
     token: String,
-    tls: TlsConnector,
+    tls: ClientTls,
 }
 
 impl Client {
     pub(super) fn new(address: SocketAddr, token: String, ca: &Path) -> io::Result<Client> {
-        let mut roots = RootCertStore::empty();
-        let ca = CertificateDer::from_pem_file(ca).map_err(io::Error::other)?;
-        roots.add(ca).map_err(io::Error::other)?;
-        let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(io::Error::other)?;
-        let tls = Arc::new(config.with_root_certificates(roots).with_no_client_auth()).into();
+        let settings = TlsSettings {
+            side: Side::Command,
+            trusted_ca_file: Some(ca.to_owned()),
+            ..TlsSettings::default()
+        };
+        let tls = ClientTls::load(settings).map_err(io::Error::other)?;
         Ok(Client { address, token, tls })
     }
 
@@ -106,31 +101,25 @@ impl Client {
         }
     }
 
-    async fn open(&self, method: Method, path: &str, body: &Value) -> Result<Incoming, Error> {
+    async fn open(&self, method: Method, path: &str, body: &Value) -> Result<Body, Error> {
         let media_type = if method == Method::PATCH {
             "application/merge-patch+json"
         } else {
             "application/json"
         };
-        let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
+        let body = if body.is_null() { Body::empty() } else { body.to_string().into() };
         let request = Request::builder().method(method).uri(path);
         let request = request
             .header(HOST, self.address.to_string())
             .header(AUTHORIZATION, format!("Bearer {}", self.token))
             .header(USER_AGENT, "kvorum")
             .header(CONTENT_TYPE, media_type)
-            .body(Full::new(body))
+            .body(body)
             .map_err(|error| Error::Refused(error.to_string()))?;
-        let stream = TcpStream::connect(self.address).await.map_err(unavailable)?;
-        stream.set_nodelay(true).map_err(unavailable)?;
-        let stream =
-            self.tls.connect(self.address.ip().into(), stream).await.map_err(unavailable)?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(unavailable)?;
-        // It ends when the response is dropped.
-        tokio::spawn(connection);
-        let (head, body) = sender.send_request(request).await.map_err(unavailable)?.into_parts();
+        let (url, dial) =
+            (format!("https://{}", self.address), Dial { timeout: CONNECT_MAX, ..Dial::default() });
+        let response = send_http1(&url, dial, Some(self.tls.clone()), request).await;
+        let (head, body) = response.map_err(unavailable)?.into_parts();
         let error = match head.status {
             status if status.is_success() => return Ok(body),
             StatusCode::NOT_FOUND | StatusCode::CONFLICT => return Err(Error::Outdated),
@@ -147,7 +136,7 @@ fn unavailable(error: impl ToString) -> Error {
     Error::Unavailable(error.to_string())
 }
 
-async fn json(body: Incoming) -> Result<Value, Error> {
+async fn json(body: Body) -> Result<Value, Error> {
     serde_json::from_slice(&body.collect().await.map_err(unavailable)?.to_bytes())
         .map_err(unavailable)
 }

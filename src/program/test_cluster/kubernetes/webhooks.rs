@@ -18,13 +18,10 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::Method;
 use kvorum::testing::Certificates;
+use kvorum::tls::has_certificate;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
-use tokio_rustls::rustls::client::verify_server_name;
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
-use tokio_rustls::rustls::server::ParsedCertificate;
 
 use super::super::say;
 use super::super::store::{WEBHOOK_FILES, remove_link_into};
@@ -129,8 +126,7 @@ impl Webhooks {
         for pointer in hooks.chain(["/spec/conversion/webhook/clientConfig".to_owned()]) {
             let config = field(object, &pointer);
             let is_mapped = port_of(&self.ports, field(config, "/service")).is_some();
-            let lacks_ca =
-                is_mapped && CertificateDer::from_pem_slice(&decoded(config, "/caBundle")).is_err();
+            let lacks_ca = is_mapped && !has_certificate(&decoded(config, "/caBundle"), None);
             if let Some(Value::Object(config)) = object.pointer_mut(&pointer).filter(|_| lacks_ca) {
                 config.insert("caBundle".to_owned(), self.ca.clone().into());
                 has_changed = true;
@@ -142,13 +138,9 @@ impl Webhooks {
     /// Replaces the files with those of a Secret that has a certificate for one of the Services. A chart or an operator
     /// that makes its own certificate also sets its own CA.
     fn mount(&self, secret: &Value) -> io::Result<()> {
-        let names = |service: &Name| {
-            let cert = CertificateDer::from_pem_slice(&decoded(secret, "/data/tls.crt")).ok()?;
-            let host = ServerName::try_from(host(service)).ok()?;
-            verify_server_name(&ParsedCertificate::try_from(&cert).ok()?, &host).ok()
-        };
         let is_for = |service: &Name| {
-            service.namespace == text(secret, "/metadata/namespace") && names(service).is_some()
+            service.namespace == text(secret, "/metadata/namespace")
+                && has_certificate(&decoded(secret, "/data/tls.crt"), Some(&host(service)))
         };
         if !self.ports.iter().any(|(service, _)| is_for(service)) {
             return Ok(());

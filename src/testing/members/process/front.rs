@@ -68,7 +68,7 @@ impl Remote {
     }
 
     async fn forward(&self, request: Request) -> Response {
-        let answer = send_http1(&self.url, self.tls.clone(), request).await;
+        let answer = send_http1(&self.url, Default::default(), self.tls.clone(), request).await;
         answer.unwrap_or_else(|error| (StatusCode::BAD_GATEWAY, error.to_string()).into_response())
     }
 }
