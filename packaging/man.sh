@@ -25,7 +25,10 @@ END
 # A period or an apostrophe at the beginning of a line would be a request.
 {
     "$1" help
-    "$1" help | sed -n '/^Commands:/,/^$/s/^  \([a-z-]*\( [a-z]*\)\{0,1\}\)  .*/\1/p' | while read -r command; do
+    {
+        printf 'test-cluster %s\n' explore failover run
+        "$1" help | sed -n '/^Commands:/,/^$/s/^  \([a-z-]*\( [a-z]*\)\{0,1\}\)  .*/\1/p'
+    } | while read -r command; do
         printf '\nkvorum %s\n\n' "$command"
         # shellcheck disable=SC2086 # A command can have two words.
         "$1" help $command

@@ -67,9 +67,10 @@ def plain(text: str) -> str:
 
 
 def words(text: str) -> list[str]:
-    """What must be the same in each run. A random fault has a count only if it is above 1."""
-    text = re.sub(r" count=\d+", "", text)
-    return re.sub(r"\b[\da-f]{8,}\b|\d+(\.\d+)?(st|nd|rd|th)?", "0", plain(text)).replace("\\\n", "").split()
+    """What must be the same in each run. Of the numbers, only values such as "2" and 1/1 are."""
+    # A random fault has a count only if it is above 1, and pytest adds minutes to a long time.
+    text = re.sub(r" count=\d+| \(\d+:\d+:\d+\)|\\\n", "", plain(text))
+    return re.sub(r'("\d+"|\d+/\d+)|\b[\da-f]{8,}\b|\d+(\.\d+)?(st|nd|rd|th)?', r"\1#", text).split()
 
 
 def picture(text: str) -> str:
@@ -141,7 +142,8 @@ class Page:
             self.run("kvorum etcdctl --command-timeout=60s endpoint health")
         elif kind == "stop" and self.server:
             self.server.send_signal(signal.SIGINT)
-            self.server.wait()
+            if self.server.wait() != 0:
+                sys.exit(f"{self.path}: the server has failed at its end")
         elif kind == "hidden" or (kind == "update" and self.updates):
             self.run(argument)
         return found[0]
@@ -173,6 +175,8 @@ def main() -> None:
     if options.isolated:
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
         page = Page(options.pages[0], options.update)
+        if unknown := re.search(r"(?m)^<!--.*", STEP.sub("", page.path.read_text())):
+            sys.exit(f"{page.path}: {unknown[0]} is no step, or no code block follows it")
         text = STEP.sub(page.step, page.path.read_text())
         if options.update:
             page.path.write_text(text)

@@ -429,6 +429,9 @@ fn contexts() -> Vec<Context> {
         .into_iter()
         .chain(completion::groups(rows(), &[]))
         .chain(own)
+        .chain(test_cluster::commands().map(|(name, flags)| {
+            Context::new(name, Vec::new(), flags.into_iter()).below(TEST_CLUSTER)
+        }))
         .chain(of_etcdctl)
         .collect()
 }

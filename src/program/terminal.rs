@@ -97,6 +97,8 @@ pub(crate) fn without_escapes(text: &str) -> String {
                 chars.next_if(|char| !char.is_control());
             }
             '\n' | '\t' => plain.push(char),
+            // It would replace the line so far.
+            '\r' if chars.peek().is_some_and(|next| !"\r\n".contains(*next)) => plain.push('\n'),
             _ if char.is_control() => {}
             _ => plain.push(char),
         }
@@ -110,13 +112,15 @@ fn wrapped(line: &str, columns: usize) -> String {
     let label =
         text.split_once(": ").filter(|(label, _)| line.starts_with("  ") && label.len() < 10);
     let text = label.map_or(text, |(_, text)| text.trim_start());
-    if line.chars().count() <= columns {
+    let is_table = text == line && line.contains("  ");
+    if is_table || line.chars().count() <= columns {
         return line.to_owned();
     }
     let is_command = ["kvorum ", "--schedule "].iter().any(|start| text.starts_with(start));
-    let (end, mut is_quoted) = (if is_command { " \\" } else { "" }, false);
+    let (end, mut is_quoted, mut is_escaped) = (if is_command { " \\" } else { "" }, false, false);
     let is_between = |char: char| {
-        is_quoted ^= is_command && char == '\'';
+        is_quoted ^= is_command && char == '\'' && !is_escaped;
+        is_escaped = !is_quoted && char == '\\';
         char == ' ' && !is_quoted
     };
     let first = line.strip_suffix(text).unwrap_or_default();
@@ -165,6 +169,7 @@ mod tests {
             ("\x1b[1;31mred\x1b[0m\ttext\r\n", "red\ttext\n"),
             ("\x1b]0;title\x07a \x1b]8;;http://b\x1b\\link\x1b]8;;\x1b\\", "a link"),
             ("\x1b(Ba\x1bcb\u{9b}\x08", "ab"),
+            ("10%\r99%", "10%\n99%"),
             ("cut \x1b[3\nnext\x1b", "cut \nnext"),
         ] {
             assert_eq!(without_escapes(text), plain, "{text:?}");
@@ -178,6 +183,8 @@ mod tests {
             ("kvorum: one two three four", "kvorum: one two\n        three four"),
             ("  result:  one two three", "  result:  one two\n           three"),
             ("  repeat: kvorum a 'b c d e f'", "  repeat: kvorum a \\\n          'b c d e f'"),
+            ("kvorum 'a'\\''b c d e f g' h", "kvorum \\\n'a'\\''b c d e f g' \\\nh"),
+            ("a row  of a table  is not broken", "a row  of a table  is not broken"),
             ("a-word-that-is-longer-than-the-line b", "a-word-that-is-longer-than-the-line\nb"),
         ] {
             assert_eq!(wrapped(line, 20), lines);

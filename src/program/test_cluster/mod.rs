@@ -135,12 +135,15 @@ async fn serve(options: &Options, signals: &mut Signals) -> Result<Option<Timeli
             }
             file.write(&ready)?;
         }
-        None if std::io::stdout().is_terminal() => write_line(&format!(
-            "{ready}\n\nThe cluster is ready, and Ctrl-C ends it. To use it in another terminal, run:\n  export ETCDCTL_ENDPOINTS={}\n  export {}={}",
-            cluster.endpoints().join(","),
-            request::VARIABLE,
-            control.url
-        )),
+        // The paths of certificates are only in the JSON.
+        None if std::io::stdout().is_terminal() && cluster.certificates().is_none() => {
+            write_line(&format!(
+                "The cluster is ready, and Ctrl-C ends it. To use it in another terminal, run:\n\nexport ETCDCTL_ENDPOINTS=\\\n{}\nexport {}={}",
+                cluster.endpoints().join(","),
+                request::VARIABLE,
+                control.url
+            ))
+        }
         None => write_line(&ready),
     }
     let signalled = async {

@@ -17,9 +17,12 @@ const FULL_INSTEAD: &str = "set a small --quota-backend-bytes with Builder::conf
 /// A longer time without a leader is shortened to this.
 const NO_LEADER_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
-const HIDDEN_ERRORS: &str = "kvorum: note: this cluster hides the errors that etcd gives after a fault of a member, \
-    so a client without retries can pass. To get these errors, set the option errors to etcd (--errors etcd, \
-    Builder::etcd_errors). To turn off this note, set it to kvorum\n";
+const HIDDEN_ERRORS: &str = "\
+kvorum: note: this cluster hides the errors that etcd gives after a fault of a
+        member, so a client without retries can pass. To get these errors, set
+        the option errors to etcd: --errors etcd, or in Rust etcd_errors(). To
+        hide them without this note, use --errors kvorum or kvorum_errors().
+";
 
 impl Cluster {
     /// Called for each fault of a member. A test shows no log, and hides `eprint!` if it passes.

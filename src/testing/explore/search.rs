@@ -92,7 +92,7 @@ pub(super) async fn explore<T: Test>(
     if let Some(path) = &explorer.known
         && let Err(error) = search.known.add(path, &result.reports)
     {
-        search.say(&format!("cannot add the failures to {}: {error}", path.display()));
+        search.say(&format!("note: cannot add the failures to {}: {error}", path.display()));
     }
     Ok(result)
 }

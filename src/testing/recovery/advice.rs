@@ -61,7 +61,8 @@ fn keepalive(library: Library) -> &'static str {
             "Turn on HTTP/2 keepalive, in etcd-client with ConnectOptions::with_keep_alive."
         }
         Library::Http => {
-            "Give each connection a read timeout, and connect to another member after it."
+            "Give each connection a read timeout, and connect to another member after it. Check that the watch of your \
+             library reports that timeout: that of etcd3gw does not."
         }
         Library::Operator | Library::Other => {
             "Turn on gRPC's keepalive, for example with pings every 10 s and a timeout of 3 s."

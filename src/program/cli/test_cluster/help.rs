@@ -16,11 +16,11 @@ use crate::program::test_cluster::request;
 
 /// For a new cluster. `failover` does not take the first two.
 pub(super) const OF_START: &[Flag] = &[
-    uint("members", "3", "number of members"),
+    uint("members", "3", "number of members; explore has one by default"),
     string(
         "errors",
         "",
-        "etcd: requests fail at a change of leader, as in etcd; kvorum: the members repeat them",
+        "etcd: requests fail at a change of leader, as in etcd; kvorum: the members repeat them. The default is etcd for run and failover, and otherwise kvorum",
     ),
     string("program", "", "run each member as a process of this program, such as etcd"),
     list("member-flags", "", "flags for each member, such as \"--max-txn-ops=10\""),
@@ -57,7 +57,8 @@ pub(super) const OF_ACTION: &[Flag] = &[
 
 pub(super) const REPORT: Flag =
     list("report", "", "write the result to .html, .json or .xml (JUnit) files");
-const PARALLEL: Flag = uint("parallel", "1", "number of runs at a time");
+const PARALLEL: Flag =
+    uint("parallel", "1", "runs at a time; above 1, only failures show their output");
 const READY: Flag = string("ready", "", "a shell command that succeeds when COMMAND is ready");
 const START: Flag = string(
     "start",
@@ -125,6 +126,24 @@ pub(crate) const FLAGS: &[(&[Flag], &str)] = &[
     (OF_RUN, ""),
 ];
 
+/// Each command that tests a program, with its flags.
+pub(crate) fn commands() -> [(&'static str, Vec<&'static Flag>); 3] {
+    COMMANDS.map(|(name, mode, _)| (name, mode.flags().into_iter().flatten().collect()))
+}
+
+impl Mode {
+    /// The flags that it takes.
+    pub(super) fn flags(self) -> Vec<&'static [Flag]> {
+        match self {
+            Mode::Serve => vec![OF_START, OUTPUT, OF_SCHEDULE],
+            Mode::Run => vec![OF_START, OF_SCHEDULE, OF_RUN],
+            Mode::Explore => vec![OF_START, OF_EXPLORE],
+            // It always has three members, with etcd's errors.
+            Mode::Failover => vec![OF_START.split_at(2).1, OF_FAILOVER],
+        }
+    }
+}
+
 pub(super) fn of(mode: Mode) -> String {
     let flags = |tables: &[&'static [Flag]]| narrow(tables.iter().copied().flatten());
     let groups = |kinds: &[(&'static str, &'static str)]| {
@@ -154,7 +173,7 @@ pub(super) fn of(mode: Mode) -> String {
         ),
         Mode::Failover => page(
             "kvorum test-cluster failover --probe ./probe.sh -- ./my-service",
-            "Runs the service COMMAND after -- while the leader is killed, hangs or is cut off. COMMAND gets ETCDCTL_ENDPOINTS. \
+            "Runs the service COMMAND after -- on three members, while the leader is killed, hangs or is cut off. COMMAND gets ETCDCTL_ENDPOINTS. \
              The exit code is 1 if the service does not recover, and 125 if it could not be judged.",
             &[OF_FAILOVER],
             format!("Scenarios:\n{}", groups(&Scenario::names())),

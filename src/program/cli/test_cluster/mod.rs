@@ -14,10 +14,8 @@ use kvorum::config::{Config, LogLevel, decode_text, parse_duration};
 use kvorum::testing::{Action, Builder, Cluster, Error, MEMBERS_MAX, Schedule, Selector};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-pub(crate) use self::help::FLAGS;
-use self::help::{
-    COMMANDS, CONTROL, OF_ACTION, OF_EXPLORE, OF_FAILOVER, OF_RUN, OF_SCHEDULE, OF_START, OUTPUT,
-};
+use self::help::{COMMANDS, CONTROL, OF_ACTION, OF_SCHEDULE, OF_START, OUTPUT};
+pub(crate) use self::help::{FLAGS, commands};
 use super::Failure;
 use super::arguments::{self, Arguments, Flag, did_you_mean, flags_len, items};
 use super::help::Rows;
@@ -101,17 +99,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     };
     if is(supervisor::WORD) {
         supervisor::run(arguments.positional.get(1..).unwrap_or_default())?;
-    } else if is("run") {
-        only(arguments, &[OF_START, OF_SCHEDULE, OF_RUN], "`run`")?;
-        start(arguments, Mode::Run)?;
-    } else if is("explore") {
-        only(arguments, &[OF_START, OF_EXPLORE], "`explore`")?;
-        start(arguments, Mode::Explore)?;
-    } else if is("failover") {
-        // It has three members, with etcd's errors.
-        let (_, of_start) = OF_START.split_at(2);
-        only(arguments, &[of_start, OF_FAILOVER], "`failover`")?;
-        start(arguments, Mode::Failover)?;
+    } else if let Some((name, mode, _)) = COMMANDS.into_iter().find(|(name, ..)| is(name)) {
+        only(arguments, &mode.flags(), &format!("`{name}`"))?;
+        start(arguments, mode)?;
     } else if arguments.before_dashes == Some(0)
         && only(arguments, &[OF_START, OUTPUT, OF_SCHEDULE, CONTROL, OF_ACTION], "").is_err()
     {
@@ -156,7 +146,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         request::report(control, Some(&schedule.to_string()), files.first(), limit)
             .map_err(Failure::new)?;
     } else {
-        only(arguments, &[OF_START, OUTPUT, OF_SCHEDULE], "the start of a cluster without `run`")?;
+        only(arguments, &Mode::Serve.flags(), "the start of a cluster without `run`")?;
         if let Some(flag) = names(&[OF_SCHEDULE]).find(|flag| !arguments.get(flag).is_empty())
             && !arguments.given.contains("schedule")
         {
