@@ -11,7 +11,7 @@ use kvorum::testing::{Builder, Exploration, Explorer, Schedule};
 use super::super::Failure;
 use super::super::arguments::{Arguments, items};
 use super::{Mode, OF_START, choice, time};
-use crate::program::terminal::progress;
+use crate::program::terminal::{progress, say};
 use crate::program::test_cluster::{Explore, Report, Runs, Scenarios};
 
 /// A random seed is below this, so that it is short.
@@ -194,7 +194,8 @@ fn failover(
         is_supervised: arguments.is_set("supervised"),
         ready,
         probe,
-        say: progress,
+        // Verdicts stay on the screen, in case the run is interrupted.
+        say: |line| if line.starts_with("scenario ") { progress(line) } else { say(line) },
     };
     let flags = same_flags(arguments, &["ready", "probe", "within", "supervised", "timeout"]);
     Ok(Scenarios {
