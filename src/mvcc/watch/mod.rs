@@ -68,6 +68,8 @@ pub(crate) const NO_WATCH_ID: i64 = -1;
 
 const REASON_DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const REASON_EMPTY_RANGE: &str = "mvcc: watcher range is empty";
+/// Where a Kubernetes API server keeps its objects by default.
+const KUBERNETES_PREFIX: &[u8] = b"/registry/";
 const HAS_STREAM: &str = "the stream of a watcher is open";
 
 /// Identifies a stream of watchers; unique for the lifetime of the registry.
@@ -291,7 +293,10 @@ impl<O: Outbox> Watchers<O> {
             prev_kv: request.prev_kv,
             fragment: request.fragment,
             progress_notify: request.progress_notify,
-            is_cache: request.progress_notify && request.prev_kv && !request.range_end.is_empty(),
+            is_cache: request.progress_notify
+                && request.prev_kv
+                && !request.range_end.is_empty()
+                && request.key.starts_with(KUBERNETES_PREFIX),
             quiet: true,
             batch: Batch::default(),
         });
@@ -372,7 +377,7 @@ impl<O: Outbox> Watchers<O> {
     }
 
     /// Sends a progress notification to each Live watcher of the stream that looks like the watch cache of a
-    /// Kubernetes API server: it has a range, `prev_kv` and `progress_notify`. Returns whether there is such a watcher.
+    /// Kubernetes API server: it has a range with its prefix, `prev_kv` and `progress_notify`. Returns whether there is such a watcher.
     pub(crate) fn notify_caches(&self, stream: StreamId) -> bool {
         let slots = self.streams.get(&stream).into_iter().flat_map(|state| state.watchers.values());
         let mut caches =

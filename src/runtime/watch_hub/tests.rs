@@ -299,14 +299,15 @@ async fn progress_notifications_come_in_the_interval_and_to_the_quiet_only() {
 async fn after_a_progress_request_only_a_watch_cache_hears_of_each_revision_for_a_short_time() {
     let member = Member::start(7);
     let cache = WatchCreateRequest {
-        range_end: "b".into(),
+        range_end: "/registry/b".into(),
         prev_kv: true,
         progress_notify: true,
-        ..watch("a", 0)
+        ..watch("/registry/a", 0)
     };
     let mut others = Vec::new();
     for request in [
         WatchCreateRequest { range_end: "".into(), ..cache.clone() },
+        WatchCreateRequest { key: "/a".into(), ..cache.clone() },
         WatchCreateRequest { prev_kv: false, ..cache.clone() },
         WatchCreateRequest { progress_notify: false, ..cache.clone() },
     ] {
@@ -335,7 +336,7 @@ async fn after_a_progress_request_only_a_watch_cache_hears_of_each_revision_for_
     ask(&mut stream).await;
     assert_eq!(put(&mut stream, "z").await, [(0, 2, 0)]);
     assert!(others.iter_mut().all(|other| other.responses.try_recv().is_none()));
-    assert_eq!(put(&mut stream, "a").await, [(0, 3, 1), (0, 3, 0)]);
+    assert_eq!(put(&mut stream, "/registry/a").await, [(0, 3, 1), (0, 3, 0)]);
     tokio::time::sleep(early_progress::TIME).await;
     assert_eq!(put(&mut stream, "z").await, []);
 
