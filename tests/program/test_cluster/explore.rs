@@ -22,7 +22,7 @@ fn a_report_can_be_repeated_and_accepted() {
     assert!(output.status.code() == Some(1) && printed.contains(r#"n is "2""#), "{output:?}");
     let junit = fs::read_to_string(path.join("r.xml")).unwrap();
     assert!(junit.contains(r#"tests="3" failures="3""#), "{junit}");
-    assert!(fs::read_to_string(path.join("r.html")).unwrap().contains("Report 1: other-data n"));
+    assert!(fs::read_to_string(path.join("r.html")).unwrap().contains("Bug 1: other-data n"));
 
     let check = format!("{COUNTER}; [ $(ctl get n --print-value-only) = 1 ] || exit 7");
     for plan in json_file(&path.join("r.json"))["plans"].as_array().unwrap() {
