@@ -291,13 +291,18 @@ async fn respond(
             let plane = query
                 .strip_prefix("kubernetes=")
                 .and_then(|id| Pid::from_raw(id.parse::<u32>().ok()?.try_into().ok()?));
-            plane.iter().for_each(|_| cluster.journal().control_plane(is_ready));
+            if plane.is_some() {
+                cluster.journal().control_plane(is_ready);
+            }
             context.told.planes.send_modify(|planes| {
-                (planes.has_begun, planes.is_ready) =
-                    (planes.has_begun || !is_ready, planes.is_ready || is_ready);
                 planes.is_kubernetes |= plane.is_some();
-                planes.starting.retain(|one| Some(*one) != plane);
-                planes.starting.extend(plane.filter(|_| !is_ready));
+                if is_ready {
+                    planes.is_ready = true;
+                    planes.starting.retain(|one| Some(*one) != plane);
+                } else {
+                    planes.has_begun = true;
+                    planes.starting.extend(plane);
+                }
             });
             if plane.is_some() && !is_ready {
                 context.told.wait(Turn::Starting).await;

@@ -10,6 +10,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use super::api::FAILED;
+use super::json::{field, items, text};
 use super::{Report, show};
 use crate::program::terminal;
 
@@ -57,36 +58,34 @@ pub(crate) fn send(control: &str, text: &str) -> Result<String, String> {
 
 /// An answer in words. `done` is its action.
 fn sentences(done: Option<String>, answer: &Value) -> String {
-    let text = |object: &Value, name| {
-        object.get(name).and_then(Value::as_str).unwrap_or_default().to_owned()
+    let joined = |object: &Value, pointer, between| {
+        Vec::from_iter(items(object, pointer).filter_map(Value::as_str)).join(between)
     };
-    let list = |object: &Value, name| object.get(name).and_then(Value::as_array).cloned();
-    let joined = |texts: Vec<Value>, between| {
-        Vec::from_iter(texts.iter().filter_map(Value::as_str)).join(between)
-    };
-    if let Some(endpoints) = list(answer, "endpoints") {
-        return format!("The endpoints of this client are {}\n", joined(endpoints, ","));
+    if field(answer, "/endpoints").is_array() {
+        return format!("The endpoints of this client are {}\n", joined(answer, "/endpoints", ","));
     }
-    let members =
-        list(answer, "members").unwrap_or_else(|| vec![answer.clone()]).into_iter().map(|member| {
-            let state = if member.get("is_leader") == Some(&true.into()) {
-                "the leader".to_owned()
-            } else {
-                text(&member, "state")
-            };
-            let faults = list(&member, "faults").filter(|faults| !faults.is_empty());
-            let faults =
-                faults.map(|faults| format!(" ({})", joined(faults, ", "))).unwrap_or_default();
-            let place = if done.is_none() {
-                format!(" Its client URL is {}\n", text(&member, "client_url"))
-            } else {
-                " ".to_owned()
-            };
-            format!("{} is {state}{faults}.{place}", text(&member, "name"))
-        });
-    let members: String = members.collect();
-    let done = done.map(|action| format!("The action `{action}` is done. ")).unwrap_or_default();
-    format!("{done}{}\n", members.trim_end())
+    let state = |member: &Value| {
+        let state =
+            if field(member, "/is_leader") == true { "the leader" } else { text(member, "/state") };
+        match joined(member, "/faults", ", ") {
+            faults if faults.is_empty() => format!("{} is {state}.", text(member, "/name")),
+            faults => format!("{} is {state} ({faults}).", text(member, "/name")),
+        }
+    };
+    // The answer to `leader` is one member.
+    let members = field(answer, "/members")
+        .as_array()
+        .map_or(std::slice::from_ref(answer), Vec::as_slice)
+        .iter();
+    match done {
+        Some(action) => format!(
+            "The action `{action}` is done. {}\n",
+            Vec::from_iter(members.map(state)).join(" ")
+        ),
+        None => members
+            .map(|one| format!("{} Its client URL is {}\n", state(one), text(one, "/client_url")))
+            .collect(),
+    }
 }
 
 /// Gets the report of a cluster that runs, or runs a schedule on it. Writes the report to its file, or

@@ -16,6 +16,7 @@ use kvorum::transport::connector::{Dial, send_http1};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::super::json::text;
 use super::super::say;
 
 /// After an error, a watch begins again so much later. Otherwise it does so after the second time.
@@ -146,22 +147,4 @@ fn changed(line: &[u8]) -> Option<Value> {
     let mut event: Value = serde_json::from_slice(line).ok()?;
     let exists = ["ADDED", "MODIFIED"].contains(&text(&event, "/type"));
     event.get_mut("object").filter(|_| exists).map(Value::take)
-}
-
-/// The value at a JSON pointer. It is null if there is none.
-pub(super) fn field<'a>(object: &'a Value, pointer: &str) -> &'a Value {
-    object.pointer(pointer).unwrap_or(&Value::Null)
-}
-
-/// The text at a JSON pointer. It is empty if there is none.
-pub(super) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    field(object, pointer).as_str().unwrap_or_default()
-}
-
-/// The items of the array at a JSON pointer.
-pub(super) fn items<'a>(
-    object: &'a Value,
-    pointer: &str,
-) -> impl Iterator<Item = &'a Value> + use<'a> {
-    field(object, pointer).as_array().into_iter().flatten()
 }

@@ -8,8 +8,9 @@ use std::time::Instant;
 use serde_json::{Deserializer, Value};
 use tokio::time::sleep;
 
+use super::super::json::{field, items, text};
 use super::super::say;
-use super::client::{Client, field, items, text};
+use super::client::Client;
 use super::kubectl::{INTERVAL, Kubectl, START_MAX};
 
 const KUSTOMIZATIONS: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];

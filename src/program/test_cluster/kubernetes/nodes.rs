@@ -9,7 +9,8 @@ use http::Method;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
-use super::client::{Client, Error, field, items, text};
+use super::super::json::{field, items, text};
+use super::client::{Client, Error};
 
 pub(crate) const NODES_MAX: usize = 100;
 

@@ -23,9 +23,10 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 
+use super::super::json::{field, items, text};
 use super::super::say;
 use super::super::store::{WEBHOOK_FILES, remove_link_into};
-use super::client::{Client, Error, field, items, text};
+use super::client::{Client, Error};
 use super::{Name, nodes};
 
 /// The longest head of a request to connect.
