@@ -51,7 +51,7 @@ impl Kubectl {
         let mut lines: Vec<&str> =
             errors.lines().filter(|line| !line.starts_with("Warning: ")).collect();
         if lines.len() > ERROR_LINES_MAX {
-            lines.splice(ERROR_LINES_MAX.., ["(kubectl has written more lines)"]);
+            lines.splice(ERROR_LINES_MAX.., ["(further errors are not shown; fix these first)"]);
         }
         Ok((answer, (code != 0).then(|| lines.join("\n"))))
     }

@@ -198,7 +198,9 @@ impl Plane {
             match self.kubectl.run(&[arguments, &["--request-timeout=5s"]].concat()).await {
                 Ok(_) => return Ok(()),
                 Err(error) if began.elapsed() > START_MAX => {
-                    return Err(format!("Kubernetes is not ready after {START_MAX:?}: {error}"));
+                    return Err(format!(
+                        "Kubernetes is not ready after {START_MAX:?}; check --api-server-flags and the load of the machine. kubectl says: {error}"
+                    ));
                 }
                 Err(_) => self.pause().await?,
             }

@@ -20,7 +20,7 @@ use crate::program::failure::{EXIT_ERROR, Failure};
 /// The time for the set-up of a test, for its clean-up, and for `--check`, unless there is a `--timeout`.
 const STEP_MAX: Duration = Duration::from_secs(120);
 
-const NO_KUBERNETES: &str = "the command starts a control plane of Kubernetes, whose own requests would take all plans; \
+const NO_KUBERNETES: &str = "the command starts a Kubernetes control plane, and explore would spend its time on the requests of the API server; \
     use `kvorum test-cluster failover` or `run` with it, or Explore of the Go package controlplane for a controller";
 
 /// What `explore` needs beyond the command.

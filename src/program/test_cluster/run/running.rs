@@ -209,7 +209,8 @@ impl Running<'_> {
             if runs.starts_kubernetes && !self.environment.control.told.planes.borrow().is_ready {
                 return Err((
                     EXIT_TROUBLE,
-                    "Kubernetes was not ready, so the check did not run".to_owned(),
+                    "the command ended before Kubernetes was ready, so --check did not run"
+                        .to_owned(),
                 ));
             }
             let mut check = self.shell(check, &self.trial.output).await?;
