@@ -69,6 +69,11 @@ impl Engine {
         self.parts.shared.published.is_removed(id)
     }
 
+    /// Waits until a joining member has its first snapshot. Other members do not wait.
+    pub(crate) async fn joined(&self) -> Result<(), Error> {
+        self.wait_for(&self.parts.shared.published.applied, |applied| *applied > 0).await
+    }
+
     /// Publishes this member's name and client URLs to the cluster.
     pub(crate) async fn publish(
         &self,

@@ -20,7 +20,6 @@
 //! time. If a later entry has set the versions, the command changes nothing, and its sender decides
 //! again.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -154,12 +153,6 @@ impl Engine {
             versions_set_at: state.versions_set_at,
             applied_index: state.applied.index,
             level: Level::OWN.0,
-            continues_without: self
-                .parts
-                .shared
-                .published
-                .continues_without
-                .load(Ordering::Relaxed),
         }
     }
 
@@ -271,7 +264,7 @@ impl Engine {
             calls.spawn(async move {
                 let answer = async {
                     let mut client = client?;
-                    let call = client.members(MembersRequest { linearizable: false });
+                    let call = client.members(MembersRequest::default());
                     Some(timeout(patience, call).await.ok()?.ok()?.into_inner())
                 };
                 let answer = answer.await;

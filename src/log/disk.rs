@@ -185,6 +185,11 @@ impl Log {
         Ok(!Listing::of(dir)?.segments.is_empty())
     }
 
+    /// The segment files in a directory, whether or not they belong together.
+    pub(crate) fn segment_paths(dir: &Path) -> Result<Vec<std::path::PathBuf>, LogError> {
+        Ok(Listing::of(dir)?.segments.into_iter().map(|(_, _, path)| path).collect())
+    }
+
     /// Whether the directory `dir` contains only files of a log.
     pub fn is_all_of(dir: &Path) -> Result<bool, LogError> {
         Ok(!Listing::of(dir)?.has_others)

@@ -276,6 +276,11 @@ pub struct RaftMessagesReply {
     pub refusals: ::prost::alloc::vec::Vec<Refusal>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReverseBytes {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Proposal {
     /// An encoded Command.
     #[prost(bytes = "bytes", tag = "1")]
@@ -418,6 +423,10 @@ pub struct MembersRequest {
     /// not yet the one that asks.
     #[prost(bool, tag = "1")]
     pub linearizable: bool,
+    /// A majority has confirmed the caller's leader after the caller found that the receiver has
+    /// another data directory than before.
+    #[prost(bool, tag = "2")]
+    pub has_leader: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MembersResponse {
@@ -443,9 +452,6 @@ pub struct MembersResponse {
     /// its level is 2 if it has a server_version, otherwise 1.
     #[prost(uint32, tag = "8")]
     pub level: u32,
-    /// A member that has left with --force-new-cluster while the others had a majority, or 0.
-    #[prost(fixed64, tag = "9")]
-    pub continues_without: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmRequest {
@@ -570,6 +576,29 @@ pub mod peer_client {
             let path = http::uri::PathAndQuery::from_static("/kvorumpb.Peer/Messages");
             let mut req = request.into_streaming_request();
             req.extensions_mut().insert(GrpcMethod::new("kvorumpb.Peer", "Messages"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Carries an HTTP/2 connection from the receiver to the caller's peer port. The receiver uses it
+        /// while it cannot connect to the caller's URLs.
+        pub async fn reverse(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::ReverseBytes>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ReverseBytes>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvorumpb.Peer/Reverse");
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvorumpb.Peer", "Reverse"));
             self.inner.streaming(req, path, codec).await
         }
         /// A snapshot for a member that is too far behind. The receiver says first how much of it
@@ -815,6 +844,18 @@ pub mod peer_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::RaftMessages>>,
         ) -> std::result::Result<tonic::Response<Self::MessagesStream>, tonic::Status>;
+        /// Server streaming response type for the Reverse method.
+        type ReverseStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ReverseBytes, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Carries an HTTP/2 connection from the receiver to the caller's peer port. The receiver uses it
+        /// while it cannot connect to the caller's URLs.
+        async fn reverse(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::ReverseBytes>>,
+        ) -> std::result::Result<tonic::Response<Self::ReverseStream>, tonic::Status>;
         /// Server streaming response type for the Snapshot method.
         type SnapshotStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::SnapshotProgress, tonic::Status>,
@@ -994,6 +1035,52 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = MessagesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvorumpb.Peer/Reverse" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReverseSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::StreamingService<super::ReverseBytes>
+                    for ReverseSvc<T> {
+                        type Response = super::ReverseBytes;
+                        type ResponseStream = T::ReverseStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ReverseBytes>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::reverse(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReverseSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -2,7 +2,7 @@
 //!
 //! Anybody can read the IDs of the members. So a member sends a proof with its calls
 //! ([`Secret`](super::identity::Secret)). The receiver asks the member whether the proof is its own, on a
-//! new connection to the member's peer URLs, and remembers it:
+//! new connection to the member's peer URLs, and remembers it ([`proofs`](super::proofs)):
 //!
 //! ```text
 //! caller ── call "from B", proof ──▶ A ── Confirm(proof) ──▶ peer URL of B
@@ -11,25 +11,23 @@
 //! A member of an earlier kvorum has no proof. Calls without a proof are accepted in its name if such a
 //! member answers at its URL, and until it has confirmed a proof.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::select_ok;
-use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use super::identity::{Named, level_of};
 use super::{Peers, refusal};
-use crate::auth::sha256::{Hash, sha256};
 use crate::os::task;
 use crate::pb::kvorumpb::{ConfirmRequest, MembersRequest};
 
 /// Maximum number of proofs that are being confirmed. Further callers wait.
-const CONFIRMATIONS_MAX: usize = 64;
+pub(super) const CONFIRMATIONS_MAX: usize = 64;
 /// Time limit for a confirmation.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a member that refuses the connection is asked again. A starting member calls its peers
@@ -38,38 +36,10 @@ const LISTENS_WITHIN: Duration = Duration::from_secs(1);
 /// Pause between these attempts.
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// The proofs that members have confirmed.
-pub(super) struct Confirmed {
-    /// The last one of each member, or `None` if it has none. Hashed, so that the time of a comparison
-    /// reveals nothing.
-    proofs: Mutex<BTreeMap<u64, Option<Hash>>>,
-    turns: Arc<Semaphore>,
-}
-
-impl Confirmed {
-    pub(super) fn new() -> Confirmed {
-        Confirmed { proofs: Mutex::default(), turns: Arc::new(Semaphore::new(CONFIRMATIONS_MAX)) }
-    }
-
-    /// Forgets the proofs of all but these members.
-    pub(super) fn retain(&self, is_member: impl Fn(u64) -> bool) {
-        self.proofs.lock().retain(|id, _| is_member(*id));
-    }
-
-    fn has(&self, named: &Named) -> bool {
-        let hashed = hashed(named);
-        self.proofs.lock().get(&named.from) == Some(&hashed)
-    }
-}
-
-fn hashed(named: &Named) -> Option<Hash> {
-    named.proof.map(|proof| sha256(&proof))
-}
-
 impl Peers {
     /// Whether [`Peers::admit`] would succeed without asking anybody.
     pub fn is_admitted(&self, named: &Named, needs_proof: bool) -> bool {
-        !self.is_too_old(named) && (!needs_proof || self.shared.confirmed.has(named))
+        !self.is_too_old(named) && (!needs_proof || self.shared.proofs.has(named))
     }
 
     /// Checks the level of a caller and, if it `needs_proof`, that it is the member that it names.
@@ -81,15 +51,9 @@ impl Peers {
         if self.is_too_old(&named) {
             return Err(refusal::too_old(from));
         }
-        if needs_proof && !self.shared.confirmed.has(&named) {
-            let turn = Arc::clone(&self.shared.confirmed.turns).acquire_owned().await;
-            let peers = self.clone();
-            // On a slow network the caller gives up first. The result then serves its next attempt.
-            let confirmed = task::spawn(async move {
-                let _turn = turn;
-                let confirmed = timeout(CONFIRM_TIMEOUT, peers.confirm(&named)).await;
-                confirmed.unwrap_or_else(|_| Err(format!("no answer within {CONFIRM_TIMEOUT:?}")))
-            });
+        if needs_proof && !self.shared.proofs.has(&named) {
+            let turn = Arc::clone(&self.shared.confirmations).acquire_owned().await;
+            let confirmed = self.begin_confirmation(named, turn.ok());
             confirmed.await.unwrap_or_else(|error| Err(error.to_string())).map_err(|why| {
                 Status::permission_denied(format!(
                     "kvorum: the caller has not proved that it is member {from:x}: {why}. If it is \
@@ -104,6 +68,30 @@ impl Peers {
         Ok(())
     }
 
+    /// Has a proof confirmed that is not needed yet. It is needed after the loss of the leader, and the member
+    /// may have left its URLs by then.
+    pub(super) fn confirm_early(&self, named: Named) {
+        if named.proof.is_some()
+            && let Ok(turn) = Arc::clone(&self.shared.confirmations).try_acquire_owned()
+        {
+            let _detached = self.begin_confirmation(named, Some(turn));
+        }
+    }
+
+    /// The task continues if the caller gives up first. Its result then serves the next attempt.
+    fn begin_confirmation(
+        &self,
+        named: Named,
+        turn: Option<OwnedSemaphorePermit>,
+    ) -> JoinHandle<Result<(), String>> {
+        let (peers, limit) = (self.clone(), self.shared.timeouts.nested(CONFIRM_TIMEOUT));
+        task::spawn(async move {
+            let _turn = turn;
+            let confirmed = timeout(limit, peers.confirm(&named)).await;
+            confirmed.unwrap_or_else(|_| Err(format!("no answer within {limit:?}")))
+        })
+    }
+
     fn is_too_old(&self, named: &Named) -> bool {
         let level = named.level.or_else(|| self.links.read().get(&named.from)?.level());
         level.is_some_and(|level| level < *self.shared.level.borrow())
@@ -112,7 +100,7 @@ impl Peers {
     /// Has the member confirm the proof, and remembers it. The error says why it did not.
     async fn confirm(&self, named: &Named) -> Result<(), String> {
         // Another call may have had the same proof.
-        if self.shared.confirmed.has(named) {
+        if self.shared.proofs.has(named) {
             return Ok(());
         }
         let urls = self.urls_of(named.from).await.ok_or("there is no such member")?;
@@ -125,7 +113,17 @@ impl Peers {
                 Err(_) => sleep(PAUSE).await,
             }
         }
-        self.shared.confirmed.proofs.lock().insert(named.from, hashed(named));
+        self.shared.proofs.add(named, |id| self.links.read().contains_key(&id));
+        let shared = Arc::clone(&self.shared);
+        let _detached = task::spawn_blocking(move || {
+            if let Err(error) = shared.proofs.store() {
+                tracing::warn!(
+                    %error,
+                    "cannot store the proofs of the peers; after a restart, all members must answer at \
+                     their peer URLs. Check the disk of --data-dir"
+                );
+            }
+        });
         Ok(())
     }
 
@@ -134,7 +132,7 @@ impl Peers {
         let others: Vec<_> = {
             let links = self.links.read();
             if let Some(link) = links.get(&id) {
-                return Some(link.urls().to_vec());
+                return Some(link.urls());
             }
             links.values().filter_map(|link| link.client(None)).collect()
         };

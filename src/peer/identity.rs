@@ -72,7 +72,16 @@ pub(super) fn level_of(answer: &MembersResponse) -> Level {
     }
 }
 
-/// A random key that never leaves the memory of a member. It makes a different proof for each receiver, so
+/// The bytes of a [`Secret`].
+pub(super) type KeyBytes = [u8; HASH_BYTES];
+
+/// `None` if the system has no random numbers.
+pub(super) fn random_key() -> Option<KeyBytes> {
+    let mut key = [0; HASH_BYTES];
+    getrandom::fill(&mut key).ok().map(|()| key)
+}
+
+/// A random key that a member sends to nobody. It makes a different proof for each receiver, so
 /// that a receiver cannot use a proof elsewhere. Clones are the same key.
 #[derive(Clone)]
 pub struct Secret(Option<Arc<Key>>);
@@ -80,8 +89,11 @@ pub struct Secret(Option<Arc<Key>>);
 impl Secret {
     /// A new key. If the system has no random numbers, it makes and confirms no proofs.
     pub fn random() -> Secret {
-        let mut key = [0; HASH_BYTES];
-        Secret(getrandom::fill(&mut key).ok().map(|()| Arc::new(Key::new(&key))))
+        Secret::of(random_key())
+    }
+
+    pub(super) fn of(key: Option<KeyBytes>) -> Secret {
+        Secret(key.map(|key| Arc::new(Key::new(&key))))
     }
 
     /// Answers a member that has received a proof.

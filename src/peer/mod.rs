@@ -32,6 +32,7 @@
 //!   receiver ([`identity`]). The receiving side is the service in `server/peer_port`, which passes
 //!   incoming messages to a [`Receiver`]. `admission` checks that a caller is who it says,
 //!   and [`directories`] that it still has the data with which it took part before.
+//! - **One direction is enough.** If the URLs of a peer fail, a link uses a [`reverse`] connection.
 //! - **Versions.** `levels` keeps commands away from members that would ignore them.
 //!
 //! This module never decodes raft messages, and does not handle TLS or sockets: a [`Connector`]
@@ -42,11 +43,14 @@ pub mod directories;
 pub mod identity;
 mod levels;
 mod link;
+pub mod proofs;
 pub mod pull;
 mod queue;
 mod receiver;
 pub(crate) mod refusal;
+pub mod reverse;
 pub mod snapshot;
+mod timeouts;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,14 +60,16 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::RwLock;
-use tokio::sync::watch;
+use tokio::sync::{Notify, Semaphore, watch};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
-use self::admission::Confirmed;
+use self::admission::CONFIRMATIONS_MAX;
 use self::directories::{Directories, DirectoryIds};
-use self::identity::{Caller, Identity, Secret};
+use self::identity::{Caller, Identity, Named, Secret};
 use self::link::Link;
+use self::proofs::Proofs;
+use self::reverse::Reverse;
 use crate::metrics::{Metrics, PeerMetrics};
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::refusal::Reason;
@@ -74,9 +80,11 @@ pub use self::queue::{
     BATCH_BYTES, BULK_QUEUE_BYTES, BULK_QUEUE_MESSAGES, URGENT_QUEUE_BYTES, URGENT_QUEUE_MESSAGES,
 };
 pub use self::receiver::{Call, Receiver, Refusals, SnapshotReplies};
+pub use self::timeouts::Timeouts;
 
 /// Maximum time until a peer accepts a stream of messages, from the first packet of the connection.
 /// A member that is stopped by a signal (SIGSTOP) accepts connections, but never responds.
+/// [`Timeouts`] extends it.
 pub const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of a message or response from another member, in bytes. Same value as etcd. It is
 /// the same for all members, whatever their `--max-request-bytes`: if another member refused an
@@ -133,8 +141,25 @@ pub enum PeerEvent {
     Removed,
     /// A peer knows that this member has run with another data directory, and this one is unused.
     Replaced,
-    /// This peer has left the cluster with `--force-new-cluster`. Reported each time.
-    Forced(u64),
+    /// Like [`PeerEvent::Removed`], by `--force-new-cluster` on another member.
+    RemovedByForce,
+}
+
+/// A connection that a link has to a URL of its peer.
+#[derive(Clone)]
+pub(crate) struct Contact {
+    pub(crate) peer: u64,
+    pub(crate) found: Found,
+    pub(crate) client: Client,
+}
+
+/// Who answers at the URL of a peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Found {
+    /// The peer, which accepts messages.
+    Member,
+    /// A member that knows another data directory for the peer.
+    OtherDirectory,
 }
 
 /// The handler for events.
@@ -170,7 +195,11 @@ struct Shared {
     metrics: Arc<Metrics>,
     secret: Secret,
     directories: Directories,
-    confirmed: Confirmed,
+    proofs: Proofs,
+    /// Limits the proofs that are being confirmed.
+    confirmations: Arc<Semaphore>,
+    timeouts: Timeouts,
+    new_contact: Notify,
     /// The level that is in use.
     level: watch::Sender<Level>,
 }
@@ -191,14 +220,25 @@ impl Peers {
     pub fn new(
         identity: Identity,
         directories: Directories,
+        proofs: Proofs,
+        timeouts: Timeouts,
         connector: Connector,
         events: Events,
         metrics: Arc<Metrics>,
     ) -> Peers {
-        let (secret, confirmed) = (Secret::random(), Confirmed::new());
-        let level = watch::Sender::new(Level::FIRST);
-        let shared =
-            Shared { identity, connector, events, metrics, secret, directories, confirmed, level };
+        let shared = Shared {
+            identity,
+            connector,
+            events,
+            metrics,
+            secret: proofs.secret(),
+            directories,
+            proofs,
+            confirmations: Arc::new(Semaphore::new(CONFIRMATIONS_MAX)),
+            timeouts,
+            new_contact: Notify::new(),
+            level: watch::Sender::new(Level::FIRST),
+        };
         Peers { shared: Arc::new(shared), links: Arc::default() }
     }
 
@@ -210,6 +250,29 @@ impl Peers {
     /// The IDs of the data directories that this member knows.
     pub fn directories(&self) -> &Directories {
         &self.shared.directories
+    }
+
+    /// The time limits for calls to other members.
+    pub(crate) fn timeouts(&self) -> Timeouts {
+        self.shared.timeouts
+    }
+
+    /// The contacts that the links have now.
+    pub(crate) fn contacts(&self) -> Vec<Contact> {
+        self.links.read().values().filter_map(Link::contact).collect()
+    }
+
+    /// Waits until there has been a new contact since the last call. Only one task may wait.
+    pub(crate) async fn next_contact(&self) {
+        self.shared.new_contact.notified().await;
+    }
+
+    /// Keeps the connection that an admitted caller offers. One that is not known yet offers it again later.
+    pub(crate) fn keep_reverse(&self, caller: Named, reverse: Reverse) {
+        if let Some(link) = self.links.read().get(&caller.from) {
+            link.keep_reverse(reverse);
+            self.confirm_early(caller);
+        }
     }
 
     /// Call this before queueing anything that another member will rely on. Each peer then learns the ID of
@@ -227,7 +290,8 @@ impl Peers {
         let clients: Vec<_> = self.links.read().values().filter_map(|to| to.client(None)).collect();
         let asked = clients.into_iter().map(|mut client| async move {
             let answer = client.members(MembersRequest::default());
-            let answer = tokio::time::timeout(ACCEPT_TIMEOUT, answer).await.ok()?.ok()?;
+            let limit = self.shared.timeouts.exchange(ACCEPT_TIMEOUT);
+            let answer = tokio::time::timeout(limit, answer).await.ok()?.ok()?;
             let theirs = DirectoryIds::read(answer.metadata()).unwrap_or_default();
             self.shared.directories.check(&theirs).ok()?;
             Some(answer.into_inner()).filter(|of| of.cluster_id == self.shared.identity.cluster_id)
@@ -250,24 +314,18 @@ impl Peers {
     }
 
     /// Updates the list of members. This member is ignored if it is in the list. Connects to new
-    /// members. Closes connections to removed members after sending the queued messages. Reconnects
-    /// to members whose URLs changed. Must be called within a runtime, in which the connections
+    /// members. Closes connections to removed members after sending the queued messages. A connection
+    /// to an earlier URL stays until a new URL works. Must be called within a runtime, in which the connections
     /// run. Nothing else here keeps a reference to the runtime, because handles may outlive it.
     pub fn update(&self, peers: &[MemberRecord]) {
         self.shared.directories.known().follow(peers);
         let mut links = self.links.write();
         links.retain(|id, _| peers.iter().any(|peer| peer.id == *id));
-        self.shared.confirmed.retain(|id| links.contains_key(&id));
         for peer in peers.iter().filter(|peer| peer.id != self.shared.identity.member_id) {
-            if links.get(&peer.id).is_none_or(|link| link.urls() != peer.peer_urls) {
-                // Remove the old link first. Otherwise, its drop would reset the gauges of the new
-                // one.
-                links.remove(&peer.id);
-                links.insert(peer.id, Link::new(Arc::clone(&self.shared), peer.clone()));
-            }
-            if let Some(link) = links.get_mut(&peer.id) {
-                link.has_started = !peer.name.is_empty();
-            }
+            let link =
+                links.entry(peer.id).or_insert_with(|| Link::new(Arc::clone(&self.shared), peer));
+            link.set_urls(&peer.peer_urls);
+            link.has_started = !peer.name.is_empty();
         }
     }
 
@@ -302,5 +360,6 @@ impl Peers {
     /// wait for this.
     pub fn close(&self) {
         self.links.write().clear();
+        self.shared.proofs.close();
     }
 }

@@ -124,6 +124,11 @@ impl Queue {
         Outgoing { queue: Arc::clone(self), connection, metrics, until }
     }
 
+    /// Ends the stream, and leaves the waiting messages for the next one.
+    pub(super) fn interrupt(&self) {
+        self.change(|waiting| waiting.connection += 1);
+    }
+
     /// Lets the stream check whether it has to end.
     pub(super) fn wake(&self) {
         self.change(|_| ());

@@ -11,6 +11,7 @@ use tonic::{Status, Streaming};
 use super::directories::Directories;
 use super::identity::{Identity, Named, Secret};
 use super::pull::ImageChunks;
+use super::reverse::Reverse;
 use crate::error::Error;
 use crate::pb::etcdserverpb::{
     HashKvRequest, HashKvResponse, LeaseKeepAliveResponse, LeaseTimeToLiveRequest,
@@ -37,6 +38,8 @@ pub struct Call {
     pub client: Option<kvorumpb::Identity>,
     /// The common name in its verified certificate.
     pub certificate: Option<String>,
+    /// Whether it calls over a connection that this member has opened to a URL of the member that it names.
+    pub is_reverse: bool,
     /// Its address, for the log.
     pub remote: Option<SocketAddr>,
     /// The method, for the log.
@@ -53,18 +56,22 @@ pub trait Receiver: Send + Sync + 'static {
     /// Whether a member was permanently removed from the cluster. Called for each batch of
     /// messages.
     fn is_removed(&self, member: u64) -> bool;
+    /// Whether a majority confirms that this cluster has no such member.
+    async fn lacks_member(&self, member: u64) -> bool;
     /// The key of the proofs in this member's own calls.
     fn secret(&self) -> Secret;
     /// The IDs of the data directories that this member knows.
     fn directories(&self) -> Directories {
         Directories::default()
     }
-    /// Stops this member, if it can trust a caller that says that it belongs to its earlier cluster.
+    /// Stops this member, if it can trust a caller that says that its earlier cluster has a leader.
     async fn stop_as_second_cluster(&self, _call: &Call) {}
     /// Checks that the caller is the member that it names, if that is necessary, and may take part.
     async fn admit(&self, call: &Call) -> Result<(), Status>;
     /// Whether [`Receiver::admit`] would succeed at once. Called for each batch of messages.
     fn is_admitted(&self, call: &Call) -> bool;
+    /// Keeps a connection to the caller, for use when its URLs fail.
+    fn keep_reverse(&self, call: &Call, reverse: Reverse);
     /// Handles raft messages from the member `from`, in the order in which they were sent. Never
     /// blocks.
     fn messages(&self, from: u64, messages: Vec<Bytes>);

@@ -14,6 +14,8 @@ use crate::error::Error;
 
 /// Metadata key of the response to a member that was removed from the cluster.
 const REMOVED: &str = "kvorum-removed";
+/// A further key of that response, if `--force-new-cluster` has removed it.
+const FORCED: &str = "kvorum-forced";
 
 /// The error that a member returned. `None` if it did not respond, or with an unknown error: then
 /// it is unknown whether it processed the request.
@@ -57,6 +59,18 @@ pub(crate) fn removed() -> Status {
     let mut metadata = MetadataMap::new();
     metadata.insert(REMOVED, 1_u64.into());
     Status::with_metadata(Code::FailedPrecondition, Error::MemberRemoved.to_string(), metadata)
+}
+
+/// The response to a member that `--force-new-cluster` has removed.
+pub(crate) fn removed_by_force() -> Status {
+    let mut status = removed();
+    status.metadata_mut().insert(FORCED, 1_u64.into());
+    status
+}
+
+/// Whether this is the response of [`removed_by_force`].
+pub(super) fn is_removed_by_force(status: &Status) -> bool {
+    status.metadata().contains_key(FORCED)
 }
 
 /// Why a member of a lower level than the one in use cannot take part.

@@ -33,6 +33,13 @@ const REMOVED: &str = "the member has been permanently removed from the cluster,
     directory can no longer be used. To add a new member in its place, move the directory away, run \
     `etcdctl member add`, and start it with --initial-cluster-state=existing";
 
+/// The message of a member that `--force-new-cluster` on another one has removed.
+const REMOVED_BY_FORCE: &str = "the member has been permanently removed from the cluster, because another \
+    member was started with --force-new-cluster. Keep this data directory: it can have writes that the \
+    forced member lacks. To join that member, move the directory aside, run `etcdctl member add` there, and \
+    start with the flags that this prints. If the flag was a mistake, stop the forced member, and start this \
+    one again";
+
 impl Fatal {
     /// A fatal error with this text.
     pub fn new(text: impl Into<String>) -> Fatal {
@@ -119,8 +126,12 @@ impl FatalCell {
         self.raise_removal_as(REMOVED);
     }
 
-    /// Like [`FatalCell::raise_removal`], with another text.
-    pub(crate) fn raise_removal_as(&self, text: &str) {
+    /// Like [`FatalCell::raise_removal`], after `--force-new-cluster` on another member.
+    pub(crate) fn raise_removal_by_force(&self) {
+        self.raise_removal_as(REMOVED_BY_FORCE);
+    }
+
+    fn raise_removal_as(&self, text: &str) {
         let fatal = Fatal { text: Arc::from(text), is_removal: true };
         if self.first.set(fatal).is_ok() {
             tracing::warn!("{text}");

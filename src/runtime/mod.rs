@@ -33,7 +33,6 @@ pub(crate) mod auto_compact;
 pub(crate) mod checkpoint_thread;
 pub(crate) mod fatal;
 pub(crate) mod file_watch;
-pub(crate) mod forced_watch;
 pub(crate) mod forwarder;
 pub(crate) mod gauges;
 pub(crate) mod lag_watch;

@@ -25,6 +25,7 @@ use crate::error::Error;
 use crate::metrics::{Metrics, Op};
 use crate::os::paused_clock;
 use crate::pb::kvorumpb::{Command, Identity, command::Request, member_change};
+use crate::peer::Timeouts;
 use crate::raft::{Change, Refused, Role};
 use crate::snapshot::state_lock::StateLock;
 use crate::state::{Outcome, Response, level};
@@ -80,6 +81,10 @@ impl Proposer {
         REQUEST_TIMEOUT_BASE + 2 * self.election_timeout
     }
 
+    pub(super) fn timeouts(&self) -> Timeouts {
+        Timeouts::of(self.election_timeout)
+    }
+
     /// Has a command committed and applied. When this returns, the result is durable and visible on
     /// this member.
     ///
@@ -105,7 +110,9 @@ impl Proposer {
     ) -> Result<Response, Error> {
         consume_budget().await;
         let (op, began) = (Op::from(&request), Instant::now());
+        let pending = Pending::begin(&self.metrics);
         let applied = self.propose_untimed(identity, trace, request).await;
+        pending.end(applied.as_ref().err());
         if let (Some(trace), Err(error)) = (trace, &applied) {
             trace.exception(error);
         }
@@ -124,7 +131,6 @@ impl Proposer {
     ) -> Result<Outcome, Error> {
         let deadline = Instant::now() + self.request_timeout();
         let _slow = paused_clock::slow_down();
-        let pending = Pending::begin(&self.metrics);
         let level = level::required(&request);
         if level > Level::FIRST {
             self.wait_for_level(level).await?;
@@ -206,12 +212,10 @@ impl Proposer {
                 Ok(Ok(Answer::Lost(error))) => return Err(error),
                 Ok(Err(_)) => return Err(Error::Stopped),
                 Err(()) => {
-                    self.metrics.server_proposals_failed_total.inc();
                     // As in etcd, the error names the lost leader only if a new one was elected
                     // since.
                     let now = *self.published.role.borrow();
                     let was_elected = now.leader != 0 && now.term != asked_in;
-                    drop(pending);
                     return Err(if was_elected {
                         Error::TimeoutLeaderFail
                     } else {
@@ -222,9 +226,9 @@ impl Proposer {
         }
     }
 
-    /// Waits for at most [`LEVEL_WAIT`] until all members can apply a command of this level.
+    /// Waits for a limited time ([`LEVEL_WAIT`]) until all members can apply a command of this level.
     async fn wait_for_level(&self, level: Level) -> Result<(), Error> {
-        let deadline = Instant::now() + LEVEL_WAIT;
+        let deadline = Instant::now() + self.timeouts().exchange(LEVEL_WAIT);
         loop {
             let checked = self.forwarder.check_level(level);
             if checked.is_ok() || Instant::now() >= deadline {
@@ -416,18 +420,39 @@ fn identity_lens(identity: &Identity) -> (usize, usize) {
     (2 + prost::length_delimiter_len(fields) + fields, fields)
 }
 
-/// Counts a proposal as pending until dropped.
-struct Pending<'a>(&'a Metrics);
+/// Counts a proposal as pending until it ends. If this is dropped before, the client has given up, which counts
+/// as a failure, as in etcd.
+struct Pending<'a> {
+    metrics: &'a Metrics,
+    has_failed: bool,
+}
 
 impl Pending<'_> {
     fn begin(metrics: &Metrics) -> Pending<'_> {
         metrics.server_proposals_pending.inc();
-        Pending(metrics)
+        Pending { metrics, has_failed: true }
+    }
+
+    /// etcd counts neither a stop nor the requests that it refuses before they reach raft.
+    fn end(mut self, error: Option<&Error>) {
+        self.has_failed = matches!(
+            error,
+            Some(
+                Error::Timeout
+                    | Error::TimeoutLeaderFail
+                    | Error::TimeoutConnectionLost
+                    | Error::DeadlineExceeded
+                    | Error::ProposalDropped
+            )
+        );
     }
 }
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        self.0.server_proposals_pending.dec();
+        self.metrics.server_proposals_pending.dec();
+        if self.has_failed {
+            self.metrics.server_proposals_failed_total.inc();
+        }
     }
 }

@@ -21,10 +21,6 @@ use crate::state::StateMachine;
 /// `auth_enabled`; the checkpoint thread writes `checkpoint_bytes`, and `lag_watch` writes `lags`.
 #[derive(Debug)]
 pub(crate) struct Published {
-    /// A peer that has left with `--force-new-cluster`, until this member has decided to continue; or 0.
-    pub forced_peer: watch::Sender<u64>,
-    /// The last peer for which it has decided that, or 0.
-    pub continues_without: AtomicU64,
     /// The current leader, as far as this member knows.
     pub role: watch::Sender<Role>,
     /// The highest index whose entry is applied and visible.
@@ -66,8 +62,6 @@ impl Published {
     /// The values at the start: `applied` and its term were recovered from disk.
     pub(crate) fn new(applied: u64, applied_term: u64, boot_clock: BootClock) -> Published {
         Published {
-            forced_peer: watch::Sender::new(0),
-            continues_without: AtomicU64::new(0),
             boot_clock,
             role: watch::Sender::new(Role::default()),
             applied: watch::Sender::new(applied),

@@ -28,35 +28,26 @@ pub(crate) enum StopFile {
     Diverged,
     /// A later start would serve clients until the next call of a member.
     #[error(
-        "this member has started with an empty data directory and created a second cluster, while members \
-         of its earlier cluster still run: check --data-dir and its volume. Keep this data directory: it has \
+        "this member has started with an empty data directory and created a second cluster, while its \
+         earlier cluster still has a leader: check --data-dir and its volume. Keep this data directory: it has \
          the writes that this member has acknowledged since. {RESCUE}. If the earlier directory is lost, {}. \
          If you want the new cluster instead, stop the earlier members, delete the file \
          member/second-cluster, and start this one once with --force-new-cluster",
         re_add(0)
     )]
     SecondCluster,
-    /// While the forced member restarts, the old ones would elect a leader.
-    #[error(
-        "the member has been permanently removed from the cluster, because another member was started with \
-         --force-new-cluster. To join that cluster, move this data directory aside and keep it, run `etcdctl \
-         member add` there, and start with the flags that this prints. If the wrong member was forced, stop \
-         it. Then start the right one once with --force-new-cluster; or, if the others are a majority, \
-         delete the file member/forced-out in their data directories and start them"
-    )]
-    ForcedOut,
 }
 
 impl StopFile {
+    pub(crate) const ALL: [StopFile; 3] =
+        [StopFile::Removed, StopFile::Diverged, StopFile::SecondCluster];
     /// With these, the member does not start until an operator acts.
-    pub(crate) const PREVENT_START: [StopFile; 3] =
-        [StopFile::ForcedOut, StopFile::Diverged, StopFile::SecondCluster];
+    pub(crate) const PREVENT_START: [StopFile; 2] = [StopFile::Diverged, StopFile::SecondCluster];
 
     pub(crate) fn path(self, member_dir: &Path) -> PathBuf {
         member_dir.join(match self {
             StopFile::Removed => "removed",
             StopFile::Diverged => "diverged",
-            StopFile::ForcedOut => "forced-out",
             StopFile::SecondCluster => "second-cluster",
         })
     }

@@ -283,6 +283,13 @@ impl Server {
             let (router, options) = (router.clone(), peer_serve_options(&config));
             peer_listeners.push(listener::serve(listener, router, options, stopped));
         }
+        let (member_engine, mut stop) = (engine.clone(), peers_stop.subscribe());
+        peer_listeners.push(task::spawn(async move {
+            tokio::select! {
+                never = peer_port::contacts::follow(&member_engine, &router) => match never {},
+                _ = stop.wait_for(|stop| *stop) => {}
+            }
+        }));
         let mut listeners = Vec::new();
         let (readiness, is_ready) = watch::channel(waits);
         let mut serve = |served: Vec<Listener>,

@@ -23,6 +23,7 @@ use crate::pb::kvorumpb::{
 use crate::peer::directories::Directories;
 use crate::peer::identity::{Identity, Secret};
 use crate::peer::pull::{self, ImageChunks};
+use crate::peer::reverse::Reverse;
 use crate::peer::snapshot::{Incoming, SnapshotSource as _};
 use crate::peer::{Call, Receiver, Refusals, SnapshotReplies};
 use crate::raft::Refused;
@@ -94,6 +95,11 @@ impl Receiver for PeerService {
         self.engine.is_removed(member)
     }
 
+    async fn lacks_member(&self, member: u64) -> bool {
+        self.is_up_to_date().await
+            && self.engine.member_records().iter().all(|one| one.id != member)
+    }
+
     fn secret(&self) -> Secret {
         self.engine.peers().secret().clone()
     }
@@ -105,11 +111,10 @@ impl Receiver for PeerService {
     async fn stop_as_second_cluster(&self, call: &Call) {
         // This member knows no address at which it could check a proof. Without authentication, whoever
         // reaches this port can send it raft messages anyway.
-        if call.certificate.is_none() {
-            let barrier = tokio::time::timeout(BARRIER_TIMEOUT, self.engine.linearizable_barrier());
-            if !matches!(barrier.await, Ok(Ok(_))) || self.engine.auth_status().enabled {
-                return;
-            }
+        let is_trusted = call.certificate.is_some()
+            || self.is_up_to_date().await && !self.engine.auth_status().enabled;
+        if !is_trusted {
+            return;
         }
         let (member_dir, fatal) = (self.member_dir.clone(), self.fatal.clone());
         let at = call.remote.map(|remote| format!(" at {}", remote.ip())).unwrap_or_default();
@@ -128,6 +133,10 @@ impl Receiver for PeerService {
 
     fn is_admitted(&self, call: &Call) -> bool {
         self.engine.peers().is_admitted(&call.named, self.needs_proof(call))
+    }
+
+    fn keep_reverse(&self, call: &Call, reverse: Reverse) {
+        self.engine.peers().keep_reverse(call.named, reverse);
     }
 
     fn messages(&self, _from: u64, messages: Vec<Bytes>) {
@@ -267,7 +276,7 @@ impl Receiver for PeerService {
         if linearizable {
             // If a cluster of one has added a voter, it has no majority until that voter has
             // joined. Answer with this member's own list then.
-            let _ = tokio::time::timeout(BARRIER_TIMEOUT, self.engine.linearizable_barrier()).await;
+            self.is_up_to_date().await;
         }
         Ok(self.engine.members_response())
     }
@@ -279,9 +288,15 @@ impl Receiver for PeerService {
 }
 
 impl PeerService {
+    /// Tries to catch up with a majority. Returns whether that has succeeded in time.
+    async fn is_up_to_date(&self) -> bool {
+        let limit = self.engine.peers().timeouts().exchange(BARRIER_TIMEOUT);
+        matches!(tokio::time::timeout(limit, self.engine.linearizable_barrier()).await, Ok(Ok(_)))
+    }
+
     /// Whether the caller must prove that it is a member. A member can do all that root can do.
     fn needs_proof(&self, call: &Call) -> bool {
-        call.certificate.is_none() && self.engine.may_have_auth()
+        call.certificate.is_none() && !call.is_reverse && self.engine.may_have_auth()
     }
 
     /// Checks that the caller may read all data. Only a majority can tell that authentication is off: this
@@ -294,8 +309,7 @@ impl PeerService {
             return self.engine.peers().admit(call.named, true).await;
         }
         // Anybody can call in the name of a member that has no proof.
-        let barrier = tokio::time::timeout(BARRIER_TIMEOUT, self.engine.linearizable_barrier());
-        if matches!(barrier.await, Ok(Ok(_))) && !self.engine.may_have_auth() {
+        if self.is_up_to_date().await && !self.engine.may_have_auth() {
             return Ok(());
         }
         Err(Status::permission_denied(format!(

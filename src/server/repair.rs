@@ -31,7 +31,7 @@ use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::peer::directories::{Age, Directories};
 use crate::peer::identity::{Caller, Secret};
 use crate::peer::pull::{PullError, Pulled, pull};
-use crate::peer::{Connector, refusal};
+use crate::peer::{Connector, Timeouts, refusal};
 use crate::runtime::fatal::{Fatal, FatalCell};
 use crate::startup::error::OpenError;
 use crate::startup::recover::{self, Bootstrap, Place, Recovery};
@@ -71,6 +71,7 @@ pub(super) async fn open(
     place: Place,
     bootstrap: Bootstrap,
     connector: &Connector,
+    timeouts: Timeouts,
     listeners: &mut PeerListeners<'_>,
 ) -> Result<Recovery, StartError> {
     let opened = open_once(&place, &bootstrap).await?;
@@ -97,7 +98,7 @@ pub(super) async fn open(
         let read = move || Directories::open(dir.as_deref(), false, own.member_id, Age::Written, 0);
         let known = blocking(read).await?;
         let caller = |to| Caller::new(own, &secret, to).with(known.clone());
-        let repaired = from_a_peer(damage, connector, &caller);
+        let repaired = from_a_peer(damage, connector, timeouts, &caller);
         damage = listeners.confirm_during(&secret, repaired).await??;
         // This also releases the lock on the directory.
         drop(damage);
@@ -117,11 +118,12 @@ async fn open_once(
 async fn from_a_peer(
     mut damage: Damage,
     connector: &Connector,
+    timeouts: Timeouts,
     caller: &(dyn Fn(u64) -> Caller + Sync),
 ) -> Result<Damage, StartError> {
     let began = Instant::now();
     loop {
-        let (back, errors) = match attempt(damage, connector, caller).await? {
+        let (back, errors) = match attempt(damage, connector, timeouts, caller).await? {
             Ok(damage) => return Ok(damage),
             Err(failed) => failed,
         };
@@ -144,12 +146,13 @@ async fn from_a_peer(
 async fn attempt(
     mut damage: Damage,
     connector: &Connector,
+    timeouts: Timeouts,
     caller: &(dyn Fn(u64) -> Caller + Sync),
 ) -> Result<Result<Damage, (Damage, Vec<String>)>, StartError> {
     let received_snapshots = damage.received_snapshots().map_err(StartError::Snapshots)?;
     let own = damage.identity();
-    let asked =
-        discovery::peers::ask(damage.peer_urls(), &**connector, false, MEMBERS_TIMEOUT).await;
+    let limit = timeouts.exchange(MEMBERS_TIMEOUT);
+    let asked = discovery::peers::ask(damage.peer_urls(), &**connector, false, limit).await;
     let cluster = match asked {
         Ok(cluster) => cluster,
         Err(errors) => return Ok(Err((damage, errors))),
@@ -249,7 +252,14 @@ mod tests {
         connector: &Connector,
     ) -> Result<Recovery, StartError> {
         let config = Config::in_memory();
-        super::open(place, bootstrap, connector, &mut PeerListeners::new(&config)).await
+        super::open(
+            place,
+            bootstrap,
+            connector,
+            Timeouts::default(),
+            &mut PeerListeners::new(&config),
+        )
+        .await
     }
 
     /// Creates the first of three members and removes its checkpoint. Returns its cluster's ID too.

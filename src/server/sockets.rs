@@ -7,11 +7,13 @@ use std::time::Duration;
 use super::StartError;
 use super::open_sockets::adopt;
 use crate::config::{Config, Gate, Url};
-use crate::peer::Connector;
+use crate::peer::{Connector, Timeouts};
 use crate::storage::snapshot_stream::CHUNK_BYTES;
 use crate::tls::client::ClientTls;
 use crate::tls::{AutoTls, Side, Tls, TlsSettings, TlsVersion};
-use crate::transport::connector::{Dial, PING_INTERVAL, PING_TIMEOUT, Wire, lazy_connector};
+use crate::transport::connector::{
+    CONNECT_TIMEOUT, Dial, PING_INTERVAL, PING_TIMEOUT, Wire, lazy_connector,
+};
 use crate::transport::listener::{Listener, ServeOptions, SocketOptions};
 
 /// Interval between keepalive pings on a connection from a peer, and the time limit for the answer.
@@ -195,6 +197,7 @@ pub(super) fn peer_connector(
 ) -> Result<Connector, StartError> {
     let dial = Dial {
         from: local_address(config),
+        timeout: peer_timeouts(config).exchange(CONNECT_TIMEOUT),
         ping_timeout: peer_ping_timeout(config),
         ..Dial::default()
     };
@@ -209,7 +212,8 @@ pub(super) fn peer_connector(
         // needed.
         return Ok(lazy_connector(dial, wire, move || ClientTls::load(settings.clone()).ok()));
     }
-    let tls = ClientTls::load(settings)?;
+    // A peer takes part over the connections to it, too. So its certificate must not be revoked there either.
+    let tls = ClientTls::load_with_crl(settings, config.peer_crl_file.clone())?;
     Ok(lazy_connector(dial, wire, move || Some(tls.clone())))
 }
 
@@ -270,6 +274,11 @@ pub(super) fn grpc_serve_options(config: &Config) -> ServeOptions {
     }
 }
 
+/// The time limits between members.
+pub(super) fn peer_timeouts(config: &Config) -> Timeouts {
+    Timeouts::of(config.election())
+}
+
 /// How long a peer may be silent. A peer that reads nothing answers no pings either, so the longer of
 /// `--raft-read-timeout` and `--raft-write-timeout` applies to both directions.
 fn peer_silence(config: &Config) -> Duration {
@@ -279,17 +288,20 @@ fn peer_silence(config: &Config) -> Duration {
 /// The time that a peer has for the answer to a ping, on a connection to it.
 fn peer_ping_timeout(config: &Config) -> Duration {
     let silence = peer_silence(config);
-    if silence > PEER_KEEPALIVE { silence - PING_INTERVAL } else { PING_TIMEOUT }
+    let asked = if silence > PEER_KEEPALIVE { silence - PING_INTERVAL } else { PING_TIMEOUT };
+    asked.max(peer_timeouts(config).exchange(PING_TIMEOUT))
 }
 
 /// The options for connections from peers. Connections of peers that vanished are closed soon.
 pub(super) fn peer_serve_options(config: &Config) -> ServeOptions {
+    let (timeouts, usual) = (peer_timeouts(config), ServeOptions::default());
     ServeOptions {
         keepalive_interval: PEER_KEEPALIVE,
-        keepalive_timeout: peer_silence(config),
+        keepalive_timeout: peer_silence(config).max(timeouts.exchange(PEER_KEEPALIVE)),
+        handshake_timeout: timeouts.exchange(usual.handshake_timeout),
         // Each frame costs system calls on both sides.
         frame_bytes_max: CHUNK_BYTES as u32,
-        ..ServeOptions::default()
+        ..usual
     }
 }
 
@@ -368,6 +380,19 @@ mod tests {
             let config = Config { raft_read_timeout, ..Config::in_memory() };
             assert_eq!(peer_ping_timeout(&config).as_secs(), to_peer);
             assert_eq!(peer_serve_options(&config).keepalive_timeout.as_secs(), from_peer);
+        }
+    }
+
+    #[test]
+    fn the_limits_for_peers_grow_with_the_election_timeout_and_never_shrink() {
+        for (election_timeout, secs) in
+            [(50, [3, 5, 10]), (1000, [3, 5, 10]), (50_000, [52, 54, 59])]
+        {
+            let config = Config { election_timeout, ..Config::in_memory() };
+            let served = peer_serve_options(&config);
+            let limits =
+                [peer_ping_timeout(&config), served.keepalive_timeout, served.handshake_timeout];
+            assert_eq!(limits, secs.map(Duration::from_secs));
         }
     }
 

@@ -80,6 +80,8 @@ enum Planted {
     CommandsOfEarlierRuns,
     AcceptsOtherDirectories,
     ServesSecondCluster,
+    ServesBesideForced,
+    NoReverseConnections,
     UsedAtFirstContact,
     PublishesWithoutData,
     QuickTurnsOvertake,
@@ -337,7 +339,9 @@ fn the_cluster_works_again_after_any_steps_of_an_operator() {
 fn an_operator_finds_wrong_rules_for_data_directories() {
     for (planted, rule) in [
         (Planted::AcceptsOtherDirectories, "no message passes between two clusters"),
-        (Planted::ServesSecondCluster, "no second cluster serves"),
+        (Planted::ServesSecondCluster, "only one of two clusters"),
+        (Planted::ServesBesideForced, "only one of two clusters"),
+        (Planted::NoReverseConnections, "all members serve"),
         (Planted::UsedAtFirstContact, "a member joins if"),
         (Planted::PublishesWithoutData, "a member joins if"),
     ] {

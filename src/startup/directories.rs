@@ -1,5 +1,6 @@
 //! The directories of a member, and whether the log and the checkpoint in them belong together.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use super::error::{Lost, OpenError};
@@ -43,6 +44,10 @@ impl<'a> OnDisk<'a> {
             return Err(OpenError::PutBack { lost: Lost::NewCheckpoint, problem });
         }
         Ok(())
+    }
+
+    pub(super) fn unusable(&self, error: io::Error) -> OpenError {
+        OpenError::Directory { path: self.data_dir.to_owned(), flag: "data-dir", error }
     }
 
     pub(super) fn log_options(&self, identity: Identity, reaches: u64) -> Options {

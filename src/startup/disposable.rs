@@ -5,8 +5,8 @@
 //! the directory counts as removed. One missing part is damage or a wrong flag, and is treated as with
 //! fsync. So is a directory whose log is still in `--wal-dir`, because `--data-dir` may be wrong.
 
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use super::directories::OnDisk;
 use super::error::OpenError;
@@ -60,9 +60,5 @@ impl OnDisk<'_> {
             );
         }
         Ok(())
-    }
-
-    fn unusable(&self, error: io::Error) -> OpenError {
-        OpenError::Directory { path: self.data_dir.to_owned(), flag: "data-dir", error }
     }
 }

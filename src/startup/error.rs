@@ -61,7 +61,9 @@ pub enum OpenError {
     Force(#[from] ForceError),
     /// Move etcd's files away.
     #[error(
-        "{} holds data of both kvorum and etcd: both programs were started on it. To continue with \
+        "{} holds data of both kvorum and etcd: both programs were started on it, or a restore of \
+         etcd's etcdutl was copied over kvorum's data. To use that restore, move the directory member \
+         away, and copy it again. To continue with \
          kvorum's data, stop etcd and move it away: member/snap/db, and the files *-*.wal if there are \
          any. kvorum's data is complete if member/wal, or --wal-dir, has *.segment or *.log files; \
          otherwise {RESTORE}",

@@ -9,6 +9,7 @@
 use std::path::{Path, PathBuf};
 
 use super::claim::Claim;
+use super::overwritten;
 pub use super::stage::RESTORED;
 use super::stage::{self, NewMember, Source, StageError, StagingDirectory};
 use crate::log::{Identity, Log};
@@ -106,6 +107,12 @@ pub fn restore(
     let mut staging = StagingDirectory::begin(&claim)?;
     let log_dir = restore.wal_dir.as_deref();
     staging.fill(&source, &member, log_dir, true, &mut |done| progress(done, records))?;
+    let path = stage::directory(&restore.data_dir);
+    overwritten::write_list(&path, log_dir).map_err(|error| StageError::Disk {
+        action: "list the files in".to_owned(),
+        path,
+        error,
+    })?;
     staging.finish()?;
     let revision = member.bumped.map_or(source.contents.revision(), |bumped| bumped.main);
     let Identity { cluster_id, member_id } = identity;

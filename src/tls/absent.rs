@@ -84,6 +84,7 @@ pub(crate) struct Refusal {
 /// Connections to other servers.
 pub mod client {
     use std::io;
+    use std::path::PathBuf;
 
     use super::{TlsError, TlsSettings};
 
@@ -96,6 +97,13 @@ pub mod client {
         /// Always [`TlsError::NotBuilt`].
         pub fn load(_: TlsSettings) -> Result<ClientTls, TlsError> {
             Err(TlsError::NotBuilt)
+        }
+
+        pub(crate) fn load_with_crl(
+            settings: TlsSettings,
+            _: Option<PathBuf>,
+        ) -> Result<ClientTls, TlsError> {
+            ClientTls::load(settings)
         }
 
         pub(crate) fn for_http1(self) -> ClientTls {

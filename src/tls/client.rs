@@ -53,6 +53,14 @@ impl ClientTls {
     ///
     /// See [`TlsError`]. If the files become invalid later, the old ones stay in use.
     pub fn load(settings: TlsSettings) -> Result<ClientTls, TlsError> {
+        ClientTls::load_with_crl(settings, None)
+    }
+
+    /// Like [`ClientTls::load`]. Refuses servers whose certificates are in `crl_file`.
+    pub(crate) fn load_with_crl(
+        settings: TlsSettings,
+        crl_file: Option<PathBuf>,
+    ) -> Result<ClientTls, TlsError> {
         let pair = settings.pair()?;
         let is_generated = settings.auto.is_some() && settings.cert_file.is_none();
         let verify = !is_generated && !settings.skip_verify;
@@ -65,14 +73,16 @@ impl ClientTls {
         }
         let ca = settings.trusted_ca_file;
         let trust = verify.then(|| {
-            let paths = ca.iter().cloned().collect();
+            let paths = ca.iter().chain(&crl_file).cloned().collect();
             let read = Box::new(move || {
                 let flag = side.flag("trusted-ca-file");
                 let roots = match &ca {
                     Some(ca) => files::roots(&flag, ca)?,
                     None => system_roots(&flag),
                 };
-                Ok(Trust::new(roots, None, allowed.clone()))
+                let revoked =
+                    crl_file.as_ref().map(|crl| files::revoked(&side.flag("crl-file"), crl));
+                Ok(Trust::new(roots, revoked.transpose()?, allowed.clone()))
             });
             Reloading::load(paths, read).map(Arc::new)
         });

@@ -1,4 +1,4 @@
-//! Channels to a server in the same process, without a network.
+//! HTTP/2 connections without a socket: to a server in the same process, or inside another connection.
 
 use std::convert::Infallible;
 use std::io;
@@ -41,7 +41,22 @@ fn endpoint() -> Endpoint {
 /// Returns the client's end of a new connection.
 fn connect(router: &axum::Router) -> DuplexStream {
     let (client, server) = tokio::io::duplex(IN_PROCESS_BUFFER_BYTES);
-    let service = TowerToHyperService::new(router.clone());
+    task::spawn(serve(server, router.clone()));
+    client
+}
+
+/// A channel that has only this connection. After its end, all calls fail.
+pub(crate) fn channel_over(connection: DuplexStream) -> Channel {
+    let mut unused = Some(TokioIo::new(connection));
+    let connector = tower::service_fn(move |_: Uri| {
+        std::future::ready(unused.take().ok_or(io::Error::from(io::ErrorKind::ConnectionReset)))
+    });
+    endpoint().connect_with_connector_lazy(connector)
+}
+
+/// Serves one connection until the client disconnects.
+pub(crate) async fn serve(server: DuplexStream, router: axum::Router) {
+    let service = TowerToHyperService::new(router);
     let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
         .auto_date_header(false)
         .max_concurrent_streams(None)
@@ -49,9 +64,8 @@ fn connect(router: &axum::Router) -> DuplexStream {
         .max_local_error_reset_streams(Some(listener::MAX_ERROR_RESETS))
         .max_header_list_size(listener::HEADER_LIST_BYTES_MAX)
         .serve_connection(TokioIo::new(server), service);
-    // The connection ends when the client disconnects. An error is not relevant to the server.
-    task::spawn(async move { connection.await.ok() });
-    client
+    // An error is not relevant to the server.
+    let _ = connection.await;
 }
 
 /// A member that can stop and start again while clients have channels to it.

@@ -9,7 +9,7 @@ use crate::common::server;
 use crate::common::wait::until;
 
 /// The member reaches its peers, and they do not reach it.
-const WRONG_ADDRESS: &str = "--listen-peer-urls=http://127.0.0.1:0";
+pub(crate) const WRONG_ADDRESS: &str = "--listen-peer-urls=http://127.0.0.1:0";
 
 /// A cluster with the key `old` that has grown from one member, as with kubeadm.
 pub(crate) async fn grown_to(size: usize) -> Cluster {
@@ -46,14 +46,14 @@ async fn a_member_joins_again_after_a_start_with_a_wrong_address() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_first_member_starts_again_after_a_start_with_a_wrong_address() {
+async fn a_first_member_with_a_wrong_address_takes_part_over_its_own_connections() {
     let mut cluster = Cluster::new(&server::kvorum(), 3, &[], false);
     cluster[0].spawn();
     cluster[1].serve();
     cluster[1].put("old", "v").await.unwrap();
     cluster[2].spawn_with(&[WRONG_ADDRESS]);
-    cluster[2].wait_for_log("peer became active");
-    joins_with_an_empty_directory(&mut cluster, 2).await;
+    cluster[2].wait_until_healthy();
+    assert!(cluster[2].read("old").await.unwrap().is_some());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,6 +13,8 @@ use crate::joining::grown_to;
 
 const FORCE: &str = "--force-new-cluster";
 const SECOND: &str = "created a second cluster";
+const LEFTOVER: &str = "a member of an earlier cluster at this address still runs";
+const FORCED: &str = "because another member was started with --force-new-cluster";
 const MISMATCH: &str = "data directory mismatch";
 
 async fn has(cluster: &Cluster, at: usize, key: &str) -> bool {
@@ -139,25 +141,44 @@ async fn begin_again(cluster: &mut Cluster, flags: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_member_serves_no_second_cluster_and_is_replaced_as_it_advises() {
-    for size in [2, 3] {
-        let mut cluster = grown_to(size).await;
-        let id = cluster[0].id().await;
-        cluster[0].kill();
-        fs::remove_dir_all(cluster[0].data_dir()).unwrap();
-        cluster[0].spawn();
-        assert_stops(&mut cluster, 0, 1, SECOND);
-        replace(&mut cluster, 0, id).await;
+    let mut cluster = grown_to(3).await;
+    let id = cluster[0].id().await;
+    cluster[0].kill();
+    fs::remove_dir_all(cluster[0].data_dir()).unwrap();
+    cluster[0].spawn();
+    assert_stops(&mut cluster, 0, 1, SECOND);
+    replace(&mut cluster, 0, id).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leftover_member_stops_no_server_even_while_it_believes_that_it_leads() {
+    let mut cluster = grown_to(2).await;
+    let request = pb::MoveLeaderRequest { target_id: cluster[1].id().await };
+    let leader = cluster.leader().await;
+    cluster[leader].maintenance().move_leader(request).await.unwrap();
+    cluster[0].kill();
+    fs::remove_dir_all(cluster[0].data_dir()).unwrap();
+    for _ in 0..2 {
+        cluster[0].forget_log();
+        cluster[0].serve();
+        cluster[0].wait_for_log(LEFTOVER);
+        until("no leader", || async {
+            cluster[1].status().await.filter(|status| status.leader == 0)
+        })
+        .await;
+        cluster[0].put("new", "v").await.unwrap();
+        assert!(cluster[0].terminate().success());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_cluster_stays_stopped_and_keeps_its_writes_until_it_is_forced() {
-    let mut cluster = grown_to(2).await;
+    let mut cluster = grown_to(3).await;
     begin_again(&mut cluster, &[]).await;
     cluster[0].restart();
-    cluster[1].spawn();
+    (1..3).for_each(|at| cluster[at].spawn());
     assert_stops(&mut cluster, 0, 1, SECOND);
-    cluster[1].kill();
+    (1..3).for_each(|at| cluster[at].kill());
     for flags in [&[][..], &[FORCE]] {
         cluster[0].spawn_with(flags);
         assert_stops(&mut cluster, 0, 1, SECOND);
@@ -172,17 +193,18 @@ async fn a_second_cluster_stays_stopped_and_keeps_its_writes_until_it_is_forced(
 fn assert_survives_the_earlier_cluster(cluster: &mut Cluster) {
     for _ in 0..2 {
         cluster[1].forget_log();
-        cluster[1].spawn();
+        cluster[2].spawn();
+        cluster[1].serve();
         cluster[1].wait_for_log(MISMATCH);
-        cluster[1].kill();
-        cluster[0].terminate();
+        (1..3).for_each(|at| cluster[at].kill());
+        assert!(cluster[0].terminate().success());
         cluster[0].serve();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_earlier_member_does_not_stop_a_restored_cluster() {
-    let mut cluster = grown_to(2).await;
+    let mut cluster = grown_to(3).await;
     let file = cluster.directory.path().join("backup.db");
     let mut save = Command::new(server::kvorum());
     save.args(["snapshot", "save", "--endpoints", &cluster[0].client_url()]).arg(&file);
@@ -194,7 +216,7 @@ async fn an_earlier_member_does_not_stop_a_restored_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_caller_without_a_certificate_does_not_stop_a_member_with_authentication() {
-    let mut cluster = grown_to(2).await;
+    let mut cluster = grown_to(3).await;
     begin_again(&mut cluster, &[]).await;
     for command in ["user add root:word", "user grant-role root root", "auth enable"] {
         let mut etcdctl = Command::new(server::kvorum());
@@ -216,38 +238,39 @@ async fn the_second_of_two_members_is_replaced_as_it_advises() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_forced_by_mistake_does_not_stop_the_majority() {
+async fn a_forced_member_stops_the_majority_until_the_force_is_undone() {
     let mut cluster = grown_to(3).await;
-    let id = cluster[2].id().await;
+    let (directory, copy) = (cluster[2].data_dir(), cluster.directory.path().join("copy"));
     cluster[2].terminate();
-    cluster[2].spawn_with(&[FORCE]);
-    (0..2).for_each(|at| cluster[at].wait_for_log("continuing without the forced member"));
-    (0..2).for_each(|at| cluster[at].kill());
-    cluster[0].spawn();
-    cluster[1].serve();
-    cluster[0].wait_until_healthy();
+    assert!(Command::new("cp").arg("-a").args([&directory, &copy]).status().unwrap().success());
     cluster[0].put("late", "v").await.unwrap();
-    replace(&mut cluster, 2, id).await;
+    cluster[2].spawn_with(&[FORCE]);
+    (0..2).for_each(|at| assert_stops(&mut cluster, at, 0, FORCED));
+    cluster[2].wait_until_healthy();
+    cluster[2].restart();
+    (0..2).for_each(|at| cluster[at].spawn());
+    (0..2).for_each(|at| assert_stops(&mut cluster, at, 0, FORCED));
+
+    cluster[2].kill();
+    cluster[2].move_to(&copy);
+    // An earlier version wrote these files.
+    for name in ["forced-out", "continues-without-1"] {
+        fs::write(cluster[0].data_dir().join("member").join(name), "").unwrap();
+    }
+    cluster.start_all().await;
     assert!(has(&cluster, 2, "late").await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_members_stay_stopped_while_the_forced_one_is_down() {
+async fn a_forced_member_also_stops_a_member_that_it_never_knew() {
     let mut cluster = grown_to(3).await;
-    (0..3).for_each(|at| cluster[at].kill());
-    cluster[0].spawn_with(&[FORCE]);
-    cluster[0].wait_until_healthy();
-    for code in [0, 1] {
-        (1..3).for_each(|at| cluster[at].spawn());
-        (1..3).for_each(|at| assert_stops(&mut cluster, at, code, "member/forced-out"));
-        cluster[0].kill();
-    }
-    for at in 1..3 {
-        fs::remove_file(cluster[at].data_dir().join("member/forced-out")).unwrap();
-        cluster[at].spawn();
-    }
-    cluster[1].wait_until_healthy();
-    assert!(has(&cluster, 1, "old").await);
+    cluster[2].terminate();
+    let new = cluster.join("m4");
+    cluster.add(0, cluster[new].peer_url(), false).await;
+    cluster[new].serve();
+    cluster[2].spawn_with(&[FORCE]);
+    [0, 1, new].into_iter().for_each(|at| assert_stops(&mut cluster, at, 0, FORCED));
+    cluster[2].wait_until_healthy();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

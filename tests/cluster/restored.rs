@@ -1,6 +1,7 @@
 //! Clusters and snapshot files: snapshots saved from followers and learners, and members restored
 //! from different files.
 
+use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -180,4 +181,40 @@ async fn certificates_and_signed_tokens_work_after_a_restart_and_a_restore() {
             assert_eq!(cluster.etcdctl(at, &put).await.out, "OK\n");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_member_that_is_copied_over_the_old_one_has_the_data_of_the_backup() {
+    let mut cluster = Cluster::new(&server::kvorum(), 1, &[], false);
+    cluster.start_all().await;
+    cluster[0].put("k", "right").await.unwrap();
+    let endpoints = format!("--endpoints={}", cluster[0].client_url());
+    snapshot(&cluster, vec!["save".to_owned(), "backup".to_owned(), endpoints]).await;
+    cluster[0].put("k", "wrong").await.unwrap();
+    cluster[0].restart();
+    cluster[0].terminate();
+    let (restored, volume) = (cluster[0].data_dir(), cluster.directory.path().join("volume"));
+    fs::rename(&restored, &volume).unwrap();
+    restore(&cluster, 0, "backup".into()).await;
+    let member = volume.join("member");
+    for name in ["diverged", "wal/0000000000000007-00000000000186a0.segment"] {
+        fs::write(member.join(name), "of the old member").unwrap();
+    }
+    let ids = || fs::read(member.join("directory-ids")).unwrap();
+    let old_ids = ids();
+    let mut copy = std::process::Command::new("cp");
+    assert!(copy.arg("-R").args([&restored.join("member"), &volume]).status().unwrap().success());
+    cluster[0].move_to(&volume);
+    cluster[0].serve();
+    assert_eq!(cluster[0].read("k").await.unwrap().unwrap().value, "right");
+    let new_ids = ids();
+    assert_ne!(new_ids, old_ids, "other members must not take it for the old one");
+
+    // An earlier version leaves the list in place while it writes.
+    cluster[0].put("k", "later").await.unwrap();
+    cluster[0].kill();
+    fs::copy(restored.join("member/restored"), member.join("restored")).unwrap();
+    cluster[0].serve();
+    assert_eq!(cluster[0].read("k").await.unwrap().unwrap().value, "later");
+    assert_eq!(ids(), new_ids);
 }

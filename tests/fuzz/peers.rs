@@ -46,6 +46,12 @@ impl Receiver for Port {
         false
     }
 
+    async fn lacks_member(&self, _: u64) -> bool {
+        false
+    }
+
+    fn keep_reverse(&self, _: &Call, _: kvorum::peer::reverse::Reverse) {}
+
     fn secret(&self) -> Secret {
         Secret::random()
     }

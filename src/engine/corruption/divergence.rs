@@ -180,7 +180,7 @@ impl Engine {
             }
         };
         // If the time runs out, serve anyway: writes are refused while the alarm is active.
-        let _ = timeout(ANSWER_TIMEOUT, answer).await;
+        let _ = timeout(self.peers().timeouts().nested(ANSWER_TIMEOUT), answer).await;
     }
 
     /// Compares all data with the others, because the CORRUPT alarm names this member. Stops the
@@ -268,9 +268,10 @@ impl Engine {
                 continue;
             }
             let Some(mut client) = self.parts.peers.client(other) else { continue };
+            let limit = self.peers().timeouts().exchange(CALL_TIMEOUT);
             calls.spawn(async move {
                 let request = RollingHashesRequest { indexes };
-                let answered = timeout(CALL_TIMEOUT, client.rolling_hashes(request)).await;
+                let answered = timeout(limit, client.rolling_hashes(request)).await;
                 let hashes = answered.ok()?.ok()?.into_inner().hashes;
                 Some((other, hashes.into_iter().map(|at| (at.index, at.hash)).collect()))
             });
@@ -306,7 +307,8 @@ impl Engine {
                         .await;
                     // Raise this member's own alarm first: nothing else may be able to raise it
                     // after the member has stopped.
-                    let _ = timeout(ALARM_TIMEOUT, self.raise_corrupt(this)).await;
+                    let limit = self.peers().timeouts().exchange(ALARM_TIMEOUT);
+                    let _ = timeout(limit, self.raise_corrupt(this)).await;
                     let why =
                         format!("its state at entry {index} differs from the state of a majority");
                     return self.stop_as_corrupt(&why);

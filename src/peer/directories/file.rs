@@ -14,6 +14,9 @@ use super::ids::DirectoryIds;
 use super::known::{Stored, Usage};
 use crate::os::files;
 
+/// The name of the file.
+pub(crate) const FILE_NAME: &str = "directory-ids";
+
 /// See the module documentation.
 #[derive(Debug, Clone)]
 pub(super) struct IdFile {
@@ -23,7 +26,7 @@ pub(super) struct IdFile {
 
 impl IdFile {
     pub(super) fn of(member_dir: &Path, fsync: bool) -> IdFile {
-        IdFile { path: member_dir.join("directory-ids"), fsync }
+        IdFile { path: member_dir.join(FILE_NAME), fsync }
     }
 
     /// `None` if the file is missing. A file that cannot be used is logged, and counts as missing: the

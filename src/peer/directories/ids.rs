@@ -5,12 +5,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// `--force-new-cluster` adds at most this to each ID.
-const FORCED_STEP_MAX: u64 = 1 << 20;
-/// An ID that is larger than another by less than this comes from it, by any usual number of such steps. Two
-/// random IDs are that close in one of 2^32 cases.
-const FORCED_DISTANCE_MAX: u64 = 1 << 32;
-
 /// For each member ID, the ID of that member's data directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DirectoryIds(BTreeMap<u64, u64>);
@@ -46,17 +40,9 @@ impl DirectoryIds {
         Ok(())
     }
 
-    /// The IDs of a member that continues alone. They are all a little larger than before. So it exchanges
-    /// nothing with the members that it has left, and these can tell it from one with a new directory.
-    pub(super) fn forced(mut self, random: u64) -> DirectoryIds {
-        self.0.values_mut().for_each(|id| *id = id.wrapping_add(1 + random % FORCED_STEP_MAX));
-        self
-    }
-
-    /// Whether these IDs come from `earlier` ones by [`DirectoryIds::forced`].
-    pub(super) fn is_forced_from(&self, earlier: &DirectoryIds) -> bool {
-        let distance = |(member, id): (&u64, &u64)| Some(id.wrapping_sub(earlier.get(*member)?));
-        self.0.iter().filter_map(distance).any(|by| (1..FORCED_DISTANCE_MAX).contains(&by))
+    /// Whether the two know the same directory for any member. Then they were one cluster at some time.
+    pub(super) fn overlaps(&self, other: &DirectoryIds) -> bool {
+        self.0.iter().any(|(member, id)| other.get(*member) == Some(*id))
     }
 
     /// The directory of a member.

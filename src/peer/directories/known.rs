@@ -45,16 +45,6 @@ impl Stored {
         ids.add(member, directory);
         Stored { ids, usage }
     }
-
-    /// After `--force-new-cluster` on one of these members: see [`DirectoryIds::forced`].
-    pub(crate) fn forced(self, members: &[MemberRecord], random: u64) -> Stored {
-        let mut ids = self.ids;
-        // Without any IDs, this member tells the others that they were removed, as earlier versions do.
-        if ids != DirectoryIds::default() {
-            members.iter().for_each(|member| ids.add(member.id, random));
-        }
-        Stored { ids: ids.forced(random), usage: Usage::Used }
-    }
 }
 
 /// Why two members cannot exchange data.
@@ -78,14 +68,6 @@ pub(crate) enum Refused {
         again = re_add(*.0)
     )]
     Replaced(u64),
-    /// This peer continues without the others. `runtime::forced_watch` decides whether this member stops.
-    #[error(
-        "member {0:x} was started with --force-new-cluster, and is now a separate cluster. If that was a \
-         mistake and the other members have a leader, stop it, remove it (`etcdctl member remove {0:x}`), and \
-         add it again with an empty data directory. Keep its old one: it has the writes that it has \
-         acknowledged since. If it was intended, stop all other old members"
-    )]
-    Forced(u64),
     /// The file cannot be written.
     #[error(
         "kvorum: cannot store the IDs of the members' data directories: {0}; check the disk of --data-dir"
@@ -98,7 +80,7 @@ pub(crate) enum Refused {
 #[derive(Debug, Default)]
 pub(crate) struct Known {
     own: u64,
-    /// The ID that this member gives to its directory if nobody knows one.
+    /// The ID that this member gives to its directory if nobody knows one, or if it is forced.
     random: u64,
     stored: Stored,
     members: Vec<MemberRecord>,
@@ -160,6 +142,32 @@ impl Known {
             && self.stored.ids.conflicts(theirs).contains(&self.own)
     }
 
+    /// What to store at a start with `--force-new-cluster`. The directory gets a new ID, because its log no
+    /// longer matches those of the old members. So it exchanges nothing with them, even before it has applied
+    /// their removal.
+    pub(crate) fn forced(&self) -> Stored {
+        let mut ids = self.stored.ids.clone();
+        // Without any IDs, it could not recognize the old members. They then get the usual refusal of a
+        // removed member.
+        if ids != DirectoryIds::default() {
+            ids = ids.without(self.own);
+            ids.add(self.own, self.random);
+        }
+        Stored { ids, usage: Usage::Used }
+    }
+
+    /// Whether this member and `caller` come from one cluster, in which a member other than `caller` was forced.
+    /// If it is no member here, the force has removed it.
+    pub(crate) fn is_split_by_force(&self, caller: u64, theirs: &DirectoryIds) -> bool {
+        let conflicts = self.stored.ids.conflicts(theirs);
+        !conflicts.is_empty() && !conflicts.contains(&caller) && self.stored.ids.overlaps(theirs)
+    }
+
+    /// Whether `new` changes what other members rely on, so that it must be on disk before it is used.
+    pub(super) fn must_be_durable(&self, new: &Stored) -> bool {
+        self.stored.usage != new.usage || !self.stored.ids.conflicts(&new.ids).is_empty()
+    }
+
     /// What to store before this member handles a call.
     ///
     /// # Errors
@@ -184,9 +192,6 @@ impl Known {
         has_promised: bool,
     ) -> Result<Stored, Refused> {
         let (own, ids) = (self.own, &self.stored.ids);
-        if has(members, peer) && theirs.is_some_and(|theirs| theirs.is_forced_from(ids)) {
-            return Err(Refused::Forced(peer));
-        }
         let is_other = theirs.is_some_and(|theirs| ids.conflicts(theirs).contains(&own));
         if self.is_unused() && (is_other || self.has_published(members)) {
             return Err(Refused::Replaced(own));

@@ -33,6 +33,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+pub(crate) use self::file::FILE_NAME;
 use self::file::IdFile;
 pub use self::ids::DirectoryIds;
 pub(crate) use self::known::{Known, Refused, Stored, Usage};
@@ -132,9 +133,9 @@ impl Directories {
         self.known().receive(theirs).map(drop)
     }
 
-    /// Stores the result of [`Stored::forced`].
-    pub(crate) async fn force(&self, members: &[MemberRecord], random: u64) -> Result<(), Refused> {
-        self.change(&|known| Ok(known.stored().clone().forced(members, random))).await
+    /// Stores the result of [`Known::forced`].
+    pub(crate) async fn force(&self) -> Result<(), Refused> {
+        self.change(&|known| Ok(known.forced())).await
     }
 
     /// Stores the result of [`Known::receive`].
@@ -182,8 +183,7 @@ impl Directories {
         {
             let refused = Refused::Unstored(format!("{}: {error}", file.path.display()));
             // After a restart, the old file would make this member stop, or its peers refuse it.
-            let old = self.known().stored().clone();
-            if old.usage != new.usage || new.ids.is_forced_from(&old.ids) {
+            if self.known().must_be_durable(&new) {
                 return Err(refused);
             }
             // A member with a full disk must still answer its peers.

@@ -205,3 +205,20 @@ async fn only_a_member_with_data_shows_a_second_cluster_and_only_until_that_grow
     connect(&again, &new(4, 40)).await.unwrap();
     assert!(!shows(&used));
 }
+
+#[tokio::test]
+async fn a_forced_member_recognizes_only_the_unforced_members_of_its_own_cluster() {
+    let dir = TempDir::new().unwrap();
+    let (first, second) = (open(&dir, 1, NEW, 10), new(2, 20));
+    connect(&first, &second).await.unwrap();
+    connect(&second, &first).await.unwrap();
+    let is_split = |at: &Member, by: &Member| at.1.known().is_split_by_force(by.0, &told(by));
+    assert!(!is_split(&first, &second));
+    let forced = open(&dir, 1, Age::Written, 11);
+    forced.1.force().await.unwrap();
+    assert!(is_split(&forced, &second) && !is_split(&second, &forced));
+    assert!(matches!(connect(&forced, &second).await, Err(Refused::Mismatch(_))));
+    let created_again = new(3, 31);
+    connect(&new(1, 12), &created_again).await.unwrap();
+    assert!(!is_split(&forced, &created_again));
+}

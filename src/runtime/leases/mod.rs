@@ -234,7 +234,7 @@ impl LeaseClock {
     }
 
     /// Commits the remaining time of leases that nobody renews, before this member transfers
-    /// leadership or stops, if it leads. Takes at most [`HANDOVER_MAX`].
+    /// leadership or stops, if it leads. [`HANDOVER_MAX`] limits its time.
     pub(crate) async fn hand_over(&self, proposer: &Proposer) {
         if proposer.has_etcd_errors {
             // In etcd, a new leader gives each lease its whole TTL again.
@@ -242,7 +242,8 @@ impl LeaseClock {
         }
         // After a timeout, the last proposal may still be committed. That is harmless: a keepalive
         // that resets the value is proposed later, and this proposal is not repeated.
-        match tokio::time::timeout(HANDOVER_MAX, self.commit_all_remainders(proposer)).await {
+        let limit = proposer.timeouts().exchange(HANDOVER_MAX);
+        match tokio::time::timeout(limit, self.commit_all_remainders(proposer)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 tracing::warn!(

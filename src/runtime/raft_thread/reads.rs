@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 use crate::os::boot_clock::BootClock;
+use crate::peer::Timeouts;
 use crate::raft::Node;
 
 /// Pause before a ReadIndex round without an answer is repeated. etcd waits 500 ms. A new leader
@@ -62,7 +63,8 @@ impl Reads {
             alone_index: None,
             queue: Vec::new(),
             round: None,
-            patience: READ_INDEX_RETRY,
+            // Until a round was measured, it gets the time for two round trips on a tuned network.
+            patience: READ_INDEX_RETRY + Timeouts::of(patience_max).extra / 2,
             patience_max: patience_max.max(READ_INDEX_RETRY),
             member,
             boot,

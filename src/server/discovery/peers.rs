@@ -25,9 +25,10 @@ use tonic::transport::Channel;
 
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::{MembersRequest, MembersResponse};
-use crate::peer::refusal;
+use crate::peer::{Timeouts, refusal};
 
-/// Time limit for a peer to answer a member of a new cluster; etcd's value.
+/// Time limit for a peer to answer a member of a new cluster; etcd's value. It does not grow on a slow
+/// network, because the links check the same again.
 const NEW_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for a peer to answer a joining member, per attempt; etcd's value.
 const EXISTING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,11 +75,12 @@ pub async fn when_new<E: Error>(
 pub async fn when_joining<E: Error>(
     peer_urls: &[String],
     connect: &Connect<E>,
+    timeouts: Timeouts,
 ) -> Result<MembersResponse, NobodyAnswered> {
     let began = Instant::now();
     let mut told = Vec::new();
     loop {
-        let errors = match ask(peer_urls, connect, true, EXISTING_TIMEOUT).await {
+        let errors = match ask(peer_urls, connect, true, timeouts.nested(EXISTING_TIMEOUT)).await {
             Ok(answer) => return Ok(answer),
             Err(errors) => errors,
         };
@@ -130,7 +132,8 @@ async fn ask_one(
     patience: Duration,
 ) -> Result<MembersResponse, String> {
     let mut peer = PeerClient::new(channel);
-    let answer = match timeout(patience, peer.members(MembersRequest { linearizable })).await {
+    let request = MembersRequest { linearizable, has_leader: false };
+    let answer = match timeout(patience, peer.members(request)).await {
         Ok(Ok(answer)) => answer.into_inner(),
         Ok(Err(status)) => return Err(refusal::reason(&status)),
         Err(_) => return Err(format!("no answer within {patience:?}")),
@@ -225,7 +228,10 @@ pub(in crate::server) mod tests {
         });
         let urls = urls(&["a", "b", "c", "d", "e"]);
         assert_eq!(when_new(&urls, &connect).await, Some(cluster(7)));
-        assert_eq!(when_joining(&urls, &connect).await.expect("an answer"), cluster(7));
+        assert_eq!(
+            when_joining(&urls, &connect, Timeouts::default()).await.expect("an answer"),
+            cluster(7)
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -254,7 +260,8 @@ pub(in crate::server) mod tests {
             0..3 => Peer::Refuses,
             _ => Peer::Answers(cluster(7)),
         });
-        let answer = when_joining(&urls(&["a"]), &connect).await.expect("an answer");
+        let answer =
+            when_joining(&urls(&["a"]), &connect, Timeouts::default()).await.expect("an answer");
         assert_eq!((answer, asked.load(Ordering::Relaxed)), (cluster(7), 4));
     }
 
@@ -263,7 +270,10 @@ pub(in crate::server) mod tests {
         let began = Instant::now();
         let connect = connect(|url| if url == "http://a:1" { Peer::Refuses } else { Peer::NoUrl });
         let urls = urls(&["http://a:1", "http://b:1"]);
-        let error = when_joining(&urls, &connect).await.expect_err("nobody answers").to_string();
+        let error = when_joining(&urls, &connect, Timeouts::default())
+            .await
+            .expect_err("nobody answers")
+            .to_string();
         assert!(began.elapsed() >= ATTEMPTS_FOR);
         assert!(error.contains("could not retrieve cluster information from the given URLs"));
         assert!(error.contains("http://a:1: ") && error.contains("refused"), "{error}");

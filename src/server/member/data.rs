@@ -19,7 +19,7 @@ use crate::server::discovery::registry::Registry;
 #[cfg(feature = "discovery")]
 use crate::server::discovery::srv;
 use crate::server::first_start::PeerListeners;
-use crate::server::sockets::own_peer_urls;
+use crate::server::sockets::{own_peer_urls, peer_timeouts};
 use crate::server::{StartError, discovery, own_urls, repair};
 use crate::snapshot::transfer::RESUME_MAX;
 use crate::startup::error::OpenError;
@@ -79,15 +79,23 @@ pub(super) async fn open(
             bootstrap.own_peer_urls = own_peer_urls(config, listeners.bound());
         }
     }
-    let mut recovery = match repair::open(place.clone(), bootstrap.clone(), connector, listeners)
-        .await
+    let timeouts = peer_timeouts(config);
+    let mut recovery = match repair::open(
+        place.clone(),
+        bootstrap.clone(),
+        connector,
+        timeouts,
+        listeners,
+    )
+    .await
     {
         // The member is new and joins a cluster. `NoPeerAnswered` excludes a member that only lost
         // the files that show that it is not new.
         Err(StartError::Open(OpenError::NoPeerAnswered)) => {
-            bootstrap.running = Some(discovery::peers::when_joining(&urls, &**connector).await?);
+            bootstrap.running =
+                Some(discovery::peers::when_joining(&urls, &**connector, timeouts).await?);
             listeners.bind()?;
-            repair::open(place, bootstrap, connector, listeners).await?
+            repair::open(place, bootstrap, connector, timeouts, listeners).await?
         }
         opened => opened?,
     };
@@ -144,7 +152,7 @@ pub(super) async fn directories(
     let open = move || Directories::open(dir.as_deref(), fsync, member_id, age, random);
     let known = blocking(open).await?;
     if config.force_new_cluster && !is_new {
-        known.force(&members, random).await.map_err(|error| Fatal::new(error.to_string()))?;
+        known.force().await.map_err(|error| Fatal::new(error.to_string()))?;
     }
     Ok(known)
 }

@@ -26,7 +26,7 @@ use self::settings::{
 use super::blocking::blocking;
 use super::first_start::PeerListeners;
 use super::peer_service::{PULLS_MAX, PeerService};
-use super::sockets::peer_connector;
+use super::sockets::{peer_connector, peer_timeouts};
 use super::stop::{Stop, Threads, end_on_fatal, spawn, spawn_task};
 use super::{Hooks, StartError};
 use crate::auth::passwords::Passwords;
@@ -38,12 +38,12 @@ use crate::metrics::Metrics;
 use crate::os::boot_clock::BootClock;
 use crate::os::task;
 use crate::peer::Peers;
+use crate::peer::proofs::Proofs;
 use crate::peer::snapshot::Incoming;
 use crate::runtime::assemble::{Durable, Network, assemble};
 use crate::runtime::auto_compact;
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::file_watch::FileWatch;
-use crate::runtime::forced_watch::ForcedWatch;
 use crate::runtime::forwarder::PeerForwarder;
 use crate::runtime::gauges::Gauges;
 use crate::runtime::mailbox::{Mailbox, mailbox};
@@ -97,6 +97,8 @@ impl Member {
             data::open(config, place.clone(), found, &limits, &connector, listeners).await?;
         let Recovery { state, start, log, storage, generations, is_new, .. } = recovery;
         let known = data::directories(config, &place, &state, is_new, &start).await?;
+        let member_dir = place.member_dir();
+        let proofs = blocking(move || Proofs::open(member_dir.as_deref(), is_new)).await?;
         let recovered_commit = start.hard_state.commit;
         let segments = log.open_segments();
         let log = match faults {
@@ -114,7 +116,15 @@ impl Member {
             let is_hasty = config.initial_election_tick_advance && config.pre_vote;
             let events = peer_events(to_raft.clone(), &shared, is_hasty, has_etcd_errors);
             let metrics = Arc::clone(&shared.metrics);
-            Peers::new(shared.identity, known, connector, events, metrics)
+            Peers::new(
+                shared.identity,
+                known,
+                proofs,
+                peer_timeouts(config),
+                connector,
+                events,
+                metrics,
+            )
         };
         let membership = MembershipWatch {
             shared: shared.clone(),
@@ -148,12 +158,6 @@ impl Member {
         tracing::info!(value_cache_bytes, "created the value cache");
         let read_cache = Arc::new(ReadCache::new(read_cache_bytes));
         let assembled = assemble(shared.clone(), durable, network, settings)?;
-        let forced = ForcedWatch {
-            shared: shared.clone(),
-            peers: peers.clone(),
-            proposer: Arc::clone(&assembled.proposer),
-            recovered_commit,
-        };
 
         let signal = watch::Sender::new(false);
         let hub = assembled.hub_handle;
@@ -244,7 +248,6 @@ impl Member {
             spawn_task("leases", &shared.fatal, assembled.leases.run()),
             task::spawn(assembled.hasher),
             task::spawn(membership.follow()),
-            task::spawn(forced.run()),
             task::spawn(engine.clone().compare_states()),
             task::spawn(engine.clone().follow_versions()),
             task::spawn(engine.clone().free_unread_values()),

@@ -19,7 +19,7 @@ pub(super) fn peer_events(
     has_etcd_errors: bool,
 ) -> Events {
     // Links can outlive the member, and must not keep its state open.
-    let Shared { identity, waiters, fatal, published, member_dir, .. } = shared.clone();
+    let Shared { identity, waiters, fatal, member_dir, .. } = shared.clone();
     // An error means that the raft thread has stopped.
     let tell = move |input| _ = raft.send(input);
     Arc::new(move |event| match event {
@@ -33,7 +33,8 @@ pub(super) fn peer_events(
         PeerEvent::Unreachable(id) => tell(RaftInput::Unreachable { id, is_broken: false }),
         PeerEvent::Refused { sequence, reason } => waiters.refuse(sequence, reason),
         PeerEvent::Replaced => fatal.raise("start", Refused::Replaced(identity.member_id)),
-        PeerEvent::Forced(peer) => _ = published.forced_peer.send_replace(peer),
+        // No file records this, because the operator can undo it.
+        PeerEvent::RemovedByForce => fatal.raise_removal_by_force(),
         PeerEvent::Removed => {
             let (member_dir, fatal) = (member_dir.clone(), fatal.clone());
             let _detached = task::spawn_blocking(move || {

@@ -71,18 +71,16 @@ impl Readiness {
     ) -> Result<(), StartError> {
         let mut role = self.published.role.subscribe();
         let mut applied = self.published.applied.subscribe();
-        let mut forced = self.published.forced_peer.subscribe();
         let mut tell = interval_at(Instant::now() + TELL_EVERY, TELL_EVERY);
         tell.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // A member that has published is listed as started, and cannot join again with an empty directory.
         loop {
             let has_leader = role.borrow().leader != 0;
-            if has_leader && self.published.has_data() && *forced.borrow() == 0 {
+            if has_leader && self.published.has_data() {
                 break;
             }
             tokio::select! {
                 _ = role.changed() => {}
-                _ = forced.changed() => {}
                 _ = applied.changed() => {}
                 fatal = self.fatal.wait() => return Err(fatal.into()),
                 _ = tell.tick() => match has_leader {

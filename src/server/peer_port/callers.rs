@@ -6,12 +6,13 @@
 //! member that cannot join. The log lines about IDs have etcd's texts and fields, because scripts wait for
 //! them.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
 use crate::engine::Audit;
+use crate::pb::kvorumpb::MembersRequest;
 use crate::peer::directories::DirectoryIds;
 use crate::peer::identity::{self, Named};
 use crate::peer::{Call, Receiver, refusal};
@@ -22,7 +23,13 @@ pub(super) struct Callers {
     receiver: Arc<dyn Receiver>,
     /// Limits all log lines here, because anybody can cause them.
     audit: Audit,
+    /// For the warning about a member of an earlier cluster, which calls every second.
+    leftover_warning: Once,
 }
+
+/// Marks the requests that arrive over a connection that this member has opened to this peer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct OpenedTo(pub(super) u64);
 
 /// Who makes a call; `None` if it does not say so.
 fn call(method: &'static str, metadata: &MetadataMap, extensions: &Extensions) -> Option<Call> {
@@ -30,12 +37,13 @@ fn call(method: &'static str, metadata: &MetadataMap, extensions: &Extensions) -
     let connection = extensions.get::<Arc<Connection>>();
     let remote = connection.and_then(|connection| connection.remote);
     let certificate = connection.and_then(|connection| connection.peer_common_name.clone());
-    Some(Call { named, client, certificate, remote, method })
+    let is_reverse = extensions.get() == Some(&OpenedTo(named.from));
+    Some(Call { named, client, certificate, is_reverse, remote, method })
 }
 
 impl Callers {
     pub(super) fn new(receiver: Arc<dyn Receiver>) -> Callers {
-        Callers { receiver, audit: Audit::default() }
+        Callers { receiver, audit: Audit::default(), leftover_warning: Once::new() }
     }
 
     /// Returns the caller and its message, or an error if its calls are not accepted.
@@ -64,17 +72,44 @@ impl Callers {
         Ok((call, message))
     }
 
-    /// Stops this member if the call shows that it is a second cluster beside the caller's.
-    pub(super) async fn check_second_cluster(&self, metadata: &MetadataMap, of: &Extensions) {
-        if let Some(call) = call("/kvorumpb.Peer/Members", metadata, of)
-            && let Some(theirs) = DirectoryIds::read(metadata)
-            && call.named.cluster_id == self.receiver.identity().cluster_id
-        {
-            let directories = self.receiver.directories();
-            if directories.known().is_second_cluster(call.named.from, &theirs) {
-                self.receiver.stop_as_second_cluster(&call).await;
-            }
+    /// If the caller and this member belong to two clusters with the same ID, ends the one that must not serve:
+    /// tells the caller that `--force-new-cluster` has removed it, or stops this member as a second cluster.
+    pub(super) async fn check_cluster(
+        &self,
+        request: &Request<MembersRequest>,
+    ) -> Result<(), Status> {
+        let call = call("/kvorumpb.Peer/Members", request.metadata(), request.extensions());
+        let call = call.filter(|call| call.named.cluster_id == self.receiver.identity().cluster_id);
+        let Some((call, theirs)) = call.zip(DirectoryIds::read(request.metadata())) else {
+            return Ok(());
+        };
+        let (from, directories) = (call.named.from, self.receiver.directories());
+        let is_split = directories.known().is_split_by_force(from, &theirs);
+        if is_split && self.is_no_member(call.named).await {
+            self.log_removed(from);
+            return Err(refusal::removed_by_force());
         }
+        let is_second = directories.known().is_second_cluster(from, &theirs);
+        if is_second && request.get_ref().has_leader {
+            self.receiver.stop_as_second_cluster(&call).await;
+        } else if is_second {
+            self.leftover_warning.call_once(|| warn_of_leftover(&call));
+        }
+        Ok(())
+    }
+
+    /// A forced member that was behind has not removed the members that it never knew.
+    async fn is_no_member(&self, Named { from, to, .. }: Named) -> bool {
+        let is_addressed = to == self.receiver.identity().member_id;
+        self.receiver.is_removed(from) || is_addressed && self.receiver.lacks_member(from).await
+    }
+
+    /// Checks that the caller of an open stream may still send and receive data.
+    pub(super) async fn check_again(&self, call: &Call) -> Result<(), Status> {
+        if self.receiver.is_removed(call.named.from) {
+            return Err(refusal::removed());
+        }
+        if self.receiver.is_admitted(call) { Ok(()) } else { self.admit_again(call).await }
     }
 
     /// The checks whose result can change while a stream is open.
@@ -86,6 +121,18 @@ impl Callers {
     pub(super) fn denied(&self, call: &Call, status: Status) -> Status {
         self.audit.note_denied_peer(call.method, call.remote, Some(call), status.message());
         status
+    }
+
+    fn log_removed(&self, caller: u64) {
+        let own = format!("{:x}", self.receiver.identity().member_id);
+        if self.audit.has_room() {
+            tracing::warn!(
+                "local-member-id" = own,
+                "remote-peer-id-stream-handler" = own,
+                "remote-peer-id-from" = format!("{caller:x}"),
+                "rejected stream from remote peer because it was removed"
+            );
+        }
     }
 
     fn check_ids(&self, call: &Call, theirs: Option<&DirectoryIds>) -> Result<(), Status> {
@@ -113,14 +160,7 @@ impl Callers {
         let checked = theirs.map_or(Ok(()), |theirs| self.receiver.directories().check(theirs));
         checked.map_err(|refused| self.denied(call, refused.into()))?;
         if self.receiver.is_removed(from) {
-            if self.audit.has_room() {
-                tracing::warn!(
-                    "local-member-id" = hex(own.member_id),
-                    "remote-peer-id-stream-handler" = hex(own.member_id),
-                    "remote-peer-id-from" = hex(from),
-                    "rejected stream from remote peer because it was removed"
-                );
-            }
+            self.log_removed(from);
             return Err(refusal::removed());
         }
         if to != own.member_id {
@@ -148,4 +188,14 @@ impl Callers {
         }
         Ok(())
     }
+}
+
+fn warn_of_leftover(call: &Call) {
+    tracing::warn!(
+        member = format!("{:x}", call.named.from),
+        remote = call.remote.map(tracing::field::display),
+        "a member of an earlier cluster at this address still runs, and this member has started with an \
+         empty data directory. If you expected the earlier data, stop this member and check --data-dir. \
+         Otherwise stop the earlier member"
+    );
 }

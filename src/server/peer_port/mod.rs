@@ -6,13 +6,16 @@
 //! ```
 //!
 //! `Members`, `Confirm` and the HTTP endpoints are open to everybody, and change no data. A link begins with
-//! `Members`, so that is where a member learns that it is a second cluster.
+//! `Members`, so that is where a member learns that it is a second cluster, or was removed by
+//! `--force-new-cluster`.
 //!
 //! Raft messages and commands for the leader are passed to the receiver in batches as they arrive,
 //! in the task of their connection. The caller is checked again for each batch: it may have been removed,
 //! or authentication may have been enabled, since it opened the stream.
 
 mod callers;
+pub(super) mod contacts;
+mod reverse;
 #[cfg(test)]
 mod tests;
 
@@ -49,8 +52,8 @@ use crate::pb::etcdserverpb::{
 use crate::pb::kvorumpb::peer_server::{self, PeerServer};
 use crate::pb::kvorumpb::{
     ConfirmRequest, ConfirmResponse, MembersRequest, MembersResponse, Proposal, PullImageRequest,
-    RaftMessages, RaftMessagesReply, Refusal, RollingHashesRequest, RollingHashesResponse,
-    SnapshotChunk,
+    RaftMessages, RaftMessagesReply, Refusal, ReverseBytes, RollingHashesRequest,
+    RollingHashesResponse, SnapshotChunk,
 };
 use crate::peer::identity::Secret;
 use crate::peer::pull::ImageChunks;
@@ -297,6 +300,7 @@ fn answer<T>(result: Result<T, Error>) -> Result<Response<T>, Status> {
 #[tonic::async_trait]
 impl peer_server::Peer for Peer {
     type MessagesStream = UntilStopped<Messages>;
+    type ReverseStream = UntilStopped<reverse::Replies>;
     type SnapshotStream = SnapshotReplies;
     type PullImageStream = UntilStopped<ImageChunks>;
 
@@ -317,6 +321,16 @@ impl peer_server::Peer for Peer {
             receiver: Arc::clone(&self.receiver),
         };
         Ok(Response::new(UntilStopped::new(messages, self.stopping.clone())))
+    }
+
+    async fn reverse(
+        &self,
+        request: Request<Streaming<ReverseBytes>>,
+    ) -> Result<Response<Self::ReverseStream>, Status> {
+        let (call, incoming) = self.callers.admit("/kvorumpb.Peer/Reverse", request).await?;
+        let (reverse, replies) = reverse::accept(&self.callers, &call, incoming)?;
+        self.receiver.keep_reverse(&call, reverse);
+        Ok(Response::new(UntilStopped::new(replies, self.stopping.clone())))
     }
 
     async fn snapshot(
@@ -383,7 +397,7 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<MembersRequest>,
     ) -> Result<Response<MembersResponse>, Status> {
-        self.callers.check_second_cluster(request.metadata(), request.extensions()).await;
+        self.callers.check_cluster(&request).await?;
         let mut response = answer(self.receiver.members(request.into_inner().linearizable).await)?;
         self.receiver.directories().tell(response.metadata_mut());
         Ok(response)

@@ -16,7 +16,9 @@ use crate::pb::kvorumpb::refusal::Reason;
 use crate::pb::kvorumpb::{MemberRecord, RollingHash, SnapshotProgress, snapshot_chunk};
 use crate::peer::directories::{Age, Directories, Usage};
 use crate::peer::identity::Identity;
-use crate::peer::{BULK_QUEUE_BYTES, Connector, Lane, PeerEvent, Peers};
+use crate::peer::proofs::Proofs;
+use crate::peer::reverse::Reverse;
+use crate::peer::{BULK_QUEUE_BYTES, Connector, Lane, PeerEvent, Peers, Timeouts};
 use crate::tls::client::ClientTls;
 use crate::tls::tests::TestCa;
 use crate::tls::{AutoTls, Side, Tls, TlsSettings};
@@ -48,6 +50,12 @@ impl Receiver for Fake {
     fn is_removed(&self, member: u64) -> bool {
         self.removed.lock().contains(&member)
     }
+
+    async fn lacks_member(&self, member: u64) -> bool {
+        self.is_removed(member)
+    }
+
+    fn keep_reverse(&self, _: &Call, _: Reverse) {}
 
     fn secret(&self) -> Secret {
         Secret::random()
@@ -227,6 +235,8 @@ impl Sender {
         let peers = Peers::new(
             Identity { cluster_id, member_id: B },
             Directories::open(None, false, B, Age::New(Usage::Unused), 77),
+            Proofs::open(None, true),
+            Timeouts::default(),
             connector,
             Arc::new(move |event| {
                 let _ = sender.send(event);
@@ -425,11 +435,16 @@ async fn all_urls_are_tried_and_calls_follow() {
     let answer = sender.peers.client(A).unwrap().lease_keep_alive(request).await.unwrap();
     assert_eq!(answer.into_inner().id, 5);
 
-    // Change to an unreachable address, and back.
-    sender.peers.update(&[address(A, &[&format!("http://{nobody}")])]);
-    sender.active(false).await;
-    sender.peers.update(&[address(A, &urls)]);
-    sender.get_through(&mut server).await;
+    // The connection stays until the new address works. Then messages and calls move, without an interruption.
+    let (since, moved) = (sender.peers.active_since(A), format!("http://{nobody}"));
+    sender.peers.update(&[address(A, &[&moved])]);
+    assert!(sender.send("after the update"));
+    while server.next().await.1 != "after the update" {}
+    let mut other = Server::at(&moved, None);
+    *other.fake.answer.lock() = Some(Error::NotLeader);
+    sender.get_through(&mut other).await;
+    while sender.peers.client(A).unwrap().lease_keep_alive(request).await.is_ok() {}
+    assert_eq!(sender.peers.active_since(A), since);
     sender.peers.update(&[]);
     assert!(sender.peers.client(A).is_none());
     assert!(!sender.send("unknown"));

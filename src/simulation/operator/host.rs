@@ -102,6 +102,8 @@ pub(super) struct Host {
     pub(super) run: Option<Run>,
     /// Whether a supervisor starts the member whenever it has stopped.
     pub(super) is_enabled: bool,
+    /// Whether the member listens at its [`other_urls`].
+    pub(super) has_moved: bool,
     pub(super) defect: Option<Defect>,
     pub(super) advice: Option<Advice>,
 }
@@ -119,8 +121,8 @@ impl Host {
                 directory.disk.recover(directory.disk.open_store().as_mut(), false)?;
             force::leave_alone(&state, &mut log, &mut recovered)
                 .map_err(|error| Failure::Violation(error.to_string()))?;
-            let stored = directory.stored.clone();
-            directory.stored = stored.forced(&state.members().records(), random.next());
+            directory.stored =
+                Known::new(state.member_id(), random.next(), directory.stored.clone()).forced();
             (directory.cluster, directory.has_stop_file) = (Some(random.next()), false);
         }
         if directory.has_stop_file {
@@ -145,6 +147,11 @@ impl Host {
 
 pub(super) fn urls(host: usize) -> Vec<String> {
     vec![format!("http://10.0.0.{host}:2380")]
+}
+
+/// The URLs of a member that has moved to TLS.
+pub(super) fn other_urls(host: usize) -> Vec<String> {
+    vec![format!("https://10.0.0.{host}:2380")]
 }
 
 /// The flags of `host` in a cluster on these hosts.

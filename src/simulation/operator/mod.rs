@@ -4,17 +4,19 @@
 //! given up stay under their supervisor until their host is needed. The rules:
 //!
 //! - No message passes between two clusters, and a term has one leader.
-//! - A member that has lost its directory serves no second cluster after its peers have reached it.
+//! - Members that reach each other do not go on as two clusters that acknowledge writes (`splits`).
 //! - An empty directory is refused only if the old one has taken part.
-//! - No other member stops the members of a cluster that has a majority.
+//! - Only a forced member stops the members of a cluster that has a majority, and only while it runs.
+//! - The cluster takes writes between a change of URLs and the restarts.
 //! - After the advice was followed, all members serve, and have all acknowledged writes.
 
 mod host;
 mod site;
+mod splits;
 
 use std::sync::Arc;
 
-use self::host::{Advice, Defect, Directory, Host, Run, flags, urls};
+use self::host::{Advice, Defect, Directory, Host, Run, flags, other_urls, urls};
 use self::site::{HOSTS, Site, host_of, require};
 use super::{Failure, Planted};
 use crate::pb::etcdserverpb::PutRequest;
@@ -58,12 +60,13 @@ impl Operator {
         let any = hosts[self.site.random.index(hosts.len())];
         let free = (0..HOSTS).find(|host| !hosts.contains(host));
         let learner = self.members.iter().find(|member| member.is_learner).map(|of| of.id);
-        match (self.site.random.below(12), free, learner) {
+        match (self.site.random.below(14), free, learner) {
             (0, ..) => self.create(true)?,
             (1..=3, ..) if hosts.len() > 1 => self.lose_directories(any)?,
             (4..=5, ..) if hosts.len() > 1 => self.force_by_mistake(any)?,
             (6, ..) => self.force(any)?,
             (7..=8, _, Some(id)) => self.change(Change::Promote(id))?,
+            (12.., ..) if hosts.len() > 1 => self.update_urls(any)?,
             (_, Some(host), _) => {
                 // A member that is down meanwhile may not know the next leader.
                 if self.has_majority_without(&[any]) && self.site.random.chance(300) {
@@ -145,7 +148,9 @@ impl Operator {
             match &change {
                 Change::Remove(id) => members.is_removed(*id),
                 Change::Promote(id) => members.get(*id).is_some_and(|of| !of.is_learner),
-                Change::Add(new) | Change::Update(new) => members.get(new.id).is_some(),
+                Change::Add(new) | Change::Update(new) => {
+                    members.get(new.id).is_some_and(|stored| stored.peer_urls == new.peer_urls)
+                }
             }
         })
     }
@@ -173,8 +178,7 @@ impl Operator {
             self.site.start(host)?;
         }
         self.members = self.site.run(0).members();
-        if hosts.len() > 1 && !is_restored {
-            self.fail_start(1, Some(Defect::WrongAddress))?;
+        if hosts.len() > 1 && !is_restored && !self.fail_start(1, Some(Defect::WrongAddress))? {
             self.site.start(1)?;
             self.site.hosts[1].directory.iter_mut().for_each(|of| of.cluster = self.cluster);
         }
@@ -224,13 +228,49 @@ impl Operator {
         self.pass(60)?;
         self.site.hosts[kept].is_enabled = true;
         self.wait("the survivor starts", |this| this.site.hosts[kept].run.is_some())?;
-        lost.retain(|host| self.site.hosts[*host].flags.initial_cluster.len() == 1);
-        for _ in 0..20 {
-            self.site.round()?;
-            let serves = |host: &usize| self.site.hosts[*host].run.iter().any(Run::serves);
-            require(!lost.iter().any(serves), "no second cluster serves beside the first")?;
+        self.pass(60)
+    }
+
+    /// Gives members other URLs, and then their first ones again. Either they restart at each, or the URLs were a
+    /// mistake. `late` may be down during the first change, and then keeps its URLs.
+    fn update_urls(&mut self, late: usize) -> Result<(), Failure> {
+        let (mut moved, restarts) = (self.members.clone(), self.site.random.chance(600));
+        if self.has_majority_without(&[late]) && self.site.random.chance(500) {
+            self.stop(late);
+            moved.retain(|member| host_of(&member.peer_urls) != late);
+        }
+        self.done.push(format!("update {} members, restarts: {restarts}", moved.len()));
+        for has_moved in [true, false] {
+            for member in &moved {
+                let host = host_of(&member.peer_urls);
+                let peer_urls = if has_moved { other_urls(host) } else { urls(host) };
+                self.change(Change::Update(MemberRecord {
+                    id: member.id,
+                    peer_urls,
+                    ..Default::default()
+                }))?;
+            }
+            self.write_everywhere()?;
+            for host in moved.iter().filter(|_| restarts).map(|member| host_of(&member.peer_urls)) {
+                self.site.kill(host);
+                self.site.hosts[host].has_moved = has_moved;
+                self.write_everywhere()?;
+            }
+            self.site.hosts[late].is_enabled = true;
+            self.write_everywhere()?;
         }
         Ok(())
+    }
+
+    /// Writes a key, and waits until all members that should run have all keys.
+    fn write_everywhere(&mut self) -> Result<(), Failure> {
+        self.write()?;
+        self.wait("all members serve all acknowledged writes", |this| {
+            let has_all = |run: &Run| this.keys.iter().all(|key| has(run, key));
+            let mut enabled =
+                this.hosts().into_iter().filter(|host| this.site.hosts[*host].is_enabled);
+            enabled.all(|host| this.serving(host).is_some_and(has_all))
+        })
     }
 
     fn start_forced(&mut self, host: usize) -> Result<(), Failure> {
@@ -241,30 +281,27 @@ impl Operator {
         self.site.start(host)
     }
 
-    /// Continues with one member. The supervisors start the others again.
+    /// Continues with one member. The others still run, or their supervisors start them again.
     fn force(&mut self, host: usize) -> Result<(), Failure> {
-        self.hosts().into_iter().for_each(|host| self.site.kill(host));
+        if self.site.random.chance(500) {
+            self.hosts().into_iter().for_each(|host| self.site.kill(host));
+        }
         self.start_forced(host)?;
         self.cluster = self.site.hosts[host].cluster();
-        let mut old = self.hosts();
         self.write()?;
-        old.retain(|old| *old != host && self.site.hosts[*old].run.iter().any(Run::serves));
-        require(old.is_empty(), "no old member serves beside a forced one")
+        self.pass(40)
     }
 
+    /// Forces a member that may be behind, and then gives up its directory. The others must continue.
     fn force_by_mistake(&mut self, host: usize) -> Result<(), Failure> {
-        let has_majority = self.has_majority_without(&[host]);
         self.stop(host);
-        if has_majority {
+        if self.has_majority_without(&[host]) {
             self.write()?;
         }
         self.start_forced(host)?;
-        self.pass(30)?;
-        let others: Vec<usize> = self.hosts().into_iter().filter(|other| *other != host).collect();
-        if let [restarted, _, ..] = others[..] {
-            self.site.kill(restarted);
-        }
-        if has_majority { self.write() } else { Ok(()) }
+        self.pass(60)?;
+        self.empty(host);
+        Ok(())
     }
 
     /// Follows the advice until all members serve, and checks their data.
@@ -298,11 +335,7 @@ impl Operator {
             let newest = kept.into_iter().max_by_key(|host| self.site.run(*host).applied());
             self.force(newest.expect("one directory is kept"))?;
         }
-        self.write()?;
-        self.wait("all members serve all acknowledged writes", |this| {
-            let has_all = |run: &Run| this.keys.iter().all(|key| has(run, key));
-            this.hosts().into_iter().all(|host| this.serving(host).is_some_and(has_all))
-        })?;
+        self.write_everywhere()?;
         self.site.hosts.iter_mut().for_each(|host| host.advice = None);
         lost.into_iter().try_for_each(|host| self.add(host).and_then(|()| self.repair()))
     }

@@ -10,7 +10,8 @@ use tokio::sync::oneshot::error::TryRecvError;
 use super::super::member::Transfer;
 use super::super::random::Random;
 use super::super::{Failure, Planted};
-use super::host::{Advice, Defect, Directory, Host, Run, TIMING, urls};
+use super::host::{Advice, Defect, Directory, Host, Run, TIMING, other_urls, urls};
+use super::splits::{Splits, has_leader};
 use crate::pb::kvorumpb::command::Request;
 use crate::pb::kvorumpb::{MemberPublish, MemberRecord, MembersResponse, SnapshotBegin};
 use crate::peer::directories::Refused;
@@ -25,13 +26,16 @@ pub(super) struct Site {
     pub(super) hosts: [Host; HOSTS],
     pub(super) random: Random,
     planted: Planted,
+    pub(super) splits: Splits,
     now: u64,
     /// The leader of each cluster and term.
     leaders: BTreeMap<(u64, u64), u64>,
 }
 
 pub(super) fn host_of(peer_urls: &[String]) -> usize {
-    (0..HOSTS).find(|host| urls(*host) == peer_urls).expect("the URL of a host")
+    (0..HOSTS)
+        .find(|host| urls(*host) == peer_urls || other_urls(*host) == peer_urls)
+        .expect("the URL of a host")
 }
 
 pub(super) fn require(holds: bool, rule: &str) -> Result<(), Failure> {
@@ -40,8 +44,8 @@ pub(super) fn require(holds: bool, rule: &str) -> Result<(), Failure> {
 
 impl Site {
     pub(super) fn new(seed: u64, planted: Planted) -> Site {
-        let (hosts, leaders) = Default::default();
-        Site { hosts, random: Random::new(seed), planted, now: 0, leaders }
+        let (hosts, splits, leaders) = Default::default();
+        Site { hosts, random: Random::new(seed), planted, splits, now: 0, leaders }
     }
 
     pub(super) fn run(&mut self, host: usize) -> &mut Run {
@@ -77,13 +81,42 @@ impl Site {
                 self.start(host)?;
             }
         }
-        Ok(())
+        let mut calls = Vec::new();
+        for (host, run) in
+            self.hosts.iter().enumerate().filter_map(|(at, host)| Some((at, host.run.as_ref()?)))
+        {
+            for peer in run.members() {
+                let is_peer = |to: &usize| self.hosts[*to].run.iter().any(|run| run.id == peer.id);
+                calls.extend(self.listener(&peer.peer_urls).filter(is_peer).map(|to| (host, to)));
+            }
+        }
+        require(
+            self.splits.end_soon(&self.hosts, &calls),
+            "only one of two clusters that meet acknowledges writes",
+        )
+    }
+
+    /// The host whose member accepts connections at these URLs.
+    fn listener(&self, peer_urls: &[String]) -> Option<usize> {
+        let host = host_of(peer_urls);
+        let Host { run, defect, has_moved, .. } = &self.hosts[host];
+        let listened = if *has_moved { other_urls(host) } else { urls(host) };
+        (run.is_some() && *defect != Some(Defect::WrongAddress) && listened == peer_urls)
+            .then_some(host)
+    }
+
+    /// The host of `peer`, if it offers a reverse connection to `host`.
+    fn reverse(&self, host: usize, peer: &MemberRecord) -> Option<usize> {
+        let other = host_of(&peer.peer_urls);
+        let run =
+            self.hosts[other].run.as_ref().filter(|run| run.id == peer.id && run.applied() > 0)?;
+        let is_connected = run.links.values().any(|to| *to == host);
+        (is_connected && self.planted != Planted::NoReverseConnections).then_some(other)
     }
 
     /// What a host answers to `Members`.
     fn answer(&self, host: usize) -> Option<MembersResponse> {
-        let Host { run, defect, .. } = &self.hosts[host];
-        let run = run.as_ref().filter(|_| *defect != Some(Defect::WrongAddress))?;
+        let run = self.hosts[host].run.as_ref()?;
         let (cluster_id, members) = (run.life.shared.identity.cluster_id, run.members());
         let applied_index = run.applied();
         Some(MembersResponse { cluster_id, members, applied_index, ..Default::default() })
@@ -92,7 +125,7 @@ impl Site {
     pub(super) fn start(&mut self, host: usize) -> Result<(), Failure> {
         if self.hosts[host].directory.is_none() {
             let mut flags = self.hosts[host].flags.clone();
-            let peers = flags.initial_cluster.iter().map(|(_, urls)| host_of(urls));
+            let peers = flags.initial_cluster.iter().filter_map(|(_, urls)| self.listener(urls));
             let answers: Vec<_> = peers.filter_map(|peer| self.answer(peer)).collect();
             flags.running = answers.get(self.random.index(answers.len().max(1))).cloned();
             let host = &mut self.hosts[host];
@@ -106,7 +139,10 @@ impl Site {
                 }
             }
         }
-        self.hosts[host].start(self.now, &mut self.random)
+        let before = self.hosts[host].cluster();
+        self.hosts[host].start(self.now, &mut self.random)?;
+        self.splits.note_start(before, self.hosts[host].cluster());
+        Ok(())
     }
 
     fn work(&mut self, host: usize) -> Result<(), Failure> {
@@ -202,11 +238,22 @@ impl Site {
     }
 
     fn connect(&mut self, host: usize, peer: &MemberRecord) {
-        let to = host_of(&peer.peer_urls);
+        let Some(to) = self.listener(&peer.peer_urls).or_else(|| self.reverse(host, peer)) else {
+            return;
+        };
         let (own, told) = (self.run(host).life.shared.identity, self.run(host).known.told());
         let answer = self.answer(to).filter(|answer| answer.cluster_id == own.cluster_id);
         let Some(answer) = answer.filter(|_| to != host) else { return };
+        let is_listed = answer.members.iter().any(|member| member.id == own.member_id);
+        let is_unknown = self.run(to).id == peer.id && !is_listed && has_leader(&self.hosts, to);
+        if self.planted != Planted::ServesBesideForced
+            && self.run(to).known.is_split_by_force(own.member_id, &told)
+            && (is_unknown || self.run(to).life.shared.published.is_removed(own.member_id))
+        {
+            return self.stop(host);
+        }
         if self.planted != Planted::ServesSecondCluster
+            && has_leader(&self.hosts, host)
             && self.run(to).known.is_second_cluster(own.member_id, &told)
         {
             self.directory(to).has_stop_file = true;
@@ -214,18 +261,10 @@ impl Site {
         }
         if self.planted != Planted::AcceptsOtherDirectories {
             let theirs = self.run(to).known.told();
-            let cluster = self.hosts[host].cluster();
-            let mut runs =
-                self.hosts.iter().filter(|of| of.cluster() == cluster).flat_map(|of| &of.run);
-            let has_served = runs.any(|run| run.life.shared.published.has_caught_up());
             let run = self.run(host);
             match run.known.connect(peer.id, Some(&theirs), &answer.members, run.has_promised) {
                 Ok(stored) => self.hosts[host].store(stored),
                 Err(Refused::Replaced(_)) => return self.stop(host),
-                Err(Refused::Forced(_)) if !has_served => {
-                    self.directory(host).has_stop_file = true;
-                    return self.stop(host);
-                }
                 // This advice is for the side that the operator gives up.
                 Err(_) => return [host, to].into_iter().for_each(|at| self.advise(at)),
             }

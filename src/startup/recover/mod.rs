@@ -18,7 +18,8 @@
 //!
 //! Before this decision, `open` completes an interrupted restore ([`super::stage`]) and imports the
 //! data of an etcd (`super::import`). Both result in a returning member. Without fsync, it also clears a
-//! directory that was removed in part (`super::disposable`).
+//! directory that was removed in part (`super::disposable`). `super::overwritten` handles a restored member that
+//! was copied over an earlier one.
 //!
 //! # Missing or wrong files
 //!
@@ -245,6 +246,7 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
             let claim = claim.ok_or_else(|| OpenError::InUse(data_dir.clone()))?;
             adopt(&claim, wal_dir.as_deref(), *fsync, bootstrap.force_new_cluster)?;
             disk.remove_remains()?;
+            disk.remove_overwritten()?;
             refuse_if_stopped(&disk, bootstrap)?;
             let opened = if DiskGenerations::is_new(&disk.member_dir)? {
                 refuse_if_saved(data_dir, &disk.member_dir)?;
@@ -263,6 +265,7 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
                 }
                 opened => opened?,
             };
+            disk.remove_list()?;
             // These exist here only after --force-new-cluster, or if the rest of the data was removed.
             for stop in StopFile::PREVENT_START {
                 stop.remove(&disk.member_dir).map_err(|error| unusable(data_dir, error))?;

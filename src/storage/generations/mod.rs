@@ -150,7 +150,8 @@ impl DiskGenerations {
         Ok(found.iter().filter_map(|path| number_of(path)).max().unwrap_or(0))
     }
 
-    fn locked(member_dir: &Path) -> Result<DiskGenerations, StorageError> {
+    /// Locks the member directory until the result is dropped.
+    pub(crate) fn locked(member_dir: &Path) -> Result<DiskGenerations, StorageError> {
         let member_dir = member_dir.to_owned();
         let lock = FileLock::acquire(&member_dir.join(LOCK))
             .map_err(|error| StorageError::io(&member_dir, "lock the file LOCK", error))?;

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use kvorum::pb::etcdserverpb::*;
 use kvorum::pb::kvorumpb::peer_client::PeerClient;
-use kvorum::pb::kvorumpb::{Command, Identity, Proposal, PullImageRequest, RaftMessages, command};
+use kvorum::pb::kvorumpb::{
+    Command, Identity, Proposal, PullImageRequest, RaftMessages, ReverseBytes, command,
+};
 use kvorum::peer::identity::{Caller as Metadata, Identity as Ids, Secret};
 use kvorum::server::peer_port::confirming_router;
 use prost::Message as _;
@@ -86,6 +88,7 @@ fn cases() -> Vec<Case> {
     let time_to_live = |keys| LeaseTimeToLiveRequest { id: LEASE, keys }.encode_to_vec();
     vec![
         ("Messages", RaftMessages { probe: 1, ..Default::default() }.encode_to_vec(), members),
+        ("Reverse", Vec::new(), proved),
         ("Snapshot", Vec::new(), members),
         ("PullImage", Vec::new(), proved),
         ("LeaseKeepAlive", LeaseKeepAliveRequest { id: LEASE }.encode_to_vec(), root),
@@ -291,6 +294,23 @@ async fn an_open_stream_needs_a_proof_as_soon_as_authentication_is_enabled() {
         async |key| root.call::<RangeResponse>("KV/Range", range(key, "")).await.unwrap().count;
     until("the member's put", || async { (count("member").await == 1).then_some(()) }).await;
     assert_eq!(count("stranger").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reverse_connection_needs_a_proof_as_soon_as_authentication_is_enabled() {
+    let voter = Voter::start(false).await;
+    let member = voter.add().await;
+    let (bytes, stream) = mpsc::channel(1);
+    let request = proved(&voter, member.id, &Secret::random(), None, ReceiverStream::new(stream));
+    let mut replies =
+        PeerClient::new(voter.peer_port()).reverse(request).await.unwrap().into_inner();
+    enable_auth(&voter.anyone).await;
+    // An empty HTTP/2 SETTINGS frame. A connection that still works would acknowledge it.
+    let settings = |flags| [0, 0, 0, 4, flags, 0, 0, 0, 0];
+    let _ = bytes.send(ReverseBytes { data: settings(0).to_vec().into() }).await;
+    while let Some(ReverseBytes { data }) = soon("the end", replies.message()).await.unwrap() {
+        assert!(!data.windows(9).any(|frame| frame == settings(1)));
+    }
 }
 
 /// It cannot know whether the others have enabled authentication.

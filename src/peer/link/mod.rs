@@ -1,7 +1,7 @@
 //! The connection to one peer, with automatic reconnects.
 //!
 //! ```text
-//!            ┌───────────── pause, next URL ◀── Unreachable, queue dropped ◀─┐
+//!            ┌───────────── pause, next route ◀ Unreachable, queue dropped ◀─┐
 //!            ▼                                                               │
 //!  new channel ─▶ Messages(Outgoing) ─▶ answer begins: up ─▶ answer ends, ───┤
 //!            └── refused, no route, no answer in ACCEPT_TIMEOUT ─────────────┘
@@ -13,8 +13,7 @@
 //! it no longer does, and in between it contains the responses to probes.
 //!
 //! Before it opens the stream, it asks the peer for its level and its directory IDs on the same
-//! connection. The log lines about connections have etcd's texts and fields, because scripts wait
-//! for them.
+//! connection.
 //!
 //! While there is no connection, messages wait for the current or next attempt, and are dropped if
 //! it fails. So a vote request that is sent while a peer restarts does not have to wait for another
@@ -23,35 +22,34 @@
 // etcd #16986 (the server that answers a new member's request can redirect it elsewhere) cannot
 // occur: peers use gRPC, and the client follows no HTTP redirects.
 
+mod report;
+mod route;
+
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
-use tonic::transport::Channel;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
+use self::route::{Connection, Route};
 use super::directories::{DirectoryIds, Refused};
-use super::identity::{Caller, level_of};
+use super::identity::level_of;
 use super::queue::{Dropped, Queue};
+use super::reverse::Reverse;
 use super::{
-    ACCEPT_TIMEOUT, BadUrl, Client, FIRST_RECONNECT_PAUSE, LINGER, Lane, PROBE_INTERVAL, PeerEvent,
-    RECONNECT_PAUSE, REFUSED_PAUSE, Shared, client, refusal,
+    ACCEPT_TIMEOUT, BadUrl, Client, Contact, FIRST_RECONNECT_PAUSE, Found, LINGER, Lane,
+    PROBE_INTERVAL, PeerEvent, RECONNECT_PAUSE, REFUSED_PAUSE, Shared, refusal,
 };
 use crate::metrics::PeerMetrics;
 use crate::os::task;
 use crate::pb::kvorumpb::refusal::Reason;
 use crate::pb::kvorumpb::{Identity, MemberRecord, MembersRequest, Proposal, RaftMessagesReply};
 use crate::version::Level;
-
-/// Number of recent errors that are remembered per peer, so that they are not logged again as
-/// warnings.
-const REASONS_TOLD: usize = 8;
-/// etcd's name for a stream that carries all kinds of messages.
-const STREAM_TYPE: &str = "stream Message";
 
 /// The link to a peer. Dropping it closes the connection after the queued messages are sent, or
 /// after [`LINGER`].
@@ -65,19 +63,24 @@ pub(super) struct Link {
 /// Data shared by a link and its task.
 struct State {
     shared: Arc<Shared>,
-    address: MemberRecord,
-    caller: Caller,
+    /// The member ID of the peer.
+    id: u64,
+    /// Its URLs in the member list.
+    urls: watch::Sender<Vec<String>>,
     queue: Arc<Queue>,
     metrics: PeerMetrics,
     standing: Mutex<Standing>,
 }
 
+#[derive(Default)]
 struct Standing {
     /// The time since which messages reach the peer.
     active_since: Option<Instant>,
-    /// The channel for calls, to the URL that last worked. It is separate from the connection for
-    /// messages.
-    calls: Option<(usize, Channel)>,
+    /// The connection for calls, on the route that last worked.
+    calls: Option<Connection>,
+    /// The connection that the peer has offered, until the link uses it.
+    reverse: Option<Reverse>,
+    contact: Option<Contact>,
     /// The level that the peer had when it was last heard.
     level: Option<Level>,
     /// Whether the link was dropped. Its task must then not change the gauges, because a new link
@@ -99,8 +102,8 @@ struct Opened {
 enum Broken {
     #[error(transparent)]
     Url(#[from] BadUrl),
-    #[error("no answer within {ACCEPT_TIMEOUT:?}")]
-    Silence,
+    #[error("no answer within {0:?}")]
+    Silence(Duration),
     #[error("{}", refusal::reason(.0))]
     Status(#[from] Status),
     #[error("{}", refusal::reason(.1))]
@@ -113,23 +116,18 @@ enum Broken {
 
 impl Link {
     /// Starts connecting.
-    pub(super) fn new(shared: Arc<Shared>, address: MemberRecord) -> Link {
+    pub(super) fn new(shared: Arc<Shared>, address: &MemberRecord) -> Link {
         let metrics = shared.metrics.peer(shared.identity.member_id, address.id);
         metrics.known.set(1);
-        let standing = Standing { active_since: None, calls: None, level: None, dropped: false };
         let state = Arc::new(State {
-            caller: shared.caller(address.id),
             shared,
-            address,
+            id: address.id,
+            urls: watch::Sender::new(address.peer_urls.clone()),
             queue: Arc::new(Queue::new()),
             metrics,
-            standing: Mutex::new(standing),
+            standing: Mutex::default(),
         });
-        for at in 0..state.address.peer_urls.len() {
-            if state.call_at(at) {
-                break;
-            }
-        }
+        state.call_at_listed_url();
         let (closing, closed) = watch::channel(false);
         task::spawn(Arc::clone(&state).run(closed));
         Link { state, closing, has_started: false }
@@ -151,13 +149,26 @@ impl Link {
         self.state.queue.wake();
     }
 
-    pub(super) fn urls(&self) -> &[String] {
-        &self.state.address.peer_urls
+    pub(super) fn urls(&self) -> Vec<String> {
+        self.state.urls.borrow().clone()
+    }
+
+    pub(super) fn set_urls(&self, urls: &[String]) {
+        if self.urls() != urls {
+            self.state.urls.send_replace(urls.to_vec());
+        }
+    }
+
+    pub(super) fn keep_reverse(&self, reverse: Reverse) {
+        self.state.standing.lock().reverse = Some(reverse);
+    }
+
+    pub(super) fn contact(&self) -> Option<Contact> {
+        self.state.standing.lock().contact.clone()
     }
 
     pub(super) fn client(&self, of: Option<&Identity>) -> Option<Client> {
-        let channel = self.state.standing.lock().calls.as_ref()?.1.clone();
-        Some(client(channel, self.state.caller.clone().for_client(of)))
+        Some(self.state.standing.lock().calls.as_ref()?.client(of))
     }
 
     pub(super) fn level(&self) -> Option<Level> {
@@ -193,7 +204,7 @@ impl State {
         let given_up = async {
             let _ = closed.wait_for(|closed| *closed).await;
             // After this time, the remaining messages cannot be delivered.
-            sleep(LINGER).await;
+            sleep(self.shared.timeouts.exchange(LINGER)).await;
         };
         tokio::select! {
             () = self.keep_connected() => {}
@@ -204,28 +215,47 @@ impl State {
 
     /// Reconnects until the link is dropped and all messages are sent.
     async fn keep_connected(&self) {
-        let mut at = 0;
+        let (mut untried, mut worked) = (VecDeque::new(), None);
+        let mut urls = self.urls.subscribe();
         let mut told = Vec::new();
         let mut pause = FIRST_RECONNECT_PAUSE;
         loop {
-            let Some(url) = self.address.peer_urls.get(at) else {
-                // Without URLs there is nothing to do until the link is replaced.
-                return std::future::pending().await;
+            if urls.borrow_and_update().has_changed() || untried.is_empty() {
+                untried = self.routes(worked.as_ref());
+            }
+            self.call_at_listed_url();
+            self.standing.lock().contact = None;
+            let attempt = async {
+                let Some(route) = untried.pop_front() else { return std::future::pending().await };
+                (self.open_on(&route).await, route)
             };
-            let broken = self.messages(at, url).await.err().unwrap_or(Broken::Ended);
+            let (opened, route) = tokio::select! {
+                attempted = attempt => attempted,
+                _ = urls.changed() => {
+                    untried.clear();
+                    continue;
+                }
+            };
+            let (broken, route) = match opened {
+                Ok((mut connection, opened)) => {
+                    let ended = self.messages(&mut connection, opened).await;
+                    (ended.err().unwrap_or(Broken::Ended), connection.route)
+                }
+                Err(broken) => (broken, route),
+            };
             let was_active = self.inactive();
             if self.standing.lock().dropped {
                 return;
             }
             let dropped = self.drop_waiting();
-            let id = self.address.id;
+            let id = self.id;
             let event = if was_active { PeerEvent::Broken(id) } else { PeerEvent::Unreachable(id) };
             (self.shared.events)(event);
-            let refused = self.report(url, &broken, was_active, dropped, &mut told);
+            let refused = self.report(route.name(), &broken, was_active, dropped, &mut told);
             if was_active {
-                pause = RECONNECT_PAUSE;
-            } else {
-                at = (at + 1) % self.address.peer_urls.len();
+                (pause, worked) = (RECONNECT_PAUSE, Some(route));
+                untried.clear();
+                self.call_at_listed_url();
             }
             sleep(if refused { REFUSED_PAUSE } else { pause }).await;
             pause = RECONNECT_PAUSE.min(2 * pause);
@@ -248,9 +278,21 @@ impl State {
         }
     }
 
+    /// Connects on a route, and opens a stream of messages there.
+    async fn open_on(&self, route: &Route) -> Result<(Connection, Opened), Broken> {
+        let connection = self.connect(route)?;
+        let opened = self.open(&connection).await;
+        if let Err(Broken::Directories(Refused::Mismatch(members))) = &opened
+            && members.contains(&self.id)
+        {
+            self.note_contact(&connection, Found::OtherDirectory);
+        }
+        Ok((connection, opened?))
+    }
+
     /// Checks the peer, and opens a stream of messages to it.
-    async fn open(&self, client: &mut Client) -> Result<Opened, Broken> {
-        let directories = &self.shared.directories;
+    async fn open(&self, connection: &Connection) -> Result<Opened, Broken> {
+        let (directories, mut client) = (&self.shared.directories, connection.client(None));
         let opened = async {
             let (metadata, answer, _) =
                 client.members(MembersRequest::default()).await?.into_parts();
@@ -258,10 +300,10 @@ impl State {
             let is_same_cluster = cluster_id == self.shared.identity.cluster_id;
             if is_same_cluster {
                 let theirs = DirectoryIds::read(&metadata);
-                directories.connect(self.address.id, theirs.as_ref(), &answer.members).await?;
+                directories.connect(self.id, theirs.as_ref(), &answer.members).await?;
                 self.standing.lock().level = Some(level);
                 if level < *self.shared.level.borrow() {
-                    return Err(refusal::too_old(self.address.id).into());
+                    return Err(refusal::too_old(self.id).into());
                 }
             }
             let is_unused = directories.known().is_unused();
@@ -272,39 +314,54 @@ impl State {
                 Err(status) => Err(Broken::OtherCluster(cluster_id, status)),
             }
         };
-        timeout(ACCEPT_TIMEOUT, opened).await.map_err(|_| Broken::Silence)?
+        let limit = self.shared.timeouts.nested(ACCEPT_TIMEOUT);
+        timeout(limit, opened).await.map_err(|_| Broken::Silence(limit))?
     }
 
-    /// Runs one connection from its first packet to its end.
-    async fn messages(&self, at: usize, url: &str) -> Result<(), Broken> {
-        // Each connection uses a new channel, so that problems of the previous one do not persist.
-        let mut client = client((self.shared.connector)(url)?, self.caller.clone());
-        let mut used = self.shared.level.subscribe();
-        let mut opened = self.open(&mut client).await?;
-        self.active(at);
-        (self.shared.events)(PeerEvent::Connected(self.address.id));
-        tracing::info!("peer-id" = self.name(), url, "peer became active");
-        tracing::info!(
-            "stream-writer-type" = STREAM_TYPE,
-            "local-member-id" = self.own_name(),
-            "remote-peer-id" = self.name(),
-            "established TCP streaming connection with remote peer"
-        );
+    /// Runs until messages no longer reach the peer. A stream that this member ends is followed by the next one,
+    /// and no message is lost between them.
+    async fn messages(
+        &self,
+        connection: &mut Connection,
+        mut opened: Opened,
+    ) -> Result<(), Broken> {
+        self.active(connection);
+        self.report_connected(connection.route.name());
+        loop {
+            let listed = self.read_replies(&mut opened, &connection.route).await?;
+            let has_promised = self.shared.directories.has_promised().load(Ordering::SeqCst);
+            if let Some(listed) = listed {
+                *connection = listed;
+                tracing::info!(
+                    peer = self.name(),
+                    url = connection.route.name(),
+                    "connected to peer at its URL"
+                );
+            } else if !(opened.is_unused && has_promised) {
+                return Ok(());
+            }
+            opened = self.open(connection).await?;
+            self.active(connection);
+        }
+    }
 
+    /// Reads the replies until the stream ends. If it finds a better route, it ends the stream and returns that.
+    async fn read_replies(
+        &self,
+        opened: &mut Opened,
+        route: &Route,
+    ) -> Result<Option<Connection>, Broken> {
+        let mut used = self.shared.level.subscribe();
+        // The level may have changed while the stream was opened.
+        used.mark_changed();
+        let (mut search, mut listed) = (Box::pin(self.find_listed_url(route.clone())), None);
         let mut probes = interval(PROBE_INTERVAL);
         probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut probe = (0, Instant::now());
         loop {
             tokio::select! {
                 reply = opened.replies.message() => {
-                    let Some(reply) = reply? else {
-                        let has_promised = self.shared.directories.has_promised();
-                        if !(opened.is_unused && has_promised.load(Ordering::SeqCst)) {
-                            return Ok(());
-                        }
-                        opened = self.open(&mut client).await?;
-                        continue;
-                    };
+                    let Some(reply) = reply? else { return Ok(listed) };
                     if reply.probe != 0 && reply.probe == probe.0 {
                         let seconds = probe.1.elapsed().as_secs_f64();
                         self.metrics.round_trip_time_seconds.observe(seconds);
@@ -314,9 +371,13 @@ impl State {
                         (self.shared.events)(PeerEvent::Refused { sequence, reason });
                     }
                 }
+                found = &mut search, if listed.is_none() => {
+                    listed = Some(found);
+                    self.queue.interrupt();
+                }
                 Ok(()) = used.changed() => {
                     if opened.level < *used.borrow() {
-                        return Err(refusal::too_old(self.address.id).into());
+                        return Err(refusal::too_old(self.id).into());
                     }
                 }
                 _ = probes.tick() => {
@@ -327,10 +388,11 @@ impl State {
         }
     }
 
-    fn active(&self, at: usize) {
-        self.call_at(at);
+    fn active(&self, connection: &Connection) {
+        self.call_beside(connection);
+        self.note_contact(connection, Found::Member);
         let mut standing = self.standing.lock();
-        standing.active_since = Some(Instant::now());
+        standing.active_since.get_or_insert_with(Instant::now);
         if !standing.dropped {
             self.metrics.active.set(1);
         }
@@ -340,110 +402,11 @@ impl State {
     fn inactive(&self) -> bool {
         let mut standing = self.standing.lock();
         let was_active = standing.active_since.take().is_some();
+        standing.contact.take_if(|_| was_active);
         if was_active && !standing.dropped {
             self.metrics.active.set(0);
             self.metrics.disconnected.inc();
         }
         was_active
-    }
-
-    /// Directs calls to this URL. Returns whether there is a channel to it.
-    fn call_at(&self, at: usize) -> bool {
-        if self.standing.lock().calls.as_ref().is_some_and(|(calls, _)| *calls == at) {
-            return true;
-        }
-        let Some(url) = self.address.peer_urls.get(at) else { return false };
-        let Ok(channel) = (self.shared.connector)(url) else { return false };
-        self.standing.lock().calls = Some((at, channel));
-        true
-    }
-
-    /// Logs an error as a warning only once until the connection works again, instead of ten times
-    /// a second. Returns whether the peer refused the connection, so that an early retry is
-    /// useless.
-    fn report(
-        &self,
-        url: &str,
-        broken: &Broken,
-        was_active: bool,
-        dropped: usize,
-        told: &mut Vec<String>,
-    ) -> bool {
-        let mut refused = matches!(broken, Broken::OtherCluster(..) | Broken::Directories(_));
-        if let Broken::Directories(Refused::Replaced(_)) = broken {
-            (self.shared.events)(PeerEvent::Replaced);
-            return true;
-        }
-        if let Broken::Directories(Refused::Forced(peer)) = broken {
-            (self.shared.events)(PeerEvent::Forced(*peer));
-        }
-        if let Broken::Status(status) = broken {
-            refused = status.code() == Code::FailedPrecondition;
-            if refusal::is_removed(status) {
-                (self.shared.events)(PeerEvent::Removed);
-            }
-        }
-        let peer = self.name();
-        let error = broken.to_string();
-        if was_active {
-            told.clear();
-        }
-        let is_new = !told.contains(&error);
-        if was_active {
-            tracing::warn!(
-                "stream-writer-type" = STREAM_TYPE,
-                "local-member-id" = self.own_name(),
-                "remote-peer-id" = peer,
-                url,
-                error,
-                dropped,
-                "lost TCP streaming connection with remote peer"
-            );
-            tracing::warn!(
-                "peer-id" = peer,
-                error,
-                advice = "if this repeats, check the network",
-                "peer became inactive (message send to peer failed)"
-            );
-        } else if let Broken::OtherCluster(cluster_id, _) = broken
-            && is_new
-        {
-            tracing::warn!(
-                "remote-peer-id" = peer,
-                "remote-peer-cluster-id" = format!("{cluster_id:x}"),
-                "local-member-id" = self.own_name(),
-                "local-member-cluster-id" = format!("{:x}", self.shared.identity.cluster_id),
-                url,
-                error = "cluster ID mismatch",
-                advice = error,
-                "request sent was ignored by remote peer due to cluster ID mismatch"
-            );
-        } else if is_new && matches!(broken, Broken::Directories(_)) {
-            tracing::error!(peer, url, error, "refused to exchange data with peer");
-        } else if is_new {
-            tracing::warn!(
-                peer,
-                url,
-                error,
-                dropped,
-                "cannot connect to peer; check that it runs and that its URL is right"
-            );
-        } else {
-            tracing::debug!(peer, url, error, dropped, "cannot connect to peer");
-        }
-        if is_new {
-            // A refused connection can cause different errors in turn.
-            told.truncate(REASONS_TOLD - 1);
-            told.insert(0, error);
-        }
-        refused
-    }
-
-    fn own_name(&self) -> String {
-        format!("{:x}", self.shared.identity.member_id)
-    }
-
-    fn name(&self) -> String {
-        format!("{:x}", self.address.id)
     }
 }

@@ -1,0 +1,145 @@
+//! The routes to a peer: its URLs, and the reverse connection that it has offered.
+//!
+//! A link prefers the URLs in the member list. It keeps any other connection that works, to an earlier URL or a
+//! reverse one, until one of these URLs works. It opens no stream of messages to an earlier URL.
+
+use std::collections::VecDeque;
+
+use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
+
+use super::{Broken, State};
+use crate::pb::kvorumpb::{Identity, RollingHashesRequest};
+use crate::peer::identity::{Caller, Secret};
+use crate::peer::reverse::Reverse;
+use crate::peer::{ACCEPT_TIMEOUT, Client, Contact, Found, REFUSED_PAUSE, client};
+
+/// How a link reaches its peer.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Route {
+    Url(String),
+    Reverse,
+}
+
+impl Route {
+    fn is_among(&self, urls: &[String]) -> bool {
+        matches!(self, Route::Url(url) if urls.contains(url))
+    }
+
+    /// For the log.
+    pub(super) fn name(&self) -> &str {
+        match self {
+            Route::Url(url) => url,
+            Route::Reverse => "(the connection that the peer has opened)",
+        }
+    }
+}
+
+/// A channel on a route.
+#[derive(Clone)]
+pub(super) struct Connection {
+    pub(super) route: Route,
+    channel: Channel,
+    caller: Caller,
+}
+
+impl Connection {
+    /// A client for calls of this member, or on behalf of one of its clients.
+    pub(super) fn client(&self, of: Option<&Identity>) -> Client {
+        client(self.channel.clone(), self.caller.clone().for_client(of))
+    }
+}
+
+impl State {
+    /// The routes in the order in which to try them. The URL that `worked` last is the first. A reverse connection
+    /// that arrives later is left for the next round: its member may just have begun to listen.
+    pub(super) fn routes(&self, worked: Option<&Route>) -> VecDeque<Route> {
+        let mut routes: VecDeque<Route> =
+            self.urls.borrow().iter().cloned().map(Route::Url).collect();
+        routes.rotate_left(routes.iter().position(|route| Some(route) == worked).unwrap_or(0));
+        if self.standing.lock().reverse.as_ref().is_some_and(Reverse::is_open) {
+            routes.push_back(Route::Reverse);
+        }
+        routes
+    }
+
+    /// Each connection has a new channel, so that problems of the previous one do not persist.
+    pub(super) fn connect(&self, route: &Route) -> Result<Connection, Broken> {
+        let shared = &self.shared;
+        let (channel, caller) = match route {
+            Route::Url(url) => ((shared.connector)(url)?, shared.caller(self.id)),
+            Route::Reverse => {
+                let reverse = self.standing.lock().reverse.take().ok_or(Broken::Ended)?;
+                // Without authentication, anybody may have offered it, and must not learn the real proof.
+                let caller = Caller::new(shared.identity, &Secret::random(), self.id);
+                (reverse.channel, caller.with(shared.directories.clone()))
+            }
+        };
+        Ok(Connection { route: route.clone(), channel, caller })
+    }
+
+    /// Waits until `current` is not in the member list, and the peer accepts calls at a URL that is.
+    pub(super) async fn find_listed_url(&self, current: Route) -> Connection {
+        let (mut changes, mut logged) = (self.urls.subscribe(), Vec::new());
+        loop {
+            // The sender lives as long as `self`.
+            let _ = changes.wait_for(|urls| !current.is_among(urls)).await;
+            let urls = changes.borrow().clone();
+            for url in &urls {
+                match self.try_url(url).await {
+                    Ok(connection) => return connection,
+                    Err(_) if logged.contains(url) => {}
+                    Err(error) => tracing::warn!(
+                        peer = self.name(),
+                        url,
+                        %error,
+                        in_use = current.name(),
+                        "cannot connect to peer at its URL; using another connection while that lasts. Let \
+                         the peer listen at this URL, or correct it with `etcdctl member update`"
+                    ),
+                }
+            }
+            logged = urls;
+            sleep(REFUSED_PAUSE).await;
+        }
+    }
+
+    async fn try_url(&self, url: &str) -> Result<Connection, Broken> {
+        let connection = self.connect(&Route::Url(url.to_owned()))?;
+        let (mut client, limit) =
+            (connection.client(None), self.shared.timeouts.nested(ACCEPT_TIMEOUT));
+        // This call has no effect, and passes the same checks as a stream of messages.
+        let call = client.rolling_hashes(RollingHashesRequest::default());
+        timeout(limit, call).await.map_err(|_| Broken::Silence(limit))??;
+        Ok(connection)
+    }
+
+    /// Lets calls take the route of the messages. At a URL, they have their own connection.
+    pub(super) fn call_beside(&self, messages: &Connection) {
+        let calls =
+            self.standing.lock().calls.clone().filter(|calls| calls.route == messages.route);
+        let calls = match messages.route {
+            Route::Url(_) => calls.or_else(|| self.connect(&messages.route).ok()),
+            Route::Reverse => Some(messages.clone()),
+        };
+        self.standing.lock().calls = calls;
+    }
+
+    /// While no messages reach the peer, directs calls to a URL in the member list.
+    pub(super) fn call_at_listed_url(&self) {
+        let urls = self.urls.borrow().clone();
+        let calls = self.standing.lock().calls.clone().filter(|calls| calls.route.is_among(&urls));
+        let first = || urls.into_iter().find_map(|url| self.connect(&Route::Url(url)).ok());
+        let calls = calls.or_else(first);
+        self.standing.lock().calls = calls;
+    }
+
+    /// Publishes who has answered, if this member has opened the connection.
+    pub(super) fn note_contact(&self, connection: &Connection, found: Found) {
+        if let Route::Url(_) = connection.route {
+            let contact = Contact { peer: self.id, found, client: connection.client(None) };
+            self.standing.lock().contact = Some(contact);
+            self.shared.new_contact.notify_one();
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! The key of this member's proofs, and the proofs that other members have confirmed.
+//!
+//! Both are kept in the file `member/peer-proofs`. So two members that have met still recognize each other after
+//! restarts, when one of them no longer answers at its URLs. Without the file, a member makes a new key and asks
+//! at the URLs again. The file is therefore not synced, and earlier versions can ignore it.
+//!
+//! ```text
+//! key (32 bytes) │ { member ID (8), SHA-256 of its proof (32) }… │ CRC-32C (4)
+//! ```
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+
+use super::identity::{KeyBytes, Named, Secret, random_key};
+use crate::auth::sha256::{HASH_BYTES, Hash, sha256};
+use crate::os::files;
+
+/// The name of the file.
+pub(crate) const FILE_NAME: &str = "peer-proofs";
+/// With more proofs than this, a member forgets those of removed members.
+const PROOFS_MAX: usize = 128;
+
+/// The last proof of each member, or `None` if it has none. Hashed, so that neither the file nor the time of a
+/// comparison reveals it.
+type Confirmed = BTreeMap<u64, Option<Hash>>;
+
+/// See the module documentation.
+pub struct Proofs {
+    key: Option<KeyBytes>,
+    confirmed: Mutex<Confirmed>,
+    /// `None` for a member in memory. Locked during a write.
+    path: Mutex<Option<PathBuf>>,
+}
+
+impl Proofs {
+    /// Reads the file. If the member `is_new`, a file is left from another one, and is removed. Blocks.
+    pub(crate) fn open(member_dir: Option<&Path>, is_new: bool) -> Proofs {
+        let path = member_dir.map(|dir| dir.join(FILE_NAME));
+        let stored = path.as_deref().and_then(|path| {
+            let stored = decode(&fs::read(path).ok()?).filter(|_| !is_new);
+            if stored.is_none() {
+                tracing::warn!(
+                    path = %path.display(),
+                    "ignored a file that is damaged or left from another member; the members confirm each \
+                     other at their peer URLs again. If this repeats, check the disk"
+                );
+                let _ = fs::remove_file(path);
+            }
+            stored
+        });
+        let (key, confirmed) = stored.unzip();
+        let confirmed = Mutex::new(confirmed.unwrap_or_default());
+        Proofs { key: key.or_else(random_key), confirmed, path: Mutex::new(path) }
+    }
+
+    pub(super) fn secret(&self) -> Secret {
+        Secret::of(self.key)
+    }
+
+    /// Whether the caller has the proof that the member that it names has confirmed last.
+    pub(super) fn has(&self, named: &Named) -> bool {
+        let hashed = hashed(named);
+        self.confirmed.lock().get(&named.from) == Some(&hashed)
+    }
+
+    /// Notes a proof that was confirmed, in memory.
+    pub(super) fn add(&self, named: &Named, is_member: impl Fn(u64) -> bool) {
+        let mut confirmed = self.confirmed.lock();
+        if confirmed.len() >= PROOFS_MAX {
+            confirmed.retain(|id, _| is_member(*id));
+        }
+        confirmed.insert(named.from, hashed(named));
+    }
+
+    /// Replaces the file. Blocks.
+    pub(super) fn store(&self) -> io::Result<()> {
+        let path = self.path.lock();
+        let Some((path, key)) = path.as_ref().zip(self.key) else { return Ok(()) };
+        let (new, bytes) = (path.with_extension("new"), encode(key, &self.confirmed.lock()));
+        files::create(&new)?.write_all(&bytes)?;
+        fs::rename(new, path)
+    }
+
+    /// Ends all writes to the data directory. Waits for one that is in progress.
+    pub(super) fn close(&self) {
+        *self.path.lock() = None;
+    }
+}
+
+fn hashed(named: &Named) -> Option<Hash> {
+    named.proof.map(|proof| sha256(&proof))
+}
+
+/// Leaves out the members without a proof: they may have been upgraded by the next start.
+fn encode(key: KeyBytes, confirmed: &Confirmed) -> Vec<u8> {
+    let mut bytes = key.to_vec();
+    for (member, hash) in confirmed {
+        if let Some(hash) = hash {
+            bytes.extend(member.to_le_bytes());
+            bytes.extend(hash);
+        }
+    }
+    bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+    bytes
+}
+
+fn decode(bytes: &[u8]) -> Option<(KeyBytes, Confirmed)> {
+    let (body, checksum) = bytes.split_last_chunk()?;
+    if crc32c::crc32c(body) != u32::from_le_bytes(*checksum) {
+        return None;
+    }
+    let (key, rows) = body.split_first_chunk()?;
+    let rows = rows.chunks(size_of::<u64>() + HASH_BYTES).map(|row| {
+        let (member, hash) = row.split_first_chunk()?;
+        Some((u64::from_le_bytes(*member), Some(hash.try_into().ok()?)))
+    });
+    Some((*key, rows.collect::<Option<_>>()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn named(from: u64, proof: Option<u8>) -> Named {
+        Named {
+            cluster_id: 1,
+            from,
+            to: 9,
+            level: None,
+            proof: proof.map(|byte| [byte; HASH_BYTES]),
+        }
+    }
+
+    #[test]
+    fn only_the_key_and_the_last_proofs_of_an_intact_file_survive_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = |is_new| Proofs::open(Some(dir.path()), is_new);
+        let (first, callers) = (open(true), [named(1, Some(1)), named(1, Some(2)), named(2, None)]);
+        callers.iter().for_each(|caller| first.add(caller, |_| true));
+        first.store().unwrap();
+        let second = open(false);
+        assert_eq!(second.key, first.key);
+        assert_eq!(callers.map(|caller| second.has(&caller)), [false, true, false]);
+        assert!(!second.has(&named(2, Some(2))));
+
+        let path = dir.path().join(FILE_NAME);
+        let intact = fs::read(&path).unwrap();
+        let is_fresh = |proofs: Proofs| proofs.key != first.key && !proofs.has(&callers[1]);
+        assert!(is_fresh(open(true)) && is_fresh(open(false)));
+        for at in 0..intact.len() {
+            let mut flipped = intact.clone();
+            flipped[at] ^= 1;
+            for damaged in [&flipped, &intact[..at], &vec![0; at + 1]] {
+                assert!(decode(damaged).is_none(), "damage at {at}");
+            }
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! A connection to a peer inside a connection that this peer has opened.
+//!
+//! As in etcd, two members work together if either can connect to the other. For that, a member that has
+//! connected to a peer keeps the call `Reverse` open. It is idle until that peer fails at all URLs of the caller.
+//! Then it carries an HTTP/2 connection to the caller's peer port, with the usual calls and checks:
+//!
+//! ```text
+//! A ── Messages, Reverse ──▶ URL of B
+//! A ◀── inside Reverse: Members, Messages, Snapshot, … ── B
+//! ```
+//!
+//! B admits the call `Reverse` like any other. A needs no proof for the calls inside, because it has connected to
+//! B's URL itself, and that is all that a proof shows.
+
+use tokio::task::JoinHandle;
+use tonic::transport::Channel;
+
+/// See the module documentation. Dropping it ends the call.
+pub struct Reverse {
+    pub(super) channel: Channel,
+    /// The task that copies the bytes.
+    carrier: JoinHandle<()>,
+}
+
+impl Reverse {
+    /// `channel` works until `carrier` ends.
+    pub(crate) fn new(channel: Channel, carrier: JoinHandle<()>) -> Reverse {
+        Reverse { channel, carrier }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        !self.carrier.is_finished()
+    }
+}

@@ -1,0 +1,69 @@
+//! Acts on what the links have found at the URLs of the peers ([`Contact`]).
+//!
+//! The links cannot do this themselves: they outlive the member, and must not keep its state open.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+
+use axum::Router;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+use super::reverse;
+use crate::api::status::status;
+use crate::engine::Engine;
+use crate::pb::kvorumpb::MembersRequest;
+use crate::peer::{Client, Contact, Found, REFUSED_PAUSE};
+
+/// Runs until the future is dropped. Each contact has one action at a time, which is repeated while the contact
+/// lasts. `router` is that of the peer port.
+pub(in crate::server) async fn follow(engine: &Engine, router: &Router) -> Infallible {
+    let (mut running, mut actions) = (BTreeSet::new(), FuturesUnordered::new());
+    loop {
+        for contact in engine.peers().contacts() {
+            let key = (contact.peer, contact.found);
+            if running.insert(key) {
+                actions.push(async move {
+                    if let Err(error) = act(engine, router, contact).await {
+                        tracing::debug!(%error, peer = format!("{:x}", key.0), "a call to a peer has failed");
+                    }
+                    sleep(REFUSED_PAUSE).await;
+                    key
+                });
+            }
+        }
+        tokio::select! {
+            () = engine.peers().next_contact() => {}
+            Some(key) = actions.next() => {
+                running.remove(&key);
+            }
+        }
+    }
+}
+
+async fn act(engine: &Engine, router: &Router, contact: Contact) -> Result<(), Status> {
+    let Contact { peer, found, client } = contact;
+    match found {
+        Found::Member => {
+            // A joining member gets its data only at its URLs. After a first start at a wrong address, it can
+            // therefore start again with an empty directory.
+            let joined = timeout(REFUSED_PAUSE, engine.joined()).await;
+            match joined {
+                Ok(Ok(())) => reverse::offer(peer, client, router.clone()).await,
+                Ok(Err(_)) | Err(_) => Ok(()),
+            }
+        }
+        Found::OtherDirectory => announce_leader(engine, client).await,
+    }
+}
+
+/// Lets a peer that has created a second cluster stop. The known leader is not enough for that: it may be the
+/// process that the peer has just replaced.
+async fn announce_leader(engine: &Engine, mut client: Client) -> Result<(), Status> {
+    engine.linearizable_barrier().await.map_err(status)?;
+    let call = client.members(MembersRequest { linearizable: false, has_leader: true });
+    let answer = timeout(engine.request_timeout(), call).await;
+    answer.map_err(|elapsed| Status::deadline_exceeded(elapsed.to_string()))?.map(drop)
+}

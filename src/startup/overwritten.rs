@@ -1,0 +1,106 @@
+//! Lets a restored member start after it was copied over an earlier one.
+//!
+//! Scripts do that if the data directory is a volume. The copy replaces only files of the same name, and the
+//! others would be taken for parts of the restored member. So a restore lists its files in `member/restored`, and
+//! the first start removes those of the earlier member, and then the list.
+//!
+//! Invariant: nothing is removed unless all listed files are as the restore wrote them. So a list has no effect
+//! after an incomplete copy, or after an earlier version has run the member and ignored the list.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+
+use super::directories::OnDisk;
+use super::error::OpenError;
+use crate::log::Log;
+use crate::os::files;
+use crate::peer::{directories, proofs};
+use crate::runtime::stop_file::StopFile;
+use crate::storage::DiskGenerations;
+
+const LIST: &str = "restored";
+/// The checksum of a file covers this many bytes. They include the first record that a member appends to its log.
+const CHECKED_BYTES: u64 = 64 * 1024;
+
+/// Lists the files of a member that was just restored.
+pub(super) fn write_list(member_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
+    let log_dir = wal_dir.map_or_else(|| member_dir.join("wal"), Path::to_owned);
+    let lines = describe(member_dir, &log_dir)?.into_iter().map(|(_, line)| line).collect();
+    let mut file = files::create(&member_dir.join(LIST))?;
+    file.write_all(encode(&lines).as_bytes())?;
+    file.sync_all()
+}
+
+/// The last line is a checksum, so that a list without some of its lines matches no directory.
+fn encode(lines: &BTreeSet<String>) -> String {
+    let text: String = lines.iter().flat_map(|line| [line, "\n"]).collect();
+    format!("{text}{:08x}\n", crc32c::crc32c(text.as_bytes()))
+}
+
+/// The files of the current checkpoint and the segments of the log, each with its line for the list.
+fn describe(member_dir: &Path, log_dir: &Path) -> io::Result<Vec<(PathBuf, String)>> {
+    let mut paths = Log::segment_paths(log_dir).map_err(io::Error::other)?;
+    if let Some(checkpoint) = DiskGenerations::named(member_dir) {
+        paths.extend(files::entries(&checkpoint)?.into_iter().filter(|path| path.is_file()));
+    }
+    let with_line = |path: PathBuf| {
+        let (file, mut beginning) = (File::open(&path)?, Vec::new());
+        let size = file.metadata()?.len();
+        file.take(CHECKED_BYTES).read_to_end(&mut beginning)?;
+        let name = path.file_name().unwrap_or_default().display();
+        let line = format!("{name} {size} {:08x}", crc32c::crc32c(&beginning));
+        Ok((path, line))
+    };
+    paths.into_iter().map(with_line).collect()
+}
+
+impl OnDisk<'_> {
+    /// Durably removes what is left of an earlier member. Its other checkpoints are removed as unused later.
+    pub(super) fn remove_overwritten(&self) -> Result<(), OpenError> {
+        let list = files::if_there(fs::read(self.member_dir.join(LIST)));
+        let Some(list) = list.map_err(|error| self.unusable(error))? else { return Ok(()) };
+        // The earlier member may still run.
+        let _lock = DiskGenerations::locked(&self.member_dir)?;
+        let left = self.overwritten(&String::from_utf8_lossy(&list));
+        let left = left.map_err(|error| self.unusable(error))?;
+        for path in &left {
+            let removed = fs::remove_file(path).and_then(|()| files::sync_parent(path));
+            removed.map_err(|error| self.unusable(error))?;
+        }
+        if !left.is_empty() {
+            tracing::info!(
+                ?left,
+                "a restored member was copied over an earlier one; removed the earlier files"
+            );
+        }
+        Ok(())
+    }
+
+    fn overwritten(&self, list: &str) -> io::Result<Vec<PathBuf>> {
+        let (mut found, mut left) = (BTreeSet::new(), Vec::new());
+        for (path, line) in describe(&self.member_dir, &self.log_dir)? {
+            if list.lines().any(|listed| listed == line) {
+                found.insert(line);
+            } else {
+                left.push(path);
+            }
+        }
+        if found.is_empty() || encode(&found) != list {
+            return Ok(Vec::new());
+        }
+        left.extend(
+            [directories::FILE_NAME, proofs::FILE_NAME].map(|name| self.member_dir.join(name)),
+        );
+        left.extend(StopFile::ALL.map(|stop| stop.path(&self.member_dir)));
+        left.retain(|path| path.exists());
+        Ok(left)
+    }
+
+    /// Removes the list after the member was opened.
+    pub(super) fn remove_list(&self) -> Result<(), OpenError> {
+        let removed = files::if_there(fs::remove_file(self.member_dir.join(LIST)));
+        removed.map(drop).map_err(|error| self.unusable(error))
+    }
+}

@@ -1,0 +1,37 @@
+//! Clusters whose members answer each other late, or not at all.
+
+use std::time::Duration;
+
+use crate::common::cluster::{Ask as _, get_page, three_with};
+use crate::common::wait::until;
+use crate::joining::grown_to;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tuned_member_connects_although_that_takes_longer_than_the_default_limits() {
+    let (cluster, members) =
+        three_with(|config| (config.heartbeat_interval, config.election_timeout) = (1000, 10_000))
+            .await;
+    let far = (cluster.leader().await.unwrap() + 1) % 3;
+    cluster.kill(far).await.unwrap();
+    cluster.delay_network(far, Duration::from_millis(700)).await.unwrap();
+    cluster.restart(far).await.unwrap();
+    until("a write at the distant member", || async { members[far].put("k", "v").await.ok() })
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_whose_client_gives_up_is_a_failed_proposal() {
+    let mut cluster = grown_to(2).await;
+    cluster[1].kill();
+    let address = cluster[0].client_url().replace("http://", "");
+    let is = async |line: &str| {
+        let page = get_page(address.clone(), "/metrics").await?.1;
+        page.lines().any(|has| has == format!("etcd_server_proposals_{line}")).then_some(())
+    };
+    assert!(is("failed_total 0").await.is_some());
+    tokio::select! {
+        answer = cluster[0].put("k", "v") => panic!("{answer:?}"),
+        () = until("the proposal", || is("pending 1")) => {}
+    }
+    until("the failure", || is("failed_total 1")).await;
+}
