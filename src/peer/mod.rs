@@ -5,7 +5,7 @@
 //! forwarder ───── propose(to, …) ──▶               ▲
 //!                 (never waits)              link: one task per peer connects,
 //!                                            detects a broken connection, reconnects
-//! others ──────── client(to) ──────▶ unary calls and snapshots, on a separate connection
+//! others ──────── client(to) ──────▶ unary calls and snapshots, if possible on a separate connection
 //! ```
 //!
 //! Raft does not need reliable transport, because it sends lost messages again. It needs a
@@ -151,6 +151,8 @@ pub(crate) struct Contact {
     pub(crate) peer: u64,
     pub(crate) found: Found,
     pub(crate) client: Client,
+    /// Its sender is dropped when the link leaves this connection.
+    pub(crate) in_use: watch::Receiver<()>,
 }
 
 /// Who answers at the URL of a peer.
@@ -329,7 +331,7 @@ impl Peers {
         }
     }
 
-    /// Returns a client for calls to the member `to`, on a separate connection from raft's
+    /// Returns a client for calls to the member `to`, at its URL on a separate connection from raft's
     /// messages. `None` if the member is unknown or its URLs are unusable.
     pub fn client(&self, to: u64) -> Option<Client> {
         self.client_for(to, None)

@@ -57,7 +57,7 @@ impl Proofs {
         Proofs { key: key.or_else(random_key), confirmed, path: Mutex::new(path) }
     }
 
-    pub(super) fn secret(&self) -> Secret {
+    pub(crate) fn secret(&self) -> Secret {
         Secret::of(self.key)
     }
 

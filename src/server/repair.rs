@@ -29,7 +29,8 @@ use super::{StartError, discovery};
 use crate::os::task;
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::peer::directories::{Age, Directories};
-use crate::peer::identity::{Caller, Secret};
+use crate::peer::identity::Caller;
+use crate::peer::proofs::Proofs;
 use crate::peer::pull::{PullError, Pulled, pull};
 use crate::peer::{Connector, Timeouts, refusal};
 use crate::runtime::fatal::{Fatal, FatalCell};
@@ -92,7 +93,8 @@ pub(super) async fn open(
         blocking(move || damage.rebuild(&bootstrap)).await??;
         tracing::warn!("repaired the checkpoint from the raft log, which is complete");
     } else {
-        let secret = Secret::random();
+        let dir = place.member_dir();
+        let secret = blocking(move || Proofs::open(dir.as_deref(), false).secret()).await?;
         // The state of a cluster that was created again must not replace this member's.
         let (dir, own) = (place.member_dir(), damage.identity());
         let read = move || Directories::open(dir.as_deref(), false, own.member_id, Age::Written, 0);

@@ -17,6 +17,10 @@ use crate::os::task;
 /// Buffer size of an in-process connection in each direction, in bytes.
 const IN_PROCESS_BUFFER_BYTES: usize = 256 * 1024;
 
+/// The HTTP/2 window of a connection. It is many times that of a call, so that a call that is not read, such as a
+/// snapshot that waits for the disk, does not block the others.
+const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+
 /// Limit of cancelled streams per connection that the server has not processed yet. With the
 /// default of 20, the server closes the connection of a client that cancels many watches at once.
 const PENDING_RESETS: usize = 10_000;
@@ -59,6 +63,7 @@ pub(crate) async fn serve(server: DuplexStream, router: axum::Router) {
     let service = TowerToHyperService::new(router);
     let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
         .auto_date_header(false)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(None)
         .max_pending_accept_reset_streams(PENDING_RESETS)
         .max_local_error_reset_streams(Some(listener::MAX_ERROR_RESETS))

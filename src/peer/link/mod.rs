@@ -80,7 +80,7 @@ struct Standing {
     calls: Option<Connection>,
     /// The connection that the peer has offered, until the link uses it.
     reverse: Option<Reverse>,
-    contact: Option<Contact>,
+    contact: Option<(Contact, watch::Sender<()>)>,
     /// The level that the peer had when it was last heard.
     level: Option<Level>,
     /// Whether the link was dropped. Its task must then not change the gauges, because a new link
@@ -164,7 +164,7 @@ impl Link {
     }
 
     pub(super) fn contact(&self) -> Option<Contact> {
-        self.state.standing.lock().contact.clone()
+        self.state.standing.lock().contact.as_ref().map(|(contact, _)| contact.clone())
     }
 
     pub(super) fn client(&self, of: Option<&Identity>) -> Option<Client> {
@@ -248,9 +248,8 @@ impl State {
                 return;
             }
             let dropped = self.drop_waiting();
-            let id = self.id;
-            let event = if was_active { PeerEvent::Broken(id) } else { PeerEvent::Unreachable(id) };
-            (self.shared.events)(event);
+            let event = if was_active { PeerEvent::Broken } else { PeerEvent::Unreachable };
+            (self.shared.events)(event(self.id));
             let refused = self.report(route.name(), &broken, was_active, dropped, &mut told);
             if was_active {
                 (pause, worked) = (RECONNECT_PAUSE, Some(route));
@@ -328,20 +327,22 @@ impl State {
         self.active(connection);
         self.report_connected(connection.route.name());
         loop {
-            let listed = self.read_replies(&mut opened, &connection.route).await?;
+            let listed = self.read_replies(&mut opened, connection).await?;
             let has_promised = self.shared.directories.has_promised().load(Ordering::SeqCst);
             if let Some(listed) = listed {
                 *connection = listed;
+                opened = self.open(connection).await?;
+                self.active(connection);
                 tracing::info!(
                     peer = self.name(),
                     url = connection.route.name(),
                     "connected to peer at its URL"
                 );
-            } else if !(opened.is_unused && has_promised) {
+            } else if opened.is_unused && has_promised {
+                opened = self.open(connection).await?;
+            } else {
                 return Ok(());
             }
-            opened = self.open(connection).await?;
-            self.active(connection);
         }
     }
 
@@ -349,12 +350,12 @@ impl State {
     async fn read_replies(
         &self,
         opened: &mut Opened,
-        route: &Route,
+        connection: &Connection,
     ) -> Result<Option<Connection>, Broken> {
         let mut used = self.shared.level.subscribe();
         // The level may have changed while the stream was opened.
         used.mark_changed();
-        let (mut search, mut listed) = (Box::pin(self.find_listed_url(route.clone())), None);
+        let (mut search, mut listed) = (Box::pin(self.find_listed_url(connection)), None);
         let mut probes = interval(PROBE_INTERVAL);
         probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut probe = (0, Instant::now());

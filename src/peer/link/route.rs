@@ -1,10 +1,11 @@
 //! The routes to a peer: its URLs, and the reverse connection that it has offered.
 //!
 //! A link prefers the URLs in the member list. It keeps any other connection that works, to an earlier URL or a
-//! reverse one, until one of these URLs works. It opens no stream of messages to an earlier URL.
+//! reverse one, until one of these URLs works. It makes no new connection to an earlier URL.
 
 use std::collections::VecDeque;
 
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
@@ -79,11 +80,13 @@ impl State {
     }
 
     /// Waits until `current` is not in the member list, and the peer accepts calls at a URL that is.
-    pub(super) async fn find_listed_url(&self, current: Route) -> Connection {
+    pub(super) async fn find_listed_url(&self, current: &Connection) -> Connection {
         let (mut changes, mut logged) = (self.urls.subscribe(), Vec::new());
         loop {
             // The sender lives as long as `self`.
-            let _ = changes.wait_for(|urls| !current.is_among(urls)).await;
+            let _ = changes.wait_for(|urls| !current.route.is_among(urls)).await;
+            // The channel for calls could connect again, and reach the next owner of that address.
+            self.standing.lock().calls = Some(current.clone());
             let urls = changes.borrow().clone();
             for url in &urls {
                 match self.try_url(url).await {
@@ -93,7 +96,7 @@ impl State {
                         peer = self.name(),
                         url,
                         %error,
-                        in_use = current.name(),
+                        in_use = current.route.name(),
                         "cannot connect to peer at its URL; using another connection while that lasts. Let \
                          the peer listen at this URL, or correct it with `etcdctl member update`"
                     ),
@@ -137,8 +140,9 @@ impl State {
     /// Publishes who has answered, if this member has opened the connection.
     pub(super) fn note_contact(&self, connection: &Connection, found: Found) {
         if let Route::Url(_) = connection.route {
-            let contact = Contact { peer: self.id, found, client: connection.client(None) };
-            self.standing.lock().contact = Some(contact);
+            let (using, in_use) = watch::channel(());
+            let contact = Contact { peer: self.id, found, client: connection.client(None), in_use };
+            self.standing.lock().contact = Some((contact, using));
             self.shared.new_contact.notify_one();
         }
     }

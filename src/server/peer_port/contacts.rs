@@ -26,10 +26,7 @@ pub(in crate::server) async fn follow(engine: &Engine, router: &Router) -> Infal
             let key = (contact.peer, contact.found);
             if running.insert(key) {
                 actions.push(async move {
-                    if let Err(error) = act(engine, router, contact).await {
-                        tracing::debug!(%error, peer = format!("{:x}", key.0), "a call to a peer has failed");
-                    }
-                    sleep(REFUSED_PAUSE).await;
+                    act(engine, router, contact).await;
                     key
                 });
             }
@@ -43,20 +40,32 @@ pub(in crate::server) async fn follow(engine: &Engine, router: &Router) -> Infal
     }
 }
 
-async fn act(engine: &Engine, router: &Router, contact: Contact) -> Result<(), Status> {
-    let Contact { peer, found, client } = contact;
-    match found {
-        Found::Member => {
-            // A joining member gets its data only at its URLs. After a first start at a wrong address, it can
-            // therefore start again with an empty directory.
-            let joined = timeout(REFUSED_PAUSE, engine.joined()).await;
-            match joined {
-                Ok(Ok(())) => reverse::offer(peer, client, router.clone()).await,
-                Ok(Err(_)) | Err(_) => Ok(()),
-            }
-        }
+async fn act(engine: &Engine, router: &Router, contact: Contact) {
+    let Contact { peer, found, client, mut in_use } = contact;
+    let ended = match found {
+        Found::Member => tokio::select! {
+            ended = offer_reverse(engine, router, peer, client) => ended,
+            // The server at the other end counts as the peer only while the link uses this connection.
+            _ = in_use.changed() => return,
+        },
         Found::OtherDirectory => announce_leader(engine, client).await,
+    };
+    if let Err(error) = ended {
+        tracing::debug!(%error, peer = format!("{peer:x}"), "a call to a peer has failed");
     }
+    sleep(REFUSED_PAUSE).await;
+}
+
+/// A joining member gets its data only at its URLs. After a first start at a wrong address, it can therefore start
+/// again with an empty directory.
+async fn offer_reverse(
+    engine: &Engine,
+    router: &Router,
+    peer: u64,
+    client: Client,
+) -> Result<(), Status> {
+    engine.joined().await.map_err(status)?;
+    reverse::offer(peer, client, router.clone()).await
 }
 
 /// Lets a peer that has created a second cluster stop. The known leader is not enough for that: it may be the

@@ -182,7 +182,12 @@ impl Operator {
             self.site.start(1)?;
             self.site.hosts[1].directory.iter_mut().for_each(|of| of.cluster = self.cluster);
         }
-        self.repair()
+        self.repair()?;
+        // As with kubeadm. The flags of the first member then name only itself.
+        if hosts.len() == 1 && self.site.random.chance(400) {
+            (1..3).try_for_each(|host| self.add(host).and_then(|()| self.repair()))?;
+        }
+        Ok(())
     }
 
     fn add(&mut self, host: usize) -> Result<(), Failure> {
@@ -220,6 +225,10 @@ impl Operator {
     fn lose_directories(&mut self, kept: usize) -> Result<(), Failure> {
         let mut lost = self.hosts();
         lost.retain(|host| *host != kept && self.site.random.chance(600));
+        if self.site.random.chance(500) {
+            lost =
+                self.hosts().into_iter().filter(|host| *host != kept).min().into_iter().collect();
+        }
         self.done.push(format!("empty {lost:?}"));
         if self.site.random.chance(500) {
             self.stop(kept);
