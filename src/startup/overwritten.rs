@@ -12,8 +12,6 @@ use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use super::directories::OnDisk;
-use super::error::OpenError;
 use crate::log::Log;
 use crate::os::files;
 use crate::peer::{directories, proofs};
@@ -56,51 +54,46 @@ fn describe(member_dir: &Path, log_dir: &Path) -> io::Result<Vec<(PathBuf, Strin
     paths.into_iter().map(with_line).collect()
 }
 
-impl OnDisk<'_> {
-    /// Durably removes what is left of an earlier member. Its other checkpoints are removed as unused later.
-    pub(super) fn remove_overwritten(&self) -> Result<(), OpenError> {
-        let list = files::if_there(fs::read(self.member_dir.join(LIST)));
-        let Some(list) = list.map_err(|error| self.unusable(error))? else { return Ok(()) };
-        // The earlier member may still run.
-        let _lock = DiskGenerations::locked(&self.member_dir)?;
-        let left = self.overwritten(&String::from_utf8_lossy(&list));
-        let left = left.map_err(|error| self.unusable(error))?;
-        for path in &left {
-            let removed = fs::remove_file(path).and_then(|()| files::sync_parent(path));
-            removed.map_err(|error| self.unusable(error))?;
-        }
-        if !left.is_empty() {
-            tracing::info!(
-                ?left,
-                "a restored member was copied over an earlier one; removed the earlier files"
-            );
-        }
-        Ok(())
-    }
+pub(super) fn has_list(member_dir: &Path) -> bool {
+    member_dir.join(LIST).exists()
+}
 
-    fn overwritten(&self, list: &str) -> io::Result<Vec<PathBuf>> {
-        let (mut found, mut left) = (BTreeSet::new(), Vec::new());
-        for (path, line) in describe(&self.member_dir, &self.log_dir)? {
-            if list.lines().any(|listed| listed == line) {
-                found.insert(line);
-            } else {
-                left.push(path);
-            }
-        }
-        if found.is_empty() || encode(&found) != list {
-            return Ok(Vec::new());
-        }
-        left.extend(
-            [directories::FILE_NAME, proofs::FILE_NAME].map(|name| self.member_dir.join(name)),
+/// Durably removes what is left of an earlier member. Its other checkpoints are removed as unused later.
+pub(super) fn remove(member_dir: &Path, log_dir: &Path) -> io::Result<()> {
+    let list = fs::read(member_dir.join(LIST))?;
+    let left = overwritten(member_dir, log_dir, &String::from_utf8_lossy(&list))?;
+    for path in &left {
+        fs::remove_file(path)?;
+        files::sync_parent(path)?;
+    }
+    if !left.is_empty() {
+        tracing::info!(
+            ?left,
+            "a restored member was copied over an earlier one; removed the earlier files"
         );
-        left.extend(StopFile::ALL.map(|stop| stop.path(&self.member_dir)));
-        left.retain(|path| path.exists());
-        Ok(left)
     }
+    Ok(())
+}
 
-    /// Removes the list after the member was opened.
-    pub(super) fn remove_list(&self) -> Result<(), OpenError> {
-        let removed = files::if_there(fs::remove_file(self.member_dir.join(LIST)));
-        removed.map(drop).map_err(|error| self.unusable(error))
+fn overwritten(member_dir: &Path, log_dir: &Path, list: &str) -> io::Result<Vec<PathBuf>> {
+    let (mut found, mut left) = (BTreeSet::new(), Vec::new());
+    for (path, line) in describe(member_dir, log_dir)? {
+        if list.lines().any(|listed| listed == line) {
+            found.insert(line);
+        } else {
+            left.push(path);
+        }
     }
+    if found.is_empty() || encode(&found) != list {
+        return Ok(Vec::new());
+    }
+    left.extend([directories::FILE_NAME, proofs::FILE_NAME].map(|name| member_dir.join(name)));
+    left.extend(StopFile::ALL.map(|stop| stop.path(member_dir)));
+    left.retain(|path| path.exists());
+    Ok(left)
+}
+
+/// Removes the list after the member was opened.
+pub(super) fn remove_list(member_dir: &Path) -> io::Result<()> {
+    files::if_there(fs::remove_file(member_dir.join(LIST))).map(drop)
 }

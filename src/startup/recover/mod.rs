@@ -57,6 +57,7 @@ use super::directories::OnDisk;
 use super::error::{Lost, OpenError};
 use super::force;
 use super::import;
+use super::overwritten;
 use super::stage;
 use crate::etcd_files::marker;
 use crate::log::{self, HardState, Identity, Log, LogError, LogStore, Mark, Recovered};
@@ -246,7 +247,7 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
             let claim = claim.ok_or_else(|| OpenError::InUse(data_dir.clone()))?;
             adopt(&claim, wal_dir.as_deref(), *fsync, bootstrap.force_new_cluster)?;
             disk.remove_remains()?;
-            disk.remove_overwritten()?;
+            remove_overwritten(&disk)?;
             refuse_if_stopped(&disk, bootstrap)?;
             let opened = if DiskGenerations::is_new(&disk.member_dir)? {
                 refuse_if_saved(data_dir, &disk.member_dir)?;
@@ -265,7 +266,7 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
                 }
                 opened => opened?,
             };
-            disk.remove_list()?;
+            overwritten::remove_list(&disk.member_dir).map_err(|error| disk.unusable(error))?;
             // These exist here only after --force-new-cluster, or if the rest of the data was removed.
             for stop in StopFile::PREVENT_START {
                 stop.remove(&disk.member_dir).map_err(|error| unusable(data_dir, error))?;
@@ -430,6 +431,15 @@ pub(crate) fn start(state: &StateMachine, recovered: Recovered) -> Start {
         applied: state.applied().index,
         configuration: Configuration { voters, learners },
     }
+}
+
+fn remove_overwritten(disk: &OnDisk<'_>) -> Result<(), OpenError> {
+    if !overwritten::has_list(&disk.member_dir) {
+        return Ok(());
+    }
+    // The earlier member may still run.
+    let _lock = DiskGenerations::locked(&disk.member_dir)?;
+    overwritten::remove(&disk.member_dir, &disk.log_dir).map_err(|error| disk.unusable(error))
 }
 
 #[cfg(test)]
