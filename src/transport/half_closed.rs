@@ -23,6 +23,11 @@ use tokio::time::{Sleep, sleep};
 /// etcd tells its handlers at once, and they may give up.
 const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);
 
+/// Marks a response that never ends by itself, such as that of a watch. As in etcd, it ends as soon as its client has
+/// closed its sending side: such a client has nearly always gone.
+#[derive(Clone, Copy)]
+pub(crate) struct Endless;
+
 /// Counts the requests of a connection that are being answered.
 #[derive(Clone, Default)]
 pub(super) struct Answering(Arc<Mutex<State>>);
@@ -68,8 +73,16 @@ impl Answering {
 pub(super) struct Request(Answering);
 
 impl Request {
+    /// Counts the request as answered at the end of this response, or at once if it is [`Endless`].
+    pub(super) fn answer(self, response: http::Response<Body>) -> http::Response<Body> {
+        match response.extensions().get::<Endless>() {
+            Some(Endless) => response,
+            None => response.map(|body| self.until_sent(body)),
+        }
+    }
+
     /// Keeps the request registered until the body of its response is sent or dropped.
-    pub(super) fn until_sent(self, body: Body) -> Body {
+    fn until_sent(self, body: Body) -> Body {
         // The closure owns the request, so both are dropped with the body.
         Body::new(body.map_err(move |error| {
             let _request = &self;
@@ -203,6 +216,11 @@ mod tests {
         let began = Instant::now();
         assert_eq!(stream.read(&mut [0; 8]).await.unwrap(), 0);
         assert_eq!(began.elapsed(), Duration::ZERO, "nothing was asked");
+        let watch = http::Response::builder().extension(Endless).body(Body::empty()).unwrap();
+        let _watch = answering.begin().answer(watch);
+        stream.flush().await.unwrap();
+        assert_eq!(stream.read(&mut [0; 8]).await.unwrap(), 0);
+        assert_eq!(began.elapsed(), Duration::ZERO, "a watch ends at once");
         let _request = answering.begin();
         assert_eq!(stream.read(&mut [0; 8]).await.unwrap(), 0);
         assert_eq!(began.elapsed(), HALF_CLOSED_MAX);

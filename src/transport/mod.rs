@@ -4,7 +4,7 @@
 
 pub mod connector;
 mod gather;
-mod half_closed;
+pub(crate) mod half_closed;
 mod http2;
 pub(crate) mod in_process;
 pub mod listener;

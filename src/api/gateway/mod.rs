@@ -60,6 +60,7 @@ use super::http::clean_path::redirect;
 use super::http::is_websocket;
 use super::intercept::grpc_timeout;
 use crate::os::task;
+use crate::transport::half_closed::Endless;
 use crate::transport::listener::Connection;
 pub use certificates::without_certificates;
 pub(crate) use stop::until_stopped;
@@ -154,6 +155,7 @@ pub fn router(grpc: Router, max_message_bytes: usize) -> Result<Router, Descript
             output: method.output(),
             client_streaming: method.is_client_streaming(),
             server_streaming: method.is_server_streaming(),
+            is_endless: ["Watch", "Observe"].contains(&method.name()),
         };
         routes.insert(path, Arc::new(call));
     }
@@ -185,6 +187,8 @@ struct Call {
     output: MessageDescriptor,
     client_streaming: bool,
     server_streaming: bool,
+    /// Whether its responses go on until the client leaves.
+    is_endless: bool,
 }
 
 async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
@@ -266,6 +270,9 @@ impl Gateway {
                 replies.put_back(first);
                 let mut response = json_response(StatusCode::OK, Body::new(replies));
                 response.headers_mut().extend(headers);
+                if call.is_endless {
+                    response.extensions_mut().insert(Endless);
+                }
                 Ok(response)
             }
         }

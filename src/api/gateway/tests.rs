@@ -635,6 +635,7 @@ async fn a_large_frame_is_converted_in_steps() {
         input: output.clone(),
         output,
         client_streaming: false,
+        is_endless: false,
         server_streaming: false,
     };
     let mut replies = Replies::new(Body::from(frame), Arc::new(call), None);

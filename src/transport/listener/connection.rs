@@ -258,7 +258,7 @@ impl Shared {
                 let (begun, answer) = (answering.begin(), answer(request));
                 async move {
                     let response = answer.await;
-                    response.map(|response| response.map(|body| begun.until_sent(body)))
+                    response.map(|response| begun.answer(response))
                 }
             });
             self.serve(builder.http1_only(), stream, service).await;
