@@ -8,11 +8,11 @@ echo "Python: ruff and mypy"
 python3 -m venv target/lint
 target/lint/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0 pytest==9.2.0
 packages=(clients/python packaging/clients.py packaging/set_repository.py tests/manual.py)
-target/lint/bin/ruff check --no-cache examples/bugs "${packages[@]}"
+target/lint/bin/ruff check --no-cache examples/bugs tests/mutants "${packages[@]}"
 (cd examples/python && ../../target/lint/bin/ruff check --no-cache)
 target/lint/bin/ruff format --no-cache --check --config clients/python/pyproject.toml "${packages[@]}"
 target/lint/bin/mypy --cache-dir target/lint/strict --strict "${packages[@]}"
-target/lint/bin/mypy --cache-dir target/lint/cache --disallow-untyped-defs --ignore-missing-imports examples/bugs examples/python/failover
+target/lint/bin/mypy --cache-dir target/lint/cache --disallow-untyped-defs --ignore-missing-imports examples/bugs examples/python/failover tests/mutants
 
 echo "C: cppcheck"
 cc -Wall -Wextra -Werror -fsyntax-only tests/durability/crash/interrupted.c

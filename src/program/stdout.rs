@@ -3,6 +3,8 @@
 use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
+use kvorum::testing::text::{Layout, Line, Tone};
+
 use super::failure::Failure;
 use super::terminal;
 
@@ -31,10 +33,20 @@ pub(crate) fn print(result: Result<String, Failure>) -> ExitCode {
     };
     // A command that reported the reason itself has no message.
     if !message.is_empty() {
-        let text = format!("Error: {}\n", message.trim_end());
+        let mut rest = message.trim_end().lines();
+        let first = Line::verdict(
+            "",
+            (Tone::Bad, "Error"),
+            format!(": {}", rest.next().unwrap_or_default()),
+        );
+        let lines = Vec::from_iter(
+            [first].into_iter().chain(rest.map(|line| Line::new(Layout::Fixed, line))),
+        );
         // Programs compare the errors of etcdctl, so a pipe gets them unchanged.
-        let text =
-            if io::stderr().is_terminal() { terminal::shown(&text, io::stderr()) } else { text };
+        let text = match io::stderr().is_terminal() {
+            true => terminal::shown(&lines, io::stderr()),
+            false => format!("Error: {}\n", message.trim_end()),
+        };
         let _ = io::stderr().write_all(text.as_bytes());
     }
     ExitCode::from(exit_code)

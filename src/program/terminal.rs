@@ -6,49 +6,41 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use kvorum::testing::text::{Layout, Line, Tone};
+
 /// The width of a terminal that does not tell its own.
 const COLUMNS: usize = 80;
 /// What precedes each line that kvorum writes between those of another program.
 const PREFIX: &str = "kvorum: ";
 const CLEAR_LINE: &str = "\r\x1b[K";
 
-const RED: u8 = 31;
-const GREEN: u8 = 32;
-const YELLOW: u8 = 33;
-/// The verdicts, as they stand at the beginning of a line, or as the last column of a table.
-const VERDICTS: [(&str, u8); 12] = [
-    ("Error", RED),
-    ("bug", RED),
-    ("failed", RED),
-    ("passed", GREEN),
-    ("no bug was found", GREEN),
-    ("undecided", YELLOW),
-    ("incomplete", YELLOW),
-    ("interrupted", YELLOW),
-    ("tested nothing", YELLOW),
-    ("nothing was tested", YELLOW),
-    ("warning", YELLOW),
-    ("note", YELLOW),
-];
-
 /// Whether the cursor is behind a line of progress.
 static HAS_PROGRESS: AtomicBool = AtomicBool::new(false);
 
-/// Writes lines to standard error.
+/// Writes sentences to standard error.
 pub(crate) fn say(text: &str) {
-    let lines: String = text.lines().map(|line| format!("{PREFIX}{line}\n")).collect();
-    write(&shown(&lines, io::stderr()));
+    text.lines().map(Line::prose).for_each(tell);
 }
 
-/// Like [`say`]. On a terminal, the next text replaces this line, unless it is a note.
-pub(crate) fn progress(line: &str) {
-    match columns(io::stderr()).filter(|_| !line.starts_with("note: ")) {
+pub(crate) fn warn(text: &str) {
+    tell(Line::caution("warning", text));
+}
+
+/// Like [`say`]. On a terminal, the next text replaces this line.
+pub(crate) fn progress(text: &str) {
+    tell(Line::new(Layout::Progress, text));
+}
+
+/// Writes a line to standard error.
+pub(crate) fn tell(line: Line) {
+    let line = Line { margin: format!("{PREFIX}{}", line.margin), ..line };
+    match columns(io::stderr()).filter(|_| line.layout == Layout::Progress) {
         Some(columns) => {
-            let line = without_escapes(&format!("{PREFIX}{line}")).replace('\n', " ");
+            let line = without_escapes(&line.to_string()).replace('\n', " ");
             write(&format!("{CLEAR_LINE}{}", String::from_iter(line.chars().take(columns - 1))));
             HAS_PROGRESS.store(true, Relaxed);
         }
-        None => say(line),
+        None => write(&shown(&[line], io::stderr())),
     }
 }
 
@@ -57,20 +49,18 @@ fn write(text: &str) {
     let _ = io::stderr().write_all(text.as_bytes());
 }
 
-/// The text as it must be written to this stream. It may quote the output of another program. Removes the line of progress.
-pub(crate) fn shown(text: &str, stream: impl AsFd) -> String {
+/// The lines as they must be written to this stream. They may quote the output of another program. Removes the line of progress.
+pub(crate) fn shown(lines: &[Line], stream: impl AsFd) -> String {
     if HAS_PROGRESS.swap(false, Relaxed) {
         write(CLEAR_LINE);
     }
-    let text = without_escapes(text);
-    let Some(columns) = columns(stream) else { return text };
     let has_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    let line = |line: &str| {
-        let line = wrapped(line.trim_end_matches('\n'), columns)
-            + if line.ends_with('\n') { "\n" } else { "" };
-        if has_colours { coloured(&line) } else { line }
+    let columns = columns(stream);
+    let shown = |line: &Line| match columns {
+        Some(columns) => on_terminal(line, columns, has_colours),
+        None => without_escapes(&line.to_string()),
     };
-    text.split_inclusive('\n').map(line).collect()
+    lines.iter().map(|line| shown(line) + "\n").collect()
 }
 
 /// `None` unless the stream is a terminal that understands escape sequences.
@@ -106,57 +96,52 @@ pub(crate) fn without_escapes(text: &str) -> String {
     plain
 }
 
-/// Breaks a line between words, and continues it below its text. A command is continued as in a shell, so that it can be copied.
-fn wrapped(line: &str, columns: usize) -> String {
-    let text = line.strip_prefix(PREFIX).unwrap_or(line).trim_start();
-    let label =
-        text.split_once(": ").filter(|(label, _)| line.starts_with("  ") && label.len() < 10);
-    let text = label.map_or(text, |(_, text)| text.trim_start());
-    let is_table = text == line && line.contains("  ");
-    if is_table || line.chars().count() <= columns {
-        return line.to_owned();
+/// Colours the verdict of a line, and breaks the line as its layout allows.
+fn on_terminal(line: &Line, columns: usize, has_colours: bool) -> String {
+    let verdict = match line.verdict {
+        Some((tone, words)) if has_colours => format!("\x1b[1;{}m{words}\x1b[0m", colour(tone)),
+        verdict => verdict.map_or("", |(_, words)| words).to_owned(),
+    };
+    let text = [without_escapes(&line.subject), verdict, without_escapes(&line.text)].concat();
+    match line.layout {
+        // A command in a sentence stays whole, so that it can be pasted too.
+        Layout::Prose => wrapped(&line.margin, &text, columns, '`', ""),
+        Layout::Command => wrapped(&line.margin, &text, columns, '\'', " \\"),
+        Layout::Fixed | Layout::Progress => format!("{}{text}", line.margin),
     }
-    let is_command = ["kvorum ", "--schedule "].iter().any(|start| text.starts_with(start));
-    let (end, mut is_quoted, mut is_escaped) = (if is_command { " \\" } else { "" }, false, false);
+}
+
+fn colour(tone: Tone) -> u8 {
+    match tone {
+        Tone::Bad => 31,
+        Tone::Good => 32,
+        Tone::Caution => 33,
+    }
+}
+
+/// Breaks a text at the spaces outside of `quote`s, and continues it behind the margin. A broken line gets this `end`.
+fn wrapped(margin: &str, text: &str, columns: usize, quote: char, end: &str) -> String {
+    let (mut is_quoted, mut is_escaped) = (false, false);
     let is_between = |char: char| {
-        is_quoted ^= is_command && char == '\'' && !is_escaped;
+        is_quoted ^= char == quote && !is_escaped;
         is_escaped = !is_quoted && char == '\\';
         char == ' ' && !is_quoted
     };
-    let first = line.strip_suffix(text).unwrap_or_default();
-    let (mut lines, mut width) = (first.to_owned(), first.chars().count());
-    let indent = width;
+    let (indent, length) =
+        (margin.chars().count(), |text: &str| without_escapes(text).chars().count());
+    if indent + length(text) <= columns {
+        return format!("{margin}{text}");
+    }
+    let (mut lines, mut width) = (margin.to_owned(), indent);
     for word in text.split_inclusive(is_between) {
-        if width > indent && width + word.trim_end().chars().count() + end.len() > columns {
+        if width > indent && width + length(word.trim_end()) + end.len() > columns {
             lines = format!("{}{end}\n{:indent$}", lines.trim_end(), "");
             width = indent;
         }
         lines.push_str(word);
-        width += word.chars().count();
+        width += length(word);
     }
     lines
-}
-
-/// Colours the verdict of a line. The output of other programs is indented, or follows a `|`, and gets no colour.
-fn coloured(line: &str) -> String {
-    let text = line.strip_prefix(PREFIX).unwrap_or(line);
-    if text.starts_with([' ', '|']) {
-        return line.to_owned();
-    }
-    // The verdict of a run or of a scenario follows its name.
-    let after_name = text.split_once(": ").map(|(_, rest)| rest);
-    let in_table = text.rsplit_once("  ").map(|(_, last)| last);
-    for rest in [Some(text), after_name, in_table].into_iter().flatten() {
-        for (word, colour) in VERDICTS {
-            if let Some(end) =
-                rest.strip_prefix(word).filter(|end| !end.starts_with(char::is_alphanumeric))
-            {
-                let before = line.strip_suffix(rest).unwrap_or_default();
-                return format!("{before}\x1b[1;{colour}m{word}\x1b[0m{end}");
-            }
-        }
-    }
-    line.to_owned()
 }
 
 #[cfg(test)]
@@ -177,31 +162,45 @@ mod tests {
     }
 
     #[test]
-    fn lines_continue_below_their_text_and_commands_can_be_copied() {
-        for (line, lines) in [
-            ("one two three four five six", "one two three four\nfive six"),
-            ("kvorum: one two three four", "kvorum: one two\n        three four"),
-            ("  result:  one two three", "  result:  one two\n           three"),
-            ("  repeat: kvorum a 'b c d e f'", "  repeat: kvorum a \\\n          'b c d e f'"),
-            ("kvorum 'a'\\''b c d e f g' h", "kvorum \\\n'a'\\''b c d e f g' \\\nh"),
-            ("a row  of a table  is not broken", "a row  of a table  is not broken"),
-            ("a-word-that-is-longer-than-the-line b", "a-word-that-is-longer-than-the-line\nb"),
+    fn lines_continue_behind_their_margin() {
+        for (margin, layout, text, lines) in [
+            ("", Layout::Prose, "one two three four five six", "one two three four\nfive six"),
+            ("  result:  ", Layout::Prose, "one two three", "  result:  one two\n           three"),
+            ("", Layout::Prose, "then run `kvorum a b c` again", "then run\n`kvorum a b c` again"),
+            (
+                "  repeat: ",
+                Layout::Command,
+                "pytest a 'b c d e f'",
+                "  repeat: pytest a \\\n          'b c d e f'",
+            ),
+            ("", Layout::Fixed, "a row of a table is not broken", "a row of a table is not broken"),
         ] {
-            assert_eq!(wrapped(line, 20), lines);
+            let line = Line { margin: margin.to_owned(), ..Line::new(layout, text) };
+            assert_eq!(on_terminal(&line, 20, true), lines);
         }
     }
 
     #[test]
-    fn only_the_verdicts_of_kvorum_have_a_colour() {
-        for (line, word) in [
-            ("bug 1: hang", "31mbug"),
-            ("kvorum: run 1 of 1, seed 7: passed: the check failed", "32mpassed"),
-            ("kill-m1   the leader is killed  0  failed\n", "31mfailed"),
-        ] {
-            assert!(coloured(line).contains(word), "{line}");
+    fn a_shell_reads_the_same_words_at_every_width() {
+        let line = Line::new(
+            Layout::Command,
+            "printf '[%s]' a 'b'\\''s  c: d' 'two lines\n  of a script' --e=f",
+        );
+        for columns in 1..80 {
+            let command = on_terminal(&line, columns, true);
+            let output =
+                std::process::Command::new("/bin/sh").args(["-c", &command]).output().unwrap();
+            assert_eq!(
+                output.stdout, b"[a][b's  c: d][two lines\n  of a script][--e=f]",
+                "{command}"
+            );
         }
-        for line in ["  output:  failed", "kvorum: | note: passed", "bugs", "client a: 1 failed"] {
-            assert_eq!(coloured(line), line);
-        }
+    }
+
+    #[test]
+    fn only_the_verdict_has_a_colour_and_that_takes_no_room() {
+        let line = Line::verdict("bug: ", (Tone::Good, "passed"), ": \x1b[1mfailed");
+        assert_eq!(on_terminal(&line, 19, true), "bug: \x1b[1;32mpassed\x1b[0m: failed");
+        assert_eq!(on_terminal(&line, 19, false), "bug: passed: failed");
     }
 }

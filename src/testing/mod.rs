@@ -69,7 +69,7 @@ mod report;
 
 pub mod timeline;
 
-mod recovery;
+mod model;
 
 mod trace;
 
@@ -77,6 +77,8 @@ mod actions;
 
 mod error;
 mod state;
+#[doc(hidden)]
+pub mod text;
 mod wait;
 
 pub use self::actions::selector::Selector;

@@ -31,6 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum::config::{Config, LogLevel};
+use kvorum::testing::text::Line;
 use kvorum::testing::{Builder, Cluster, Schedule, Timeline};
 use serde_json::{Value, json};
 
@@ -41,7 +42,7 @@ pub(crate) use self::store::refuse_web_pages;
 use super::failure::Failure;
 use super::ready_file::ReadyFile;
 use super::signals::Signals;
-use super::terminal::{self, say};
+use super::terminal::{self, warn};
 use super::{logging, open_files, parent};
 
 /// Time for ending the members.
@@ -84,7 +85,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let Some(mut timeline) = ended? else { return Ok(()) };
     report::check_limit(&mut timeline, options.max_unavailable);
     if options.reports.is_empty() {
-        show(&timeline.to_string());
+        show(&timeline.lines());
     }
     options.reports.iter().try_for_each(|report| report.write(&timeline)).map_err(Failure::new)?;
     // Otherwise a test would pass although its fault never happened.
@@ -160,8 +161,8 @@ async fn serve(options: &Options, signals: &mut Signals) -> Result<Option<Timeli
         Some(schedule) => cluster.run(schedule).until(signalled).await.map(Some),
     };
     for fault in cluster.report().unmet_faults().take(UNMET_MAX) {
-        say(&format!(
-            "warning: the fault `{fault}` had no effect; check its options, and that it comes before the request"
+        warn(&format!(
+            "the fault `{fault}` had no effect; check its options, and that it comes before the request"
         ));
     }
     drop((control, output));
@@ -170,8 +171,8 @@ async fn serve(options: &Options, signals: &mut Signals) -> Result<Option<Timeli
 }
 
 /// Writes a result for a person to standard output.
-fn show(text: &str) {
-    write_line(&terminal::shown(text.trim_end(), std::io::stdout()));
+fn show(lines: &[Line]) {
+    write_line(terminal::shown(lines, std::io::stdout()).trim_end());
 }
 
 fn write_line(line: &str) {

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvorum::testing::failover::Exit;
 use kvorum::testing::{Cluster, Journal};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
@@ -147,17 +148,17 @@ impl Process {
         Process::start(&["/bin/sh", "-c", script].map(OsString::from), variables, output, false)
     }
 
-    /// Runs a shell command. The error is the end of its output.
-    pub(super) async fn passes(script: &str, variables: &Variables) -> Result<(), String> {
+    /// Runs a shell command.
+    pub(super) async fn passes(script: &str, variables: &Variables) -> Result<(), Exit> {
         let output = Output::new(false, true);
-        let mut process =
-            Process::shell(script, variables, &output).map_err(|error| error.to_string())?;
-        match process.ended().await {
-            0 => Ok(()),
-            code => Err(Some(output.end().await)
-                .filter(|text| !text.is_empty())
-                .unwrap_or(format!("exit code {code}"))),
+        let started = Process::shell(script, variables, &output);
+        let code =
+            started.map_err(|error| Exit { code: None, output: error.to_string() })?.ended().await;
+        if code == 0 {
+            return Ok(());
         }
+        let output = Some(output.end().await).filter(|text| !text.is_empty());
+        Err(Exit { code: Some(code), output: output.unwrap_or(format!("exit code {code}")) })
     }
 
     /// Starts a process without a supervisor, so that it can use the terminal.

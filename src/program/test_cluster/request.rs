@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kvorum::testing::Action;
+use kvorum::testing::text::{Layout, Line};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
@@ -49,9 +50,10 @@ pub(crate) fn send(control: &str, text: &str) -> Result<String, String> {
     let done = (!request.starts_with("GET"))
         .then(|| text.split(' ').filter(|word| !word.contains('=')).collect::<Vec<_>>().join(" "));
     Ok(match serde_json::from_str(&answer) {
-        Ok(answer) if io::stdout().is_terminal() => {
-            terminal::shown(&sentences(done, &answer), io::stdout())
-        }
+        Ok(answer) if io::stdout().is_terminal() => terminal::shown(
+            &Vec::from_iter(sentences(done, &answer).lines().map(Line::prose)),
+            io::stdout(),
+        ),
         _ => answer,
     })
 }
@@ -106,7 +108,7 @@ pub(crate) fn report(
     let (head, report) = ask(control, &request, schedule.unwrap_or_default(), None)?;
     match file {
         Some(file) => file.write_text(&report)?,
-        None => show(&report),
+        None => show(&[Line::new(Layout::Fixed, report)]),
     }
     let failed = head.lines().find_map(|line| line.strip_prefix(FAILED)?.strip_prefix(": "));
     failed.map_or(Ok(()), |reason| Err(percent_decode_str(reason).decode_utf8_lossy().into_owned()))

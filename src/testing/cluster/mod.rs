@@ -159,7 +159,7 @@ impl Cluster {
 
     /// The member that the named clients need most.
     pub(crate) fn most_needed(&self) -> Option<usize> {
-        self.history.reader().clients.findings.most_needed()
+        self.history.reader().clients.findings.model.most_needed(&Default::default())
     }
 
     /// Why a member has ended by itself, if no fault has caused that. A test that fails then may be correct.

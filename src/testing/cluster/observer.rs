@@ -67,6 +67,12 @@ impl Observer {
             members.iter().any(|one| one.state != State::Removed && !steady.contains(&one.index))
                 || rules.clients.values().any(|client| !client.texts().is_empty());
         let connected = self.names.connected();
+        let isolated = rules
+            .clients
+            .iter()
+            .filter(|(_, client)| client.is_isolated)
+            .map(|(name, _)| Arc::clone(name))
+            .collect();
         let mut faults = Vec::new();
         for member in &members {
             // A pause is a state.
@@ -90,7 +96,13 @@ impl Observer {
             },
         );
         let members = members.collect();
-        self.journal.write(&Event::Situation(Situation { members, faults, has_fault, connected }));
+        self.journal.write(&Event::Situation(Situation {
+            members,
+            faults,
+            has_fault,
+            connected,
+            isolated,
+        }));
     }
 
     /// Asks the leader which leases exist, if a client has one.

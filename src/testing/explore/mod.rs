@@ -70,6 +70,7 @@ use crate::testing::cluster::Cluster;
 use crate::testing::cluster::builder::Builder;
 use crate::testing::error::Error;
 use crate::testing::schedule::select;
+use crate::testing::text::Line;
 
 const BUDGET: Duration = Duration::from_secs(300);
 /// Limits of the default number of runs at a time. It is twice the number of processors, because tests also wait.
@@ -87,7 +88,7 @@ pub struct Explorer {
     known: Option<PathBuf>,
     only: Option<Plan>,
     is_strict: bool,
-    progress: Arc<dyn Fn(&str) + Send + Sync>,
+    progress: Arc<dyn Fn(Line) + Send + Sync>,
 }
 
 impl Default for Explorer {
@@ -166,6 +167,12 @@ impl Explorer {
 
     /// Calls this function with each line about the progress.
     pub fn progress(self, say: impl Fn(&str) + Send + Sync + 'static) -> Explorer {
+        self.progress_lines(move |line| say(&line.to_string()))
+    }
+
+    /// The same for a terminal.
+    #[doc(hidden)]
+    pub fn progress_lines(self, say: impl Fn(Line) + Send + Sync + 'static) -> Explorer {
         Explorer { progress: Arc::new(say), ..self }
     }
 

@@ -8,6 +8,7 @@ use super::outcome::{Exploration, Group, Report, Symptom, Verdict};
 use super::output::{at_most, shortened};
 use crate::testing::report::junit;
 use crate::testing::report::{document, escaped, table};
+use crate::testing::text::{Layout, Line, Tone, plain};
 
 /// The version of the JSON. It changes when a program that reads it must change.
 const JSON_VERSION: u32 = 1;
@@ -17,8 +18,11 @@ const SHOWN_MAX: usize = 5;
 const UNDECIDED_MAX: usize = 10;
 const UNDECIDED_LINES_MAX: usize = 8;
 
+/// The width of the labels on a terminal.
+const LABEL_WIDTH: usize = 11;
+
 /// Lines with their label.
-type Parts = Vec<(&'static str, Vec<String>)>;
+type Parts = Vec<(&'static str, Layout, Vec<String>)>;
 
 impl Verdict {
     /// Its name in JSON, and its text.
@@ -50,7 +54,11 @@ impl Exploration {
     fn repeating(&self, schedule: &str) -> Vec<String> {
         vec![match &*self.command {
             "" => schedule.to_owned(),
-            command => format!("{} --schedule '{schedule}' -- {command}", self.repeat),
+            command => format!(
+                "{} --schedule '{}' -- {command}",
+                self.repeat,
+                schedule.replace('\'', r"'\''")
+            ),
         }]
     }
 
@@ -58,68 +66,82 @@ impl Exploration {
         let none = report.next.is_empty().then(|| "no request".to_owned());
         let accept = |symptom: &Symptom| format!("accept exactly {}", symptom.title());
         vec![
-            ("request", vec![report.request.clone()]),
-            ("fault", vec![report.fault.to_owned()]),
-            ("then", report.next.iter().cloned().chain(none).collect()),
+            ("request", Layout::Prose, vec![report.request.clone()]),
+            ("fault", Layout::Prose, vec![report.fault.to_owned()]),
+            ("then", Layout::Prose, report.next.iter().cloned().chain(none).collect()),
             (
                 "result",
+                Layout::Prose,
                 at_most(SHOWN_MAX, report.symptoms.iter().map(|symptom| symptom.text.clone())),
             ),
-            ("output", report.output.lines().map(str::to_owned).collect()),
-            ("repeat", self.repeating(&report.schedule)),
-            ("also with", at_most(SHOWN_MAX, self.others(index, report))),
-            ("to accept", report.symptoms.iter().map(accept).collect()),
+            ("output", Layout::Prose, report.output.lines().map(str::to_owned).collect()),
+            ("repeat", Layout::Command, self.repeating(&report.schedule)),
+            ("also with", Layout::Prose, at_most(SHOWN_MAX, self.others(index, report))),
+            ("to accept", Layout::Fixed, report.symptoms.iter().map(accept).collect()),
         ]
     }
 
     /// The notes and the undecided runs, each with its title. Of an output, they have so many first and last lines.
-    fn groups(&self, lines: usize) -> impl Iterator<Item = (String, Parts)> {
+    fn groups(&self, lines: usize) -> impl Iterator<Item = (Line, Parts)> {
         let parts = move |group: &Group, label| {
             vec![
                 (
                     label,
+                    Layout::Prose,
                     shortened(group.example.lines().map(str::to_owned).collect(), lines, lines),
                 ),
-                ("plans", at_most(SHOWN_MAX, group.schedules.iter().cloned())),
+                ("plans", Layout::Prose, at_most(SHOWN_MAX, group.schedules.iter().cloned())),
             ]
         };
         let notes = self
             .notes
             .iter()
-            .map(move |note| (format!("note: {}", note.text), parts(note, "example")));
+            .map(move |note| (Line::caution("note", &note.text), parts(note, "example")));
         notes.chain(self.undecided.iter().map(move |group| {
             (
-                format!("undecided, in {}: {}", plans(group.schedules.len()), group.text),
+                Line::verdict(
+                    "",
+                    (Tone::Caution, "undecided"),
+                    format!(", in {}: {}", plans(group.schedules.len()), group.text),
+                ),
                 parts(group, "output"),
             )
         }))
     }
 
-    fn text_of(&self, index: usize, report: &Report) -> String {
-        text(&format!("bug {}: {}", index + 1, report.title()), self.parts(index, report))
+    fn lines_of(&self, index: usize, report: &Report) -> Vec<Line> {
+        let title =
+            Line::verdict("", (Tone::Bad, "bug"), format!(" {}: {}", index + 1, report.title()));
+        section(title, self.parts(index, report))
     }
 
     /// Says that plans are left.
-    fn incomplete(&self) -> Option<String> {
+    fn incomplete(&self) -> Option<Line> {
         let minutes = self.enough_budget?.as_secs().div_ceil(60).max(1);
         let (left, all) = (self.count(|verdict| verdict == Verdict::Left), plans(self.plans.len()));
-        Some(format!(
-            "incomplete: {left} of {all} not tried; --budget={minutes}m is probably enough"
+        Some(Line::caution(
+            "incomplete",
+            format!("{left} of {all} not tried; --budget={minutes}m is probably enough"),
         ))
     }
 
     /// How many reports there are, and how many plans were tried and left.
     pub fn summary(&self) -> String {
-        let found = match self.reports.len() {
-            0 if self.tried() == 0 => "nothing was tested".to_owned(),
-            0 if self.has_failed() => {
-                "no bug was found, but --strict allows no plan that is undecided or not tried"
-                    .to_owned()
-            }
-            0 if self.undecided.is_empty() => "no bug was found".to_owned(),
-            0 => "no bug was found, but read how the undecided runs have failed".to_owned(),
-            1 => "1 bug was found".to_owned(),
-            count => format!("{count} bugs were found"),
+        self.conclusion().to_string()
+    }
+
+    fn conclusion(&self) -> Line {
+        let no_bug = |tone, rest| Line::verdict("", (tone, "no bug was found"), rest);
+        let mut found = match self.reports.len() {
+            0 if self.tried() == 0 => Line::verdict("", (Tone::Caution, "nothing was tested"), ""),
+            0 if self.has_failed() => no_bug(
+                Tone::Caution,
+                ", but --strict allows no plan that is undecided or not tried",
+            ),
+            0 if self.undecided.is_empty() => no_bug(Tone::Good, ""),
+            0 => no_bug(Tone::Caution, ", but read how the undecided runs have failed"),
+            1 => Line::prose("1 bug was found"),
+            count => Line::prose(format!("{count} bugs were found")),
         };
         let count = |like: Verdict| self.count(|verdict| verdict.names() == like.names());
         let kinds = [
@@ -135,8 +157,8 @@ impl Exploration {
             .filter(|kind| count(*kind) > 0)
             .map(|kind| format!("{} {}", count(kind), kind.names().1));
         let kinds = kinds.collect::<Vec<_>>().join(", ");
-        format!(
-            "{found}. Plans: {} tried{}, {} without effect, {}{} not tried. Runs: {} in {:.1} s",
+        found.text += &format!(
+            ". Plans: {} tried{}, {} without effect, {}{} not tried. Runs: {} in {:.1} s",
             self.tried(),
             if kinds.is_empty() { kinds } else { format!(" ({kinds})") },
             count(Verdict::MetNothing),
@@ -147,7 +169,8 @@ impl Exploration {
             count(Verdict::Left),
             self.runs,
             self.length.as_secs_f64()
-        )
+        );
+        found
     }
 
     /// The result as JSON, for CI and other programs.
@@ -188,7 +211,7 @@ impl Exploration {
             let word = verdict.names().1.to_owned();
             let result = match *verdict {
                 Verdict::Reported(index) => self.reports.get(index).map(|report| {
-                    junit::Result::Failure(report.title(), self.text_of(index, report))
+                    junit::Result::Failure(report.title(), plain(&self.lines_of(index, report)))
                 }),
                 Verdict::PassedOn => {
                     group().map(|group| open(format!("{word}: {}", group.text), &group.example))
@@ -226,7 +249,7 @@ impl Exploration {
         };
         let mut body =
             format!("<p class=\"verdict {class}\">{word}: {}.</p>\n", escaped(&self.summary()));
-        for warning in self.incomplete().iter().chain(&self.warnings) {
+        for warning in self.incomplete().map(|line| line.to_string()).iter().chain(&self.warnings) {
             body += &format!("<p class=\"bad\">{}.</p>\n", escaped(warning));
         }
         for (index, report) in self.reports.iter().enumerate() {
@@ -242,7 +265,7 @@ impl Exploration {
             );
         }
         for (title, parts) in self.groups(usize::MAX) {
-            body += &format!("<h2>{}</h2>\n{}", escaped(&title), list(parts));
+            body += &format!("<h2>{}</h2>\n{}", escaped(&title.to_string()), list(parts));
         }
         let row = |(schedule, verdict): &(String, Verdict)| {
             let result = match verdict {
@@ -273,17 +296,20 @@ fn plans(count: usize) -> String {
     format!("{count} plan{}", if count == 1 { "" } else { "s" })
 }
 
-fn text(title: &str, parts: Parts) -> String {
-    let parts = parts.into_iter().filter(|(_, lines)| !lines.is_empty()).map(|(label, lines)| {
-        format!("  {:11}{}\n", format!("{label}:"), lines.join("\n             "))
-    });
-    format!("{title}\n{}", parts.collect::<String>())
+fn section(title: Line, parts: Parts) -> Vec<Line> {
+    let mut section = vec![title];
+    for (mut label, layout, lines) in parts {
+        let lines = lines.into_iter().map(|text| Line::new(layout, text));
+        section.extend(lines.map(|line| line.labelled(std::mem::take(&mut label), LABEL_WIDTH)));
+    }
+    section
 }
 
-fn list(parts: impl IntoIterator<Item = (&'static str, Vec<String>)>) -> String {
-    let parts = parts.into_iter().filter(|(_, lines)| !lines.is_empty()).map(|(label, lines)| {
-        format!("<dt>{label}</dt><dd><code>{}</code></dd>\n", escaped(&lines.join("\n")))
-    });
+fn list(parts: impl IntoIterator<Item = (&'static str, Layout, Vec<String>)>) -> String {
+    let parts =
+        parts.into_iter().filter(|(.., lines)| !lines.is_empty()).map(|(label, _, lines)| {
+            format!("<dt>{label}</dt><dd><code>{}</code></dd>\n", escaped(&lines.join("\n")))
+        });
     format!("<dl>\n{}</dl>\n", parts.collect::<String>())
 }
 
@@ -306,22 +332,33 @@ fn side_by_side(Report { clean, request, next, .. }: &Report) -> String {
 /// The reports, the notes, the undecided runs and the summary.
 impl fmt::Display for Exploration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.incomplete().iter().try_for_each(|line| writeln!(f, "{line}.\n"))?;
-        for (index, report) in self.reports.iter().enumerate() {
-            writeln!(f, "{}", self.text_of(index, report))?;
-        }
-        for (title, parts) in
-            self.groups(UNDECIDED_LINES_MAX).take(self.notes.len() + UNDECIDED_MAX)
-        {
-            writeln!(f, "{}", text(&title, parts))?;
-        }
+        f.write_str(&plain(&self.lines()))
+    }
+}
+
+impl Exploration {
+    /// Its text for a terminal.
+    #[doc(hidden)]
+    pub fn lines(&self) -> Vec<Line> {
+        let sentence = |line: Line| Line { text: line.text + ".", ..line };
+        let incomplete = self.incomplete().map(|line| vec![sentence(line)]);
+        let reports =
+            self.reports.iter().enumerate().map(|(index, report)| self.lines_of(index, report));
+        let groups = self.groups(UNDECIDED_LINES_MAX).take(self.notes.len() + UNDECIDED_MAX);
+        let sections = incomplete
+            .into_iter()
+            .chain(reports)
+            .chain(groups.map(|(title, parts)| section(title, parts)));
+        let mut lines = Vec::from_iter(
+            sections.flat_map(|section| section.into_iter().chain([Line::default()])),
+        );
         if let Some(more @ 1..) = self.undecided.len().checked_sub(UNDECIDED_MAX) {
-            writeln!(
-                f,
-                "Groups of undecided runs that are not shown: {more}. Add --report=FILE.html to see them."
-            )?;
+            lines.push(Line::prose(format!("Groups of undecided runs that are not shown: {more}. Add --report=FILE.html to see them.")));
         }
-        self.warnings.iter().try_for_each(|warning| writeln!(f, "warning: {warning}."))?;
-        writeln!(f, "{}.", self.summary())
+        lines.extend(
+            self.warnings.iter().map(|warning| sentence(Line::caution("warning", warning))),
+        );
+        lines.push(sentence(self.conclusion()));
+        lines
     }
 }

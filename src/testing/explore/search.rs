@@ -28,6 +28,7 @@ use crate::testing::cluster::Cluster;
 use crate::testing::error::{Error, GIVE_ENDPOINTS};
 use crate::testing::faults::layer::Point;
 use crate::testing::schedule::Schedule;
+use crate::testing::text::{Layout, Line};
 
 /// The number of clean runs without a delay, and the most with the controls.
 const CLEAN_RUNS: usize = 3;
@@ -92,7 +93,7 @@ pub(super) async fn explore<T: Test>(
     if let Some(path) = &explorer.known
         && let Err(error) = search.known.add(path, &result.reports)
     {
-        search.say(&format!("note: cannot add the failures to {}: {error}", path.display()));
+        search.note(&format!("cannot add the failures to {}: {error}", path.display()));
     }
     Ok(result)
 }
@@ -143,7 +144,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
             verdict => verdict,
         };
         let verdict = verdict.unwrap_or_else(|error| {
-            self.say(&format!("note: `{}` could not be tried: {error}", plan.schedule));
+            self.note(&format!("`{}` could not be tried: {error}", plan.schedule));
             Verdict::Trouble
         });
         self.results.borrow_mut().set(place, verdict, began.elapsed() / self.parallel.get() as u32);
@@ -175,7 +176,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
                 Err(_) if self.explorer.parallel > 1 => {
                     runs.push(clean(self.run(None, false, limit).await?, runs.len())?);
                     if self.parallel.replace(1) > 1 {
-                        self.say("note: the test fails while another copy of it runs, so the runs happen one after the other");
+                        self.note("the test fails while another copy of it runs, so the runs happen one after the other");
                     }
                 }
                 run => runs.push(run?),
@@ -258,7 +259,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         let is_patient =
             !met.call.has_given_up() && first.calls.iter().all(|call| call.deadline.is_none());
         if plan.fault == Fault::Silence && is_patient && !self.is_patient.replace(true) {
-            self.say("note: the client has no deadline below 7 s, so the other plans with hold-response are left out");
+            self.note("the client has no deadline below 7 s, so the other plans with hold-response are left out");
         }
         let judged = |run: &Trial, met| judge(&self.baseline.borrow(), plan.fault, run, met);
         let judgement = judged(&first, met);
@@ -419,7 +420,11 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
     }
 
     fn say(&self, line: &str) {
-        (self.explorer.progress)(line);
+        (self.explorer.progress)(Line::new(Layout::Progress, line));
+    }
+
+    fn note(&self, text: &str) {
+        (self.explorer.progress)(Line::caution("note", text));
     }
 }
 

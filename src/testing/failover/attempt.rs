@@ -7,16 +7,17 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
-use super::control_plane::LOSS;
-use super::judge::{Judge, PROBES_MIN, Verdict};
-use super::scenario::{Fault, MEMBERS, Scenario};
-use super::survey::Survey;
-use super::{Failover, Service};
+use super::judge::{Judge, PATIENCE_MAX};
+use super::probes::last_words;
+use super::scenario::{Fault, Victim};
+use super::verdict::Verdict;
+use super::{Exit, Failover, Service};
 use crate::testing::actions::{Action, Target};
 use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
-use crate::testing::recovery::Dependence;
+use crate::testing::model::Model;
 use crate::testing::state::State;
+use crate::testing::text::Line;
 use crate::testing::trace::journal::Recording;
 use crate::testing::trace::{Event, Expected, Usual};
 
@@ -26,15 +27,12 @@ const STALL_MIN: Duration = Duration::from_millis(200);
 /// The pause between two probes, and the time after which one fails, unless probes are usually slow.
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
 const PROBE_MAX: Duration = Duration::from_secs(10);
-/// How long a service runs before its fault. It gets more time to create its usual watchers. A careful attempt lets
-/// a service finish its start, and shows whether the probe is reliable now.
-const WARM_UP: Duration = Duration::from_millis(500);
-const WATCHERS_MAX: Duration = Duration::from_secs(5);
-const CAREFUL_WARM_UP: Duration = Duration::from_secs(10);
 /// A supervisor starts the service again after this time.
 pub const RESTART_PAUSE: Duration = Duration::from_secs(1);
-/// A scenario without a verdict ends so long after twice its limit.
-const VERDICT_MAX: Duration = Duration::from_secs(120);
+/// A scenario without a verdict ends so long after twice its limit. The judge needs a cluster with a leader.
+const VERDICT_MAX: Duration = Duration::from_secs(180);
+/// A script that has not succeeded after this time is shown with its output.
+const NOTE_AFTER: Duration = Duration::from_secs(10);
 
 /// See the module documentation.
 pub(super) struct Attempt<'a, S> {
@@ -62,77 +60,77 @@ impl<'a, S: Service> Attempt<'a, S> {
             start_max,
             is_supervised,
             has_probe,
-            usual,
+            usual: usual.clone(),
         }));
         Attempt { settings, cluster, service, usual, judge, avoided: Cell::new(None) }
     }
 
     /// Runs the service without faults.
     pub(super) async fn survey(&self) -> Result<Usual, Error> {
-        let survey = self.cluster.journal.record(Survey::default());
-        let usual =
-            |judge: &Judge, _| survey.reader().usual(survey.elapsed(), judge.recovery.watchers());
-        self.with_service(self.until_without_fault(usual)).await
+        self.set_up().await?;
+        self.with_service(self.until_without_fault(Judge::usual)).await
     }
 
-    /// Runs the scenario that `choose` returns when it knows how much the service needs each member.
+    /// Runs the service with a fault. `choose` returns the member to lose, or `None` to give up before the fault.
     pub(super) async fn run(
         &self,
-        first: Scenario,
+        fault: Fault,
         is_careful: bool,
-        choose: impl FnOnce(&dyn Fn(usize) -> Dependence) -> Option<Scenario>,
+        choose: impl FnOnce(&Model) -> Option<usize>,
     ) -> Result<Option<Verdict>, Error> {
-        if first.fault == Fault::Start {
-            choose(&|_| Dependence::None);
-            first.cause(self.cluster).await?;
-            return self.with_service(self.verdict()).await.map(Some);
+        self.set_up().await?;
+        fault.prepare(self.cluster).await?;
+        if fault == Fault::Start {
+            fault.cause(self.cluster, Victim::default(), false).await?;
+            return self.with_service(self.verdict(async { Ok(()) })).await.map(Some);
         }
         self.with_service(async {
-            self.until_without_fault(|judge, now| {
-                self.is_warm(judge, now, is_careful).then_some(())
-            })
-            .await?;
-            let Some(scenario) = choose(&|member| self.judge.reader().recovery.dependence(member))
-            else {
-                return Ok(None);
-            };
-            if scenario.loses_leader() {
-                self.avoided.set(Some(scenario.member));
-                let probes = self.judge.reader().probes.all;
-                let is_avoided =
-                    |judge: &Judge| self.settings.probe.is_none() || judge.probes.all > probes;
-                self.until_without_fault(|judge, _| is_avoided(judge).then_some(())).await?;
-                if self.cluster.leader().await? != scenario.member {
-                    self.cluster
-                        .apply(&Action::MoveLeader(Target::Member(scenario.member)))
-                        .await?;
-                }
+            self.until_without_fault(|judge, now| judge.is_warm(now, is_careful).then_some(())).await?;
+            let Some(member) = choose(&self.judge.reader().model) else { return Ok(None) };
+            if fault.loses_leader() {
+                self.let_lead(member).await?;
             }
-            scenario.cause(self.cluster).await?;
-            if self.usual.is_operator && matches!(scenario.fault, Fault::Pause | Fault::Isolate) {
-                sleep(LOSS).await;
-                self.cluster.apply(&Action::Kill(Target::Member(scenario.member))).await?;
+            let victim = self.victim(member);
+            if fault == Fault::CutOff && victim.ttl > PATIENCE_MAX.max(self.settings.within) {
+                let ttl = victim.ttl;
+                return Err(Error::Untested(format!(
+                    "a lease of the service has the TTL {ttl:?}, which is too long to wait for; shorten it for this test, or set --within={ttl:?}"
+                )));
             }
-            self.verdict().await.map(Some)
+            self.verdict(fault.cause(self.cluster, victim, self.usual.is_operator)).await.map(Some)
         })
         .await
     }
 
-    fn is_warm(&self, judge: &Judge, now: Duration, is_careful: bool) -> bool {
-        let Some(time) = judge.ready.map(|ready| now.saturating_sub(ready)) else { return false };
-        match is_careful {
-            true => {
-                time >= CAREFUL_WARM_UP
-                    && (self.settings.probe.is_none() || judge.probes.all >= PROBES_MIN)
-            }
-            false => {
-                // A client that takes the members in turn has used all after a few probes.
-                let is_probed =
-                    self.settings.probe.is_none() || judge.probes.all as usize >= MEMBERS;
-                time >= WARM_UP && is_probed && judge.recovery.watchers() >= self.usual.watchers
-                    || time >= WATCHERS_MAX
-            }
+    async fn set_up(&self) -> Result<(), Error> {
+        let Some(script) = &self.settings.setup else { return Ok(()) };
+        self.shell(script, self.settings.start_max).await.map_err(|exit| {
+            Error::Untested(exit.cannot_run("--setup").unwrap_or_else(|| {
+                format!("--setup has failed{}; fix it first", last_words(&exit.output))
+            }))
+        })
+    }
+
+    /// Makes a member the leader, after the probe has stopped using it.
+    async fn let_lead(&self, member: usize) -> Result<(), Error> {
+        self.avoided.set(Some(member));
+        let probes = self.judge.reader().probes.all;
+        let is_avoided = |judge: &Judge| self.settings.probe.is_none() || judge.probes.all > probes;
+        self.until_without_fault(|judge, _| is_avoided(judge).then_some(())).await?;
+        if self.cluster.leader().await? != member {
+            self.cluster.apply(&Action::MoveLeader(Target::Member(member))).await?;
         }
+        Ok(())
+    }
+
+    /// Its instance is the holder of a lock, or else the one with the longest lease.
+    fn victim(&self, member: usize) -> Victim {
+        let model = &self.judge.reader().model;
+        let instances = model.named().map(|(name, client)| {
+            (model.locks.is_holder(name), client.leases.kept_ttls().max(), name.to_string())
+        });
+        let (_, ttl, client) = instances.max().unwrap_or_default();
+        Victim { member, client, ttl: ttl.unwrap_or_default() }
     }
 
     /// Waits until `check` returns a value. The error says why the service cannot be judged.
@@ -151,23 +149,36 @@ impl<'a, S: Service> Attempt<'a, S> {
         }
     }
 
-    async fn verdict(&self) -> Result<Verdict, Error> {
+    /// Causes the faults, and waits for the verdict. A failure can end the faults early.
+    async fn verdict(
+        &self,
+        faults: impl Future<Output = Result<(), Error>>,
+    ) -> Result<Verdict, Error> {
+        let are_complete = Cell::new(false);
         let verdict = async {
             loop {
                 sleep(INTERVAL).await;
-                if let Some(verdict) = self.judge.reader().verdict(self.judge.elapsed()) {
-                    return verdict;
+                let verdict = self.judge.reader().verdict(self.judge.elapsed());
+                if let Some(verdict) =
+                    verdict.filter(|verdict| are_complete.get() || verdict.cause().is_some())
+                {
+                    return Ok(verdict);
                 }
             }
         };
-        let limit =
-            self.settings.within.saturating_mul(2).saturating_add(VERDICT_MAX + self.usual.start);
-        let unsteady = |_| {
-            Error::Untested(format!(
-                "there was no verdict within {limit:.0?}; stop other work on the machine"
-            ))
+        let no_verdict = async {
+            faults.await?;
+            are_complete.set(true);
+            let limit = 2 * self.settings.within + 3 * self.usual.start + VERDICT_MAX;
+            sleep(limit).await;
+            Err(Error::Untested(format!(
+                "the cluster or the service did not settle within {limit:.0?}; add --report=FILE.html, and read the timeline"
+            )))
         };
-        timeout(limit, verdict).await.map_err(unsteady)
+        tokio::select! {
+            verdict = verdict => verdict,
+            error = no_verdict => error,
+        }
     }
 
     /// Starts the service, and accompanies it during some work.
@@ -178,7 +189,7 @@ impl<'a, S: Service> Attempt<'a, S> {
         tokio::select! {
             biased;
             Err(error) = self.supervise() => Err(error),
-            never = self.probe() => match never {},
+            Err(error) = self.probe() => Err(error),
             done = work => done,
         }
     }
@@ -209,41 +220,69 @@ impl<'a, S: Service> Attempt<'a, S> {
     }
 
     /// Waits until the service is ready, and then repeats the probe.
-    async fn probe(&self) -> Infallible {
-        for script in [&self.settings.ready, &self.settings.probe].into_iter().flatten() {
-            while !self.passes(script).await {}
+    async fn probe(&self) -> Result<Infallible, Error> {
+        let scripts = [("--ready", &self.settings.ready), ("--probe", &self.settings.probe)];
+        for (flag, script) in scripts {
+            if let Some(script) = script {
+                self.until_it_passes(flag, script).await?;
+            }
         }
-        while self.judge.reader().answered.is_none() {
+        while self.judge.reader().model.process.answered.is_none() {
             // A service may send requests only when it is used.
             match &self.settings.probe {
-                Some(script) => drop(self.passes(script).await),
+                Some(script) => drop(self.try_once(script).await),
                 None => sleep(INTERVAL).await,
             }
         }
         self.cluster.journal.write(&Event::Ready);
         let Some(script) = &self.settings.probe else { return std::future::pending().await };
         loop {
-            self.passes(script).await;
+            // The trace has the result.
+            let _ = self.try_once(script).await;
         }
     }
 
-    /// Runs a script with the endpoints of the members that work, and records its result.
-    async fn passes(&self, script: &str) -> bool {
-        let mut members = self.cluster.members();
-        members.retain(|one| {
-            one.state == State::Running
-                && one.faults.is_empty()
-                && Some(one.index) != self.avoided.get()
-        });
-        let endpoints = members.into_iter().map(|one| one.client_url).collect();
+    async fn until_it_passes(&self, flag: &str, script: &str) -> Result<(), Error> {
+        let is_survey = self.usual.start.is_zero();
+        let mut note_at = is_survey.then(|| Instant::now() + NOTE_AFTER);
+        while let Err(exit) = self.try_once(script).await {
+            if let Some(reason) = exit.cannot_run(flag) {
+                return Err(Error::Untested(reason));
+            }
+            if note_at.take_if(|at| *at <= Instant::now()).is_some() {
+                (self.settings.say)(Line::caution(
+                    "note",
+                    format!("{flag} still fails{}", last_words(&exit.output)),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `--ready` or the probe, and records its result.
+    async fn try_once(&self, script: &str) -> Result<(), Exit> {
         let (began, limit) = (Instant::now(), PROBE_MAX.max(5 * self.usual.probe));
         let limit = if self.usual.probe.is_zero() { self.settings.start_max } else { limit };
-        let result = timeout(limit, self.service.shell(script, endpoints)).await;
-        let failure =
-            result.unwrap_or_else(|_| Err(format!("it did not end within {limit:.0?}"))).err();
-        let has_passed = failure.is_none();
+        let result = self.shell(script, limit).await;
+        let failure = result.as_ref().err().map(|exit| exit.output.clone());
         self.cluster.journal.write(&Event::Probe { took: began.elapsed(), failure });
         sleep(PROBE_PAUSE).await;
-        has_passed
+        result
+    }
+
+    /// Runs a script with the endpoints of the members that work.
+    async fn shell(&self, script: &str, limit: Duration) -> Result<(), Exit> {
+        let mut members = self.cluster.members();
+        members.retain(|member| member.state == State::Running && member.faults.is_empty());
+        members.retain(|member| Some(member.index) != self.avoided.get());
+        if members.is_empty() {
+            // Without endpoints, its etcdctl would use the default one, which is not of this cluster.
+            return Err(Exit { code: None, output: "no member works".to_owned() });
+        }
+        let endpoints = members.into_iter().map(|member| member.client_url).collect();
+        let result = timeout(limit, self.service.shell(script, endpoints)).await;
+        result.unwrap_or_else(|_| {
+            Err(Exit { code: None, output: format!("it did not end within {limit:.0?}") })
+        })
     }
 }

@@ -9,6 +9,7 @@ use crate::testing::actions::{Action, Target};
 use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
 use crate::testing::schedule::select;
+use crate::testing::trace::{Event, Usual};
 
 /// The number of members.
 pub const MEMBERS: usize = 3;
@@ -17,6 +18,14 @@ pub const MEMBERS: usize = 3;
 const RESTART_TIME: Duration = Duration::from_secs(1);
 /// How long there is no majority. After three election timeouts, a member ends the streams that require a leader.
 const OUTAGE: Duration = Duration::from_secs(5);
+/// An instance is cut off for at least so long, and for so much longer than the TTL of its leases.
+const CUT_OFF_MIN: Duration = Duration::from_secs(30);
+const BEYOND_TTL: Duration = Duration::from_secs(3);
+/// Under an operator, a member that hangs or is cut off is killed after this time, which is longer than the usual Lease.
+/// The API server would never stop sending a part of its requests to a member that is cut off.
+const OPERATOR_LOSS: Duration = Duration::from_secs(20);
+/// So many keys are written and deleted between a backup and the start of the service.
+const WRITES_AFTER_BACKUP: usize = 50;
 
 /// What happens in a scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,45 +36,55 @@ pub(super) enum Fault {
     Start,
     Restart,
     Majority,
+    Stale,
+    CutOff,
+    Tokens,
+    Restore,
 }
 
-/// A fault, and the member that it is for.
+/// A fault, and the member that it is for. Without a member, it is for those that the service uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Scenario {
     pub(super) fault: Fault,
-    pub(super) member: usize,
+    pub(super) member: Option<usize>,
     pub(super) name: &'static str,
-    pub(super) group: &'static str,
 }
 
-const fn scenario(
-    fault: Fault,
-    member: usize,
-    name: &'static str,
-    group: &'static str,
-) -> Scenario {
-    Scenario { fault, member, name, group }
-}
-
-const ALL: [Scenario; 12] = [
-    scenario(Fault::Kill, 0, "kill-m1", "kill"),
-    scenario(Fault::Kill, 1, "kill-m2", "kill"),
-    scenario(Fault::Kill, 2, "kill-m3", "kill"),
-    scenario(Fault::Pause, 0, "pause-m1", "pause"),
-    scenario(Fault::Pause, 1, "pause-m2", "pause"),
-    scenario(Fault::Pause, 2, "pause-m3", "pause"),
-    scenario(Fault::Isolate, 0, "isolate-m1", "isolate"),
-    scenario(Fault::Isolate, 1, "isolate-m2", "isolate"),
-    scenario(Fault::Isolate, 2, "isolate-m3", "isolate"),
-    scenario(Fault::Start, 0, "start-without-m1", "start"),
-    scenario(Fault::Restart, 0, "rolling-restart", "restart"),
-    scenario(Fault::Majority, 0, "lose-majority", "majority"),
+const ALL: [(Fault, Option<usize>, &str); 19] = [
+    (Fault::Kill, None, "kill-leader"),
+    (Fault::Kill, Some(0), "kill-m1"),
+    (Fault::Kill, Some(1), "kill-m2"),
+    (Fault::Kill, Some(2), "kill-m3"),
+    (Fault::Pause, None, "pause-leader"),
+    (Fault::Pause, Some(0), "pause-m1"),
+    (Fault::Pause, Some(1), "pause-m2"),
+    (Fault::Pause, Some(2), "pause-m3"),
+    (Fault::Isolate, None, "isolate-leader"),
+    (Fault::Isolate, Some(0), "isolate-m1"),
+    (Fault::Isolate, Some(1), "isolate-m2"),
+    (Fault::Isolate, Some(2), "isolate-m3"),
+    (Fault::Start, None, "start-without-m1"),
+    (Fault::Restart, None, "rolling-restart"),
+    (Fault::Majority, None, "lose-majority"),
+    (Fault::Stale, None, "stale-member"),
+    (Fault::CutOff, None, "cut-off-instance"),
+    (Fault::Tokens, None, "expired-tokens"),
+    (Fault::Restore, None, "restore-backup"),
 ];
+
+/// Whom the fault of a scenario affects.
+#[derive(Default)]
+pub(super) struct Victim {
+    pub(super) member: usize,
+    /// An instance of the service, and the longest TTL of the leases that it renews.
+    pub(super) client: String,
+    pub(super) ttl: Duration,
+}
 
 impl Scenario {
     /// The name of each scenario, with its group.
-    pub fn names() -> [(&'static str, &'static str); 12] {
-        ALL.map(|one| (one.name, one.group))
+    pub fn names() -> Vec<(&'static str, &'static str)> {
+        ALL.map(|(fault, _, name)| (name, fault.texts().0)).into()
     }
 
     /// The scenarios that a value of `--faults` selects.
@@ -73,32 +92,86 @@ impl Scenario {
     /// # Errors
     /// [`Error::Invalid`] for an unknown name.
     pub fn select(list: &str) -> Result<Vec<Scenario>, Error> {
-        let names = select(list, &Scenario::names(), ALL.iter().map(|one| one.name).collect())?;
-        Ok(ALL.into_iter().filter(|one| names.contains(one.name)).collect())
+        let all = ALL.map(|(fault, member, name)| Scenario { fault, member, name });
+        let names =
+            select(list, &Scenario::names(), all.iter().map(|scenario| scenario.name).collect())?;
+        let is_whole = |fault| {
+            all.iter().filter(|other| other.fault == fault).all(|other| names.contains(other.name))
+        };
+        let has_first = |fault| {
+            all.iter()
+                .find(|first| first.fault == fault)
+                .is_some_and(|first| names.contains(first.name))
+        };
+        let is_named = |name: &str| list.to_lowercase().contains(name);
+        let runs = |&Scenario { fault, member, name }: &Scenario| match member {
+            // Few services survive a restore, so not even `all` has it.
+            _ if fault == Fault::Restore => is_named(fault.texts().0),
+            // The first scenario of a group loses each member that matters, so it stands for the whole group.
+            None => is_whole(fault) || is_named(name),
+            Some(_) => !is_whole(fault) && (has_first(fault) || is_named(name)),
+        };
+        Ok(all.into_iter().filter(|scenario| names.contains(scenario.name)).filter(runs).collect())
+    }
+}
+
+impl Fault {
+    /// The name of its group, and what happens in a few words.
+    pub(super) fn texts(self) -> (&'static str, &'static str) {
+        match self {
+            Fault::Kill => ("kill", "the leader is killed"),
+            Fault::Pause => ("pause", "the leader hangs"),
+            Fault::Isolate => ("isolate", "the leader is cut off"),
+            Fault::Start => ("start", "a member is down at start"),
+            Fault::Restart => ("restart", "all restart in turn"),
+            Fault::Majority => ("majority", "the majority is lost"),
+            Fault::Stale => ("stale", "a member has old data"),
+            Fault::CutOff => ("instance", "an instance is cut off"),
+            Fault::Tokens => ("tokens", "all tokens expire"),
+            Fault::Restore => ("restore", "a backup is restored"),
+        }
     }
 
-    /// What happens, in a few words.
-    pub(super) fn title(self) -> &'static str {
-        match self.fault {
-            Fault::Kill => "the leader is killed",
-            Fault::Pause => "the leader hangs",
-            Fault::Isolate => "the leader is cut off",
-            Fault::Start => "a member is down at start",
-            Fault::Restart => "all restart in turn",
-            Fault::Majority => "the majority is lost",
+    /// Why it would test nothing of this service.
+    pub(super) fn pointless(self, usual: &Usual) -> Option<&'static str> {
+        match self {
+            Fault::Start | Fault::Stale | Fault::CutOff | Fault::Tokens | Fault::Restore
+                if usual.is_operator =>
+            {
+                Some("it would test only the API server")
+            }
+            Fault::Tokens if !usual.has_login => Some("the service does not log in"),
+            _ => None,
         }
     }
 
     /// Whether its member is the leader, and stays lost.
     pub(super) fn loses_leader(self) -> bool {
-        matches!(self.fault, Fault::Kill | Fault::Pause | Fault::Isolate)
+        matches!(self, Fault::Kill | Fault::Pause | Fault::Isolate | Fault::Stale)
     }
 
-    /// Causes its faults. Each client of the cluster belongs to the service.
-    pub(super) async fn cause(self, cluster: &Cluster) -> Result<(), Error> {
+    /// Does what must happen before the service starts.
+    pub(super) async fn prepare(self, cluster: &Cluster) -> Result<(), Error> {
+        if self == Fault::Restore {
+            // These are no actions, because the faults have not begun.
+            cluster.save_snapshot().await?;
+            for _ in 0..WRITES_AFTER_BACKUP {
+                cluster.advance_revision().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Causes it, and records when the time to recover begins. Each named client of the cluster belongs to the service.
+    pub(super) async fn cause(
+        self,
+        cluster: &Cluster,
+        victim: Victim,
+        is_operator: bool,
+    ) -> Result<(), Error> {
         let apply = async |action| cluster.apply(&action).await;
-        let (member, all) = (Target::Member(self.member), || "all".to_owned());
-        match self.fault {
+        let (member, all) = (Target::Member(victim.member), || "all".to_owned());
+        match self {
             Fault::Kill | Fault::Start => apply(Action::Kill(member)).await?,
             Fault::Pause => apply(Action::Pause(member)).await?,
             Fault::Isolate => apply(Action::Isolate(member)).await?,
@@ -118,20 +191,54 @@ impl Scenario {
                 // A compaction needs a majority, so the service returns a moment later than that.
                 apply(Action::IsolateClient(all())).await?;
                 apply(Action::Restart(Target::All)).await?;
-                apply(Action::AdvanceRevision).await?;
-                apply(Action::Compact).await?;
-                // A member that has not applied the compaction yet would resume a watch. A linearizable read waits for that.
-                for member in cluster.all() {
-                    let read = member
-                        .admin()
-                        .range(RangeRequest { key: "\0".into(), ..RangeRequest::default() });
-                    read.await
-                        .map_err(|status| Error::request("read after the compaction", &status))?;
-                }
+                compact(cluster).await?;
                 apply(Action::DropConnections(all())).await?;
                 apply(Action::Heal).await?;
             }
+            Fault::Stale => {
+                apply(Action::Pause(member)).await?;
+                apply(Action::Isolate(member)).await?;
+                apply(Action::DropConnections(all())).await?;
+                sleep(OUTAGE).await;
+                apply(Action::AdvanceRevision).await?;
+                apply(Action::Resume(member)).await?;
+                // The service chooses among all members again.
+                apply(Action::DropConnections(all())).await?;
+            }
+            Fault::CutOff => {
+                apply(Action::IsolateClient(victim.client.clone())).await?;
+                sleep(CUT_OFF_MIN.max(victim.ttl + BEYOND_TTL)).await;
+                apply(Action::DropConnections(victim.client)).await?;
+                apply(Action::Heal).await?;
+            }
+            Fault::Tokens => {
+                apply(Action::ExpireTokens).await?;
+                // A stream needs its token only when it opens.
+                apply(Action::DropConnections(all())).await?;
+            }
+            Fault::Restore => apply(Action::RestoreSnapshot).await?,
         }
-        cluster.leader().await.map(drop)
+        cluster.leader().await?;
+        let is_killed_later = is_operator && matches!(self, Fault::Pause | Fault::Isolate);
+        let allowance = if is_killed_later { OPERATOR_LOSS } else { Duration::ZERO };
+        cluster.journal.write(&Event::Recovering { allowance });
+        if is_killed_later {
+            sleep(OPERATOR_LOSS).await;
+            apply(Action::Kill(member)).await?;
+        }
+        Ok(())
     }
+}
+
+/// Compacts beyond the last event of every watcher, on all members.
+async fn compact(cluster: &Cluster) -> Result<(), Error> {
+    cluster.apply(&Action::AdvanceRevision).await?;
+    cluster.apply(&Action::Compact).await?;
+    // A member that has not applied the compaction yet would resume a watch. A linearizable read waits for that.
+    for member in cluster.all() {
+        let read =
+            member.admin().range(RangeRequest { key: "\0".into(), ..RangeRequest::default() });
+        read.await.map_err(|status| Error::request("read after the compaction", &status))?;
+    }
+    Ok(())
 }

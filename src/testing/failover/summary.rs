@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::judge::{Cause, Verdict};
 use super::scenario::Scenario;
-use crate::config::wrapped;
-use crate::testing::recovery::Dependence;
+use super::verdict::{Cause, Verdict, hint_for, seconds, sentence};
 use crate::testing::report::{document, escaped, junit, table};
+use crate::testing::text::{Layout, Line, Tone, plain};
 use crate::testing::timeline::Timeline;
 use crate::testing::trace::UNNAMED;
 use crate::testing::trace::seen::Library;
@@ -18,6 +17,10 @@ use crate::testing::trace::seen::Library;
 const JSON_VERSION: u32 = 1;
 /// A terminal shows so many lines of a service that has exited.
 const OUTPUT_LINES_MAX: usize = 5;
+/// A result names so many things that were not seen.
+const UNSEEN_MAX: usize = 3;
+/// The width of the labels on a terminal.
+const LABEL_WIDTH: usize = 8;
 
 const TITLES: [&str; 5] = ["Scenario", "Fault", "#Recovery", "#Failed requests", "Verdict"];
 
@@ -39,138 +42,169 @@ pub(super) struct Outcome {
     pub(super) verdict: Verdict,
     /// Why the attempt before this one has failed.
     pub(super) earlier: Option<Cause>,
-    pub(super) dependence: Dependence,
     pub(super) failed_requests: u64,
     pub(super) library: Library,
     pub(super) output: String,
     pub(super) timeline: Timeline,
 }
 
-impl Outcome {
-    /// That of a scenario whose service has not run.
-    pub(super) fn undecided(scenario: Scenario, reason: String) -> Outcome {
-        let (verdict, dependence) = (Verdict::Undecided(reason), Dependence::Watch);
-        let (earlier, failed_requests, library, output, timeline) = Default::default();
-        Outcome {
-            scenario,
-            verdict,
-            earlier,
-            dependence,
-            failed_requests,
-            library,
-            output,
-            timeline,
+/// What a sentence about a scenario tells.
+#[derive(Clone, Copy, PartialEq)]
+enum Label {
+    Checked,
+    Cause,
+    Reason,
+    Hint,
+    Note,
+    Repeat,
+}
+
+impl Label {
+    fn word(self) -> &'static str {
+        match self {
+            Label::Checked => "checked",
+            Label::Cause => "cause",
+            Label::Reason => "reason",
+            Label::Hint => "hint",
+            Label::Note => "note",
+            Label::Repeat => "repeat",
         }
     }
 
-    pub(super) fn is_failed(&self) -> bool {
-        matches!(self.verdict, Verdict::Failed(_))
-    }
-
-    fn is_passed(&self) -> bool {
-        matches!(self.verdict, Verdict::Recovered(_))
-    }
-
-    fn is_undecided(&self) -> bool {
-        matches!(self.verdict, Verdict::Undecided(_))
-    }
-
-    fn word(&self) -> &'static str {
-        match self.verdict {
-            Verdict::Recovered(_) => "passed",
-            Verdict::Failed(_) => "failed",
-            Verdict::Undecided(_) => "undecided",
-        }
-    }
-
-    pub(super) fn progress(&self) -> String {
-        match &self.verdict {
-            Verdict::Recovered(time) => format!("recovered after {}", seconds(*time)),
-            Verdict::Failed(cause) => format!("did not recover ({})", cause.name()),
-            Verdict::Undecided(reason) => format!("undecided: {reason}"),
-        }
-    }
-
-    fn cells(&self) -> [String; 5] {
-        let time = if let Verdict::Recovered(time) = self.verdict {
-            seconds(time)
-        } else {
-            "-".to_owned()
-        };
-        let (name, title) = (self.scenario.name.to_owned(), self.scenario.title().to_owned());
-        [name, title, time, self.failed_requests.to_string(), self.word().to_owned()]
+    /// Its released name in JSON.
+    fn field(self) -> &'static str {
+        if self == Label::Hint { "fix" } else { self.word() }
     }
 }
 
-fn seconds(time: Duration) -> String {
-    format!("{:.1} s", time.as_secs_f64())
+impl Outcome {
+    /// That of a scenario whose service has not run.
+    pub(super) fn of(scenario: Scenario, verdict: Verdict) -> Outcome {
+        let (earlier, failed_requests, library, output, timeline) = Default::default();
+        Outcome { scenario, verdict, earlier, failed_requests, library, output, timeline }
+    }
+
+    pub(super) fn progress(&self) -> Line {
+        self.title(match &self.verdict {
+            Verdict::Passed(time, _) => format!(", recovered after {}", seconds(*time)),
+            Verdict::Failed(cause) => format!(" ({})", cause.name()),
+            Verdict::Untested(reason) => format!(": {reason}"),
+            Verdict::Unproved(_) | Verdict::Interrupted => String::new(),
+        })
+    }
+
+    fn title(&self, rest: String) -> Line {
+        Line::verdict(format!("{}: ", self.scenario.name), self.verdict.word(), rest)
+    }
+
+    /// Its row of the table, without the verdict.
+    fn cells(&self) -> [String; 4] {
+        let time = self.verdict.time().map_or("-".to_owned(), seconds);
+        [
+            self.scenario.name.to_owned(),
+            self.scenario.fault.texts().1.to_owned(),
+            time,
+            self.failed_requests.to_string(),
+        ]
+    }
 }
 
 impl Summary {
     /// Whether the service has failed to recover in a scenario.
     pub fn has_failed(&self) -> bool {
-        self.outcomes.iter().any(Outcome::is_failed)
+        self.count(Tone::Bad) > 0
     }
 
     /// Whether it has recovered in all of them.
     pub fn has_passed(&self) -> bool {
-        self.outcomes.iter().all(Outcome::is_passed)
+        self.count(Tone::Good) == self.outcomes.len()
     }
 
-    fn count(&self, counts: fn(&Outcome) -> bool) -> usize {
-        self.outcomes.iter().filter(|one| counts(one)).count()
+    fn count(&self, tone: Tone) -> usize {
+        self.outcomes.iter().filter(|outcome| outcome.verdict.word().0 == tone).count()
     }
 
     fn conclusion(&self) -> String {
-        let (passed, all) = (self.count(Outcome::is_passed), self.outcomes.len());
-        let undecided = match self.count(Outcome::is_undecided) {
+        let (passed, all) = (self.count(Tone::Good), self.outcomes.len());
+        let undecided = match self.count(Tone::Caution) {
             0 => String::new(),
             count => format!(", and {count} could not be judged"),
         };
-        format!(
-            "The service recovered within {:?} in {passed} of {all} scenarios{undecided}.",
-            self.within
-        )
+        // A start and an operator get more time.
+        let is_longer = |outcome: &Outcome| matches!(outcome.verdict, Verdict::Passed(time, _) if time > self.within);
+        let limit = if self.outcomes.iter().any(is_longer) {
+            "in time".to_owned()
+        } else {
+            format!("within {:?}", self.within)
+        };
+        format!("The service recovered {limit} in {passed} of {all} scenarios{undecided}.")
     }
 
-    /// The sentences about a scenario, and last the command that repeats it, with their labels.
-    fn parts(&self, outcome: &Outcome) -> Vec<(&'static str, String)> {
-        let named = outcome.timeline.clients().iter().filter(|one| one.name != UNNAMED).count();
-        let text = |cause: &Cause| cause.text(self.within, named > 1, outcome.library);
-        let mut parts = match (&outcome.verdict, &outcome.earlier) {
-            (Verdict::Recovered(_), None) => return Vec::new(),
-            (Verdict::Recovered(_), Some(cause)) => {
-                vec![(
-                    "note",
-                    format!("It failed once, and passed when it was repeated. {}", text(cause)),
-                )]
+    /// The sentences about a scenario. Unless it has simply passed, the last one is the command that repeats it.
+    fn parts(&self, outcome: &Outcome) -> Vec<(Label, String)> {
+        let has_several =
+            outcome.timeline.clients().iter().filter(|client| client.name != UNNAMED).count() > 1;
+        let text = |cause: &Cause| cause.text(self.within, has_several, outcome.library);
+        let mut parts = match &outcome.verdict {
+            Verdict::Passed(_, checked) => vec![(Label::Checked, checked.to_string())],
+            Verdict::Failed(cause) => vec![
+                (Label::Cause, text(cause)),
+                (Label::Hint, cause.hint(outcome.scenario.fault, outcome.library)),
+            ],
+            Verdict::Unproved(unseen) => {
+                let sentences = unseen.iter().take(UNSEEN_MAX).map(|(client, unseen)| {
+                    sentence(client.as_deref().filter(|_| has_several), unseen)
+                });
+                let hint =
+                    unseen.first().map(|(_, unseen)| (Label::Hint, hint_for(unseen).to_owned()));
+                [(Label::Reason, Vec::from_iter(sentences).join(" "))]
+                    .into_iter()
+                    .chain(hint)
+                    .collect()
             }
-            (Verdict::Failed(cause), _) => {
-                vec![("cause", text(cause)), ("fix", cause.fix(outcome.scenario, outcome.library))]
+            Verdict::Untested(reason) => vec![(Label::Reason, reason.clone())],
+            Verdict::Interrupted => {
+                return vec![(Label::Reason, "A signal has ended the test.".to_owned())];
             }
-            (Verdict::Undecided(reason), _) => vec![("reason", reason.clone())],
         };
-        parts.push((
-            "repeat",
-            format!("{} --faults={} -- {}", self.repeat, outcome.scenario.name, self.command),
-        ));
+        if outcome.verdict.cause().is_none() {
+            let earlier = outcome.earlier.as_ref().map(|cause| {
+                format!("It failed once, but not when it was repeated. {}", text(cause))
+            });
+            // For example, the one write that a former holder of a lock still had under way.
+            let finding =
+                outcome.timeline.findings().into_iter().find(|finding| finding.client != UNNAMED);
+            let finding = finding.map(|finding| {
+                format!(
+                    "{} {}.",
+                    sentence(has_several.then_some(&finding.client), &finding.text),
+                    finding.fix
+                )
+            });
+            parts.extend(earlier.or(finding).map(|note| (Label::Note, note)));
+        }
+        if parts.iter().any(|(label, _)| *label != Label::Checked) {
+            parts.push((
+                Label::Repeat,
+                format!("{} --faults={} -- {}", self.repeat, outcome.scenario.name, self.command),
+            ));
+        }
         parts
     }
 
     /// The result as JSON, for CI and other programs.
     pub fn to_json(&self) -> String {
-        let scenario = |one: &Outcome| {
-            let (time, kind) = match &one.verdict {
-                Verdict::Recovered(time) => (Some(time.as_millis() as u64), None),
-                Verdict::Failed(cause) => (None, Some(cause.name())),
-                Verdict::Undecided(_) => (None, None),
-            };
+        let scenario = |outcome: &Outcome| {
+            let time = outcome.verdict.time().map(|time| time.as_millis() as u64);
+            let kind = outcome.verdict.cause().map(Cause::name);
             let mut all = json!({
-                "name": one.scenario.name, "verdict": one.word(), "recovery_ms": time, "kind": kind,
-                "failed_requests": one.failed_requests, "output": one.output,
+                "name": outcome.scenario.name, "verdict": outcome.verdict.word().1, "recovery_ms": time, "kind": kind,
+                "failed_requests": outcome.failed_requests, "output": outcome.output,
             });
-            let parts =
-                self.parts(one).into_iter().map(|(label, text)| (label.to_owned(), text.into()));
+            let parts = self
+                .parts(outcome)
+                .into_iter()
+                .map(|(label, text)| (label.field().to_owned(), text.into()));
             if let Some(all) = all.as_object_mut() {
                 all.extend(parts);
             }
@@ -187,17 +221,18 @@ impl Summary {
 
     /// The result as JUnit XML, with a test case for each scenario.
     pub fn to_junit(&self) -> String {
-        let case = |one: &Outcome| {
-            let parts = self.parts(one);
-            let text = parts.iter().map(|(label, text)| format!("{label}: {text}\n")).collect();
+        let case = |outcome: &Outcome| {
+            let parts = self.parts(outcome);
+            let text =
+                parts.iter().map(|(label, text)| format!("{}: {text}\n", label.word())).collect();
             let first = parts.into_iter().next().map(|(_, text)| text).unwrap_or_default();
-            let result = match one.verdict {
-                Verdict::Recovered(_) => junit::Result::Passed,
-                Verdict::Failed(_) => junit::Result::Failure(first, text),
-                Verdict::Undecided(_) => junit::Result::Error(first, text),
+            let result = match outcome.verdict.word().0 {
+                Tone::Good => junit::Result::Passed,
+                Tone::Bad => junit::Result::Failure(first, text),
+                Tone::Caution => junit::Result::Error(first, text),
             };
-            let (name, output) = (one.scenario.name.to_owned(), one.output.clone());
-            junit::Case { name, length: one.timeline.length(), result, output }
+            let (name, output) = (outcome.scenario.name.to_owned(), outcome.output.clone());
+            junit::Case { name, length: outcome.timeline.length(), result, output }
         };
         junit::suite(
             "failover",
@@ -210,17 +245,15 @@ impl Summary {
     /// The result as one HTML page that needs no other file, with the timeline of each scenario.
     pub fn to_html(&self) -> String {
         let class = |is_good| if is_good { "good" } else { "bad" };
-        let row = |one: &Outcome| {
-            let [name, title, time, failed, word] = one.cells();
-            let word = format!(
-                "<span class=\"{}\">{word}</span>",
-                class(matches!(one.verdict, Verdict::Recovered(_)))
-            );
+        let row = |outcome: &Outcome| {
+            let ([name, title, time, failed], (tone, word)) =
+                (outcome.cells(), outcome.verdict.word());
+            let word = format!("<span class=\"{}\">{word}</span>", class(tone == Tone::Good));
             vec![format!("<a href=\"#{name}\">{name}</a>"), title, time, failed, word]
         };
         let mut body = format!(
             "<p class=\"verdict {}\">{}</p>\n<pre><b>$ {}</b></pre>\n{}<p>Each scenario had a new cluster of {}. \
-             The time to recover counts from the moment at which a majority had a leader again.</p>\n",
+             The time to recover counts from the moment at which the service could reach a majority with a leader again.</p>\n",
             class(self.has_passed()),
             self.conclusion(),
             escaped(&self.command),
@@ -228,57 +261,68 @@ impl Summary {
             escaped(&self.program),
         );
         let mut outcomes = Vec::from_iter(&self.outcomes);
-        outcomes.sort_by_key(|one| !one.is_failed());
-        for one in outcomes {
-            let part = |(label, text): (&str, String)| {
-                format!("<dt>{label}</dt><dd>{}</dd>\n", escaped(&text))
+        outcomes.sort_by_key(|outcome| outcome.verdict.cause().is_none());
+        for outcome in outcomes {
+            let part = |(label, text): (Label, String)| {
+                format!("<dt>{}</dt><dd>{}</dd>\n", label.word(), escaped(&text))
             };
             body += &format!(
                 "<h2 id=\"{name}\">{name}: {}</h2>\n<dl>\n{}</dl>\n<div class=\"wide\">{}</div>\n\
                  <details><summary>The end of the output</summary><pre>{}</pre></details>\n",
-                one.word(),
-                self.parts(one).into_iter().map(part).collect::<String>(),
-                one.timeline.to_svg(),
-                escaped(&one.output.replace('\r', "")),
-                name = one.scenario.name,
+                outcome.verdict.word().1,
+                self.parts(outcome).into_iter().map(part).collect::<String>(),
+                outcome.timeline.to_svg(),
+                escaped(&outcome.output.replace('\r', "")),
+                name = outcome.scenario.name,
             );
         }
         document("Test cluster: failover", &body)
     }
+
+    /// The table with what each pass has checked, and the sentences about the other scenarios.
+    pub fn lines(&self) -> Vec<Line> {
+        let row = |[name, title, time, failed]: [String; 4]| {
+            format!("{name:16}  {title:25}  {time:>8}  {failed:>15}  ")
+        };
+        let [titles @ .., last] = TITLES.map(|title| title.trim_start_matches('#').to_owned());
+        let (mut table, mut details) =
+            (vec![Line::new(Layout::Fixed, row(titles) + &last)], Vec::new());
+        for outcome in &self.outcomes {
+            table.push(Line {
+                layout: Layout::Fixed,
+                ..Line::verdict(row(outcome.cells()), outcome.verdict.word(), "")
+            });
+            let mut sentences = Vec::new();
+            for (label, text) in self.parts(outcome) {
+                match label {
+                    Label::Checked => {
+                        table.push(Line::prose(text).labelled(label.word(), LABEL_WIDTH + 1))
+                    }
+                    Label::Repeat => sentences
+                        .push(Line::new(Layout::Command, text).labelled(label.word(), LABEL_WIDTH)),
+                    _ => sentences.push(Line::prose(text).labelled(label.word(), LABEL_WIDTH)),
+                }
+            }
+            if let Some(Cause::Exit(_) | Cause::Silent | Cause::Probe { .. }) =
+                outcome.verdict.cause()
+            {
+                let last = Vec::from_iter(outcome.output.lines().rev().take(OUTPUT_LINES_MAX));
+                sentences.extend(
+                    last.iter().rev().map(|line| Line::new(Layout::Fixed, format!("  | {line}"))),
+                );
+            }
+            if !sentences.is_empty() && outcome.verdict != Verdict::Interrupted {
+                details.extend(
+                    [Line::default(), outcome.title(String::new())].into_iter().chain(sentences),
+                );
+            }
+        }
+        [table, details, vec![Line::default(), Line::prose(self.conclusion())]].concat()
+    }
 }
 
-/// The table, and the sentences about each scenario that has not passed.
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let titles = TITLES.map(|title| title.trim_start_matches('#').to_owned());
-        for [name, title, time, failed, word] in
-            [titles].into_iter().chain(self.outcomes.iter().map(Outcome::cells))
-        {
-            writeln!(f, "{name:16}  {title:25}  {time:>8}  {failed:>15}  {word}")?;
-        }
-        for outcome in &self.outcomes {
-            let parts = self.parts(outcome);
-            if let Some(((_, command), sentences)) = parts.split_last() {
-                writeln!(f, "\n{}: {}", outcome.scenario.name, outcome.word())?;
-                for (label, text) in sentences {
-                    // As in the output of `run`. JSON has the released name.
-                    let label = if *label == "fix" { "hint" } else { label };
-                    let first = format!("  {:8}", format!("{label}:"));
-                    f.write_str(&wrapped(&first, first.len(), text))?;
-                }
-                // A command must stay on one line.
-                writeln!(f, "  repeat: {command}")?;
-            }
-            if matches!(
-                outcome.verdict,
-                Verdict::Failed(Cause::Exit(_) | Cause::Silent | Cause::Probe { .. })
-            ) {
-                let lines = Vec::from_iter(outcome.output.lines().rev().take(OUTPUT_LINES_MAX));
-                lines.iter().rev().try_for_each(|line| {
-                    writeln!(f, "  | {}", line.replace(char::is_control, " "))
-                })?;
-            }
-        }
-        writeln!(f, "\n{}", self.conclusion())
+        f.write_str(&plain(&self.lines()))
     }
 }

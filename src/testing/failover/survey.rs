@@ -1,92 +1,151 @@
-//! Learns from the trace of a run without faults what the service usually does. This module has no clock.
+//! Judges a service before its faults: whether it works at all, and what it usually does. This module has no clock.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::control_plane::is_of_api_server;
-use crate::testing::recovery::Rate;
-use crate::testing::trace::seen::Seen;
-use crate::testing::trace::{Event, Reader, UNNAMED, Usual};
+use super::judge::Judge;
+use super::probes::{PROBES_MIN, Probes, last_words};
+use super::scenario::MEMBERS;
+use crate::testing::error::GIVE_ENDPOINTS;
+use crate::testing::model::{CALM, START_TIME};
+use crate::testing::trace::{Routine, Usual};
 
-/// Requests so soon after the service is ready belong to its start.
-const START_TIME: Duration = Duration::from_secs(1);
-/// The run lasts at least so long, and at most so long. Most clients renew a lease of 30 seconds after 10.
-const LENGTH: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(12));
-/// So many requests or probes end the run early.
-const SAMPLES: u32 = 4;
-/// The most leases that it follows.
-const LEASES_MAX: usize = 10_000;
+/// The run without faults lasts at least so long after the start. It lasts longer while it has seen few requests or probes, and while a
+/// lease has yet to be renewed.
+const LENGTH_MIN: Duration = Duration::from_secs(4);
+const LENGTH_IF_QUIET: Duration = Duration::from_secs(12);
+const LENGTH_MAX: Duration = Duration::from_secs(45);
+/// Requests in so many different seconds, or so many probes, show what is usual.
+const SAMPLES: u32 = 3;
 
-/// See the module documentation.
-#[derive(Default)]
-pub(super) struct Survey {
-    usual: Usual,
-    started: Duration,
-    ready: Option<Duration>,
-    /// The number of requests after the start, the time of the last one, and the longest time between two.
-    requests: u32,
-    last: Duration,
-    gap: Duration,
-    probes: u32,
-    rate: Rate,
-    /// The leases that are not revoked, with their grants, their TTLs, and whether they were renewed.
-    leases: BTreeMap<i64, (Duration, Duration, bool)>,
-}
+/// How long a service runs before its fault. It gets more time to take what it usually holds. A careful attempt lets
+/// a service finish its start, and shows whether the probe is reliable now.
+const WARM_UP: Duration = Duration::from_millis(500);
+const CAREFUL_WARM_UP: Duration = Duration::from_secs(10);
 
-impl Reader for Survey {
-    fn read(&mut self, now: Duration, event: &Event) {
-        match event {
-            Event::ControlPlane { .. } => self.usual.is_operator = true,
-            _ if self.usual.is_operator && is_of_api_server(event) => {}
-            Event::Started => self.started = now,
-            Event::Ready => self.ready = Some(now),
-            Event::Probe { took, failure: None } if self.ready.is_some() => {
-                (self.probes, self.usual.probe) = (self.probes + 1, self.usual.probe.max(*took));
-            }
-            Event::Client { name, seen, .. } if **name != *UNNAMED => match *seen {
-                Seen::Call { .. } if self.ready.is_some_and(|ready| ready + START_TIME < now) => {
-                    self.gap = if self.requests > 0 {
-                        self.gap.max(now - self.last)
-                    } else {
-                        Duration::ZERO
-                    };
-                    (self.requests, self.last) = (self.requests + 1, now);
-                }
-                Seen::Sent(_) | Seen::Watching { .. } => {
-                    self.usual.per_second = self.usual.per_second.max(self.rate.add(now));
-                }
-                Seen::Granted { lease, ttl } if self.leases.len() < LEASES_MAX => {
-                    self.leases.insert(lease, (now, ttl, false));
-                }
-                Seen::Renewed { lease, .. } => {
-                    if let Some((_, ttl, is_renewed)) = self.leases.get_mut(&lease) {
-                        (self.usual.renewed_ttl, *is_renewed) = (Some(*ttl), true);
-                    }
-                }
-                Seen::Revoked(lease) => drop(self.leases.remove(&lease)),
-                _ => {}
-            },
-            _ => {}
-        }
-    }
-}
-
-impl Survey {
+impl Judge {
     /// `None` until the run has been long enough.
-    pub(super) fn usual(&self, now: Duration, watchers: usize) -> Option<Usual> {
-        let ready = self.ready?;
-        let is_regular = self.requests > 1 && now <= self.last + 2 * self.gap + START_TIME;
-        let may_be_renewed = |(at, ttl, is_renewed): &(Duration, Duration, bool)| {
-            !is_renewed && now < *at + *ttl / 2
+    pub(super) fn usual(&self, now: Duration) -> Option<Usual> {
+        let model = &self.model;
+        let (started, ready) = model.process.started.zip(model.process.ready)?;
+        let is_operator = model.process.is_operator;
+        let clients = || model.named().filter(|_| !is_operator).map(|(_, client)| client);
+        let mut routines = Vec::from_iter(model.regular.routines(now, SAMPLES));
+        let length = if clients()
+            .any(|client| client.leases.has_unrenewed(ready.max(self.start.grown) + START_TIME))
+        {
+            LENGTH_MAX
+        } else if routines.is_empty() && self.probes.all < SAMPLES {
+            LENGTH_IF_QUIET
+        } else {
+            LENGTH_MIN
         };
-        let is_known = (is_regular && self.requests >= SAMPLES || self.probes >= SAMPLES)
-            && (self.usual.renewed_ttl.is_some() || !self.leases.values().any(may_be_renewed));
-        let (start, gap) = (ready.saturating_sub(self.started), is_regular.then_some(self.gap));
-        (now >= ready + if is_known { LENGTH.0 } else { LENGTH.1 }).then_some(Usual {
-            start,
-            gap,
-            watchers,
-            ..self.usual
+        if routines.is_empty() {
+            routines.extend(
+                model
+                    .regular
+                    .routines(now, SAMPLES - 1)
+                    .filter(|(routine, _)| *routine == Routine::Any),
+            );
+        }
+        let (watches, keys) = model.held();
+        let settled = ready.max(self.start.grown).max(self.start.hindered);
+        (now >= (settled + length).min(ready + LENGTH_MAX)).then(|| Usual {
+            has_lock: model.locks.count() > 0,
+            settling: self.start.grown.saturating_sub(ready),
+            start: ready.saturating_sub(started),
+            probe: self.probes.slowest,
+            routines,
+            registered: BTreeSet::from_iter(
+                clients().flat_map(|client| client.leases.registered()),
+            )
+            .into_iter()
+            .collect(),
+            clients: clients().filter(|client| client.answered.is_some()).count(),
+            watches,
+            keys,
+            per_second: clients()
+                .map(|client| client.requests.usual_count)
+                .max()
+                .unwrap_or_default(),
+            has_login: clients().any(|client| client.requests.has_login),
+            is_operator,
+        })
+    }
+
+    /// Whether the faults can begin.
+    pub(super) fn is_warm(&self, now: Duration, is_careful: bool) -> bool {
+        let (model, usual) = (&self.model, &self.expected.usual);
+        let Some(ready) = model.process.ready else { return false };
+        // A client that takes the members in turn has used all after a few probes.
+        let probes = if is_careful { PROBES_MIN } else { MEMBERS as u32 };
+        if self.expected.has_probe && self.probes.all < probes {
+            return false;
+        }
+        let time = match model.locks.count() {
+            _ if !self.holds_usual() => CAREFUL_WARM_UP + 3 * usual.settling,
+            _ if is_careful => CAREFUL_WARM_UP,
+            0 => WARM_UP,
+            // The holder of a lock, and those who wait, must first show what they write.
+            _ => usual.routines.iter().map(|(_, pause)| *pause).fold(CALM, Duration::max),
+        };
+        now >= ready.max(self.start.grown) + time
+    }
+
+    fn holds_usual(&self) -> bool {
+        let (model, usual) = (&self.model, &self.expected.usual);
+        let (watches, keys) = model.held();
+        let clients = model.named().filter(|(_, client)| client.answered.is_some()).count();
+        let counts = [
+            (watches, usual.watches),
+            (keys, usual.keys),
+            (clients, usual.clients),
+            (model.locks.count(), usual.has_lock.into()),
+        ];
+        usual.is_operator || counts.iter().all(|(held, usual)| held >= usual)
+    }
+
+    /// Why the service cannot be judged, even though there was no fault yet.
+    pub(super) fn without_fault(&self, now: Duration) -> Option<String> {
+        let reason = self
+            .exits_early()
+            .or_else(|| self.has_bad_probe())
+            .or_else(|| self.does_not_start(now))?;
+        Some(self.busy().map_or(reason.clone(), |busy| format!("{reason}; or {busy}")))
+    }
+
+    fn exits_early(&self) -> Option<String> {
+        let process = &self.model.process;
+        let (_, code) = process.exit?;
+        Some(match process.answered {
+            None if !process.is_operator => {
+                format!("the service exited with {code} before its first request; {GIVE_ENDPOINTS}")
+            }
+            _ => format!("the service exited with {code} before any fault; it must keep running"),
+        })
+    }
+
+    fn has_bad_probe(&self) -> Option<String> {
+        let Probes { all, failed, output, .. } = &self.probes;
+        self.model.process.ready.filter(|_| self.probes.keep_failing_after(Duration::ZERO))?;
+        Some(format!(
+            "{failed} of {all} probes failed without a fault{}; fix the probe first",
+            last_words(output)
+        ))
+    }
+
+    fn does_not_start(&self, now: Duration) -> Option<String> {
+        let (process, limit) = (&self.model.process, self.expected.start_max);
+        process.started.filter(|started| process.ready.is_none() && now > *started + limit)?;
+        let output = last_words(&self.probes.output);
+        Some(match process.answered {
+            None if !process.is_operator => {
+                format!("the service sent no request within {limit:?}{output}; {GIVE_ENDPOINTS}")
+            }
+            None if !self.expected.has_probe => format!(
+                "the operator wrote no Lease within {limit:?}, so nothing shows that it works; give a --probe, or turn on its leader election"
+            ),
+            _ => format!("--ready or --probe did not succeed within {limit:?}{output}"),
         })
     }
 }

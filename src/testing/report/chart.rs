@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::sessions::HELD;
 use super::{action_text, clock, escaped, length, seconds};
 use crate::testing::state::State;
-use crate::testing::timeline::clients::Client;
+use crate::testing::timeline::clients::{Client, Span};
 use crate::testing::timeline::{Disturbance, Lane, Member, MemberState, SLOW, Series, Timeline};
 
 /// The width of the chart, of the names at its left, and of the margin at its right.
@@ -59,7 +59,8 @@ pub(super) fn svg(timeline: &Timeline) -> String {
     let mut chart = Chart { timeline, length: timeline.length().as_secs_f64().max(0.001), y: 6.0 };
     let actions = chart.actions();
     let top = chart.y;
-    let mut rows: String = timeline.clients().iter().map(|client| chart.client(client)).collect();
+    let mut rows = chart.probes();
+    rows.extend(timeline.clients().iter().map(|client| chart.client(client)));
     for kind in timeline.kinds() {
         rows.push_str(&chart.outages(kind));
     }
@@ -184,6 +185,37 @@ impl Chart<'_> {
         row + "\n"
     }
 
+    /// A row with each run of the probe, if there is one.
+    fn probes(&mut self) -> String {
+        let Some(probes) = self.timeline.probes.as_ref().filter(|probes| !probes.is_empty()) else {
+            return String::new();
+        };
+        let mut row = self.name("probe", "name", ROW);
+        row.push_str(&self.bar("calm", Duration::ZERO, self.timeline.length(), ROW, ""));
+        for probe in probes {
+            let (class, title) =
+                probe.failure.as_deref().map_or(("held", ""), |output| ("failed", output));
+            row.push_str(&self.bar(class, probe.from, probe.to, ROW, title));
+        }
+        self.y += ROW + SPACE;
+        row + "\n"
+    }
+
+    /// The times in which a session, a lock or a watch worked, and those in which a watch could get no events.
+    fn span(&self, span: &Span) -> String {
+        let end = span.to.unwrap_or(self.timeline.length());
+        let unreachable = format!("{}: gets no events", span.name);
+        let looks = [("held", &span.name), ("failed", &unreachable)].into_iter().cycle();
+        let parts = [&span.from]
+            .into_iter()
+            .chain(&span.unreachable)
+            .zip(span.unreachable.iter().chain([&end]));
+        parts
+            .zip(looks)
+            .map(|((from, to), (class, title))| self.bar(class, *from, *to, THIN_ROW, title))
+            .collect()
+    }
+
     /// The failed requests of a client, and below them its faults, sessions, locks and watches.
     fn client(&mut self, client: &Client) -> String {
         let mut rows = self.name(&client.name, "name", ROW);
@@ -209,10 +241,13 @@ impl Chart<'_> {
                 continue;
             }
             rows.push_str(&self.name(name, "quiet small", THIN_ROW));
-            for span in &spans {
-                let to = span.to.unwrap_or(self.timeline.length());
-                rows.push_str(&self.bar("held", span.from, to, THIN_ROW, &span.name));
-            }
+            // A watch that gets no events covers all others, except a later one of the same key.
+            let mut ordered = spans.clone();
+            let is_affected = |name: &str| {
+                spans.iter().any(|span| !span.unreachable.is_empty() && span.name == name)
+            };
+            ordered.sort_by_cached_key(|span| is_affected(&span.name));
+            rows.extend(ordered.iter().map(|span| self.span(span)));
             for (span, (to, why)) in
                 spans.iter().filter_map(|one| Some((one, one.to.zip(one.lost.as_ref())?)))
             {
@@ -371,7 +406,7 @@ impl Chart<'_> {
             ("paused", "paused"),
             ("down", "down"),
             ("fault", "fault"),
-            ("held", "held"),
+            ("held", "works"),
             ("failed", "failed or lost"),
             ("ambiguous", "ambiguous"),
             ("slow", &slow),

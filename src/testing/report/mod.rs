@@ -14,6 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::{Map, Value, json};
 
 pub(super) use self::page::document;
+use crate::testing::text::{Layout, Line, plain};
 use crate::testing::timeline::{ActionRecord, Disturbance, Lane, SLOW, Timeline};
 
 /// The version of the JSON. It changes when a program that reads it must change.
@@ -46,9 +47,18 @@ impl Timeline {
 
     /// The findings, a line for each client, and what each fault has met if there are clients.
     pub fn summary(&self) -> String {
+        plain(&self.summary_lines())
+    }
+
+    /// The same for a terminal.
+    #[doc(hidden)]
+    pub fn summary_lines(&self) -> Vec<Line> {
         let faults =
             (!self.clients().is_empty() || self.command.is_some()).then(|| sessions::faults(self));
-        sessions::text(self) + &faults.unwrap_or_default()
+        sessions::lines(self)
+            .into_iter()
+            .chain(faults.unwrap_or_default().lines().map(Line::prose))
+            .collect()
     }
 
     /// The report as JSON, for CI and other programs.
@@ -160,7 +170,15 @@ fn disturbance_json(one: &Disturbance) -> Value {
 /// The program, a table of the actions, and the clients, for a terminal.
 impl fmt::Display for Timeline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "program: {}", self.program())?;
+        f.write_str(&plain(&self.lines()))
+    }
+}
+
+impl Timeline {
+    /// Its text for a terminal.
+    #[doc(hidden)]
+    pub fn lines(&self) -> Vec<Line> {
+        let mut lines = vec![Line::prose(format!("program: {}", self.program()))];
         let mut rows = vec![vec!["time".to_owned(), "action".to_owned()]];
         if let Some(header) = rows.first_mut() {
             header.extend(self.kinds().map(|kind| format!("{kind} unavailable")));
@@ -194,9 +212,9 @@ impl fmt::Display for Timeline {
         }
         for row in &rows {
             let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
-            writeln!(f, "{}", cells.collect::<Vec<_>>().join("  ").trim_end())?;
+            lines.push(Line::new(Layout::Fixed, cells.collect::<Vec<_>>().join("  ").trim_end()));
         }
-        f.write_str(&self.summary())
+        [lines, self.summary_lines()].concat()
     }
 }
 

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{clock, escaped, ms, seconds, table};
+use crate::testing::text::{Line, Tone};
 use crate::testing::timeline::clients::{Client, Held};
 use crate::testing::timeline::{Finding, Met, SLOW, Timeline};
 
@@ -40,19 +41,24 @@ pub(super) fn finding_json(one: &Finding) -> Value {
 }
 
 /// The findings, and a line for each client.
-pub(super) fn text(timeline: &Timeline) -> String {
-    let mut text = String::new();
+pub(super) fn lines(timeline: &Timeline) -> Vec<Line> {
+    let mut lines = Vec::new();
     for one in timeline.findings().into_iter().take(TEXT_LINES_MAX) {
         let fault =
             one.fault.as_ref().map(|fault| format!(", after `{fault}`")).unwrap_or_default();
         let times = if one.count > 1 { format!(" ({} times)", one.count) } else { String::new() };
-        text.push_str(&format!("bug {} at {}{fault}{times}:\n", one.kind, seconds(one.at)));
-        text.push_str(&format!("  client {} {}.\n  hint: {}.\n", one.client, one.text, one.fix));
+        lines.push(Line::verdict(
+            "",
+            (Tone::Bad, "bug"),
+            format!(" {} at {}{fault}{times}:", one.kind, seconds(one.at)),
+        ));
+        lines.push(Line::prose(format!("client {} {}.", one.client, one.text)).labelled("", 0));
+        lines.push(Line::prose(format!("{}.", one.fix)).labelled("hint", "hint: ".len()));
     }
     for client in timeline.clients() {
-        text.push_str(&format!("client {}: {}\n", client.name, counts(client)));
+        lines.push(Line::prose(format!("client {}: {}", client.name, counts(client))));
     }
-    text
+    lines
 }
 
 /// A line for each fault, with what it has met. Equal faults share a line.

@@ -34,6 +34,8 @@ use std::time::Duration;
 
 pub use self::mix::Faults;
 pub(super) use self::mix::select;
+#[doc(hidden)]
+pub use self::replay::RecordedStep;
 use crate::config::{closest, parse_duration};
 use crate::random::Rng;
 use crate::testing::actions::method::Methods;

@@ -12,8 +12,18 @@ use crate::testing::timeline::{ActionRecord, Timeline};
 /// A fault that the end of a run has cut off lasts so much longer when it is repeated.
 const LONGER: Duration = Duration::from_secs(1);
 
+/// One of [`Timeline::steps`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecordedStep {
+    /// As in a schedule.
+    pub text: String,
+    /// The number of its actions.
+    pub actions: usize,
+}
+
 struct Step {
     text: String,
+    actions: usize,
     at: Duration,
     /// When its last action ended.
     end: Duration,
@@ -25,7 +35,14 @@ impl Timeline {
     /// The steps of a schedule that repeats what the schedules of this cluster have done. A fault of requests waits
     /// for the request that it has met, and is left out if it has met none.
     pub fn steps(&self) -> Vec<String> {
-        let (mut steps, mut current): (Vec<(Duration, String)>, Option<Step>) = Default::default();
+        self.recorded_steps().into_iter().map(|step| step.text).collect()
+    }
+
+    /// The same for `--shrink`.
+    #[doc(hidden)]
+    pub fn recorded_steps(&self) -> Vec<RecordedStep> {
+        let (mut steps, mut current): (Vec<(Duration, RecordedStep)>, Option<Step>) =
+            Default::default();
         let origin = self.origin.unwrap_or_default();
         let mut reached = self.reached.clone();
         for record in self.actions().iter().filter(|record| record.is_scheduled) {
@@ -39,7 +56,9 @@ impl Timeline {
             }
             if action.requests().is_some_and(|requests| requests.parts.is_none()) {
                 let point = record.met.as_ref().and_then(|met| met.point.as_ref());
-                steps.extend(point.map(|point| (record.at, format!("at {point}: {action}"))));
+                steps.extend(point.map(|point| {
+                    (record.at, RecordedStep { text: format!("at {point}: {action}"), actions: 1 })
+                }));
                 continue;
             }
             let is_repair = action.meets() == Meets::Nothing && action != Action::SaveSnapshot;
@@ -47,18 +66,26 @@ impl Timeline {
                 Some(step) => step.followed_by(record),
                 None if action == Action::Heal => continue,
                 None => {
-                    steps.extend(current.take().map(|step| (step.at, step.text)));
+                    steps.extend(current.take().map(|step| (step.at, step.completed(record.at))));
                     let text = format!("at {}: {action}", time(record.at.saturating_sub(origin)));
-                    Step { text, at: record.at, end: record.at + record.took, open: (false, false) }
+                    Step {
+                        text,
+                        actions: 1,
+                        at: record.at,
+                        end: record.at + record.took,
+                        open: (false, false),
+                    }
                 }
             };
             step.note(&action);
             current = Some(step);
         }
         steps.extend(current.map(|step| (step.at, step.completed(self.length()))));
-        steps.extend(reached.into_iter().map(|(at, text, _)| (at, text)));
+        steps.extend(self.reached.iter().map(|(at, text, actions)| {
+            (*at, RecordedStep { text: text.clone(), actions: actions.len() })
+        }));
         steps.sort_by_key(|(at, _)| *at);
-        steps.into_iter().map(|(_, text)| text).collect()
+        steps.into_iter().map(|(_, step)| step).collect()
     }
 }
 
@@ -70,20 +97,23 @@ impl Step {
         };
         Step {
             text: format!("{}, {after}{}", self.text, record.action),
+            actions: self.actions + 1,
             end: record.at + record.took,
             ..self
         }
     }
 
     /// If the run has ended during the fault, the repeated fault must end nevertheless. It lasts at least as long.
-    fn completed(self, length: Duration) -> String {
+    fn completed(self, length: Duration) -> RecordedStep {
         let after = time(length.saturating_sub(self.end) + LONGER);
-        match self.open {
+        let actions = self.actions + usize::from(self.open.0) + usize::from(self.open.1);
+        let text = match self.open {
             (false, false) => self.text,
             (true, false) => format!("{}, after {after} heal", self.text),
             (false, true) => format!("{}, after {after} restart all", self.text),
             (true, true) => format!("{}, after {after} heal, restart all", self.text),
-        }
+        };
+        RecordedStep { text, actions }
     }
 
     fn note(&mut self, action: &Action) {

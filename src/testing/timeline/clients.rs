@@ -1,12 +1,15 @@
 //! What the clients of a cluster did: their failed requests, sessions, locks and watches. This module has no clock.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::findings::{Finding, Findings};
 
 use super::{MERGE_WITHIN, SLOW};
+use crate::invariant::Must as _;
+use crate::testing::model::{Change, Holding};
 use crate::testing::trace::seen::{Request, Seen, quoted};
+use crate::testing::trace::{Event, Reader};
 
 /// The most entries in each list of a client. Later ones are only counted, or are left out.
 const ENTRIES_MAX: usize = 2000;
@@ -31,8 +34,8 @@ pub struct Client {
     pub spans: Vec<Span>,
     /// Its [findings](super::Timeline::findings).
     pub hints: Vec<Finding>,
-    /// The spans that have not ended: whether they are watches, their IDs, and their indexes.
-    open: BTreeSet<(bool, i64, usize)>,
+    /// The indexes of the spans that have not ended.
+    open: BTreeMap<Holding, usize>,
 }
 
 /// Requests in a row with the same method and error.
@@ -80,6 +83,8 @@ pub struct Span {
     pub to: Option<Duration>,
     /// Why it ended, unless the client ended it.
     pub lost: Option<String>,
+    /// The times at which a watcher became unreachable and reachable again, in turn.
+    pub(crate) unreachable: Vec<Duration>,
 }
 
 /// Another name of [`Finding`].
@@ -92,51 +97,29 @@ pub(crate) struct Clients {
     pub(crate) findings: Findings,
 }
 
+impl Reader for Clients {
+    fn read(&mut self, now: Duration, event: &Event) {
+        self.findings.read(now, event);
+        for (name, change) in std::mem::take(&mut self.findings.model.changes) {
+            self.named(&name).change(now, change);
+        }
+    }
+}
+
 impl Clients {
-    pub(super) fn record(&mut self, name: &str, now: Duration, seen: &Seen) {
+    fn named(&mut self, name: &str) -> &mut Client {
         if !self.all.iter().any(|client| client.name == name) {
             self.all.push(Client { name: name.to_owned(), ..Client::default() });
         }
-        self.findings.record(name, now, seen);
-        let Some(client) = self.all.iter_mut().find(|client| client.name == name) else { return };
-        match *seen {
-            Seen::Call { ref request, took, ref error, is_ambiguous } => {
-                let error = error.as_ref().map(ToString::to_string);
-                client.call(
-                    now,
-                    request,
-                    took,
-                    error.as_deref().map(|error| (error, is_ambiguous)),
-                );
-            }
-            Seen::Granted { lease, .. } => {
-                client.begin(now, Held::Session, format!("{lease:x}"), lease)
-            }
-            Seen::Revoked(lease) => {
-                self.all.iter_mut().for_each(|one| one.end(now, false, lease, None))
-            }
-            Seen::Locked { ref key, lease } => client.begin(now, Held::Lock, quoted(key), lease),
-            Seen::Watching { number, ref range, .. } => {
-                client.begin(now, Held::Watch, quoted(&range.0), number as i64)
-            }
-            Seen::WatchEnded { number, ref interruption, .. } => {
-                client.end(
-                    now,
-                    true,
-                    number as i64,
-                    interruption.as_ref().map(ToString::to_string).as_deref(),
-                );
-            }
-            _ => {}
-        }
+        self.all.iter_mut().find(|client| client.name == name).must("it was just added")
     }
 
-    /// Records that a lease has ended, and that no client has asked for it.
-    pub(crate) fn record_expiry(&mut self, now: Duration, lease: i64) {
-        self.all
-            .iter_mut()
-            .for_each(|client| client.end(now, false, lease, Some("the lease expired")));
-        self.findings.note_expiry(now, lease);
+    pub(super) fn record(&mut self, name: &str, now: Duration, seen: &Seen) {
+        let client = self.named(name);
+        if let Seen::Call { request, took, error, is_ambiguous } = seen {
+            let error = error.as_ref().map(ToString::to_string);
+            client.call(now, request, *took, error.as_deref().map(|error| (error, *is_ambiguous)));
+        }
     }
 
     /// Ends the recording.
@@ -159,7 +142,7 @@ impl Client {
         self.requests += 1;
         let Some((error, is_ambiguous)) = error else {
             self.slow += u64::from(took > SLOW);
-            return self.unlock(now, request);
+            return;
         };
         self.ambiguous += u64::from(is_ambiguous);
         self.failed += u64::from(!is_ambiguous);
@@ -185,35 +168,37 @@ impl Client {
         }
     }
 
-    /// Ends the locks whose keys a request has deleted.
-    fn unlock(&mut self, now: Duration, request: &Request) {
-        for key in request.deleted.iter().map(|key| quoted(key)) {
-            self.open.retain(|(.., index)| {
-                let lock = self
-                    .spans
-                    .get_mut(*index)
-                    .filter(|span| span.kind == Held::Lock && span.name == key);
-                lock.map(|lock| lock.to = Some(now)).is_none()
-            });
-        }
-    }
-
-    /// `id` is that of the lease, or the number of the watcher.
-    fn begin(&mut self, from: Duration, kind: Held, name: String, id: i64) {
-        if self.spans.len() < ENTRIES_MAX {
-            self.open.insert((kind == Held::Watch, id, self.spans.len()));
-            self.spans.push(Span { kind, name, from, to: None, lost: None });
-        }
-    }
-
-    /// Ends a watch, or a session with its locks.
-    fn end(&mut self, now: Duration, is_watch: bool, id: i64, lost: Option<&str>) {
-        while let Some(&open) =
-            self.open.range((is_watch, id, 0)..=(is_watch, id, usize::MAX)).next()
-        {
-            self.open.remove(&open);
-            if let Some(span) = self.spans.get_mut(open.2) {
-                (span.to, span.lost) = (Some(now), lost.map(str::to_owned));
+    fn change(&mut self, now: Duration, change: Change) {
+        match change {
+            Change::Began(_) if self.spans.len() >= ENTRIES_MAX => {}
+            Change::Began(holding) => {
+                let (kind, name) = match &holding {
+                    Holding::Lease(id) => (Held::Session, format!("{id:x}")),
+                    Holding::Lock(key) => (Held::Lock, quoted(key)),
+                    Holding::Watcher(_, key) => (Held::Watch, quoted(key)),
+                };
+                self.open.insert(holding, self.spans.len());
+                self.spans.push(Span {
+                    kind,
+                    name,
+                    from: now,
+                    to: None,
+                    lost: None,
+                    unreachable: Vec::new(),
+                });
+            }
+            Change::Ended(holding, lost) => {
+                if let Some(span) =
+                    self.open.remove(&holding).and_then(|index| self.spans.get_mut(index))
+                {
+                    (span.to, span.lost) = (Some(now), lost);
+                }
+            }
+            Change::Reachability(holding) => {
+                let span = self.open.get(&holding).and_then(|index| self.spans.get_mut(*index));
+                if let Some(span) = span.filter(|span| span.unreachable.len() < ENTRIES_MAX) {
+                    span.unreachable.push(now);
+                }
             }
         }
     }

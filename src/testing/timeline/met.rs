@@ -80,14 +80,7 @@ impl Timeline {
         let (meets, client) = (action.typed.meets(), action.typed.client());
         (action.met, action.is_scheduled) =
             ((meets != Meets::Nothing).then(Met::default), is_scheduled);
-        if meets != Meets::Nothing {
-            let broad = (meets != Meets::Selected).then_some(&*action.action);
-            self.clients.findings.note_fault(
-                action.at,
-                broad,
-                (meets == Meets::Connections).then_some(client),
-            );
-        } else if action.typed == Action::Quiet {
+        if action.typed == Action::Quiet {
             self.meeting.clear();
         }
         if [Meets::Traffic, Meets::Connections].contains(&meets) {
@@ -97,14 +90,7 @@ impl Timeline {
     }
 
     /// Records that the last such action has met something.
-    pub(super) fn record_met(
-        &mut self,
-        now: Duration,
-        action: &Action,
-        what: &str,
-        point: Option<&String>,
-    ) {
-        self.clients.findings.note_met(now, &action.to_string());
+    pub(super) fn record_met(&mut self, action: &Action, what: &str, point: Option<&String>) {
         let action = self.actions.iter_mut().rev().find(|one| one.typed == *action);
         if let Some(met) = action.and_then(|action| action.met.as_mut()) {
             met.add(|| (what.to_owned(), point.cloned()));

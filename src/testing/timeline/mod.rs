@@ -62,6 +62,8 @@ pub struct Timeline {
     not_recorded: u64,
     pub(crate) began: Option<SystemTime>,
     pub(crate) clients: Clients,
+    /// The probes of a service, from the time at which it was ready.
+    pub(crate) probes: Option<Vec<Probe>>,
     faults: Vec<Fault>,
     /// The indexes of the faults that have not ended.
     open_faults: Vec<usize>,
@@ -82,6 +84,14 @@ pub struct Timeline {
     // Computed when the run has ended.
     leaders: Vec<Leader>,
     kinds: Vec<Kind>,
+}
+
+/// One run of a probe. A failure has the end of its output.
+#[derive(Debug, Clone)]
+pub(crate) struct Probe {
+    pub(crate) from: Duration,
+    pub(crate) to: Duration,
+    pub(crate) failure: Option<String>,
 }
 
 /// A fault that lasted for some time.

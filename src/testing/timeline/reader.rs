@@ -2,29 +2,31 @@
 
 use std::time::Duration;
 
-use super::{MemberState, Timeline};
+use super::{MAX_ENTRIES, MemberState, Probe, Timeline};
 use crate::testing::trace::journal::Recording;
 use crate::testing::trace::{Event, Member, Reader};
 
 impl Reader for Timeline {
     fn read(&mut self, now: Duration, event: &Event) {
         self.advance(now);
-        self.clients.findings.read(now, event);
+        self.clients.read(now, event);
         match event {
             Event::Client { name, seen, .. } => self.record_seen(name, now, seen),
-            Event::Expired(lease) => self.clients.record_expiry(now, *lease),
-            Event::ControlPlane { .. } => self.clients.findings.is_of_api_server = true,
-            Event::Restored => self.clients.findings.reset(),
+            Event::Ready => self.probes = Some(Vec::new()),
+            Event::Probe { took, failure } => {
+                let probe =
+                    Probe { from: now.saturating_sub(*took), to: now, failure: failure.clone() };
+                if let Some(probes) =
+                    self.probes.as_mut().filter(|probes| probes.len() < MAX_ENTRIES)
+                {
+                    probes.push(probe);
+                }
+            }
             Event::Situation(situation) => {
                 for &Member { ref name, state, is_leader, term, .. } in &situation.members {
                     self.record_member(name, MemberState { at: now, state, is_leader, term });
                 }
                 self.record_faults(now, &situation.faults);
-                self.clients.findings.note_situation(
-                    now,
-                    situation.has_fault,
-                    &situation.connected,
-                );
                 self.situation = situation.clone();
             }
             Event::Action { number, action, member, is_scheduled } => {
@@ -38,9 +40,7 @@ impl Reader for Timeline {
                     self.record_effect(index, now, error.clone().map_or(Ok(()), Err));
                 }
             }
-            Event::Met { action, what, point } => {
-                self.record_met(now, action, what, point.as_ref())
-            }
+            Event::Met { action, what, point } => self.record_met(action, what, point.as_ref()),
             Event::Schedule { awaiting } => {
                 self.origin.get_or_insert(now);
                 self.unreached.extend_from_slice(awaiting);
@@ -64,9 +64,9 @@ impl Timeline {
         for index in &self.open_faults {
             self.faults.get_mut(*index).into_iter().for_each(|fault| fault.to = now);
         }
-        let findings = &mut self.clients.findings;
-        findings.prolong(now, self.situation.has_fault, &self.situation.connected);
-        if !findings.is_disturbed(now) {
+        let model = &mut self.clients.findings.model;
+        model.advance(now);
+        if !model.cluster.is_disturbed(now) {
             self.meeting.clear();
         }
     }

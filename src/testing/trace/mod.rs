@@ -92,6 +92,10 @@ pub(crate) enum Event {
     Expected(Expected),
     /// It has become ready.
     Ready,
+    /// The faults of a scenario are complete, so its time to recover begins. It gets so much more than usual.
+    Recovering {
+        allowance: Duration,
+    },
     /// A script that uses it has ended. A failure has the end of its output.
     Probe {
         took: Duration,
@@ -124,6 +128,9 @@ pub(crate) struct Situation {
     pub(crate) has_fault: bool,
     /// The named clients that have an open connection.
     pub(crate) connected: Vec<Arc<str>>,
+    /// The named clients that are cut off.
+    #[serde(default)]
+    pub(crate) isolated: Vec<Arc<str>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -139,7 +146,7 @@ pub(crate) struct Member {
 }
 
 /// The settings of `failover` that its verdicts depend on.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Expected {
     pub(crate) within: Duration,
     pub(crate) start_max: Duration,
@@ -149,22 +156,44 @@ pub(crate) struct Expected {
 }
 
 /// What a service does without faults.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Usual {
     /// The time until it is ready, and that of the slowest probe.
     pub(crate) start: Duration,
     pub(crate) probe: Duration,
-    /// The longest pause between its requests, if it sends them regularly.
-    pub(crate) gap: Option<Duration>,
-    /// The TTL of a lease that it renews.
-    pub(crate) renewed_ttl: Option<Duration>,
-    pub(crate) watchers: usize,
+    /// The requests that it sends regularly, with their longest pauses.
+    pub(crate) routines: Vec<(Routine, Duration)>,
+    /// The stems of the keys whose leases it renews, with the TTLs.
+    pub(crate) registered: Vec<(Bytes, Duration)>,
+    /// The numbers of its instances that send requests, of its watched ranges, and of its keys with such a lease.
+    pub(crate) clients: usize,
+    pub(crate) watches: usize,
+    pub(crate) keys: usize,
+    /// Whether an instance holds a lock.
+    pub(crate) has_lock: bool,
+    /// How long its start goes on after it is ready.
+    pub(crate) settling: Duration,
     /// The most requests and new watchers in one second.
-    #[serde(default)]
     pub(crate) per_second: u64,
+    pub(crate) has_login: bool,
     /// Whether it runs on a control plane of Kubernetes.
-    #[serde(default)]
     pub(crate) is_operator: bool,
+}
+
+impl Usual {
+    /// The longest pause between its requests, if it sends them regularly.
+    pub(crate) fn pause(&self) -> Option<Duration> {
+        self.routines.iter().find(|(routine, _)| *routine == Routine::Any).map(|(_, pause)| *pause)
+    }
+}
+
+/// All requests of a service, or its reads or writes of the keys with one stem.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Routine {
+    Any,
+    Reads(Bytes),
+    Writes(Bytes),
 }
 
 /// Whom a fault concerns.

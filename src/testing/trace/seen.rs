@@ -29,6 +29,9 @@ pub(crate) struct Request {
     pub(crate) writes_otherwise: bool,
     /// Whether it reads without asking the leader.
     pub(crate) is_serializable: bool,
+    /// Whether its reads return only the number of keys.
+    #[serde(default)]
+    pub(crate) is_count: bool,
     /// The time that its client has said it will wait.
     #[serde(default)]
     pub(crate) deadline: Option<Duration>,
@@ -93,6 +96,8 @@ pub(crate) enum Seen {
         number: u64,
         range: Range,
         after: i64,
+        /// Whether its client has named no revision.
+        is_from_present: bool,
     },
     /// A watcher has ended. Without an interruption, its client has cancelled it.
     WatchEnded {
@@ -106,6 +111,25 @@ pub(crate) enum Seen {
     },
     /// A call of another method.
     Other,
+}
+
+impl Seen {
+    /// Whether a member has answered a client with success.
+    pub(crate) fn is_answer(&self) -> bool {
+        matches!(
+            self,
+            Seen::Call { error: None, .. } | Seen::Watching { .. } | Seen::Renewed { .. }
+        )
+    }
+
+    /// The puts that have happened.
+    pub(crate) fn applied(&self) -> impl Iterator<Item = &Put> {
+        let (puts, branch) = match self {
+            Seen::Wrote { request, succeeded, .. } => (&request.put[..], Some(*succeeded)),
+            _ => (&[][..], None),
+        };
+        puts.iter().filter(move |put| put.branch == branch)
+    }
 }
 
 /// The language of a client's gRPC library, or the JSON gateway.

@@ -55,6 +55,20 @@ fn the_probe_gets_only_members_that_work() {
 }
 
 #[test]
+fn an_idle_service_is_undecided_whatever_its_setup_has_sent_and_gets_sigterm() {
+    let directory = tempfile::tempdir().unwrap();
+    let flags = ["--faults=kill-m1", "--within=1s", r#"--setup="$KVORUM" etcdctl put a prepared"#];
+    let script = "trap 'touch ended; exit' TERM; ctl get a >value; sleep 600 & wait";
+    let output = with_script("failover", directory.path(), &flags, script);
+    assert!(
+        output.status.code() == Some(125) && text(&output.stdout).contains("undecided"),
+        "{output:?}"
+    );
+    assert_eq!(std::fs::read_to_string(directory.path().join("value")).unwrap(), "a\nprepared\n");
+    assert!(directory.path().join("ended").exists());
+}
+
+#[test]
 fn what_cannot_be_judged_does_not_fail_or_pass() {
     let directory = tempfile::tempdir().unwrap();
     for (flags, script, code, part) in [
@@ -65,6 +79,8 @@ fn what_cannot_be_judged_does_not_fail_or_pass() {
             "exited with 3 before any fault; it must keep running\n| wrong flag",
         ),
         (&[], "exit 3", 125, "exited with 3 before its first request; let it use"),
+        (&["--setup=echo no schema; exit 4"], "ctl watch a", 125, "no schema"),
+        (&["--probe=./no-such-probe"], "ctl watch a", 125, "no-such-probe"),
         (&["--timeout=2h"], "true", 2, "at most 1h"),
         (&["--timeout=1s", "--ready=true"], "sleep 600", 125, "sent no request within 1s"),
         (&["--faults=puase"], "true", 2, "did you mean pause?"),

@@ -86,6 +86,7 @@ pub(super) const OF_EXPLORE: &[Flag] = &[
 
 pub(super) const OF_FAILOVER: &[Flag] = &[
     string("probe", "", "a shell command that uses the service once; kvorum repeats it"),
+    string("setup", "", "a shell command that fills the store before each start"),
     duration("within", "30s", "the time that the service has to recover"),
     switch("supervised", "accept an exit, and start the service again"),
     list("faults", "", "only these groups or scenarios; -NAME leaves one out"),
@@ -176,7 +177,10 @@ pub(super) fn of(mode: Mode) -> String {
             "Runs the service COMMAND after -- on three members, while the leader is killed, hangs or is cut off. COMMAND gets ETCDCTL_ENDPOINTS. \
              The exit code is 1 if the service does not recover, and 125 if it could not be judged.",
             &[OF_FAILOVER],
-            format!("Scenarios:\n{}", groups(&Scenario::names())),
+            format!(
+                "Scenarios (a group runs its first; restore runs only if you name it):\n{}",
+                groups(&Scenario::names())
+            ),
         ),
         Mode::Run => page(
             "kvorum test-cluster run --runs 5 --shrink -- go test ./...",

@@ -11,7 +11,7 @@ use kvorum::testing::{Builder, Exploration, Explorer, Schedule};
 use super::super::Failure;
 use super::super::arguments::{Arguments, items};
 use super::{Mode, OF_START, choice, time};
-use crate::program::terminal::{progress, say};
+use crate::program::terminal::tell;
 use crate::program::test_cluster::{Explore, Report, Runs, Scenarios};
 
 /// A random seed is below this, so that it is short.
@@ -131,7 +131,14 @@ pub(super) fn read(
             .then(|| explore(arguments, schedule, fixed))
             .transpose()?,
         failover: (mode == Mode::Failover)
-            .then(|| failover(arguments, builder, parallel, [script("ready")?, script("probe")?]))
+            .then(|| {
+                failover(
+                    arguments,
+                    builder,
+                    parallel,
+                    [script("setup")?, script("ready")?, script("probe")?],
+                )
+            })
             .transpose()?,
     })
 }
@@ -176,13 +183,18 @@ fn failover(
     arguments: &Arguments,
     builder: &Builder,
     parallel: usize,
-    [ready, probe]: [Option<String>; 2],
+    [setup, ready, probe]: [Option<String>; 3],
 ) -> Result<Scenarios, Failure> {
     let scenarios = Scenario::select(arguments.given("faults").unwrap_or("all"));
     let within = time(arguments, "within")?.filter(|within| (WITHIN.0..=WITHIN.1).contains(within));
     let start_max = time(arguments, "timeout")?.unwrap_or(START_MAX);
     if start_max > WITHIN.1 {
         return Err(Failure::usage("--timeout: give a time of at most 1h, such as 2m"));
+    }
+    if setup.is_some() && starts_kubernetes(&arguments.positional) {
+        return Err(Failure::usage(
+            "--setup runs before there is a control plane; use --apply of `kvorum kubernetes` instead",
+        ));
     }
     let failover = Failover {
         builder: builder.clone(),
@@ -192,12 +204,13 @@ fn failover(
             .ok_or_else(|| Failure::usage("--within: give a time from 1s to 1h, such as 30s"))?,
         start_max,
         is_supervised: arguments.is_set("supervised"),
+        setup,
         ready,
         probe,
-        // Verdicts stay on the screen, in case the run is interrupted.
-        say: |line| if line.starts_with("scenario ") { progress(line) } else { say(line) },
+        say: tell,
     };
-    let flags = same_flags(arguments, &["ready", "probe", "within", "supervised", "timeout"]);
+    let flags =
+        same_flags(arguments, &["setup", "ready", "probe", "within", "supervised", "timeout"]);
     Ok(Scenarios {
         failover,
         reports: reports(arguments, [Summary::to_json, Summary::to_html, Summary::to_junit])?,

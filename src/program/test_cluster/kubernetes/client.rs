@@ -17,7 +17,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::super::json::text;
-use super::super::say;
+use super::super::warn;
 
 /// After an error, a watch begins again so much later. Otherwise it does so after the second time.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -87,8 +87,8 @@ impl Client {
                             // Another event follows.
                             Ok(()) | Err(Error::Outdated) => continue,
                             Err(Error::Refused(reason)) if !has_warned => {
-                                say(&format!(
-                                    "warning: the API server refuses kvorum's write to {path}, so kvorum repeats it: {reason}"
+                                warn(&format!(
+                                    "the API server refuses kvorum's write to {path}, so kvorum repeats it: {reason}"
                                 ));
                                 has_warned = true;
                             }

@@ -9,7 +9,7 @@ use serde_json::{Deserializer, Value};
 use tokio::time::sleep;
 
 use super::super::json::{field, items, text};
-use super::super::say;
+use super::super::warn;
 use super::client::Client;
 use super::kubectl::{INTERVAL, Kubectl, START_MAX};
 
@@ -36,7 +36,7 @@ pub(super) async fn apply(
         if source == Path::new(manifest) {
             return Err(format!("cannot apply {manifest}: {error}"));
         }
-        say(&format!("warning: a part of {} is not applied: {error}", source.display()));
+        warn(&format!("a part of {} is not applied: {error}", source.display()));
         Ok(())
     };
     let (mut left, mut known) = (Vec::new(), BTreeSet::new());
@@ -57,8 +57,8 @@ pub(super) async fn apply(
         known.extend(objects.iter().map(identity));
         objects.retain(|object| !earlier.contains(&identity(object)));
         if objects.len() < count {
-            say(&format!(
-                "warning: {} has objects that are defined twice, perhaps as patches; they are left out",
+            warn(&format!(
+                "{} has objects that are defined twice, perhaps as patches; they are left out",
                 source.display()
             ));
         }
@@ -138,8 +138,8 @@ fn sources(manifest: &str) -> Result<Vec<PathBuf>, String> {
             "cannot apply {manifest}: it has no .yaml, .yml or .json file; check the path"
         )),
         _ => {
-            say(&format!(
-                "warning: {manifest} has more than {DIRECTORIES_MAX} subdirectories, so none is applied; name those that you need"
+            warn(&format!(
+                "{manifest} has more than {DIRECTORIES_MAX} subdirectories, so none is applied; name those that you need"
             ));
             Ok(vec![manifest.into()])
         }

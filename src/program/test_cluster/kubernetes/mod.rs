@@ -37,8 +37,9 @@ use self::webhooks::{Ports, Webhooks};
 use super::process::{Output, Process, Variables};
 use super::store::{FOR_SCRIPTS, SUPERVISED, Store, refuse_web_pages};
 use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
-use super::{block_on, request, say, write_line};
+use super::{block_on, request, write_line};
 use crate::program::failure::Failure;
+use crate::program::terminal::{say, warn};
 
 /// Time for the command to end after a signal. A second signal kills it at once.
 const STOP_MAX: Duration = Duration::from_secs(10);
@@ -84,8 +85,8 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
         let faults = if store.own.is_none() { "; faults begin when it is ready" } else { "" };
         say(&format!("starting Kubernetes{faults}"));
         if Path::new(TOKEN_OF_POD).exists() {
-            say(&format!(
-                "warning: a client that prefers {TOKEN_OF_POD} to KUBECONFIG reaches the cluster of this pod; set \
+            warn(&format!(
+                "a client that prefers {TOKEN_OF_POD} to KUBECONFIG reaches the cluster of this pod; set \
                  automountServiceAccountToken: false in the pod"
             ));
         }
@@ -152,8 +153,8 @@ async fn set_up(
         let found =
             client.get(&format!("/api/v1/namespaces/{namespace}/serviceaccounts/{name}")).await;
         if matches!(found, Err(Error::Outdated)) && name != "default" {
-            say(&format!(
-                "warning: there is no service account {namespace}/{name}; check --service-account, unless the command creates it"
+            warn(&format!(
+                "there is no service account {namespace}/{name}; check --service-account, unless the command creates it"
             ));
         }
         variables.retain(|(name, _)| name != "KUBECONFIG");

@@ -24,8 +24,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 
 use super::super::json::{field, items, text};
-use super::super::say;
 use super::super::store::{WEBHOOK_FILES, remove_link_into};
+use super::super::warn;
 use super::client::{Client, Error};
 use super::{Name, nodes};
 
@@ -171,8 +171,8 @@ fn link_to(directory: &Path) {
         let _ = fs::remove_file(&link);
     }
     if let Err(error) = symlink(directory, &link) {
-        say(&format!(
-            "warning: cannot put the certificate of the webhooks into {}: {error}; remove that directory, or set TMPDIR \
+        warn(&format!(
+            "cannot put the certificate of the webhooks into {}: {error}; remove that directory, or set TMPDIR \
              to another one, or let the operator read $KVORUM_WEBHOOK_CERT_DIR",
             link.display()
         ));

@@ -14,7 +14,7 @@ use super::super::process::{Output, Process, command_line};
 use super::super::supervisor::Signals;
 use super::super::{Options, Report};
 use super::environment::{Environment, Slots};
-use super::{EXIT_TROUBLE, Runs, cannot_start, interrupted, progress, publish, trouble};
+use super::{EXIT_TROUBLE, Runs, cannot_start, interrupted, publish, tell, trouble};
 use crate::program::failure::{EXIT_ERROR, Failure};
 
 /// The time for the set-up of a test, for its clean-up, and for `--check`, unless there is a `--timeout`.
@@ -65,14 +65,14 @@ pub(super) async fn run(
         command.checks_failures = checks_failures.get() == Some(true);
         command.set_up().await.map(|()| command)
     };
-    let explorer = explore.explorer.clone().cluster(options.builder.clone()).progress(progress);
+    let explorer = explore.explorer.clone().cluster(options.builder.clone()).progress_lines(tell);
     let explored =
         explorer.run_command(subject, async { signal.set(Some(signals.next().await)) }).await;
     let mut exploration =
         explored.map_err(|error| trouble(format!("nothing was tested: {error}")))?;
     exploration.command = command_line(&runs.command);
     exploration.repeat = command_line(&Vec::from_iter(explore.repeat.iter().map(Into::into)));
-    publish(&exploration, &explore.reports);
+    publish(&exploration, &exploration.lines(), &explore.reports);
     match signal.get() {
         Some(signal) if exploration.reports.is_empty() => Err(interrupted(signal)),
         _ if exploration.has_failed() && exploration.tried() > 0 => {
@@ -154,9 +154,8 @@ impl Command<'_> {
         let Some(script) = &self.runs.check else { return Ok(()) };
         let checked =
             timeout(self.limit(), Process::passes(script, &self.environment.scripts)).await;
-        let checked =
-            checked.unwrap_or_else(|_| Err(format!("it did not end within {:?}", self.limit())));
-        checked.map_err(|output| output.lines().last().unwrap_or_default().to_owned())
+        let checked = checked.map_err(|_| format!("it did not end within {:?}", self.limit()))?;
+        checked.map_err(|exit| exit.output.lines().last().unwrap_or_default().to_owned())
     }
 }
 

@@ -1,11 +1,14 @@
 //! `kvorum test-cluster failover -- COMMAND`: runs the processes of a [`Failover`], and writes its result.
 
-use std::cell::RefCell;
-
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
+use std::time::Duration;
 
-use kvorum::testing::failover::{self, Failover, Summary};
+use futures_util::future::join_all;
+use kvorum::testing::failover::{self, Exit, Failover, Summary};
 use kvorum::testing::{Cluster, Error};
+use rustix::process::Signal;
+use tokio::sync::watch;
 
 use super::super::process::{Output, Process, command_line};
 use super::super::supervisor::Signals;
@@ -46,15 +49,25 @@ pub(super) async fn run(
             output: Output::new(false, true).traced(cluster),
         })
     };
+    let (first_signal, is_interrupted) = (Cell::new(None), watch::Sender::new(false));
+    let signalled = async {
+        first_signal.set(Some(signals.next().await));
+        is_interrupted.send_replace(true);
+        // `timeout` and CI systems send several signals, which must not cost the reports.
+        std::future::pending::<std::convert::Infallible>().await
+    };
     let mut summary = tokio::select! {
-        summary = Box::pin(scenarios.failover.run(prepare)) => {
+        summary = Box::pin(scenarios.failover.run(prepare, is_interrupted.subscribe())) => {
             summary.map_err(|error| trouble(format!("nothing was tested: {error}")))?
         }
-        signal = signals.next() => return Err(interrupted(signal)),
+        never = signalled => match never {},
     };
     summary.command = command_line(&runs.command);
     summary.repeat = command_line(&Vec::from_iter(scenarios.repeat.iter().map(Into::into)));
-    publish(&summary, &scenarios.reports);
+    publish(&summary, &summary.lines(), &scenarios.reports);
+    if let Some(signal) = first_signal.get() {
+        return Err(interrupted(signal));
+    }
     match (summary.has_passed(), summary.has_failed()) {
         (true, _) => Ok(()),
         (_, true) => Err(Failure::with_code("", EXIT_ERROR)),
@@ -83,13 +96,17 @@ impl failover::Service for Service<'_> {
         self.processes.borrow_mut().iter_mut().find_map(Process::code)
     }
 
-    async fn shell(&self, script: &str, endpoints: Vec<String>) -> Result<(), String> {
+    async fn shell(&self, script: &str, endpoints: Vec<String>) -> Result<(), Exit> {
         let script = self.environment.script(script).await;
         Process::passes(&script, &self.environment.scripts_with(self.runs, &endpoints)).await
     }
 
-    async fn stop(self) -> String {
-        drop(self.processes);
+    async fn stop(self, grace: Duration) -> String {
+        let mut processes = self.processes.into_inner();
+        processes.iter_mut().for_each(|process| process.signal(Signal::TERM));
+        let _ =
+            tokio::time::timeout(grace, join_all(processes.iter_mut().map(Process::ended))).await;
+        drop(processes);
         self.output.end().await
     }
 }

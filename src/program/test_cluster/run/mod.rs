@@ -23,7 +23,8 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use kvorum::testing::schedule::Faults;
+use kvorum::testing::schedule::{Faults, RecordedStep};
+use kvorum::testing::text::{Layout, Line, Tone};
 use kvorum::testing::{Error, Schedule, Timeline};
 use rustix::process::Signal;
 use tokio::sync::watch;
@@ -32,11 +33,11 @@ use self::environment::Slots;
 pub(crate) use self::explore::Explore;
 pub(crate) use self::failover::Scenarios;
 use self::trial::{Outcome, Verdict};
-use super::process::Output;
+use super::process::{Output, command_line};
 use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
 use super::{Options, Report, show};
 use crate::program::failure::Failure;
-use crate::program::terminal::{progress, say};
+use crate::program::terminal::{progress, say, tell};
 
 /// What to run, and how often.
 pub(crate) struct Runs {
@@ -162,7 +163,7 @@ impl Runner<'_> {
         match (failed, signal) {
             (Some((seed, code, timeline)), _) => {
                 if signal.is_none() && code != EXIT_TROUBLE {
-                    self.explain(seed, code, timeline.steps()).await;
+                    self.explain(seed, code, timeline.recorded_steps()).await;
                 }
                 Err(Failure::with_code(timeline.verdict().reason, code))
             }
@@ -191,28 +192,25 @@ impl Runner<'_> {
     /// Prints the result of a run.
     fn tell(&self, title: &str, Outcome { timeline, verdict, hidden }: &Outcome) {
         let word = match verdict {
-            _ if self.signal.borrow().is_some() => "interrupted",
-            Verdict::Passed => "passed",
-            Verdict::Untested => "tested nothing",
-            Verdict::Failed(_) => "failed",
+            _ if self.signal.borrow().is_some() => (Tone::Caution, "interrupted"),
+            Verdict::Passed => (Tone::Good, "passed"),
+            Verdict::Untested => (Tone::Caution, "tested nothing"),
+            Verdict::Failed(_) => (Tone::Bad, "failed"),
         };
-        say(&format!("{title}: {word}: {}", timeline.verdict().reason));
+        tell(Line::verdict(format!("{title}: "), word, format!(": {}", timeline.verdict().reason)));
         if matches!(verdict, Verdict::Failed(_)) && !hidden.is_empty() {
             say("the end of its output:");
             hidden.lines().for_each(|line| say(&format!("| {line}")));
         }
-        say(timeline.summary().trim_end());
+        timeline.summary_lines().into_iter().for_each(tell);
     }
 
     /// Says how to repeat a failure.
-    async fn explain(&self, seed: u64, code: u8, steps: Vec<String>) {
+    async fn explain(&self, seed: u64, code: u8, steps: Vec<RecordedStep>) {
         if steps.is_empty() {
             return;
         }
-        say(&format!(
-            "to repeat the failure, add --seed {seed}, or this flag:\n--schedule '{}'",
-            steps.join("; ")
-        ));
+        tell_schedule(&format!("to repeat the failure, add --seed {seed}, or this flag:"), &steps);
         if self.runs.shrinks {
             shrink::shrink(self, seed, code, steps).await;
         } else if steps.len() > 1 {
@@ -231,8 +229,8 @@ fn cannot_start(error: io::Error) -> Error {
 }
 
 /// Prints a result, and writes its reports.
-fn publish<T: ToString>(result: &T, reports: &[Report<T>]) {
-    show(&result.to_string());
+fn publish<T: ToString>(result: &T, lines: &[Line], reports: &[Report<T>]) {
+    show(lines);
     for report in reports {
         // The exit code is that of the test.
         report.write_text(&(report.render)(result)).unwrap_or_else(|error| say(&error));
@@ -245,6 +243,16 @@ fn interrupted(signal: Signal) -> Failure {
 }
 
 /// The schedule with these steps.
-fn schedule_of(steps: &[String]) -> Option<Schedule> {
-    steps.join("\n").parse().ok()
+fn schedule_of(steps: &[RecordedStep]) -> Option<Schedule> {
+    joined(steps).parse().ok()
+}
+
+fn joined(steps: &[RecordedStep]) -> String {
+    Vec::from_iter(steps.iter().map(|step| &*step.text)).join("; ")
+}
+
+/// Prints a sentence, and the flag for these steps.
+fn tell_schedule(sentence: &str, steps: &[RecordedStep]) {
+    say(sentence);
+    tell(Line::new(Layout::Command, command_line(&["--schedule".into(), joined(steps).into()])));
 }

@@ -22,7 +22,7 @@ use super::super::api::Turn;
 use super::super::process::{INTERVAL, Output, Process};
 use super::super::supervisor;
 use super::environment::Environment;
-use super::{EXIT_TROUBLE, Runner, Runs, Trial, cannot_start, say, schedule_of, trouble};
+use super::{EXIT_TROUBLE, Runner, Runs, Trial, cannot_start, say, trouble};
 use crate::program::failure::Failure;
 
 /// The time between two probes, unless a limit needs more precision. The processors are the program's.
@@ -142,7 +142,7 @@ impl Running<'_> {
     /// Runs the schedule or the mix, and then only the probes, until the trial is over.
     async fn cause_faults(&self, mut held: Option<HeldRequests>) {
         let Trial { runner: Runner { options, runs, .. }, schedule, seed, .. } = self.trial;
-        let Some(calm) = schedule_of(&[CALM.to_owned()]) else { return };
+        let Ok(calm) = CALM.parse::<Schedule>() else { return };
         let mut mix = schedule.is_none().then(|| runs.faults.clone());
         let mut schedule = schedule.clone();
         while !*self.is_over.borrow() {

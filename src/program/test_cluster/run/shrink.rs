@@ -6,10 +6,11 @@
 use std::cell::{Cell, RefCell};
 
 use futures_util::{StreamExt as _, stream};
+use kvorum::testing::schedule::RecordedStep;
 
 use super::super::process::Output;
 use super::trial::Verdict;
-use super::{Runner, Trial, progress, say, schedule_of};
+use super::{Runner, Trial, progress, say, schedule_of, tell_schedule};
 
 /// The most runs of the search.
 const RUNS_MAX: usize = 100;
@@ -22,7 +23,7 @@ const SINGLES_MAX: usize = 3;
 /// The timelines of so many schedules are kept, for the report of the result.
 const FAILURES_MAX: usize = 16;
 
-type Steps = Vec<String>;
+type Steps = Vec<RecordedStep>;
 
 /// The search. `fails` runs a schedule once.
 struct Search<F> {
@@ -36,7 +37,7 @@ pub(super) async fn shrink(runner: &Runner<'_>, seed: u64, code: u8, steps: Step
     say(&format!("shrinking {} with --parallel {}", counted(&steps), runner.runs.parallel));
     // The last failure of each schedule, the newest first.
     let (runs, failures) = (Cell::new(0), RefCell::new(Vec::<(Steps, _)>::new()));
-    let fails = async |steps: &[String]| {
+    let fails = async |steps: &[RecordedStep]| {
         let Some(schedule) = schedule_of(steps).filter(|_| runner.signal.borrow().is_none()) else {
             return false;
         };
@@ -56,7 +57,7 @@ pub(super) async fn shrink(runner: &Runner<'_>, seed: u64, code: u8, steps: Step
             failures.insert(0, (steps.to_vec(), outcome.timeline));
             failures.truncate(FAILURES_MAX);
         }
-        let shown = if let [step] = steps { format!("`{step}`") } else { counted(steps) };
+        let shown = if let [step] = steps { format!("`{}`", step.text) } else { counted(steps) };
         if runner.signal.borrow().is_some() {
             return false;
         }
@@ -76,37 +77,35 @@ pub(super) async fn shrink(runner: &Runner<'_>, seed: u64, code: u8, steps: Step
         .filter(|(failed, _)| *failed == steps)
         .for_each(|(_, timeline)| runner.write_reports(timeline));
     let repeat = if actions(&steps) == 1 { "repeats" } else { "repeat" };
-    say(&match runner.signal.borrow().is_some() {
-        false if steps.is_empty() => {
-            format!("the command also fails without faults, in {repeated} of {REPEATS} runs")
-        }
-        true => format!(
-            "received a signal; the shortest schedule so far:\n--schedule '{}'",
-            steps.join("; ")
-        ),
-        false if repeated == 0 => {
-            format!("the failure did not repeat in {REPEATS} runs; it may depend on the timing")
-        }
-        false => format!(
-            "shrunk to {}, which {repeat} the failure in {repeated} of {REPEATS} runs:\n--schedule '{}'",
-            counted(&steps),
-            steps.join("; ")
-        ),
-    });
+    if runner.signal.borrow().is_some() {
+        tell_schedule("received a signal; the shortest schedule so far:", &steps);
+    } else if steps.is_empty() {
+        say(&format!("the command also fails without faults, in {repeated} of {REPEATS} runs"));
+    } else if repeated == 0 {
+        say(&format!("the failure did not repeat in {REPEATS} runs; it may depend on the timing"));
+    } else {
+        let count = counted(&steps);
+        tell_schedule(
+            &format!(
+                "shrunk to {count}, which {repeat} the failure in {repeated} of {REPEATS} runs:"
+            ),
+            &steps,
+        );
+    }
 }
 
-fn actions(steps: &[String]) -> usize {
-    steps.iter().map(|step| step.split(", ").count()).sum()
+fn actions(steps: &[RecordedStep]) -> usize {
+    steps.iter().map(|step| step.actions).sum()
 }
 
-fn counted(steps: &[String]) -> String {
+fn counted(steps: &[RecordedStep]) -> String {
     match actions(steps) {
         1 => "1 action".to_owned(),
         count => format!("{count} actions"),
     }
 }
 
-impl<F: AsyncFn(&[String]) -> bool> Search<F> {
+impl<F: AsyncFn(&[RecordedStep]) -> bool> Search<F> {
     /// Returns the steps, and in how many of [`REPEATS`] runs they fail.
     async fn run(&self, steps: Steps) -> (Steps, usize) {
         let mut singles: Vec<Steps> =
@@ -166,11 +165,11 @@ impl<F: AsyncFn(&[String]) -> bool> Search<F> {
         None
     }
 
-    async fn fails(&self, steps: &[String]) -> bool {
+    async fn fails(&self, steps: &[RecordedStep]) -> bool {
         self.runs.replace(self.runs.get() + 1) < RUNS_MAX && (self.fails)(steps).await
     }
 
-    async fn repeat(&self, steps: &[String]) -> usize {
+    async fn repeat(&self, steps: &[RecordedStep]) -> usize {
         let runs =
             stream::iter(0..REPEATS).map(|_| (self.fails)(steps)).buffer_unordered(self.parallel);
         runs.filter(|fails| std::future::ready(*fails)).count().await
@@ -181,11 +180,16 @@ impl<F: AsyncFn(&[String]) -> bool> Search<F> {
 mod tests {
     use super::*;
 
+    fn step(number: usize) -> RecordedStep {
+        RecordedStep { text: number.to_string(), actions: 1 }
+    }
+
     #[tokio::test]
     async fn the_search_finds_the_steps_that_a_failure_needs() {
-        let steps = |numbers: &[usize]| numbers.iter().map(usize::to_string).collect::<Steps>();
+        let steps = |numbers: &[usize]| numbers.iter().copied().map(step).collect::<Steps>();
         for needed in [&[][..], &[0], &[11], &[3, 17], &[0, 9, 10]].map(steps) {
-            let fails = async |steps: &[String]| needed.iter().all(|step| steps.contains(step));
+            let fails =
+                async |steps: &[RecordedStep]| needed.iter().all(|step| steps.contains(step));
             let search = Search { fails, parallel: 3, runs: Cell::new(0) };
             assert_eq!(search.run(steps(&Vec::from_iter(0..20))).await, (needed.clone(), REPEATS));
         }
@@ -194,8 +198,8 @@ mod tests {
     #[tokio::test]
     async fn the_search_ends_if_the_failure_does_not_repeat() {
         let runs = Cell::new(0);
-        let fails = async |_: &[String]| runs.replace(runs.get() + 1) == usize::MAX;
-        let steps: Steps = (0..500).map(|number| number.to_string()).collect();
+        let fails = async |_: &[RecordedStep]| runs.replace(runs.get() + 1) == usize::MAX;
+        let steps: Steps = (0..500).map(step).collect();
         assert_eq!(
             Search { fails, parallel: 1, runs: Cell::new(0) }.run(steps.clone()).await,
             (steps, 0)

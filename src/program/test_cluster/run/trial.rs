@@ -49,7 +49,7 @@ impl Trial<'_> {
         let check =
             runs.check.as_ref().map(|check| format!("\n$ {check}  # --check")).unwrap_or_default();
         timeline.set_command(command_line(&runs.command) + &check, &output);
-        let steps = self.schedule.clone().or_else(|| schedule_of(&timeline.steps()));
+        let steps = self.schedule.clone().or_else(|| schedule_of(&timeline.recorded_steps()));
         steps
             .into_iter()
             .for_each(|schedule| timeline.set_schedule(&schedule.with_seed(self.seed)));

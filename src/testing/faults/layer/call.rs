@@ -118,6 +118,8 @@ impl Call {
             Request::RequestRange(range) => {
                 described.is_serializable &= range.serializable;
                 self.has_revision |= range.revision > 0;
+                described.is_count =
+                    range.count_only && (described.is_count || described.read.is_empty());
                 described.read.push((range.key.clone(), range.range_end.clone()));
                 (range.key, range.range_end)
             }

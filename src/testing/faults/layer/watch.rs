@@ -228,7 +228,13 @@ impl Stream {
         let number = self.passing.layer.watchers[0].fetch_add(1, Relaxed);
         // They refer to the buffer of all requests.
         let range = (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&range_end));
-        self.passing.record(Seen::Watching { number, range: range.clone(), after: seen });
+        let is_from_present = start_revision <= 0;
+        self.passing.record(Seen::Watching {
+            number,
+            range: range.clone(),
+            after: seen,
+            is_from_present,
+        });
         Watcher {
             number,
             range: [range],

@@ -1,37 +1,34 @@
-//! Finds what clients do that is nearly always a bug. This module has no clock.
+//! Decides which problems of the [`Model`] are nearly always bugs, in any program. This module has no clock.
 //!
-//! Each rule would rather miss a bug than blame a correct program. The processes and threads of one name count as
-//! one client, so what one of them does right can hide what another does wrong. The memory has limits that only
-//! unfinished things count against, so the rules work in runs of any length.
+//! Each rule would rather miss a bug than blame a correct program.
 
-mod losses;
-mod sessions;
 #[cfg(test)]
 mod tests;
-mod watches;
-mod writes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::losses::Losses;
-use self::sessions::Sessions;
-use self::watches::Watches;
-use self::writes::Writes;
+use bytes::Bytes;
+
+use crate::testing::actions::Meets;
+use crate::testing::model::{AFTERMATH, Kind, Model, Problem, Symptom};
+use crate::testing::state::State;
 use crate::testing::trace::seen::{Seen, quoted, stem};
+use crate::testing::trace::{Event, Reader, UNNAMED};
 
 /// The most findings.
 const FINDINGS_MAX: usize = 1000;
-/// The most leases, locks, watches or keys that a rule follows for one client.
-const FOLLOWED_MAX: usize = 100_000;
-
-/// The effects of a fault can arrive so long after its end.
-const AFTERMATH: Duration = Duration::from_secs(1);
+/// The time between two looks at the problems.
+const INTERVAL: Duration = Duration::from_secs(1);
 /// A client has this time to repair something, beyond what the faults take from it.
 const REPAIR_TIME: Duration = Duration::from_secs(8);
-/// A client that gets the same refusal so often, for so long, does not understand it.
-const REPEATS: (u32, Duration) = (4, Duration::from_secs(3));
+/// A client may read the keys this long after it has created its watch.
+const READ_TIME: Duration = Duration::from_secs(2);
+/// The time that a client has to recover from the lasting loss of a member, as by default in `failover`.
+const WITHIN: Duration = Duration::from_secs(30);
+/// A client has sent requests regularly if it did so in three different seconds of this time.
+const REGULAR_TIME: Duration = Duration::from_secs(15);
 
 /// Something that a client did, and that is nearly always a bug.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,266 +57,205 @@ pub struct Finding {
 impl Finding {
     /// The names of the rules.
     pub(crate) const KINDS: [&str; 8] = [
-        sessions::USED.0,
-        sessions::NOT_REPLACED.0,
-        sessions::FORMER_HOLDER.0,
-        sessions::TOKEN.0,
-        watches::ABANDONED.0,
-        watches::GAP.0,
-        watches::COMPACTED.0,
-        writes::TWICE.0,
+        Kind::DeadLeaseUsed.name(),
+        Kind::KeyMissing.name(),
+        Kind::FormerHolder.name(),
+        Kind::RefusedToken.name(),
+        Kind::WatchEnded.name(),
+        Kind::WatchGap.name(),
+        Kind::CompactedWatch.name(),
+        Kind::AppliedTwice.name(),
     ];
 }
 
 /// See the module documentation.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Findings {
-    clients: BTreeMap<String, Client>,
-    losses: Losses,
-    situation: Situation,
+    pub(crate) model: Model,
     found: Vec<Finding>,
-    /// Whether the client is an API server of Kubernetes. Its user cannot change what it does.
-    pub(super) is_of_api_server: bool,
+    /// The problems that are reported and still last.
+    reported: BTreeSet<(Arc<str>, Kind, Bytes)>,
+    looked: Duration,
+    /// Whether there was another fault since the first action of a loss.
+    had_other_fault: bool,
+    /// The clients that have been silent during the loss of a member. They may have ended, unless they return with it.
+    silent: BTreeMap<Arc<str>, (usize, Problem)>,
+    /// When the store last went back in time.
+    restored: Option<Duration>,
 }
 
-#[derive(Debug, Clone, Default)]
-struct Client {
-    /// When it last sent something, or was connected.
-    active: Duration,
-    sessions: Sessions,
-    watches: Watches,
-    writes: Writes,
+/// Why the problems are looked at.
+#[derive(Clone, Copy, PartialEq)]
+enum Occasion {
+    Interval,
+    /// The next fault may repair a client.
+    Fault,
+    End,
 }
 
-/// The faults so far.
-#[derive(Debug, Clone, Default)]
-struct Situation {
-    /// The last fault that had an effect, and when.
-    fault: Option<Cause>,
-    /// The begin and the end of the last time with faults of members or connections.
-    disturbed: Option<(Duration, Duration)>,
-    /// When connections broke last, and whose if not those of all clients.
-    broken: Option<(Duration, Option<String>)>,
-}
-
-/// When something happened to a client, and the fault before it.
-#[derive(Debug, Clone)]
-struct Cause {
-    at: Duration,
-    fault: Option<Arc<str>>,
-}
-
-/// Counts the same refusal.
-#[derive(Debug, Clone)]
-struct Repeats {
-    first: Cause,
-    count: u32,
-}
-
-/// What a rule needs to know, and where it reports.
-struct Context<'a> {
-    client: &'a str,
-    now: Duration,
-    situation: &'a Situation,
-    found: &'a mut Vec<Finding>,
-}
-
-/// The name of a rule, and the usual fix.
-type Kind = (&'static str, &'static str);
-
-impl Findings {
-    pub(super) fn record(&mut self, name: &str, now: Duration, seen: &Seen) {
-        match *seen {
-            Seen::Wrote { ref request, revision, succeeded, .. } => {
-                for put in request.put.iter().filter(|put| put.branch == Some(succeeded)) {
-                    self.clients
-                        .values_mut()
-                        .for_each(|one| one.watches.note_change(&put.key, revision));
-                }
-            }
-            Seen::Revoked(lease) => {
-                self.clients.values_mut().for_each(|one| one.sessions.forget(lease))
+impl Reader for Findings {
+    fn read(&mut self, now: Duration, event: &Event) {
+        let action = if let Event::Action { action, .. } = event { Some(action) } else { None };
+        self.model.advance(now);
+        if action.is_some_and(|action| action.meets() != Meets::Nothing) {
+            self.look(now, Occasion::Fault);
+        } else if action.is_some() || now >= self.looked + INTERVAL {
+            self.look(now, Occasion::Interval);
+        }
+        let cluster = &self.model.cluster;
+        let is_over =
+            action.is_some() || cluster.works_since.is_some_and(|since| since + AFTERMATH < now);
+        if is_over && cluster.began.is_some() && !cluster.has_loss() {
+            self.model.forget_faults();
+        }
+        self.model.read(now, event);
+        match event {
+            Event::Action { .. } => self.had_other_fault = self.model.cluster.began != Some(now),
+            Event::Restored => self.restored = Some(now),
+            Event::Client { name, member, seen: Seen::Call { error: None, .. }, .. }
+                if !self.model.cluster.is_lost(*member) =>
+            {
+                let silent = self.silent.remove(name).filter(|(lost, _)| lost == member);
+                silent.iter().for_each(|(_, problem)| self.add(problem));
             }
             _ => {}
         }
-        let client = self.clients.entry(name.to_owned()).or_default();
-        let mut context =
-            Context { client: name, now, situation: &self.situation, found: &mut self.found };
-        if !matches!(seen, Seen::WatchEnded { .. }) {
-            client.active = now;
-        }
-        client.sessions.record(&mut context, seen);
-        client.watches.record(&mut context, seen);
-        client.writes.record(&mut context, seen);
+        self.had_other_fault |= self.model.cluster.has_client_fault;
+        std::mem::take(&mut self.model.past).iter().for_each(|problem| self.add(problem));
     }
+}
 
-    pub(super) fn note_expiry(&mut self, now: Duration, lease: i64) {
-        self.each(now, |client, context| client.sessions.note_expiry(context, lease));
-    }
-
-    /// A fault begins. It has an action if it concerns members or connections. It may break the connections of one
-    /// client, or of all.
-    pub(super) fn note_fault(
-        &mut self,
-        now: Duration,
-        action: Option<&str>,
-        breaks: Option<Option<&str>>,
-    ) {
-        // The fault may repair a client.
-        self.check(now, false);
-        if let Some(action) = action {
-            self.situation.disturb(now);
-            if let Some(client) = breaks {
-                self.situation.broken = Some((now, client.map(str::to_owned)));
-            }
-            self.note_met(now, action);
-        }
-    }
-
-    /// A fault has an effect.
-    pub(super) fn note_met(&mut self, at: Duration, action: &str) {
-        self.situation.fault = Some(Cause { at, fault: Some(action.into()) });
-    }
-
-    pub(super) fn note_situation(
-        &mut self,
-        now: Duration,
-        has_fault: bool,
-        connected: &[Arc<str>],
-    ) {
-        if has_fault {
-            self.situation.disturb(now);
-        }
-        self.prolong(now, has_fault, connected);
-    }
-
-    /// The last situation has lasted until now.
-    pub(super) fn prolong(&mut self, now: Duration, has_fault: bool, connected: &[Arc<str>]) {
-        if let Some((_, to)) = self.situation.disturbed.as_mut().filter(|_| has_fault) {
-            *to = now;
-        }
-        for name in connected {
-            self.clients.get_mut(&**name).into_iter().for_each(|client| client.active = now);
-        }
-    }
-
-    /// Whether members or connections have a fault, or had one a moment ago.
-    pub(super) fn is_disturbed(&self, now: Duration) -> bool {
-        self.situation.is_disturbed(now)
-    }
-
-    /// Forgets what clients know, because the store has gone back in time.
-    pub(crate) fn reset(&mut self) {
-        self.clients.clear();
-    }
-
-    /// The member that the named clients need most.
-    pub(crate) fn most_needed(&self) -> Option<usize> {
-        self.losses.recovery.most_needed()
-    }
-
+impl Findings {
     pub(super) fn finish(&mut self, now: Duration) -> Vec<Finding> {
-        if self.is_of_api_server {
+        // The user cannot change what an API server does.
+        if self.model.process.is_operator {
             return Vec::new();
         }
-        self.judge_loss(now);
-        self.check(now, true);
+        self.look(now, Occasion::End);
         std::mem::take(&mut self.found)
     }
 
-    /// Reports what clients have not repaired in time.
-    fn check(&mut self, now: Duration, is_end: bool) {
-        self.each(now, |client, context| {
-            // A client that has ended repairs nothing.
-            context.now = client.active;
-            client.sessions.check(context, is_end);
-            client.watches.check(context, is_end);
-        });
-    }
-
-    fn each(&mut self, now: Duration, visit: impl Fn(&mut Client, &mut Context<'_>)) {
-        for (name, client) in &mut self.clients {
-            visit(
-                client,
-                &mut Context {
-                    client: name,
-                    now,
-                    situation: &self.situation,
-                    found: &mut self.found,
-                },
-            );
+    fn look(&mut self, now: Duration, occasion: Occasion) {
+        self.looked = now;
+        let mut reported = BTreeSet::new();
+        for problem in self.model.assess(now, self.model.clients.iter()).problems {
+            let identity = (Arc::clone(&problem.client), problem.kind(), problem.key.clone());
+            if self.reported.contains(&identity) {
+                reported.insert(identity);
+            } else if self.is_unrepaired(&problem, occasion) || self.outlasts_loss(&problem, now) {
+                self.add(&problem);
+                reported.insert(identity);
+            }
         }
-    }
-}
-
-impl Situation {
-    fn disturb(&mut self, now: Duration) {
-        let going_on = self.disturbed.filter(|_| self.is_disturbed(now));
-        self.broken.take_if(|_| going_on.is_none());
-        self.disturbed = Some((going_on.map_or(now, |(from, _)| from), now));
+        self.reported = reported;
+        self.note_silence(now);
     }
 
-    fn is_disturbed(&self, time: Duration) -> bool {
-        self.disturbed.is_some_and(|(_, to)| time < to + AFTERMATH)
-    }
-}
-
-impl Context<'_> {
-    /// Something happens now.
-    fn cause(&self) -> Cause {
-        Cause {
-            at: self.now,
-            fault: self.situation.fault.as_ref().and_then(|last| last.fault.clone()),
-        }
-    }
-
-    /// Whether the client has had this time since something happened. After an outage, clients wait about as long
-    /// as it has lasted before they connect again.
-    fn has_had(&self, time: Duration, since: &Cause) -> bool {
-        let recovered =
-            self.situation.disturbed.map_or(Duration::ZERO, |(from, to)| to + (to - from));
-        since.at.max(recovered).saturating_add(time) <= self.now
-    }
-
-    /// Whether a fault may just have broken a stream that was open at this time.
-    fn has_broken(&self, open: Duration) -> bool {
-        let is_it = |(at, client): &(Duration, Option<String>)| {
-            open <= *at && client.as_ref().is_none_or(|name| name == self.client)
+    /// Whether the client has had its time for a repair that every program needs.
+    fn is_unrepaired(&self, problem: &Problem, occasion: Occasion) -> bool {
+        let due = |since: Duration, time| {
+            since.max(self.model.cluster.reconnected()).saturating_add(time)
         };
-        self.situation.is_disturbed(self.now) && self.situation.broken.as_ref().is_some_and(is_it)
+        // A client that has ended repairs nothing. A slow one may take until the next fault.
+        let active = self.model.clients.get(&problem.client).map(|client| client.active);
+        let has_had =
+            |since, time| occasion != Occasion::Interval && active >= Some(due(since, time));
+        match problem.symptom {
+            _ if !problem.is_certain => false,
+            Symptom::CompactedWatch | Symptom::RefusedToken => true,
+            // A program often ends as soon as it notices these.
+            Symptom::WatchGap { .. } | Symptom::DeadLeaseUsed { .. }
+                if occasion == Occasion::End =>
+            {
+                true
+            }
+            Symptom::WatchGap { resumed, .. } => has_had(resumed, READ_TIME),
+            Symptom::WatchEnded(..) => has_had(problem.since.at, REPAIR_TIME),
+            // Some libraries replace a lease only at its next renewal.
+            Symptom::DeadLeaseUsed { told, last } => last >= due(told, 2 * REPAIR_TIME),
+            // A client can take a TTL to notice the end.
+            Symptom::KeyMissing { ttl } => {
+                has_had(problem.since.at, REPAIR_TIME.saturating_add(ttl))
+            }
+            _ => false,
+        }
     }
 
-    /// Counts a refusal. Returns the first one when there are [`REPEATS`].
-    fn repeat(&self, repeats: &mut Option<Repeats>) -> Option<Cause> {
-        let Repeats { first, count } =
-            repeats.get_or_insert_with(|| Repeats { first: self.cause(), count: 0 });
-        *count += 1;
-        let is_enough = *count >= REPEATS.0 && first.at + REPEATS.1 <= self.now;
-        repeats.take_if(|_| is_enough).map(|repeats| repeats.first)
+    /// The member that stays lost, and since when a majority works without it. `None` after any other fault.
+    fn loss(&self) -> Option<(usize, Duration)> {
+        let cluster = &self.model.cluster;
+        cluster.began.filter(|_| !self.had_other_fault)?;
+        cluster.lost.keys().next().copied().zip(cluster.works_since)
     }
 
-    /// `KEY` in the text stands for the key.
-    fn report(&mut self, kind: Kind, cause: &Cause, key: &[u8], text: &str) {
-        self.add(kind, cause, key, text.replacen("KEY", &quoted(key), 1));
+    /// Whether a named client still depends on a member that stays lost.
+    fn outlasts_loss(&self, problem: &Problem, now: Duration) -> bool {
+        let Some((_, since)) = self.loss().filter(|_| *problem.client != *UNNAMED) else {
+            return false;
+        };
+        let counts = match problem.kind() {
+            Kind::WatchOnLostMember | Kind::Requests | Kind::LeaseLost => true,
+            // A later one may be the next phase of a test.
+            Kind::Storm => problem.since.at < since + WITHIN / 2,
+            _ => false,
+        };
+        counts && problem.is_overdue(now, since + WITHIN)
     }
 
-    fn add(&mut self, (kind, fix): Kind, cause: &Cause, key: &[u8], text: String) {
-        let is_same = |one: &&mut Finding| {
-            (one.kind, &*one.client, &*one.stem) == (kind, self.client, stem(key))
+    fn note_silence(&mut self, now: Duration) {
+        let loss = self.loss().filter(|(_, since)| now >= *since + WITHIN);
+        let Some(((member, since), began)) = loss.zip(self.model.cluster.began) else { return };
+        self.silent.clear();
+        for (name, client) in self.model.named() {
+            let [Some(last), _, Some(oldest)] = client.requests.recent else { continue };
+            // Requests that fail at the lost member are another finding.
+            let is_known = self.reported.iter().any(|(reported, ..)| reported == name);
+            if began < oldest + REGULAR_TIME && last < since && !is_known {
+                let (client, since) = (Arc::clone(name), self.model.cluster.moment(began));
+                let problem = Problem {
+                    client,
+                    symptom: Symptom::NoRequests,
+                    key: Bytes::new(),
+                    since,
+                    is_certain: true,
+                };
+                self.silent.insert(Arc::clone(name), (member, problem));
+            }
+        }
+    }
+
+    fn add(&mut self, problem: &Problem) {
+        // A client cannot know that a restore has taken its leases.
+        let is_of_restore =
+            self.restored.is_some_and(|restored| problem.since.at < restored + REPAIR_TIME);
+        if is_of_restore && matches!(problem.kind(), Kind::KeyMissing | Kind::FormerHolder) {
+            return;
+        }
+        let (kind, stem) = (problem.kind().name(), stem(&problem.key));
+        let is_same = |found: &&mut Finding| {
+            (found.kind, &*found.client, &*found.stem) == (kind, &*problem.client, stem)
         };
         if let Some(same) = self.found.iter_mut().find(is_same) {
             same.count += 1;
         } else if self.found.len() < FINDINGS_MAX {
+            let lost = self.model.cluster.lost.values().next().copied().unwrap_or(State::Down);
+            let library = self
+                .model
+                .clients
+                .get(&problem.client)
+                .map(|client| client.library)
+                .unwrap_or_default();
+            let [first, second] = problem.hints(lost, library);
             self.found.push(Finding {
-                at: cause.at,
+                at: problem.since.at,
                 count: 1,
-                text,
+                text: problem.to_string(),
                 kind,
-                client: self.client.to_owned(),
-                key: quoted(key),
-                fault: cause.fault.as_deref().map(str::to_owned),
-                fix,
-                stem: stem(key).to_vec(),
+                client: problem.client.to_string(),
+                key: quoted(&problem.key),
+                fault: problem.since.fault.as_deref().map(str::to_owned),
+                fix: if first.is_empty() { second } else { first }.trim_end_matches('.'),
+                stem: stem.to_vec(),
             });
         }
     }

@@ -1,10 +1,9 @@
 //! Each rule, with a client that breaks it and with correct ones that differ in one step.
 
-use bytes::Bytes;
-
 use super::*;
 use crate::error::Error;
 use crate::testing::actions::method::Method;
+use crate::testing::trace::Situation;
 use crate::testing::trace::seen::{CallError, Interruption, Put, Request};
 
 /// The kinds of the findings after these steps, one second apart. See the arms below for their words.
@@ -16,7 +15,9 @@ fn found(steps: &str) -> String {
         let words: Vec<&str> = step.split(' ').collect();
         let number = |at: usize| words.get(at).map_or(0, |word| word.parse::<i64>().unwrap());
         let key = Bytes::from(words.get(1).map_or("", |key| key).to_owned());
-        let mut record = |seen: Seen| findings.record("a", now, &seen);
+        let mut record = |seen: Seen| {
+            findings.read(now, &Event::Client { name: "a".into(), member: 0, library: None, seen })
+        };
         let put = |value: i64, lease| {
             let put = Put {
                 key: key.clone(),
@@ -24,7 +25,7 @@ fn found(steps: &str) -> String {
                 lease,
                 branch: Some(true),
             };
-            Request { put: vec![put], ..Request::default() }
+            Request { put: vec![put], ranges: vec![range.clone()], ..Request::default() }
         };
         let call = |request: Arc<Request>, error: Option<Error>| {
             let error = error.map(CallError::Answer);
@@ -38,7 +39,7 @@ fn found(steps: &str) -> String {
         let swap =
             |value| Request { swap: Some(value as u32), has_comparison: true, ..put(value, 0) };
         let ended = |interruption| Seen::WatchEnded {
-            number: 0,
+            number: number(1) as u64,
             range: range.clone(),
             seen: Some(1),
             lacks: None,
@@ -57,7 +58,12 @@ fn found(steps: &str) -> String {
             "unlock" => {
                 record(call(Arc::new(Request { deleted: vec![key], ..Request::default() }), None))
             }
-            "watch" => record(Seen::Watching { number: 0, range: range.clone(), after: number(1) }),
+            "watch" => record(Seen::Watching {
+                number: number(2) as u64,
+                range: range.clone(),
+                after: number(1),
+                is_from_present: false,
+            }),
             "broken" => record(ended(Some(Interruption::Failed(Error::Stopped)))),
             "closed" => record(ended(Some(Interruption::Closed))),
             "compacted" => record(ended(Some(Interruption::Compacted))),
@@ -71,13 +77,25 @@ fn found(steps: &str) -> String {
             )),
             "refused" => record(call(Arc::new(put(0, 0)), Some(Error::InvalidAuthToken))),
             "expire" => {
-                findings.note_met(now, "expire-lease all");
-                findings.note_expiry(now, number(1));
+                let action = "expire-lease all".parse().unwrap();
+                findings.read(now, &Event::Met { action, what: String::new(), point: None });
+                findings.read(now, &Event::Expired(number(1)));
             }
-            "kill" => findings.note_fault(now, Some("kill all"), Some(None)),
+            "kill" => {
+                let action = "kill all".parse().unwrap();
+                findings.read(
+                    now,
+                    &Event::Action { number: 0, action, member: None, is_scheduled: false },
+                );
+                findings.read(now, &Event::Effect { number: 0, error: None });
+            }
             "wait" | "outage" => (0..number(1) * 2).for_each(|_| {
                 now += Duration::from_millis(500);
-                findings.note_situation(now, words[0] == "outage", &["a".into()]);
+                let (has_fault, connected) = (words[0] == "outage", vec!["a".into()]);
+                findings.read(
+                    now,
+                    &Event::Situation(Situation { has_fault, connected, ..Situation::default() }),
+                );
             }),
             other => panic!("{other}"),
         }
@@ -108,10 +126,13 @@ fn each_rule_blames_its_bug_and_no_correct_client() {
         ("refused a, refused a, refused a, refused a", "refused-token-used"),
         ("refused a, refused a, login, refused a, refused a", ""),
         ("watch 1, broken, put jobs/1 1, wait 20", "watch-abandoned"),
+        ("watch 1, broken, put jobs/1 1, conflict jobs/1 1, wait 20", "watch-abandoned"),
         ("watch 1, broken, put other 1, wait 20", ""),
         ("watch 1, closed, put jobs/1 1, wait 20", ""),
         ("watch 1, broken, put jobs/1 1, watch 9", "watch-gap"),
-        ("watch 1, compacted, watch 9, wait 3, kill, list", "watch-gap"),
+        ("list, watch 1, compacted, watch 9, wait 3, kill, list", "watch-gap"),
+        ("watch 1, compacted, put jobs/1 1, watch 9", "watch-gap"),
+        ("watch 1, compacted, watch 9", ""),
         ("watch 1, broken, put jobs/1 1, watch 1, wait 20", ""),
         ("watch 1, broken, put jobs/1 1, watch 9, list", ""),
         ("watch 1, compacted, list, watch 9", ""),
@@ -122,7 +143,7 @@ fn each_rule_blames_its_bug_and_no_correct_client() {
         ("put q/8 8, put q/9 9, put q/1 1, lost-put q/2 2, put q/3 2", "applied-twice"),
         ("put q/8 8, put q/9 9, put q/1 1, lost-put q/2 2, put q/2 2", ""),
         ("put q/1 1, put q/2 1, put q/3 1, lost-put q/1 2, put q/2 2", ""),
-        ("watch 1, kill, watch 1, closed, closed, put jobs/1 1, wait 20", ""),
+        ("watch 1, kill, watch 1 2, closed, closed 2, put jobs/1 1, wait 20", ""),
     ] {
         assert_eq!(found(steps), kind, "{}", steps.trim_start_matches(&many_locks));
     }

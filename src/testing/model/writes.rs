@@ -5,13 +5,8 @@
 
 use bytes::Bytes;
 
-use super::{Cause, Context, Kind};
-use crate::testing::trace::seen::{Seen, quoted, stem};
-
-pub(super) const TWICE: Kind = (
-    "applied-twice",
-    "A write that timed out may have been applied. Store a unique ID with it, and look for that before you repeat it",
-);
+use super::{Context, Effects, Moment, Symptom};
+use crate::testing::trace::seen::{Seen, stem};
 
 /// The values of a client count as unique after so many writes.
 const SERIES_MIN: usize = 3;
@@ -29,7 +24,7 @@ pub(super) struct Writes {
 
 #[derive(Debug, Clone)]
 struct Lost {
-    cause: Cause,
+    cause: Moment,
     key: Bytes,
     value: u32,
     swap: Option<u32>,
@@ -40,7 +35,7 @@ struct Lost {
 }
 
 impl Writes {
-    pub(super) fn record(&mut self, context: &mut Context<'_>, seen: &Seen) {
+    pub(super) fn record(&mut self, context: Context<'_>, seen: &Seen, effects: &mut Effects<'_>) {
         let Seen::Wrote { ref request, succeeded, is_lost, .. } = *seen else { return };
         if let Some(lost) =
             self.lost.as_mut().filter(|lost| lost.swap.is_some() && lost.swap == request.swap)
@@ -59,15 +54,10 @@ impl Writes {
         if let Some(lost) = self.lost.take_if(|lost| is_similar(&lost.key)) {
             let (has_key, has_value) = (put.key == lost.key, value == Some(lost.value));
             if lost.is_repeated && has_key && !has_value && request.swap.is_some() {
-                let text = "sent a transaction on KEY again after its response was lost, took the failed comparison \
-                            for a conflict, and changed the key once more";
-                context.report(TWICE, &lost.cause, &put.key, text);
+                effects.report(context.problem(&lost.cause, &put.key, Symptom::SwappedTwice));
             } else if lost.is_unique && has_value && !has_key {
-                let text = format!(
-                    "wrote the value of KEY also to {}, after the response was lost",
-                    quoted(&put.key)
-                );
-                context.report(TWICE, &lost.cause, &lost.key, &text);
+                let symptom = Symptom::WroteTwice { second: Bytes::copy_from_slice(&put.key) };
+                effects.report(context.problem(&lost.cause, &lost.key, symptom));
             }
         }
         let key = Bytes::copy_from_slice(&put.key);
@@ -76,7 +66,7 @@ impl Writes {
         self.has_copies |= last.is_some_and(|(key, last)| *key != put.key && *last == value);
         if let Some(value) = value.filter(|_| is_lost) {
             let is_unique = self.similar >= SERIES_MIN && !self.has_copies;
-            let (cause, key, swap) = (context.cause(), key.clone(), request.swap);
+            let (cause, key, swap) = (context.moment(), key.clone(), request.swap);
             self.lost = Some(Lost { cause, key, value, swap, is_unique, is_repeated: false });
         }
         self.last = Some((key, value));

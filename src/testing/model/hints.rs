@@ -1,6 +1,6 @@
-//! The usual fix for each symptom, in the terms of the client's library.
+//! The hint for each symptom, in the terms of the client's library.
 
-use super::{Problem, Symptom};
+use super::symptom::{Gap, Problem, Symptom};
 use crate::testing::state::State;
 use crate::testing::trace::seen::{Interruption, Library};
 
@@ -12,22 +12,38 @@ const WATCH_AGAIN: &str =
     "When a watch ends, read the keys again, and watch from the revision of that read.";
 const BACK_OFF: &str =
     "Wait between two attempts. After a compaction, read the keys again before you watch.";
-const NEW_LEASE: &str = "When a lease has expired, grant a new one, and write its keys again.";
+const RESUME: &str = "Resume after the revision of the last event, not after that of a header. After a compaction, read the keys again.";
+const READ_AFTER_COMPACTION: &str =
+    "After a compaction, read the keys again, and watch from the revision of that read.";
+const READ_AFTER_RESTORE: &str = "Read the keys again when a response has a lower revision than an earlier one, or restore with --bump-revision and --mark-compacted.";
+const NEW_LEASE: &str = "When a lease is not found or a renewal has the TTL 0, grant a new lease and write its keys again.";
+const COMPARE_LOCK: &str = "Compare the lock's key in the transaction of each write.";
+const STOP_WORK: &str =
+    "Stop the work when no renewal has succeeded for a TTL, or one has the TTL 0.";
+pub(crate) const LOG_IN: &str =
+    "After \"invalid auth token\", log in again and repeat the request.";
+const UNIQUE_ID: &str = "A write that timed out may have been applied. Store a unique ID with it, and look for that before you repeat it.";
 
 impl Problem {
-    /// One or two sentences, the more important one first. `lost` is the state of the lost member.
-    pub(crate) fn fix(&self, lost: State) -> [&'static str; 2] {
-        let notice = notice(lost, self.library);
+    /// One or two hints, the more important one first. Either can be empty. `lost` is the state of the lost member.
+    pub(crate) fn hints(&self, lost: State, library: Library) -> [&'static str; 2] {
+        let notice = notice(lost, library);
         match &self.symptom {
-            Symptom::WatchStays { .. } => [notice, WATCH_AGAIN],
-            Symptom::WatchEnded { why: Interruption::Closed, .. } => [ALL_ENDPOINTS, WATCH_AGAIN],
-            Symptom::WatchEnded { .. } | Symptom::WatchGap { .. } => [WATCH_AGAIN, ""],
+            Symptom::WatchOnLostMember(_) => [notice, WATCH_AGAIN],
+            Symptom::WatchEnded(_, Interruption::Closed) => [WATCH_AGAIN, ALL_ENDPOINTS],
+            Symptom::WatchEnded(..) => [WATCH_AGAIN, ""],
+            Symptom::WatchGap { gap: Gap::Restored, .. } => [READ_AFTER_RESTORE, ""],
+            Symptom::WatchGap { .. } => [RESUME, ""],
+            Symptom::CompactedWatch => [READ_AFTER_COMPACTION, ""],
             Symptom::Requests { .. } => [RETRY, notice],
-            Symptom::LeaseLost { .. } => {
-                [notice, "Repeat a renewal that fails, at another member."]
-            }
-            Symptom::LeaseNotReplaced { .. } => [NEW_LEASE, ""],
+            Symptom::NoRequests => [ALL_ENDPOINTS, notice],
             Symptom::Storm { .. } => [BACK_OFF, ""],
+            Symptom::RefusedToken => [LOG_IN, ""],
+            Symptom::LeaseLost(_) => [notice, "Repeat a renewal that fails, at another member."],
+            Symptom::KeyMissing { .. } | Symptom::DeadLeaseUsed { .. } => [NEW_LEASE, notice],
+            Symptom::WroteWithoutLock { .. } => [COMPARE_LOCK, ""],
+            Symptom::TwoHolders { .. } => [STOP_WORK, COMPARE_LOCK],
+            Symptom::SwappedTwice | Symptom::WroteTwice { .. } => [UNIQUE_ID, ""],
         }
     }
 }

@@ -1,0 +1,291 @@
+//! Runs the scenarios: chooses their members, and repeats those whose failure a busy machine could explain.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt as _, stream};
+use tokio::sync::watch;
+
+use super::attempt::Attempt;
+use super::scenario::{Fault, MEMBERS, Scenario};
+use super::summary::{Outcome, Summary};
+use super::verdict::{Cause, Verdict};
+use super::{Exit, Failover, Service};
+use crate::os::task;
+use crate::testing::cluster::Cluster;
+use crate::testing::error::Error;
+use crate::testing::model::Model;
+use crate::testing::text::{Layout, Line};
+use crate::testing::trace::Usual;
+
+/// If a scenario is for one member, the service is started at most so often until it uses that member.
+const STARTS_MAX: usize = 10;
+/// The time between SIGTERM and SIGKILL. After an interruption, the reports must be written before kvorum is killed.
+const GRACE: Duration = Duration::from_secs(10);
+const GRACE_IF_INTERRUPTED: Duration = Duration::from_secs(3);
+
+/// A [`Failover`] in progress. `prepare` returns a service that has not started.
+struct Runner<'a, P> {
+    settings: &'a Failover,
+    prepare: P,
+    usual: RefCell<Usual>,
+    program: RefCell<String>,
+    is_interrupted: watch::Receiver<bool>,
+}
+
+impl Failover {
+    /// Runs all scenarios. Those that have not ended when it `is_interrupted` are undecided.
+    ///
+    /// # Errors
+    /// [`Error::Untested`] if the service does not work without faults; those of a cluster that does not start.
+    pub async fn run<S: Service>(
+        &self,
+        prepare: impl AsyncFn(&Arc<Cluster>) -> Result<S, Error>,
+        is_interrupted: watch::Receiver<bool>,
+    ) -> Result<Summary, Error> {
+        let (began, (usual, program)) = (Instant::now(), Default::default());
+        let runner = &Runner { settings: self, prepare, usual, program, is_interrupted };
+        let usual = Box::pin(runner.survey()).await?;
+        let scenarios = usual
+            .as_ref()
+            .map_or_else(|| Ok(self.scenarios.clone()), |usual| self.useful(usual))?;
+        runner.usual.replace(usual.unwrap_or_default());
+        let outcomes = stream::iter((1..).zip(&scenarios)).map(|(number, scenario)| {
+            let title =
+                format!("scenario {number} of {}: {}", scenarios.len(), scenario.fault.texts().1);
+            runner.say(Line::new(Layout::Progress, title));
+            Box::pin(runner.scenario(*scenario, false))
+        });
+        let mut outcomes: Vec<_> = outcomes.buffer_unordered(self.parallel).collect().await;
+        outcomes.sort_by_key(|outcome| outcome.scenario);
+        Box::pin(runner.confirm(&mut outcomes)).await;
+        let (command, repeat) = Default::default();
+        Ok(Summary {
+            outcomes,
+            program: runner.program.take(),
+            within: self.within,
+            length: began.elapsed(),
+            command,
+            repeat,
+        })
+    }
+
+    /// The scenarios that test something of this service.
+    fn useful(&self, usual: &Usual) -> Result<Vec<Scenario>, Error> {
+        let mut useful = Vec::new();
+        for scenario in &self.scenarios {
+            match scenario.fault.pointless(usual) {
+                Some(reason) => (self.say)(Line::caution(
+                    "note",
+                    format!("{} is left out, because {reason}", scenario.name),
+                )),
+                None => useful.push(*scenario),
+            }
+        }
+        if useful.is_empty() {
+            Err(Error::Untested("no scenario is left; choose other --faults".to_owned()))
+        } else {
+            Ok(useful)
+        }
+    }
+}
+
+impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
+    fn say(&self, line: Line) {
+        if !*self.is_interrupted.borrow() {
+            (self.settings.say)(line);
+        }
+    }
+
+    /// `None` after an interruption.
+    async fn unless_interrupted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut is_interrupted = self.is_interrupted.clone();
+        tokio::select! {
+            biased;
+            Ok(_) = is_interrupted.wait_for(|is_interrupted| *is_interrupted) => None,
+            done = Box::pin(work) => Some(done),
+        }
+    }
+
+    async fn start(&self) -> Result<(Arc<Cluster>, S), Error> {
+        let cluster = Arc::new(self.settings.builder.clone().start().await?);
+        self.program.replace(cluster.program().to_owned());
+        let service = (self.prepare)(&cluster).await?;
+        Ok((cluster, service))
+    }
+
+    /// Returns the end of the service's output.
+    async fn stop(&self, cluster: Arc<Cluster>, service: S) -> String {
+        // The clean-up of the service must not wait for a member that hangs. After an error, it is killed in time.
+        let _ = cluster.heal().await;
+        let grace = if *self.is_interrupted.borrow() { GRACE_IF_INTERRUPTED } else { GRACE };
+        let output = service.stop(grace).await;
+        // Its end takes time, in which other scenarios must go on.
+        let _ = task::spawn_blocking(move || drop(cluster)).await;
+        output
+    }
+
+    /// Runs the service without faults. `None` after an interruption.
+    async fn survey(&self) -> Result<Option<Usual>, Error> {
+        self.say(Line::prose("starting the service without faults"));
+        let (cluster, service) = self.start().await?;
+        let usual = self
+            .unless_interrupted(
+                Attempt::new(self.settings, &cluster, &service, Usual::default()).survey(),
+            )
+            .await;
+        let exit = Exit { code: service.exit_code(), output: self.stop(cluster, service).await };
+        usual.transpose().map_err(|error| {
+            let output: String = exit.output.lines().map(|line| format!("\n| {line}")).collect();
+            Error::Untested(exit.cannot_run("the service").unwrap_or(format!("{error}{output}")))
+        })
+    }
+
+    async fn scenario(&self, scenario: Scenario, is_careful: bool) -> Outcome {
+        let outcome = match scenario.member {
+            Some(member) => self.lose_member(scenario, member, is_careful).await,
+            None => self.lose_used_members(scenario, is_careful).await,
+        };
+        self.say(outcome.progress());
+        outcome
+    }
+
+    /// Starts the service until it needs this member as much as any other.
+    async fn lose_member(&self, scenario: Scenario, member: usize, is_careful: bool) -> Outcome {
+        let mut starts = 0;
+        loop {
+            starts += 1;
+            let choose = |model: &Model| {
+                let need = |member| model.uses(member).pop_last();
+                let is_needed = Some(need(member)) == (0..MEMBERS).map(need).max();
+                (is_needed || model.process.is_operator || starts >= STARTS_MAX).then_some(member)
+            };
+            if let Some(outcome) = self.attempt(scenario, is_careful, choose).await {
+                return outcome;
+            }
+            self.say(Line::new(
+                Layout::Progress,
+                format!("{}: the service uses another member, so it starts again", scenario.name),
+            ));
+        }
+    }
+
+    /// Runs the scenario until each use of a member was lost once. Returns the first that has not passed, or the slowest.
+    async fn lose_used_members(&self, scenario: Scenario, is_careful: bool) -> Outcome {
+        let is_of_member = matches!(scenario.fault, Fault::Kill | Fault::Pause | Fault::Isolate);
+        let attempts = if is_of_member && !self.usual.borrow().is_operator { MEMBERS } else { 1 };
+        let (mut lost, mut slowest) =
+            (BTreeSet::new(), Outcome::of(scenario, Verdict::Interrupted));
+        for _ in 0..attempts {
+            let mut is_complete = true;
+            let choose = |model: &Model| {
+                let member = model.most_needed(&lost).unwrap_or_default();
+                lost.extend(model.uses(member));
+                is_complete = model.most_needed(&lost).is_none();
+                Some(member)
+            };
+            match self.attempt(scenario, is_careful, choose).await {
+                Some(outcome) if !matches!(outcome.verdict, Verdict::Passed(..)) => return outcome,
+                Some(outcome) if outcome.verdict.time() > slowest.verdict.time() => {
+                    slowest = outcome
+                }
+                _ => {}
+            }
+            if is_complete {
+                break;
+            }
+        }
+        slowest
+    }
+
+    /// Repeats the scenarios that could not be tested, and the failures that are not [sure](Cause::is_sure), until their
+    /// cause has occurred twice in a row.
+    async fn confirm(&self, outcomes: &mut [Outcome]) {
+        let mut confirmed: Vec<Cause> = Vec::new();
+        for outcome in outcomes {
+            if matches!(outcome.verdict, Verdict::Untested(_)) {
+                self.repeat(outcome).await;
+            }
+            let is_doubtful = |cause: &Cause| {
+                !cause.is_sure() && !confirmed.iter().any(|other| other.is_like(cause))
+            };
+            if outcome.verdict.cause().is_some_and(is_doubtful) {
+                self.repeat(outcome).await;
+                confirmed.extend(outcome.verdict.cause().cloned());
+            }
+        }
+    }
+
+    async fn repeat(&self, outcome: &mut Outcome) {
+        if *self.is_interrupted.borrow() {
+            return;
+        }
+        self.say(Line::prose(format!("{}: repeating it", outcome.scenario.name)));
+        // The machine may be slower now than at the first start.
+        if let Verdict::Failed(Cause::NotReady(_)) = outcome.verdict {
+            let start = Box::pin(self.survey())
+                .await
+                .ok()
+                .flatten()
+                .map_or(self.settings.start_max, |now| now.start);
+            self.usual
+                .replace_with(|usual| Usual { start: start.max(usual.start), ..usual.clone() });
+        }
+        let again = Box::pin(self.scenario(outcome.scenario, true)).await;
+        let is_replaced = match (&outcome.verdict, &again.verdict) {
+            (_, Verdict::Interrupted) => false,
+            // The requests that had stopped were not those of its start.
+            (Verdict::Failed(Cause::Silent), Verdict::Passed(_, checked)) => !checked.has_routines,
+            _ => true,
+        };
+        if is_replaced {
+            let earlier = outcome
+                .verdict
+                .cause()
+                .filter(|_| !matches!(again.verdict, Verdict::Untested(_)))
+                .cloned();
+            *outcome = Outcome { earlier, ..again };
+        }
+    }
+
+    /// `None` if `choose` returns no member.
+    async fn attempt(
+        &self,
+        scenario: Scenario,
+        is_careful: bool,
+        choose: impl FnOnce(&Model) -> Option<usize>,
+    ) -> Option<Outcome> {
+        if *self.is_interrupted.borrow() {
+            return Some(Outcome::of(scenario, Verdict::Interrupted));
+        }
+        let (cluster, service) = match self.start().await {
+            Ok(started) => started,
+            // The verdicts of the other scenarios still count.
+            Err(error) => {
+                return Some(Outcome::of(
+                    scenario,
+                    Verdict::Untested(format!("the cluster did not start: {error}")),
+                ));
+            }
+        };
+        let attempt = Attempt::new(self.settings, &cluster, &service, self.usual.borrow().clone());
+        let verdict =
+            self.unless_interrupted(attempt.run(scenario.fault, is_careful, choose)).await;
+        let verdict =
+            cluster.failure().map_or(verdict.unwrap_or(Ok(Some(Verdict::Interrupted))), Err);
+        let verdict = verdict.unwrap_or_else(|error| Some(Verdict::Untested(error.to_string())));
+        let (judge, timeline) = (attempt.judge, cluster.report());
+        let failed_requests = judge.reader().failed_requests;
+        let library = judge.reader().library();
+        let output = self.stop(cluster, service).await;
+        Some(Outcome {
+            failed_requests,
+            library,
+            output,
+            timeline,
+            ..Outcome::of(scenario, verdict?)
+        })
+    }
+}

@@ -1,0 +1,38 @@
+//! Finds the end of a service's start, which can be long after its first request. This module has no clock.
+
+use std::collections::HashSet;
+use std::mem::{Discriminant, discriminant};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::testing::actions::method::Method;
+use crate::testing::model::{Change, Holding, Model};
+use crate::testing::trace::Event;
+use crate::testing::trace::seen::{CallError, Seen};
+
+#[derive(Default)]
+pub(super) struct Start {
+    taken: HashSet<(Arc<str>, Discriminant<Holding>)>,
+    /// When an instance last took its first watch, lease or lock.
+    pub(super) grown: Duration,
+    /// When a read last timed out. Without a fault, a busy machine has then kept the service from its usual work.
+    pub(super) hindered: Duration,
+}
+
+impl Start {
+    pub(super) fn read(&mut self, now: Duration, event: &Event, model: &Model) {
+        let Some((_, seen)) = model.process.own(event) else { return };
+        if let Seen::Call { request, error: Some(CallError::GaveUp), .. } = seen
+            && request.method == Method::Range
+        {
+            self.hindered = now;
+        }
+        for (client, change) in &model.changes {
+            if let Change::Began(holding) = change
+                && self.taken.insert((Arc::clone(client), discriminant(holding)))
+            {
+                self.grown = now;
+            }
+        }
+    }
+}
