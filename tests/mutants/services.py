@@ -1,6 +1,11 @@
 """Four correct services, from which one line of error handling can be removed by name.
 
 ETCD_ENDPOINTS=http://127.0.0.1:2379,... python3 services.py cache --without resume-revision
+
+Unit tests judge the files in traces/. To record one, run the service under `kvorum failover --within 10s
+--endpoints-variable ETCD_ENDPOINTS --save-traces DIRECTORY`, the election also with `--clients a,b`.
+`retry` and `forget-deleted` need a --probe that compares the keys. `pause` matters only during a fault,
+which `failover` does not judge.
 """
 
 import argparse
