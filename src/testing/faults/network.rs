@@ -184,17 +184,23 @@ impl Network {
 }
 
 /// One direction of a connection.
+#[derive(Clone)]
 struct Way {
     ends: Ends,
     rules: watch::Receiver<Rules>,
 }
 
+#[derive(Clone)]
 enum Ends {
     Members { from: usize, to: usize },
     Client(Arc<str>),
 }
 
 impl Way {
+    fn is_cut_between_members(&self) -> bool {
+        matches!(self.ends, Ends::Members { from, to } if self.rules.borrow().cuts.contains(&(from, to)))
+    }
+
     /// Waits until something that was sent at `sent` arrives.
     async fn pass(&mut self, sent: Instant) {
         loop {
@@ -237,9 +243,10 @@ async fn relay(near: impl Io + 'static, far: Box<dyn Io>, out: Way, back: Way, g
 }
 
 /// Carries bytes in one direction until the sender has closed the connection and everything has
-/// arrived, or the receiver is gone.
+/// arrived, or the receiver is gone. If a member closes it during a cut, the bytes that wait are lost.
 async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, mut way: Way) {
     let (sender, mut chunks) = mpsc::channel(CHUNKS_MAX);
+    let mut way_of_end = way.clone();
     let read = async move {
         loop {
             let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
@@ -247,6 +254,10 @@ async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin
             if is_over || sender.send((Instant::now(), chunk)).await.is_err() {
                 break;
             }
+        }
+        if way_of_end.is_cut_between_members() {
+            while way_of_end.is_cut_between_members() && way_of_end.rules.changed().await.is_ok() {}
+            return;
         }
         // The other future ends when it has written everything.
         drop(sender);
@@ -267,6 +278,7 @@ async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin
         let _ = to.shutdown().await;
     };
     tokio::select! {
+        biased;
         () = read => {}
         () = write => {}
     }
@@ -312,6 +324,18 @@ mod tests {
 
         network.change(|rules| *rules = Rules::default());
         assert_eq!(timeout(PATIENCE, far.read_u8()).await.unwrap().unwrap(), b'2');
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_was_given_up_during_a_cut_delivers_nothing() {
+        let network = Network::new();
+        let (mut near, mut far) = connection(&network, &Gate::default()).await;
+        network.change(|rules| rules.cuts.insert((0, 1)));
+        near.write_all(b"1").await.unwrap();
+        drop(near);
+        timeout(SILENCE, far.read_u8()).await.unwrap_err();
+        network.change(|rules| *rules = Rules::default());
+        assert_eq!(timeout(PATIENCE, far.read(&mut [0])).await.unwrap().unwrap(), 0);
     }
 
     #[tokio::test]
