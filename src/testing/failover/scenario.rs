@@ -8,7 +8,7 @@ use crate::pb::etcdserverpb::RangeRequest;
 use crate::testing::actions::{Action, Target};
 use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
-use crate::testing::schedule::select;
+use crate::testing::schedule::{select, words};
 use crate::testing::trace::{Event, Usual};
 
 /// The number of members.
@@ -103,10 +103,11 @@ impl Scenario {
                 .find(|first| first.fault == fault)
                 .is_some_and(|first| names.contains(first.name))
         };
-        let is_named = |name: &str| list.to_lowercase().contains(name);
+        let words = words(list);
+        let is_named = |name: &str| words.iter().any(|word| word.trim_start_matches('+') == name);
         let runs = |&Scenario { fault, member, name }: &Scenario| match member {
             // Few services survive a restore, so not even `all` has it.
-            _ if fault == Fault::Restore => is_named(fault.texts().0),
+            _ if fault == Fault::Restore => is_named(fault.texts().0) || is_named(name),
             // The first scenario of a group loses each member that matters, so it stands for the whole group.
             None => is_whole(fault) || is_named(name),
             Some(_) => !is_whole(fault) && (has_first(fault) || is_named(name)),

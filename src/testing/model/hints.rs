@@ -19,7 +19,7 @@ const READ_AFTER_RESTORE: &str = "Read the keys again when a response has a lowe
 const NEW_LEASE: &str = "When a lease is not found or a renewal has the TTL 0, grant a new lease and write its keys again.";
 const COMPARE_LOCK: &str = "Compare the lock's key in the transaction of each write.";
 const STOP_WORK: &str =
-    "Stop the work when no renewal has succeeded for a TTL, or one has the TTL 0.";
+    "Stop the work when no renewal has succeeded for a TTL, or a renewal returns the TTL 0.";
 pub(crate) const LOG_IN: &str =
     "After \"invalid auth token\", log in again and repeat the request.";
 const UNIQUE_ID: &str = "A write that timed out may have been applied. Store a unique ID with it, and look for that before you repeat it.";

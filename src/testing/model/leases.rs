@@ -3,7 +3,7 @@
 //! A lease with a short TTL can end before a correct client has noticed a fault and connected again. Then the client
 //! must only write its keys again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,6 +34,8 @@ pub(crate) struct Leases {
     ended: BTreeMap<i64, Ended>,
     /// The ended leases whose registered keys nobody has written since.
     missing: Vec<Missing>,
+    /// The stems of these keys and of their locks, so that other puts need no search.
+    missing_stems: BTreeSet<Bytes>,
     last_grant: Duration,
     lost: Option<Problem>,
     repaired: Duration,
@@ -158,15 +160,18 @@ impl Leases {
     fn hand_over(&mut self, context: Context<'_>, put: &Put) {
         self.detach(&put.key);
         let name = lock_name(&put.key, put.lease);
-        self.take_missing(context, |key, id| key.starts_with(name) && lock_name(key, id) == name);
+        self.take_missing(context, name, |key, id| {
+            key.starts_with(name) && lock_name(key, id) == name
+        });
     }
 
     fn put(&mut self, context: Context<'_>, name: &[u8], id: i64, is_by_holder: bool) {
         // A key with an ID in its name comes back under a similar one.
         let earlier =
-            self.detach(name).or_else(|| self.take_missing(context, |key, _| key == name));
-        let earlier = earlier
-            .or_else(|| self.take_missing(context, |key, _| id != 0 && stem(key) == stem(name)));
+            self.detach(name).or_else(|| self.take_missing(context, name, |key, _| key == name));
+        let earlier = earlier.or_else(|| {
+            self.take_missing(context, name, |key, _| id != 0 && stem(key) == stem(name))
+        });
         let Some(lease) = self.live.get_mut(&id) else { return };
         let is_usual = context
             .usual
@@ -191,12 +196,14 @@ impl Leases {
         Some((key.created, lease.is_kept))
     }
 
-    /// The same for the first missing key that matches, given with the ID of its lease.
+    /// The same for the first missing key that matches, given with the ID of its lease. It has the stem of `like`.
     fn take_missing(
         &mut self,
         context: Context<'_>,
+        like: &[u8],
         matches: impl Fn(&[u8], i64) -> bool,
     ) -> Option<(Duration, bool)> {
+        self.missing_stems.get(stem(like))?;
         let (key, is_given_up) =
             self.missing.iter_mut().find_map(|Missing { id, lease, is_given_up, .. }| {
                 Some((
@@ -204,7 +211,7 @@ impl Leases {
                     *is_given_up,
                 ))
             })?;
-        self.missing.retain(|missing| !missing.lease.keys.is_empty());
+        self.retain_missing(|missing| !missing.lease.keys.is_empty());
         if is_given_up {
             // A client may do that all the time, for example with one lease for each job.
             return Some((context.now, true));
@@ -256,6 +263,7 @@ impl Leases {
         let is_certain =
             is_hit && lease.is_renewed && !lease.had_lock && self.last_grant <= lease.at;
         if self.missing.len() < ENDED_MAX {
+            self.missing_stems.extend(stems(id, &lease));
             self.missing.push(Missing {
                 id,
                 lease,
@@ -263,6 +271,15 @@ impl Leases {
                 is_given_up,
                 is_certain,
             });
+        }
+    }
+
+    fn retain_missing(&mut self, keeps: impl Fn(&Missing) -> bool) {
+        let before = self.missing.len();
+        self.missing.retain(keeps);
+        if self.missing.len() < before {
+            self.missing_stems =
+                self.missing.iter().flat_map(|it| stems(it.id, &it.lease)).collect();
         }
     }
 
@@ -326,7 +343,7 @@ impl Leases {
 
     pub(super) fn forget_faults(&mut self) {
         self.lost = None;
-        self.missing.retain(|missing| missing.is_certain && !missing.is_given_up);
+        self.retain_missing(|missing| missing.is_certain && !missing.is_given_up);
     }
 
     fn kept(&self) -> impl Iterator<Item = &Lease> {
@@ -372,4 +389,10 @@ impl Lease {
         let needed = if is_silent { AFTER_SILENCE } else { AFTER_BREAK };
         Some(context.now.saturating_sub(since.max(self.at))).filter(|time| *time >= needed)
     }
+}
+
+fn stems(id: i64, lease: &Lease) -> impl Iterator<Item = Bytes> {
+    lease.keys.iter().flat_map(move |Key { name, .. }| {
+        [stem(name), stem(lock_name(name, id))].map(|stem| name.slice(..stem.len()))
+    })
 }

@@ -251,9 +251,7 @@ pub(crate) fn select(
     table: &[(&'static str, &'static str)],
     mut selected: BTreeSet<&'static str>,
 ) -> Result<BTreeSet<&'static str>, Error> {
-    let text = text.to_lowercase();
-    let words = text.split(|char: char| char.is_whitespace() || ",\"'\u{feff}".contains(char));
-    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    let words = words(text);
     if words.is_empty() || words.iter().any(|word| !word.starts_with(['+', '-'])) {
         selected.clear();
     }
@@ -272,6 +270,12 @@ pub(crate) fn select(
         true => Err(Error::Invalid("no kind of faults is left; name one".to_owned())),
         false => Ok(selected),
     }
+}
+
+/// The names in a list for [`select`], with their signs.
+pub(crate) fn words(text: &str) -> Vec<String> {
+    let words = text.split(|char: char| char.is_whitespace() || ",\"'\u{feff}".contains(char));
+    words.filter(|word| !word.is_empty()).map(str::to_lowercase).collect()
 }
 
 /// Chooses one fault after the other.

@@ -33,7 +33,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 pub use self::mix::Faults;
-pub(super) use self::mix::select;
+pub(super) use self::mix::{select, words};
 #[doc(hidden)]
 pub use self::replay::RecordedStep;
 use crate::config::{closest, parse_duration};

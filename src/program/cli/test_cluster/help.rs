@@ -178,7 +178,7 @@ pub(super) fn of(mode: Mode) -> String {
              The exit code is 1 if the service does not recover, and 125 if it could not be judged.",
             &[OF_FAILOVER],
             format!(
-                "Scenarios (a group runs its first; restore runs only if you name it):\n{}",
+                "Scenarios (a group selects its first scenario; restore runs only if named):\n{}",
                 groups(&Scenario::names())
             ),
         ),
