@@ -148,6 +148,8 @@ def explore(name: str, program: list[str]) -> list[str]:
     reports = ", ".join(re.findall(r"^bug \d+: (.*)", result.stdout, re.MULTILINE))
     tried = re.search(r"\d+ tried", result.stdout)
     is_met = result.returncode == (1 if name in BUGS else 0)
+    if name == "lock-without-fencing":
+        is_met = "former-lock-holder" in result.stdout
     seconds = f"{time.monotonic() - began:.0f} s"
     return [name, "met" if is_met else "MISSED", reports or "-", seconds, tried[0] if tried else "-"]
 

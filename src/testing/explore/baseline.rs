@@ -1,7 +1,6 @@
 //! What the clean runs have in common, and how the data and the answer of another run differ. This module has no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use super::calls::Call;
 use super::crash::crashes;
@@ -10,12 +9,10 @@ use super::mask::{Mask, numbers, without_numbers};
 use super::output::is_changed;
 use super::plan::Fault;
 use super::trial::{Met, Trial};
-use crate::testing::trace::seen::{contains, overlap};
+use crate::testing::trace::seen::overlap;
 
 /// Clean runs differ too much if another one lacks this part of the writes of one, or has so many times fewer.
 const DIFFERENT_PART: usize = 3;
-/// A shorter delay is within the usual variation of the length of a run.
-const LOST_MIN: Duration = Duration::from_millis(500);
 /// So many of the last lines tell how a run has ended.
 const ENDING_LINES: usize = 3;
 /// The most lines or calls that are compared with each of the others.
@@ -48,6 +45,16 @@ impl Baseline {
             let facts = run.data.iter().chain([&run.written, &run.leased]);
             run.calls.iter().map(|call| &call.key[..]).chain(facts.flat_map(Facts::names))
         }));
+    }
+
+    /// Whether another run without faults has all that these have in common. Otherwise it would hide a part of the result.
+    pub(super) fn agrees_with(&self, run: &Trial) -> bool {
+        let has_answer = self.answer.as_ref().is_none_or(|usual| usual.is_subset(&run.answer()));
+        let crashes = crashes(run.code, run.output.text());
+        has_answer
+            && crashes.iter().all(|crash| self.crashes.contains(&crash.place))
+            && self.differences(run, |run| run.data.as_ref()).is_empty()
+            && self.differences(run, |run| Some(&run.written)).is_empty()
     }
 
     /// Says how the runs differ, and whether that is too much for a comparison.
@@ -115,12 +122,9 @@ impl Baseline {
 
     /// Whether the run has taken its usual time, although the fault has held a request up. Such a test works until a
     /// timer ends it, so it has done less.
-    fn is_timed(&self, run: &Trial, Met { call, later }: Met<'_>) -> bool {
-        let failures =
-            later.iter().filter(|one| one.is_like(call)).take_while(|one| one.error.is_some());
-        let lost = failures.last().unwrap_or(call).ended.saturating_sub(call.sent);
-        lost >= LOST_MIN
-            && self.runs.iter().take(1).any(|clean| clean.length.abs_diff(run.length) < lost / 2)
+    fn is_timed(&self, run: &Trial, met: Met<'_>) -> bool {
+        let both = met.delay().zip(self.runs.first());
+        both.is_some_and(|(lost, clean)| clean.length.abs_diff(run.length) < lost / 2)
     }
 
     /// A line of the answer that has changed, or else one that is missing after the fault of a read or a watch.
@@ -189,7 +193,7 @@ impl Baseline {
     }
 
     /// Whether the client has gone on with its usual writes after this one had failed, and has then looked for its key.
-    fn has_gone_on(&self, call: &Call, later: &[Call]) -> bool {
+    pub(super) fn has_gone_on(&self, call: &Call, later: &[Call]) -> bool {
         let is_usual = |one: &Call| {
             let mut clean = self.runs.iter().take(1).flat_map(|run| &run.calls);
             one.value.is_some() && one.error.is_none() && clean.any(|usual| usual.is_like(one))
@@ -219,10 +223,7 @@ impl Baseline {
         all.extend(leased.map(|difference| Difference { extra: String::new(), ..difference }));
         // A program that fails may record that. So its data must be doubled, or it must have looked at the data.
         let is_read = |one: &Difference| {
-            let calls = later
-                .iter()
-                .rev()
-                .filter(|it| it.ranges.iter().any(|range| contains(range, &one.key)));
+            let calls = later.iter().rev().filter(|it| it.has_key(&one.key));
             calls.take_while(|it| it.value.is_none()).any(|it| !it.is_write)
         };
         all.retain(|one| {

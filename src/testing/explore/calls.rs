@@ -11,7 +11,9 @@ use super::data::{FIELDS_MAX, Facts};
 use crate::error::Error;
 use crate::testing::actions::method::Method;
 
-use crate::testing::trace::seen::{CallError, Interruption, Range, Request, Seen, overlap, quoted};
+use crate::testing::trace::seen::{
+    CallError, Interruption, Range, Request, Seen, contains, overlap, quoted,
+};
 
 /// The list ends after so many calls, or so many bytes of keys and values.
 pub(super) const CALLS_MAX: usize = 50_000;
@@ -31,6 +33,8 @@ pub(super) struct Calls {
     pub(super) leased: Facts,
     /// Whether JSON values are split into their fields.
     pub(super) has_fields: bool,
+    /// The leases with which keys were put.
+    pub(super) used_leases: BTreeSet<i64>,
 
     bytes: usize,
     /// The calls in progress, by their numbers, with their clients and their beginnings.
@@ -154,9 +158,11 @@ impl Calls {
                 for put in request.put.iter().filter(|put| put.branch == Some(succeeded)) {
                     let facts = if put.lease == 0 { &mut self.written } else { &mut self.leased };
                     facts.add(&put.key, &put.value, self.has_fields);
+                    self.used_leases.insert(put.lease);
                 }
             }
             Seen::Granted { lease, ttl } => drop(self.leases.insert(lease, ttl)),
+            Seen::Locked { lease, .. } => drop(self.used_leases.insert(lease)),
             Seen::Revoked(lease) => drop(self.leases.remove(&lease)),
             Seen::Watching { number, ref range, .. } => {
                 self.watchers.insert(number, range.clone());
@@ -182,6 +188,20 @@ impl Call {
         self.is_write
             && self.value.is_none()
             && !matches!(self.method, Some(Method::LeaseGrant | Method::Proclaim))
+    }
+
+    /// Whether its client knows that it has put a value.
+    pub(super) fn has_put(&self) -> bool {
+        self.value.is_some() && self.error.is_none() && !self.has_failed_comparison
+    }
+
+    /// Whether its client has learned the state of its keys.
+    pub(super) fn has_read(&self) -> bool {
+        self.error.is_none() && (!self.is_write || self.has_failed_comparison)
+    }
+
+    pub(super) fn has_key(&self, key: &Bytes) -> bool {
+        self.ranges.iter().any(|range| contains(range, key))
     }
 
     /// Whether it is the same request of the same client.

@@ -44,6 +44,8 @@ pub(super) struct Difference {
     pub(super) name: String,
     pub(super) is_of_keys: bool,
     pub(super) change: Change,
+    /// Whether a number has become another number, or a value contains that of the clean runs.
+    pub(super) is_step: bool,
     /// The values, or else the keys, that only the clean runs have, and only the other one.
     pub(super) missing: String,
     pub(super) extra: String,
@@ -171,9 +173,10 @@ pub(super) fn differences(mask: &Mask, clean: &[&Facts], other: &Facts) -> Vec<D
         let listed = |keys: &[Bytes]| some(keys.iter().map(|key| shown(key)));
         let named =
             |values: &[(&str, _)]| some(values.iter().map(|(value, _)| (*value).to_owned()));
+        let is_step =
+            extra.iter().take(NAMED_MAX).any(|(new, _)| first.keys().any(|old| is_step(old, new)));
         let (change, missing, extra) = match field {
             Some(_) => {
-                let number = |value: &str| value.trim_matches('"').parse::<f64>().ok();
                 let is_higher = |value| {
                     first.keys().all(|old| number(old).is_some_and(|old| Some(old) < number(value)))
                 };
@@ -205,7 +208,16 @@ pub(super) fn differences(mask: &Mask, clean: &[&Facts], other: &Facts) -> Vec<D
         let (path, is_of_keys) = (path.collect::<String>(), field.is_none());
         other_keys = (is_of_keys && before != now).then_some(group);
         let (subject, name) = (mask.family(&key) + &path, shown(&key) + &path);
-        differences.push(Difference { subject, key, name, is_of_keys, change, missing, extra });
+        differences.push(Difference {
+            subject,
+            key,
+            name,
+            is_of_keys,
+            change,
+            is_step,
+            missing,
+            extra,
+        });
     }
     for (index, values) in of_fields {
         let is_id =
@@ -217,6 +229,15 @@ pub(super) fn differences(mask: &Mask, clean: &[&Facts], other: &Facts) -> Vec<D
         }
     }
     differences
+}
+
+fn number(value: &str) -> Option<f64> {
+    value.trim_matches('"').parse().ok()
+}
+
+fn is_step(old: &str, new: &str) -> bool {
+    let text = old.trim_matches('"');
+    number(old).and(number(new)).is_some() || !text.is_empty() && new.contains(text)
 }
 
 fn values<'a>(facts: Option<&Vec<&'a Fact>>) -> Values<'a> {

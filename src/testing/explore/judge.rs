@@ -1,15 +1,17 @@
 //! The rules that tell whether a run with a fault shows a bug. This module has no clock.
 //!
 //! No rule reads the words of a log. A test may fail after an error, and from outside that can look like a failed
-//! assertion. So a failure without other evidence is *undecided*.
+//! assertion. So a failure without other evidence is *undecided*. So is other data without a [proof](super::proof).
 
 use super::baseline::Baseline;
 use super::crash::crashes;
-use super::data::{Change, Difference};
+use super::data::Change;
 use super::mask::without_numbers;
 use super::outcome::Symptom;
 use super::plan::Fault;
+use super::proof::Case;
 use super::trial::{Met, Trial};
+use crate::testing::model::Kind;
 use crate::testing::timeline::Finding;
 use crate::testing::trace::Raised;
 
@@ -27,6 +29,8 @@ const LATE_PUT: &str = "A write without a comparison can take effect after later
 const SKIPPED_ID: &str = "After an error the program stores the same data under other IDs. That is harmless unless \
     the IDs must have no gaps.";
 
+const LEASE_EXPIRED: &str = "A lease expired because the fault held the test up. ";
+
 /// The kinds of symptoms, the surest first.
 pub(super) fn kinds() -> Vec<&'static str> {
     [
@@ -39,8 +43,8 @@ pub(super) fn kinds() -> Vec<&'static str> {
 
 /// What a run shows, and the clean runs do not.
 pub(super) struct Judgement {
-    /// In the order of [`kinds`].
-    pub(super) bugs: Vec<Symptom>,
+    /// The certain ones first, in the order of [`kinds`].
+    pub(super) symptoms: Vec<Symptom>,
     /// A difference that is no bug: why, and an example.
     pub(super) note: Option<(&'static str, String)>,
 }
@@ -104,14 +108,30 @@ pub(super) fn judge(clean: &Baseline, fault: Fault, run: &Trial, met: Met<'_>) -
             subject: place(clean, fault, met),
             text,
             origin,
+            is_certain: true,
         }));
     }
-    let mut note = None;
-    for (Difference { subject, change, .. }, text) in clean.other_data(fault, run, met) {
-        match change {
-            Change::Renamed => note = note.or(Some((SKIPPED_ID, text))),
-            _ => bugs.push(Symptom { kind: OTHER_DATA, subject, text, origin: String::new() }),
+    // A slow answer of etcd lets the lease of a correct program expire too.
+    if fault != Fault::Expire && met.delay().is_some() && run.expiry >= Some(met.call.sent) {
+        for one in &mut bugs {
+            one.is_certain = false;
+            one.text.insert_str(0, LEASE_EXPIRED);
         }
+    }
+    let mut note = None;
+    for (difference, text) in clean.other_data(fault, run, met) {
+        if difference.change == Change::Renamed {
+            note = note.or(Some((SKIPPED_ID, text)));
+            continue;
+        }
+        let is_certain = Case { clean, run, met, difference: &difference }.is_proven(fault);
+        bugs.push(Symptom {
+            kind: OTHER_DATA,
+            subject: difference.subject,
+            text,
+            origin: String::new(),
+            is_certain,
+        });
     }
     // The answer probably has that ID too.
     bugs.retain(|one| note.is_none() || one.kind != WRONG_ANSWER);
@@ -120,14 +140,14 @@ pub(super) fn judge(clean: &Baseline, fault: Fault, run: &Trial, met: Met<'_>) -
         let last = bugs.extract_if(.., |one| results.contains(&one.kind)).last();
         note = last.map(|one| (LATE_PUT, one.text)).or(note);
     }
-    Judgement { bugs: ordered(bugs), note }
+    Judgement { symptoms: ordered(bugs), note }
 }
 
 /// Keeps the first of each kind and subject.
 pub(super) fn ordered(mut symptoms: Vec<Symptom>) -> Vec<Symptom> {
     let (mut seen, kinds) = (std::collections::BTreeSet::new(), kinds());
+    symptoms.sort_by_key(|one| (!one.is_certain, kinds.iter().position(|kind| *kind == one.kind)));
     symptoms.retain(|one| seen.insert(one.title()));
-    symptoms.sort_by_key(|one| kinds.iter().position(|kind| *kind == one.kind));
     symptoms
 }
 
@@ -148,6 +168,8 @@ fn findings(clean: &Baseline, run: &Trial) -> Vec<Symptom> {
         subject: clean.mask.family(finding.key.trim_matches('"').as_bytes()),
         text: format!("The client {}. {}.", finding.text, finding.fix),
         origin: String::new(),
+        // A test often has several roles in one client, and writes keys that the lock does not protect.
+        is_certain: finding.kind != Kind::FormerHolder.name(),
     };
     let usual =
         Vec::from_iter(clean.runs.iter().flat_map(|run| run.timeline.findings()).map(symptom));

@@ -4,6 +4,7 @@
 //! # `*` stands for any text.
 //! accept other-data jobs/* .attempts
 //! accept exactly other-data jobs/*
+//! accept exactly hang put a in test test_shop.py::test_order
 //! failed at the 1st put below jobs/: lose-response
 //! ```
 
@@ -22,8 +23,12 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 const HEAD: &str = "# For `kvorum test-cluster explore`. It tries each `failed` plan first, and reports no bug after `accept`.\n";
 
+/// A line that ends with this and a name applies only to that test.
+const IN_TEST: &str = " in test ";
+
 #[derive(Default)]
 pub(super) struct Known {
+    test: String,
     text: String,
     /// The kinds and subjects, and whether a `*` in the subject stands only for itself.
     accepted: Vec<(String, String, bool)>,
@@ -32,7 +37,7 @@ pub(super) struct Known {
 
 impl Known {
     /// A file that is missing is empty, but its directory must exist.
-    pub(super) fn read(path: &Path) -> Result<Known, Error> {
+    pub(super) fn read(path: &Path, test: &str) -> Result<Known, Error> {
         let invalid =
             |reason: String| Error::Invalid(format!("cannot read {}: {reason}", path.display()));
         let mut bytes = Vec::new();
@@ -54,15 +59,17 @@ impl Known {
         }
         let text =
             decode_text(&bytes).map_err(|error| invalid(format!("{error}; save it as UTF-8")))?;
-        Known::parse(text).map_err(invalid)
+        Known::parse(text, test).map_err(invalid)
     }
 
-    pub(super) fn parse(text: String) -> Result<Known, String> {
+    /// Keeps the lines that apply to the test with this name.
+    pub(super) fn parse(text: String, test: &str) -> Result<Known, String> {
         let mut known = Known::default();
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             let (word, rest) = first_word(line);
             let is_exact = first_word(rest).0.eq_ignore_ascii_case("exactly");
             let rest = if is_exact { first_word(rest).1 } else { rest };
+            let (rest, applies) = without_test(rest, test, is_exact);
             let wrong = |expected| format!("line {number}, `{line}`: write {expected}");
             match (&*word.to_lowercase(), first_word(rest)) {
                 _ if line.is_empty() || line.starts_with('#') => {}
@@ -74,18 +81,22 @@ impl Known {
                             unknown("kind of bug", &kind, &kinds)
                         ));
                     }
-                    known.accepted.push((kind, unquoted(subject).to_owned(), is_exact));
+                    known
+                        .accepted
+                        .extend(applies.then(|| (kind, unquoted(subject).to_owned(), is_exact)));
                 }
                 ("accept", _) => {
                     return Err(wrong("a kind and a subject, as in `accept other-data jobs/*`"));
                 }
-                ("failed", _) => known.failed.push(
-                    Plan::read(unquoted(rest)).ok_or_else(|| wrong("the schedule of a report"))?,
-                ),
+                ("failed", _) => {
+                    let plan = Plan::read(unquoted(rest))
+                        .ok_or_else(|| wrong("the schedule of a report"))?;
+                    known.failed.extend(applies.then_some(plan));
+                }
                 _ => return Err(wrong("`accept`, `failed` or `#` at its beginning")),
             }
         }
-        Ok(Known { text, ..known })
+        Ok(Known { text, test: test.to_owned(), ..known })
     }
 
     pub(super) fn accepts(&self, symptom: &Symptom) -> bool {
@@ -98,14 +109,10 @@ impl Known {
     /// Adds the plans that the file lacks.
     pub(super) fn add(&self, path: &Path, reports: &[Report]) -> io::Result<()> {
         let end = if self.text.contains("\r\n") { "\r\n" } else { "\n" };
-        let is_new = |report: &&Report| {
-            !self.text.lines().any(|line| line.trim_end().ends_with(&report.schedule))
-        };
-        let lines: String = reports
-            .iter()
-            .filter(is_new)
-            .map(|report| format!("failed {}{end}", report.schedule))
-            .collect();
+        let is_new = |plan: &String| !self.text.lines().any(|line| line.trim_end().ends_with(plan));
+        let plans = reports.iter().map(|report| for_test(&report.schedule, &self.test));
+        let lines: String =
+            plans.filter(is_new).map(|plan| format!("failed {plan}{end}")).collect();
         if lines.is_empty() {
             return Ok(());
         }
@@ -123,6 +130,20 @@ impl Known {
             .open(path)?
             .write_all([before, &lines].concat().as_bytes())
     }
+}
+
+/// Restricts a line to the test with this name, unless that is empty.
+pub(super) fn for_test(line: &str, test: &str) -> String {
+    if test.is_empty() { line.to_owned() } else { format!("{line}{IN_TEST}{test}") }
+}
+
+/// Returns a line without the name of its test, and whether it applies to this one. `name` also stands for `name[parameters]`.
+fn without_test<'a>(line: &'a str, test: &str, is_exact: bool) -> (&'a str, bool) {
+    let Some(at) = line.to_ascii_lowercase().find(IN_TEST) else { return (line, true) };
+    let (rest, end) = line.split_at(at);
+    let name = unquoted(end.split_at(IN_TEST.len()).1.trim());
+    let function = test.split_once('[').map_or(test, |(function, _)| function);
+    (rest.trim_end(), [test, function].contains(&name) || !is_exact && matches(name, test))
 }
 
 fn first_word(text: &str) -> (&str, &str) {

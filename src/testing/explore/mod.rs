@@ -27,10 +27,10 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `search` | the order of the runs |
+//! | `search`, `clean` | the order of the runs, and of the clean ones |
 //! | `trial`, `calls`, `output` | one run on a new cluster, and what its trace tells |
 //! | `plan` | which faults to try at which requests |
-//! | `judge` | the rules: which symptoms are bugs |
+//! | `judge`, `proof` | the rules: which symptoms are bugs |
 //! | `baseline`, `crash` | their evidence: how a run differs from the clean ones, and whether it has crashed |
 //! | `data`, `mask` | compare keys and values, without what varies |
 //! | `known` | the file with accepted symptoms and earlier failures |
@@ -38,6 +38,7 @@
 
 mod baseline;
 mod calls;
+mod clean;
 mod crash;
 mod data;
 mod judge;
@@ -46,6 +47,7 @@ mod mask;
 mod outcome;
 mod output;
 mod plan;
+mod proof;
 mod render;
 mod results;
 mod search;
@@ -86,6 +88,7 @@ pub struct Explorer {
     budget: Duration,
     timeout: Option<Duration>,
     known: Option<PathBuf>,
+    test_name: String,
     only: Option<Plan>,
     is_strict: bool,
     progress: Arc<dyn Fn(Line) + Send + Sync>,
@@ -101,6 +104,7 @@ impl Default for Explorer {
             budget: BUDGET,
             timeout: None,
             known: None,
+            test_name: String::new(),
             only: None,
             is_strict: false,
             progress: Arc::new(|_| {}),
@@ -163,6 +167,11 @@ impl Explorer {
     /// Reads accepted symptoms and earlier failures from this file, and adds new failures. It need not exist.
     pub fn known(self, file: impl Into<PathBuf>) -> Explorer {
         Explorer { known: Some(file.into()), ..self }
+    }
+
+    /// Names the test, so that its lines in the file of [`Explorer::known`] apply to no other test.
+    pub fn test_name(self, name: &str) -> Explorer {
+        Explorer { test_name: name.trim().replace(char::is_control, " "), ..self }
     }
 
     /// Calls this function with each line about the progress.

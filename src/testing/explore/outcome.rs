@@ -9,7 +9,7 @@ use std::time::Duration;
 pub struct Exploration {
     /// One for each cause. Crashes and wrong answers come first.
     pub reports: Vec<Report>,
-    /// The runs that have failed without showing a bug, grouped by how they have ended.
+    /// The runs that have failed or stored other data without showing a bug, grouped by how they have ended.
     pub undecided: Vec<Group>,
     /// Differences that nearly every client has.
     pub notes: Vec<Group>,
@@ -33,6 +33,8 @@ pub struct Exploration {
     pub command: String,
     /// What comes before `--schedule` in a command that repeats a report.
     pub repeat: String,
+    /// See [`Explorer::test_name`](super::Explorer::test_name).
+    pub(super) test_name: String,
 }
 
 /// Plans with the same result.
@@ -45,6 +47,8 @@ pub struct Group {
     pub schedules: Vec<String>,
     /// The output of the first one if it is undecided, and otherwise its difference.
     pub example: String,
+    /// The differences of undecided runs, which the user can accept.
+    pub(super) symptoms: Vec<Symptom>,
 }
 
 /// What a plan has shown.
@@ -53,7 +57,7 @@ pub struct Group {
 pub enum Verdict {
     /// The test succeeded as in the clean runs.
     Passed,
-    /// It is undecided: the test failed, as it may after this fault.
+    /// It is undecided: the test failed or stored other data, as it may after this fault.
     PassedOn,
     /// It has only accepted symptoms.
     Accepted,
@@ -106,6 +110,8 @@ pub struct Symptom {
     pub text: String,
     /// The place of a crash in the program. It can be empty.
     pub(super) origin: String,
+    /// Whether it is a bug by itself. Otherwise its run is undecided.
+    pub(super) is_certain: bool,
 }
 
 impl Symptom {

@@ -19,6 +19,9 @@ use crate::testing::schedule::Schedule;
 
 /// The most plans.
 pub(super) const PLANS_MAX: usize = 10_000;
+/// Of more similar requests, only a sample of about this size gets each fault. Otherwise the time grows with the square
+/// of the length of a loop.
+pub(super) const SIMILAR_MAX: usize = 100;
 /// A held lease has expired so long after its TTL, and the cluster has noticed that.
 const EXPIRY: Duration = Duration::from_secs(3);
 
@@ -147,9 +150,17 @@ impl Plan {
     }
 }
 
-/// The plans of these kinds for the calls of a clean run, in the order in which to try them, and the number of those
-/// beyond [`PLANS_MAX`].
-pub(super) fn plans(calls: &[Call], mask: &Mask, kinds: &BTreeSet<&str>) -> (Vec<Plan>, usize) {
+/// The result of [`plans`].
+pub(super) struct Plans {
+    /// In the order in which to try them.
+    pub(super) all: Vec<Plan>,
+    /// How many are left out because of [`PLANS_MAX`], and because of [`SIMILAR_MAX`].
+    pub(super) beyond_limit: usize,
+    pub(super) not_sampled: usize,
+}
+
+/// The plans of these kinds for the calls of a clean run.
+pub(super) fn plans(calls: &[Call], mask: &Mask, kinds: &BTreeSet<&str>, samples: bool) -> Plans {
     let clients = BTreeSet::from_iter(calls.iter().map(|call| &*call.client));
     // Beside a named client, the others are the test's own: they prepare and check its keys.
     let is_tested =
@@ -205,13 +216,21 @@ pub(super) fn plans(calls: &[Call], mask: &Mask, kinds: &BTreeSet<&str>) -> (Vec
         }
     }
     // The requests of each round and fault: the first of similar ones, the last, and then the others.
-    let mut rounds = BTreeMap::<_, BTreeSet<_>>::new();
+    let (mut rounds, mut not_sampled) = (BTreeMap::<_, BTreeSet<_>>::new(), 0);
     for ((fault, (_, _, is_write, ..), _), all) in groups {
         // The first write may come before the watcher, and the test may end before it resumes after the last one.
         let middle = [Fault::Cancel, Fault::Compact].contains(&fault).then_some(all.len() / 2);
         for (at, index) in all.iter().enumerate() {
             let is_second = fault != Fault::Expire && (at + 1 == all.len() || Some(at) == middle);
             let round = if at == 0 { 0 } else { 2 - usize::from(is_second) };
+            // The first ones stay together, because a loop can have several places that send such requests.
+            let is_sample = all.len() <= SIMILAR_MAX
+                || at < SIMILAR_MAX / 2
+                || at % all.len().div_ceil(SIMILAR_MAX / 2) == 0;
+            if samples && !is_second && !is_sample {
+                not_sampled += 1;
+                continue;
+            }
             rounds.entry((round, fault)).or_default().insert((!is_write, *index));
         }
     }
@@ -227,7 +246,7 @@ pub(super) fn plans(calls: &[Call], mask: &Mask, kinds: &BTreeSet<&str>) -> (Vec
             points.entry(index).or_insert_with(|| point(call, earlier, mask, clients.len() > 1));
         Plan::of(schedule(fault, point, call, mask))
     });
-    (plans.collect(), turns.len().saturating_sub(PLANS_MAX))
+    Plans { all: plans.collect(), beyond_limit: turns.len().saturating_sub(PLANS_MAX), not_sampled }
 }
 
 fn selects(requests: &Selector, call: &Call) -> bool {

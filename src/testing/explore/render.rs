@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
+use super::known::for_test;
 use super::outcome::{Exploration, Group, Report, Symptom, Verdict};
 use super::output::{at_most, shortened};
 use crate::testing::report::junit;
@@ -62,9 +63,15 @@ impl Exploration {
         }]
     }
 
+    fn accepting(&self, symptoms: &[Symptom]) -> Vec<String> {
+        let line = |symptom: &Symptom| {
+            format!("accept exactly {}", for_test(&symptom.title(), &self.test_name))
+        };
+        symptoms.iter().map(line).collect()
+    }
+
     fn parts(&self, index: usize, report: &Report) -> Parts {
         let none = report.next.is_empty().then(|| "no request".to_owned());
-        let accept = |symptom: &Symptom| format!("accept exactly {}", symptom.title());
         vec![
             ("request", Layout::Prose, vec![report.request.clone()]),
             ("fault", Layout::Prose, vec![report.fault.to_owned()]),
@@ -77,7 +84,7 @@ impl Exploration {
             ("output", Layout::Prose, report.output.lines().map(str::to_owned).collect()),
             ("repeat", Layout::Command, self.repeating(&report.schedule)),
             ("also with", Layout::Prose, at_most(SHOWN_MAX, self.others(index, report))),
-            ("to accept", Layout::Fixed, report.symptoms.iter().map(accept).collect()),
+            ("to accept", Layout::Fixed, self.accepting(&report.symptoms)),
         ]
     }
 
@@ -91,6 +98,7 @@ impl Exploration {
                     shortened(group.example.lines().map(str::to_owned).collect(), lines, lines),
                 ),
                 ("plans", Layout::Prose, at_most(SHOWN_MAX, group.schedules.iter().cloned())),
+                ("to accept", Layout::Fixed, self.accepting(&group.symptoms)),
             ]
         };
         let notes = self
@@ -139,7 +147,7 @@ impl Exploration {
                 ", but --strict allows no plan that is undecided or not tried",
             ),
             0 if self.undecided.is_empty() => no_bug(Tone::Good, ""),
-            0 => no_bug(Tone::Caution, ", but read how the undecided runs have failed"),
+            0 => no_bug(Tone::Caution, ", but read how the undecided runs have ended"),
             1 => Line::prose("1 bug was found"),
             count => Line::prose(format!("{count} bugs were found")),
         };

@@ -71,25 +71,37 @@ impl Results {
                 text: why.to_owned(),
                 schedules: vec![schedule.to_owned()],
                 example,
+                symptoms: Vec::new(),
             }),
         }
     }
 
-    pub(super) fn undecided(&mut self, ending: Vec<String>, run: &Trial, schedule: &str) {
-        let index = self.endings.iter().position(|known| *known == ending);
-        if let Some(group) = index.and_then(|index| self.all.undecided.get_mut(index)) {
-            return group.schedules.push(schedule.to_owned());
+    /// Adds a plan to the undecided ones that have ended in this way. Returns whether there are any.
+    pub(super) fn add_to_undecided(&mut self, ending: &[String], schedule: &str) -> bool {
+        let index = self.endings.iter().position(|known| known == ending);
+        let group = index.and_then(|index| self.all.undecided.get_mut(index));
+        group.map(|group| group.schedules.push(schedule.to_owned())).is_some()
+    }
+
+    /// The run has failed, or has these symptoms, of which none is certain.
+    pub(super) fn undecided(
+        &mut self,
+        ending: Vec<String>,
+        run: &Trial,
+        schedule: &str,
+        symptoms: Vec<Symptom>,
+    ) {
+        if self.add_to_undecided(&ending, schedule) {
+            return;
         }
-        let text = match &run.exception {
-            Some(exception) => format!("The test failed at {}", exception.text),
-            None => format!("The test failed with the exit code {}.", run.code.unwrap_or_default()),
+        let text = match (symptoms.first(), &run.exception) {
+            (Some(symptom), _) => format!("{}: {}", symptom.title(), symptom.text),
+            (_, Some(exception)) => format!("The test failed at {}", exception.text),
+            _ => format!("The test failed with the exit code {}.", run.code.unwrap_or_default()),
         };
         self.endings.push(ending);
-        self.all.undecided.push(Group {
-            text,
-            schedules: vec![schedule.to_owned()],
-            example: run.output.shown(),
-        });
+        let (schedules, example) = (vec![schedule.to_owned()], run.output.shown());
+        self.all.undecided.push(Group { text, schedules, example, symptoms });
     }
 
     /// The report that has one of these symptoms.
@@ -148,7 +160,9 @@ impl Results {
             verdict => (schedule, verdict),
         };
         let plans = plans.into_values().map(plan).collect();
-        all.undecided.sort_by_key(|group| std::cmp::Reverse(group.schedules.len()));
+        all.undecided.sort_by_key(|group| {
+            (group.symptoms.is_empty(), std::cmp::Reverse(group.schedules.len()))
+        });
         let reports = reports.into_iter().map(|(_, report)| report).collect();
         Exploration { reports, plans, length, enough_budget, is_strict, ..all }
     }

@@ -13,27 +13,27 @@ use futures_util::{StreamExt as _, stream};
 use super::Explorer;
 use super::baseline::Baseline;
 use super::calls::{BYTES_MAX, CALLS_MAX};
+use super::clean::{self, CleanRuns, FOR_SERVICES, Pace};
 use super::data::FIELDS_MAX;
-use super::judge::{ASSERTION, CHECK, HANG, LATE_FAILURE, OTHER_DATA, WRONG_ANSWER, judge};
+use super::judge::{ASSERTION, CHECK, CRASH, HANG, LATE_FAILURE, OTHER_DATA, WRONG_ANSWER, judge};
 use super::known::Known;
-use super::outcome::{Exploration, Report, Verdict};
+use super::outcome::{Exploration, Report, Symptom, Verdict};
 use super::output;
-use super::plan::{self, Fault, PLANS_MAX, Plan};
+use super::plan::{self, Fault, PLANS_MAX, Plan, Plans, SIMILAR_MAX};
 use super::results::{Place, Results};
 use super::trial::{self, Met, Settings, Test, Trial};
 use crate::testing::actions::Action;
 use crate::testing::actions::method::Methods;
 use crate::testing::actions::selector::Selector;
 use crate::testing::cluster::Cluster;
-use crate::testing::error::{Error, GIVE_ENDPOINTS};
+use crate::testing::error::Error;
 use crate::testing::faults::layer::Point;
 use crate::testing::schedule::Schedule;
 use crate::testing::text::{Layout, Line};
 
-/// The number of clean runs without a delay, and the most with the controls.
-const CLEAN_RUNS: usize = 3;
+/// The most clean runs, with the controls.
 const CLEAN_RUNS_MAX: usize = 8;
-/// One more clean run has this delay of its first write, so that what depends on the time varies.
+/// The slow clean run has this delay of its first write.
 const SLOW: Duration = Duration::from_millis(250);
 /// A control takes so much more time than the fault did, and at most so much.
 const CONTROL_MARGIN: Duration = Duration::from_millis(300);
@@ -49,9 +49,9 @@ const TTLS_IN_BUDGET: u32 = 10;
 
 /// A report shows so many requests after that of its fault.
 const NEXT_MAX: usize = 6;
+/// A first run that takes so long may be a service.
+const LIKE_A_SERVICE: Duration = Duration::from_secs(15);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-
-const SHARED: &str = "Turn off the cache of test results, in Go with -count=1, and keep files in $KVORUM_TEST_DIRECTORY";
 
 struct Search<'a, S> {
     explorer: &'a Explorer,
@@ -63,6 +63,8 @@ struct Search<'a, S> {
     /// Whether the client tells no deadline, and has waited for etcd's own timeout. Then silence is the same fault as a lost response.
     is_patient: Cell<bool>,
     baseline: RefCell<Baseline>,
+    /// The length of the longest clean run, without the controls.
+    length: Cell<Duration>,
     results: RefCell<Results>,
 }
 
@@ -71,7 +73,12 @@ pub(super) async fn explore<T: Test>(
     set_up: impl AsyncFn(&Arc<Cluster>) -> Result<T, Error>,
     stop: impl Future<Output = ()>,
 ) -> Result<Exploration, Error> {
-    let mut known = explorer.known.as_deref().map(Known::read).transpose()?.unwrap_or_default();
+    let mut known = explorer
+        .known
+        .as_deref()
+        .map(|path| Known::read(path, &explorer.test_name))
+        .transpose()?
+        .unwrap_or_default();
     let earlier = std::mem::take(&mut known.failed);
     let search = Search {
         explorer,
@@ -82,6 +89,7 @@ pub(super) async fn explore<T: Test>(
         has_fields: true.into(),
         is_patient: false.into(),
         baseline: RefCell::default(),
+        length: Cell::default(),
         results: RefCell::default(),
     };
     tokio::select! {
@@ -95,7 +103,7 @@ pub(super) async fn explore<T: Test>(
     {
         search.note(&format!("cannot add the failures to {}: {error}", path.display()));
     }
-    Ok(result)
+    Ok(Exploration { test_name: explorer.test_name.clone(), ..result })
 }
 
 impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
@@ -164,37 +172,22 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
             self.warn(format!("the test writes more than {FIELDS_MAX} keys and fields of JSON, so each value is compared as a whole"));
             first = self.run(None, false, limit).await?;
         }
-        let mut runs = vec![clean(first, 0)?];
         let slow =
             delay(&Point { requests: Selector::default().of(Methods::Write), number: 1 }, SLOW);
-        let more = [Some(&slow)].into_iter().chain([None; CLEAN_RUNS - 1]);
-        let more = stream::iter(more).map(|slow| self.run(slow, slow.is_some(), limit));
-        let mut more = more.buffered(self.parallel.get()).collect::<Vec<_>>().await.into_iter();
-        let slow = more.next().transpose()?.and_then(|run| clean(run, 0).ok());
-        for run in more {
-            match clean(run?, runs.len()) {
-                Err(_) if self.explorer.parallel > 1 => {
-                    runs.push(clean(self.run(None, false, limit).await?, runs.len())?);
-                    if self.parallel.replace(1) > 1 {
-                        self.note("the test fails while another copy of it runs, so the runs happen one after the other");
-                    }
-                }
-                run => runs.push(run?),
-            }
+        let run = async |pace| match pace {
+            Pace::Usual => self.run(None, false, limit).await,
+            Pace::Slow => self.run(Some(&slow), true, limit).await,
+        };
+        let CleanRuns { baseline, are_disturbed, warning } =
+            clean::record(first, self.parallel.get(), run).await?;
+        if are_disturbed && self.parallel.replace(1) > 1 {
+            self.note("the test fails or has another result while a copy of it runs, so the runs happen one after the other");
         }
-        let (usual, mut baseline) = (runs.iter().map(Trial::given_up).max(), Baseline::default());
-        runs.into_iter().for_each(|run| baseline.add(run));
-        match baseline.variation() {
-            Some((text, true)) => return Err(Error::Untested(format!("{text}. {SHARED}"))),
-            Some((text, false)) => self.warn(format!("{text}, which may get no faults. {SHARED}")),
-            None => {}
-        }
+        warning.into_iter().for_each(|text| self.warn(text));
         if baseline.runs.iter().any(|run| run.data.is_none()) {
             self.warn("the keys at the end cannot be read, so only the writes are compared; with authentication, give --root-password".to_owned());
         }
-        slow.into_iter()
-            .filter(|run| Some(run.given_up()) <= usual)
-            .for_each(|run| baseline.add(run));
+        self.length.set(baseline.runs.iter().map(|run| run.length).max().unwrap_or_default());
         self.baseline.replace(baseline);
         Ok(())
     }
@@ -206,8 +199,12 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         let Some(shortest) = baseline.runs.iter().min_by_key(|run| run.calls.len()) else {
             return earlier;
         };
-        let ((own, more), mut texts) =
-            (plan::plans(&shortest.calls, &baseline.mask, kinds), BTreeSet::new());
+        let Plans { all: own, beyond_limit: more, not_sampled } =
+            plan::plans(&shortest.calls, &baseline.mask, kinds, !self.explorer.is_strict);
+        if not_sampled > 0 {
+            self.warn(format!("the test sends more than {SIMILAR_MAX} similar requests, so only a sample of them got faults; --strict adds the other {not_sampled} plans"));
+        }
+        let mut texts = BTreeSet::new();
         let plans = Vec::from_iter(
             earlier.into_iter().chain(own).filter(|it| texts.insert(it.schedule.to_string())),
         );
@@ -263,14 +260,14 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         }
         let judged = |run: &Trial, met| judge(&self.baseline.borrow(), plan.fault, run, met);
         let judgement = judged(&first, met);
-        let mut symptoms = judgement.bugs;
+        let mut symptoms = judgement.symptoms;
         let has_note =
             judgement.note.map(|note| self.results.borrow_mut().note(note, &schedule)).is_some();
         // A failure that is no bug stays undecided.
         let otherwise = |verdict| {
             if first.code.is_some_and(|code| code != 0) {
                 let ending = self.baseline.borrow().ending(&first);
-                self.results.borrow_mut().undecided(ending, &first, &schedule);
+                self.results.borrow_mut().undecided(ending, &first, &schedule, Vec::new());
                 return Ok(Verdict::PassedOn);
             }
             Ok(verdict)
@@ -282,13 +279,19 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         if symptoms.is_empty() {
             return Ok(Verdict::Accepted);
         }
-        if let Some(report) = self.results.borrow().known_report(place, &symptoms) {
+        if let Some(titles) = doubts(&symptoms) {
+            if self.results.borrow_mut().add_to_undecided(&titles, &schedule) {
+                return Ok(Verdict::PassedOn);
+            }
+        } else if let Some(report) = self.results.borrow().known_report(place, &symptoms) {
             return Ok(Verdict::Reported(report));
         }
         let has = |kinds: &[&str]| symptoms.iter().any(|symptom| kinds.contains(&symptom.kind));
-        if has(&[ASSERTION, WRONG_ANSWER, HANG, CHECK, LATE_FAILURE, OTHER_DATA]) {
+        if has(&[ASSERTION, WRONG_ANSWER, HANG, CHECK, LATE_FAILURE, OTHER_DATA])
+            || has(&[CRASH]) && met.delay().is_some() && plan.fault != Fault::Expire
+        {
             let without_fault = self.control(plan, met).await?;
-            symptoms = judged(&first, met).bugs;
+            symptoms = judged(&first, met).symptoms;
             symptoms.retain(|one| !without_fault.contains(&one.kind) && !self.known.accepts(one));
         }
         if !symptoms.is_empty() {
@@ -298,11 +301,18 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
             };
             let found = again
                 .met(plan)
-                .map(|met| judge(&self.baseline.borrow(), plan.fault, &again, met).bugs);
-            symptoms.retain(|symptom| found.iter().flatten().any(|other| other.is_like(symptom)));
+                .map(|met| judge(&self.baseline.borrow(), plan.fault, &again, met).symptoms);
+            symptoms.retain_mut(|symptom| {
+                let same = found.iter().flatten().find(|other| other.is_like(symptom));
+                same.inspect(|other| symptom.is_certain &= other.is_certain).is_some()
+            });
         }
         if symptoms.is_empty() {
             return otherwise(Verdict::NotRepeated);
+        }
+        if let Some(titles) = doubts(&symptoms) {
+            self.results.borrow_mut().undecided(titles, &first, &schedule, symptoms);
+            return Ok(Verdict::PassedOn);
         }
         let baseline = self.baseline.borrow();
         let clean = baseline.runs.iter().take(1).flat_map(|run| plan.calls_from(&run.calls));
@@ -327,7 +337,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
     /// Whether all symptoms of a run that hangs are accepted or reported.
     fn is_known_hang(&self, place: Place, plan: &Plan, run: &Trial) -> bool {
         let Some(met) = run.met(plan) else { return true };
-        let mut symptoms = judge(&self.baseline.borrow(), plan.fault, run, met).bugs;
+        let mut symptoms = judge(&self.baseline.borrow(), plan.fault, run, met).symptoms;
         symptoms.retain(|symptom| !self.known.accepts(symptom));
         symptoms.is_empty() || self.results.borrow().known_report(place, &symptoms).is_some()
     }
@@ -342,8 +352,11 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         let lost =
             next.map_or(call.ended, |next| next.sent.max(call.ended)).saturating_sub(call.sent);
         // A delay that is longer than the client's timeout is a fault.
-        let lost = (!call.has_given_up()).then(|| (lost + CONTROL_MARGIN).min(CONTROL_MAX));
-        for time in lost.into_iter().chain([CONTROL_MARGIN]) {
+        let lost = match call.has_given_up() {
+            true => call.ended.saturating_sub(call.sent).saturating_sub(CONTROL_MARGIN),
+            false => lost + CONTROL_MARGIN,
+        };
+        for time in [lost.clamp(CONTROL_MARGIN, CONTROL_MAX), CONTROL_MARGIN] {
             let schedule = delay(&plan.point, time);
             let run = self.run(Some(&schedule), true, self.limit(plan, HANG_AFTER) + time).await?;
             let mut baseline = self.baseline.borrow_mut();
@@ -352,6 +365,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
                     continue;
                 }
                 None => return Ok(&[HANG]),
+                Some(1..) if run.has_crashed() => return Ok(&[LATE_FAILURE, ASSERTION, CRASH]),
                 Some(1..) => return Ok(&[LATE_FAILURE, ASSERTION]),
                 Some(0) if run.check.is_some() => return Ok(&[CHECK]),
                 Some(0) if run.is_too_long => {}
@@ -368,8 +382,11 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
     /// The time after which a run of this plan hangs.
     fn limit(&self, plan: &Plan, patience: Duration) -> Duration {
         let runs = &self.baseline.borrow().runs;
-        let clean = runs.iter().take(CLEAN_RUNS).map(|run| run.length).max().unwrap_or_default();
-        let limit = self.explorer.timeout.unwrap_or(2 * clean + patience).saturating_add(plan.wait);
+        let limit = self
+            .explorer
+            .timeout
+            .unwrap_or(2 * self.length.get() + patience)
+            .saturating_add(plan.wait);
         let ttl = runs.iter().flat_map(|run| &run.calls).filter_map(|call| call.ttl).max();
         limit.saturating_add(
             ttl.filter(|_| plan.fault == Fault::Restart).unwrap_or_default().min(LOCK_MAX),
@@ -400,9 +417,15 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
 
     /// Never ends.
     async fn tell_progress(&self) {
+        let mut hint = Some(FOR_SERVICES);
         loop {
             tokio::time::sleep(PROGRESS_INTERVAL).await;
             let (progress, time) = (self.results.borrow().progress(), self.began.elapsed());
+            if let Some(hint) =
+                hint.take_if(|_| time >= LIKE_A_SERVICE && self.results.borrow().all.runs == 1)
+            {
+                self.note(&format!("the first run has not ended yet. {hint}"));
+            }
             let is_over = time > self.explorer.budget;
             let end = if is_over {
                 "; the budget is used up; waiting for the plans that have started"
@@ -428,44 +451,13 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
     }
 }
 
+/// The titles of these symptoms, if none is certain.
+fn doubts(symptoms: &[Symptom]) -> Option<Vec<String>> {
+    symptoms.iter().map(|one| (!one.is_certain).then(|| one.title())).collect()
+}
+
 /// Delays the request at a point.
 fn delay(point: &Point, time: Duration) -> Schedule {
     let requests = Selector { methods: point.requests.methods.clone(), ..Selector::default() };
     Schedule::at_request(point, false, vec![(Duration::ZERO, Action::DelayRequest(time, requests))])
-}
-
-/// Checks that a run without faults can be compared with others. So many have passed before it.
-fn clean(run: Trial, passed: usize) -> Result<Trial, Error> {
-    let mut why = match (run.code, &run.check) {
-        (None, _) => format!(
-            "the test did not end within {:.1?} without faults; it must exit, or needs a longer --timeout",
-            run.length
-        ),
-        (Some(127), _) => "the command, or one that it calls, was not found".to_owned(),
-        (Some(code @ 1..), _) => {
-            let often = if passed > 0 { "sometimes " } else { "" };
-            format!(
-                "the test {often}fails without faults, with the exit code {code}; fix that first"
-            )
-        }
-        (_, Some(output)) => format!("--check fails without faults ({output}); fix that first"),
-        _ if run.calls.is_empty() && passed > 0 && !run.has_framework => {
-            format!("the test sent requests only in its first run. {SHARED}")
-        }
-        _ if run.is_too_long => {
-            format!(
-                "the test sends more than {CALLS_MAX} requests or {} MiB; explore a part of it",
-                BYTES_MAX >> 20
-            )
-        }
-        // A test of a suite may need the store only in its set-up.
-        _ if run.calls.is_empty() && !run.has_framework => String::new(),
-        _ => return Ok(run),
-    };
-    if run.calls.is_empty() && passed == 0 && run.code != Some(127) && !run.has_framework {
-        let start = if why.is_empty() { "the test" } else { ". It" };
-        why += &format!("{start} sent no request; {GIVE_ENDPOINTS}");
-    }
-    let output: String = run.output.shown().lines().map(|line| format!("\n| {line}")).collect();
-    Err(Error::Untested(why + &output))
 }

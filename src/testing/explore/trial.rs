@@ -10,6 +10,7 @@ use prost::Message as _;
 use tokio::sync::oneshot;
 
 use super::calls::{Call, Calls};
+use super::crash::crashes;
 use super::data::{FIELDS_MAX, Facts};
 use super::output::Output;
 use super::plan::{Fault, Plan};
@@ -32,6 +33,8 @@ const DATA_TIME_MAX: Duration = Duration::from_secs(30);
 /// The keys in one response, and the most responses.
 const PAGE_KEYS: i64 = 500;
 const PAGES_MAX: usize = 1000;
+/// A shorter delay is within the usual variation of the length of a run.
+const DELAY_MIN: Duration = Duration::from_millis(500);
 /// Nobody reads the results of the probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -80,6 +83,8 @@ pub(super) struct Trial {
     pub(super) leased: Facts,
     /// The keys without leases that it has deleted one by one.
     pub(super) deleted: Facts,
+    /// When a lease with keys last expired.
+    pub(super) expiry: Option<Duration>,
 }
 
 /// Where a fault has met a run.
@@ -88,6 +93,17 @@ pub(super) struct Met<'a> {
     pub(super) call: &'a Call,
     /// The calls that began later, or were in progress.
     pub(super) later: &'a [Call],
+}
+
+impl Met<'_> {
+    /// For how long the request and its failed repetitions have held the test up, unless that is negligible.
+    pub(super) fn delay(self) -> Option<Duration> {
+        let Met { call, later } = self;
+        let failures =
+            later.iter().filter(|one| one.is_like(call)).take_while(|one| one.error.is_some());
+        Some(failures.last().unwrap_or(call).ended.saturating_sub(call.sent))
+            .filter(|time| *time >= DELAY_MIN)
+    }
 }
 
 impl Trial {
@@ -99,6 +115,10 @@ impl Trial {
     /// The text of its exception, if that is of this kind.
     pub(super) fn raised(&self, kind: Raised) -> Option<&str> {
         self.exception.as_ref().filter(|it| it.raised == kind).map(|it| &*it.text)
+    }
+
+    pub(super) fn has_crashed(&self) -> bool {
+        self.raised(Raised::Crash).is_some() || !crashes(self.code, self.output.text()).is_empty()
     }
 
     /// The number of calls whose client has not waited for their response.
@@ -169,6 +189,9 @@ impl Reader for TrialReader {
                 (trial.has_framework, trial.exception) = (true, exception.clone())
             }
             Event::Ended { code, .. } => (self.ended, trial.code) = (Some(now), *code),
+            Event::Expired(lease) if self.calls.used_leases.contains(lease) => {
+                trial.expiry = Some(now)
+            }
             Event::Client { name, seen, .. } => self.calls.record(name, now, seen),
             _ => {}
         }

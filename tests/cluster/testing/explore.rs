@@ -1,4 +1,4 @@
-//! `Explorer`: each kind of faults shows a bug without an assertion, and the corrected twin gets no report.
+//! `Explorer` with closures on live clusters. The rules of its judge have unit tests with saved traces.
 
 use std::time::{Duration, SystemTime};
 
@@ -66,24 +66,6 @@ async fn random_keys_times_revisions_and_races_get_no_report() {
 }
 
 #[tokio::test]
-async fn an_ignored_error_is_a_bug_and_a_late_plain_put_is_a_note() {
-    let ignored =
-        explore("fail-request", async |etcd| etcd.put("a", "1").await.map(drop).or(Ok(()))).await;
-    assert_reports(
-        &ignored,
-        "at the 1st put below a: fail-request request-timed-out",
-        "Missing at the end: a.",
-    );
-    let late = explore("late-write", async |etcd| {
-        put(&etcd, "job", r#"{"state":"begun"}"#).await;
-        put(&etcd, "job", r#"{"state":"done"}"#).await;
-        Ok(())
-    });
-    let late = late.await;
-    assert!(late.has_passed() && late.notes[0].example.contains("begun"), "{late}");
-}
-
-#[tokio::test]
 async fn the_order_of_the_puts_in_a_transaction_does_not_count() {
     let runs = std::cell::Cell::new(0);
     let found = explore("lose-response", async |etcd| {
@@ -95,71 +77,13 @@ async fn the_order_of_the_puts_in_a_transaction_does_not_count() {
 }
 
 #[tokio::test]
-async fn a_test_whose_time_ends_during_the_fault_gets_no_report() {
-    let found = explore("hold-response", async |etcd| {
-        let work = async {
-            etcd.get("settings").await?;
-            etcd.put("ready", "1").await?;
-            std::future::pending().await
-        };
-        tokio::time::timeout(Duration::from_secs(2), work).await.unwrap_or(Ok(()))
-    });
-    let found = found.await;
-    assert!(found.has_passed() && found.tried() == 2, "{found}");
-}
-
-#[tokio::test]
-async fn a_skipped_id_is_a_note() {
-    let found = explore("lose-response", async |etcd| {
-        let mut id = 1;
-        while etcd.put("next", id.to_string()).await.is_err() {
-            id += 1;
-        }
-        etcd.put(format!("orders/{id}"), "book").await.map(drop)
-    });
-    let found = found.await;
-    assert!(found.has_passed() && found.plans[0].1 == Verdict::Noted, "{found}");
-}
-
-#[tokio::test]
-async fn a_panic_counts_only_after_the_test_has_recovered() {
+async fn a_panic_counts_after_the_test_has_recovered() {
     let recovers = explore("lose-response", async |etcd| {
         put(&etcd, "a", "1").await;
         assert_eq!(etcd.get("a").await?.unwrap().version, 1);
         Ok(())
     });
     assert_reports(&recovers.await, "at the 1st put below a: lose-response", "failed later");
-    let gives_up = explore("lose-response", async |etcd| {
-        let is_stored = etcd.put("a", "1").await.is_ok();
-        put(&etcd, "next-test", "1").await;
-        etcd.delete("a").await?;
-        put(&etcd, "a", "2").await;
-
-        assert!(is_stored);
-        Ok(())
-    });
-    let gives_up = gives_up.await;
-    assert!(gives_up.has_passed(), "{gives_up}");
-}
-
-#[tokio::test]
-async fn a_check_an_undo_and_a_cleanup_that_fails_get_no_report() {
-    let found = explore("lose-response,fail-request", async |etcd| {
-        if etcd.put("job", "done").await.is_err() {
-            assert!(etcd.get("job").await?.is_some(), "it is not saved");
-        }
-        loop {
-            let key = format!("orders/{}", now());
-            match etcd.put(key.clone(), "book").await {
-                Ok(_) => break,
-                Err(_) => drop(etcd.delete(key).await?),
-            }
-        }
-        etcd.put("temporary", "1").await?;
-        etcd.delete("temporary").await.map(drop).or(Ok(()))
-    });
-    let found = found.await;
-    assert!(found.has_passed(), "{found}");
 }
 
 #[tokio::test]
@@ -171,9 +95,9 @@ async fn a_test_that_is_killed_runs_again_on_its_data() {
         }
         Ok(())
     });
-    assert_reports(
-        &found.await,
-        "during the 1st put below first: restart-command",
-        "Missing at the end: second.",
+    let found = found.await;
+    assert!(
+        found.has_passed() && found.undecided[0].text.contains("Missing at the end: second."),
+        "{found}"
     );
 }

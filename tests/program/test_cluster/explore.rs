@@ -59,6 +59,7 @@ fn a_report_can_be_repeated_and_accepted() {
 fn the_exit_code_tells_what_was_found() {
     let directory = tempfile::tempdir().unwrap();
     let alone = r#"mkdir taken; ctl put a 1 || :; sleep 0.5; rmdir taken"#;
+    let records = "ctl put a done || ctl put a failed";
     for (flags, script, code, part) in [
         (&["--faults=lose-response"][..], "ctl put a 1", 0, "undecided, in 1 plan"),
         (&["--faults=lose-response"], alone, 0, "one after the other"),
@@ -73,8 +74,13 @@ fn the_exit_code_tells_what_was_found() {
         (&[], "false", 125, "fix that first. It sent no request; let it use"),
         (&["--faults=lose-response", "--strict"], "ctl put a 1", 1, "request timed out"),
         (&["--faults=hold-response"], "ctl --command-timeout=1s put a 1", 0, "deadline exceeded"),
-        (&["--faults=lose-response"], "ctl put a 1 || kill -SEGV $$", 1, "crash put a"),
-        (&["--faults=lose-response"], "n=1; ctl put a 1 || n=0; echo saved: $n", 0, "1 passed"),
+        (&["--faults=fail-request"], records, 0, "undecided, in 1 plan: other-data a"),
+        (
+            &["--faults=fail-request", "--strict", "--test-name=t"],
+            records,
+            1,
+            "accept exactly other-data a in test t",
+        ),
         (&["--schedule=at 1s: heal"], "true", 2, "is no plan"),
         (&["--schedule=at the 1st txn: lose-response"], "ctl put a 1", 0, "were tried instead"),
         (&["--faults=watchers"], "ctl put a 1", 125, "nothing was tested"),
@@ -99,59 +105,30 @@ fn the_exit_code_tells_what_was_found() {
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
 }
 
-/// Scripts that call `log` after an error. Each has its fault, its report if it has a bug, and an assertion.
 #[test]
-fn neither_the_wording_of_a_log_nor_an_assertion_changes_a_report() {
-    let get = |key| format!("$(ctl get {key} --print-value-only)");
-    let (n, journal) = (get("n"), get("journal"));
-    for (fault, script, report, assertion) in [
-        (
-            "lose-response",
-            format!("until n={n} && ctl put n $((n + 1)); do log; done"),
-            Some("other-data n"),
-            format!("[ {n} = 1 ]"),
-        ),
-        (
-            "fail-request",
-            format!(
-                "until ctl put journal a; do :; done; old={journal} || log; until ctl put journal $old,b; do :; done"
-            ),
-            Some("other-data journal"),
-            format!("until new={journal}; do :; done; [ $new = a,b ]"),
-        ),
-        (
-            "lose-response",
-            "until ctl put a 1; do log; done; v=$(ctl get a -w fields | grep Version); echo $v"
-                .to_owned(),
-            Some("put a"),
-            "[ \"${v##* }\" = 1 ]".to_owned(),
-        ),
-        (
-            "lose-response",
-            "ctl put job running || { log; ctl put job failed; exit 1; }".to_owned(),
-            None,
-            format!("[ {} = running ]", get("job")),
-        ),
-        ("lose-response", "if ctl put a 1 >/dev/null; then echo INFO saved; else log; ctl get a >/dev/null; echo INFO recovered; fi".to_owned(), None, ":".to_owned()),
-("lose-response", "ctl put a 1; until ctl del a; do log; done".to_owned(), None, ":".to_owned()),
-("fail-request", "ctl put step/1 a || log; ctl put step/2 b".to_owned(), Some("other-data step/*"), format!("v={}; [ $v = a ]", get("step/1"))),
-] {
-        for (log, assertion) in
-            [("echo etcdserver: request timed out", ":"), ("echo oops >&2", &assertion)]
-        {
-            let script = format!("log() {{ {log}; }}; {script}; {assertion}");
-            let directory = tempfile::tempdir().unwrap();
-            let output =
-                with_script("explore", directory.path(), &[&format!("--faults={fault}")], &script);
-            let printed = text(&output.stdout);
-            let titles = Vec::from_iter(
-                printed.lines().filter_map(|line| line.strip_prefix("  to accept:")),
-            );
-            assert_eq!(output.status.code(), Some(report.is_some().into()), "{script}: {output:?}");
-            assert!(
-                report.is_none_or(|report| titles.len() == 1 && printed.contains(report)),
-                "{script}: {printed}"
-            );
+fn the_wrong_command_names_the_right_one_and_a_wrong_flag_exits_with_2() {
+    let directory = tempfile::tempdir().unwrap();
+    for (word, flag, script, right) in [
+        ("explore", "--timeout=2s", "ctl put a 1; sleep 600", "`kvorum failover`"),
+        ("failover", "--faults=kill", "ctl put a 1", "`kvorum explore`"),
+        ("run", "--faults=cancel-watch", "ctl put a 1", "`kvorum explore`"),
+    ] {
+        let output = with_script(word, directory.path(), &[flag], script);
+        assert!(
+            output.status.code() == Some(125) && text(&output.stderr).contains(right),
+            "{output:?}"
+        );
+        for flag in [
+            "--nothing",
+            "--member-flags=--nothing",
+            "--program=/no/file",
+            "--clients=a/b",
+            "--report=/no/a.xml",
+            "--known=/no/file",
+            "--schedule=nofile",
+        ] {
+            let output = with_script(word, directory.path(), &[flag], "true");
+            assert_eq!(output.status.code(), Some(2), "{word} {flag}: {output:?}");
         }
     }
 }

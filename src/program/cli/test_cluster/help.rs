@@ -77,6 +77,7 @@ pub(super) const OF_EXPLORE: &[Flag] = &[
     string("schedule", "", "try only this fault, as a `repeat` line names it"),
     REPORT,
     string("known", "", "the file of accepted bugs (default kvorum-explore.txt)"),
+    string("test-name", "", "restrict new lines of that file to this test"),
     duration("timeout", "", "a run that takes longer counts as hanging"),
     uint("parallel", "", "runs at a time (default two for each processor)"),
     START,
@@ -165,7 +166,7 @@ pub(super) fn of(mode: Mode) -> String {
             "kvorum test-cluster explore -- ./my-test",
             "Runs the COMMAND after -- many times, each time with one fault at one request, and compares it with runs without \
              faults. COMMAND gets ETCDCTL_ENDPOINTS. The exit code is 1 if a run crashes, hangs, gives a wrong answer or \
-             leaves wrong data, and 125 if nothing could be tested.",
+             doubles or loses a write, and 125 if nothing could be tested.",
             &[OF_EXPLORE],
             format!(
                 "Faults (all but restart-command are in the default):\n{}",

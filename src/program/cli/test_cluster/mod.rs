@@ -51,6 +51,7 @@ pub(crate) fn explain(arguments: &[OsString], failure: Failure) -> Failure {
         Some(first) if is_run && !arguments.contains(&"--".into()) && parse().is_err() => {
             Failure::usage(format!("{first}; write -- before the command"))
         }
+        Some(_) if is_run && parse().is_err() => Failure::usage(failure.message),
         // 1 means that these have found something. Such a failure has no text.
         Some(_) if (is("explore") || is("failover")) && failure.exit_code == EXIT_ERROR => {
             Failure::usage(failure.message)
@@ -197,8 +198,11 @@ fn start(arguments: &Arguments, mode: Mode) -> Result<(), Failure> {
     })?;
     let level = choice(arguments, "log-level", &LOG_LEVELS.map(LogLevel::as_str))?;
     let log_level = LOG_LEVELS.into_iter().find(|known| Some(known.as_str()) == level);
-    let schedule =
-        arguments.given("schedule").map(|given| schedule(given, Some(members))).transpose()?;
+    // With a command, the exit code 1 says that the command has failed.
+    let wrong_flag =
+        |failure: Failure| if has_command { Failure::usage(failure.message) } else { failure };
+    let schedule = arguments.given("schedule").map(|given| schedule(given, Some(members)));
+    let schedule = schedule.transpose().map_err(wrong_flag)?;
     let root_password = arguments.given("root-password").map(str::to_owned);
     let ports = ports(arguments, members)?;
     // The command of `run` reaches the members through the endpoints of its client.
@@ -216,7 +220,7 @@ fn start(arguments: &Arguments, mode: Mode) -> Result<(), Failure> {
         reports: if is_explored || mode == Mode::Failover {
             Vec::new()
         } else {
-            reports(arguments)?
+            reports(arguments).map_err(wrong_flag)?
         },
         max_unavailable: time(arguments, "max-unavailable")?,
         log_level: log_level.unwrap_or(LogLevel::Error),

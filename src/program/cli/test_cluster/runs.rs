@@ -171,9 +171,12 @@ fn explore(
     if let Some(file) = known.filter(|file| !file.is_empty()) {
         explorer = explorer.known(file);
     }
+    explorer = explorer.test_name(arguments.get("test-name"));
     let reports = reports(arguments, OF_EXPLORATION)?;
-    let flags =
-        same_flags(arguments, &["check", "known", "parallel", "start", "strict", "timeout"]);
+    let flags = same_flags(
+        arguments,
+        &["check", "known", "parallel", "start", "strict", "test-name", "timeout"],
+    );
     let repeat =
         ["kvorum", "test-cluster", "explore"].map(str::to_owned).into_iter().chain(flags).collect();
     Ok(Explore { explorer, reports, repeat })

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kvorum::testing::Cluster;
+use kvorum::testing::{Cluster, Error};
 use rustix::process::test_kill_process;
 
 use super::super::api::Control;
@@ -15,8 +15,7 @@ use super::super::store::{
     CERTIFICATES, DIRECTORY, ENDPOINTS, FOR_SCRIPTS, SUPERVISED, remove_link_into,
 };
 use super::super::{Options, request};
-use super::{Runs, trouble};
-use crate::program::failure::Failure;
+use super::Runs;
 
 /// How often the first member is asked to lead. A transfer can time out on a busy machine.
 const TRANSFERS_MAX: usize = 5;
@@ -100,20 +99,20 @@ impl Environment<'_> {
         runs: &Runs,
         cluster: &Arc<Cluster>,
         slots: &'a Slots,
-    ) -> Result<Environment<'a>, Failure> {
+    ) -> Result<Environment<'a>, Error> {
         let slot = Slot(
             slots,
             (0..usize::MAX).find(|slot| slots.borrow_mut().insert(*slot)).unwrap_or_default(),
         );
         // Each endpoint has the same role in each run.
         for _ in 0..TRANSFERS_MAX {
-            if cluster.leader().await.map_err(trouble)? == 0 || cluster.move_leader(0).await.is_ok()
-            {
+            if cluster.leader().await? == 0 || cluster.move_leader(0).await.is_ok() {
                 break;
             }
         }
-        let control = Control::open(Arc::clone(cluster), 0, false).await.map_err(trouble)?;
-        let directory = cluster.scratch_directory().map_err(trouble)?;
+        let control =
+            Control::open(Arc::clone(cluster), 0, false).await.map_err(Error::Untested)?;
+        let directory = cluster.scratch_directory()?;
         let mut common = vec![
             (request::VARIABLE, control.url.clone().into()),
             (DIRECTORY, directory.clone().into_os_string()),
@@ -143,8 +142,7 @@ impl Environment<'_> {
         let mut clients = Vec::new();
         for name in &runs.clients {
             let ports = if clients.is_empty() { &runs.ports[..] } else { &[] };
-            clients
-                .push(variables(name, cluster.add_client_on(name, ports).await.map_err(trouble)?));
+            clients.push(variables(name, cluster.add_client_on(name, ports).await?));
         }
         Ok(Environment {
             control,

@@ -14,7 +14,7 @@ use super::super::process::{Output, Process, command_line};
 use super::super::supervisor::Signals;
 use super::super::{Options, Report};
 use super::environment::{Environment, Slots};
-use super::{EXIT_TROUBLE, Runs, cannot_start, interrupted, publish, tell, trouble};
+use super::{EXIT_TROUBLE, Runs, cannot_start, interrupted, publish, tell, trouble, untested};
 use crate::program::failure::{EXIT_ERROR, Failure};
 
 /// The time for the set-up of a test, for its clean-up, and for `--check`, unless there is a `--timeout`.
@@ -42,8 +42,7 @@ pub(super) async fn run(
     }
     let (slots, signal, checks_failures) = (Slots::default(), Cell::new(None), Cell::new(None));
     let new = async |cluster: &Arc<Cluster>| {
-        let environment = Environment::new(options, runs, cluster, &slots).await;
-        let environment = environment.map_err(|failure| Error::Untested(failure.message))?;
+        let environment = Environment::new(options, runs, cluster, &slots).await?;
         let (cluster, output) = (Arc::clone(cluster), Output::new(false, true).traced(cluster));
         Ok::<_, Error>(Command {
             runs,
@@ -68,8 +67,7 @@ pub(super) async fn run(
     let explorer = explore.explorer.clone().cluster(options.builder.clone()).progress_lines(tell);
     let explored =
         explorer.run_command(subject, async { signal.set(Some(signals.next().await)) }).await;
-    let mut exploration =
-        explored.map_err(|error| trouble(format!("nothing was tested: {error}")))?;
+    let mut exploration = explored.map_err(untested)?;
     exploration.command = command_line(&runs.command);
     exploration.repeat = command_line(&Vec::from_iter(explore.repeat.iter().map(Into::into)));
     publish(&exploration, &exploration.lines(), &explore.reports);

@@ -14,7 +14,7 @@ use super::super::process::{Output, Process, command_line};
 use super::super::supervisor::Signals;
 use super::super::{Options, Report};
 use super::environment::{Environment, Slots};
-use super::{EXIT_TROUBLE, Runs, cannot_start, interrupted, publish, trouble};
+use super::{EXIT_TROUBLE, Runs, cannot_start, interrupted, publish, untested};
 use crate::program::failure::{EXIT_ERROR, Failure};
 
 /// What `failover` needs beyond the command.
@@ -40,8 +40,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let slots = Slots::default();
     let prepare = async |cluster: &Arc<Cluster>| {
-        let environment = Environment::new(options, runs, cluster, &slots).await;
-        let environment = environment.map_err(|failure| Error::Untested(failure.message))?;
+        let environment = Environment::new(options, runs, cluster, &slots).await?;
         Ok(Service {
             runs,
             processes: RefCell::default(),
@@ -58,7 +57,7 @@ pub(super) async fn run(
     };
     let mut summary = tokio::select! {
         summary = Box::pin(scenarios.failover.run(prepare, is_interrupted.subscribe())) => {
-            summary.map_err(|error| trouble(format!("nothing was tested: {error}")))?
+            summary.map_err(untested)?
         }
         never = signalled => match never {},
     };

@@ -168,9 +168,9 @@ impl Runner<'_> {
                 Err(Failure::with_code(timeline.verdict().reason, code))
             }
             (None, Some(signal)) => Err(interrupted(signal)),
-            (None, None) if untested == ended => {
-                Err(trouble("nothing was tested, because no fault affected the command"))
-            }
+            (None, None) if untested == ended => Err(trouble(
+                "nothing was tested, because no fault affected the command; test a short script with `kvorum explore`",
+            )),
             (None, _) if runs.count > 1 => {
                 say(&format!(
                     "runs that passed: {}; runs that no fault affected: {untested}",
@@ -221,6 +221,14 @@ impl Runner<'_> {
 
 fn trouble(message: impl ToString) -> Failure {
     Failure::with_code(message, EXIT_TROUBLE)
+}
+
+/// An error that has prevented all runs. A wrong flag can show only when a cluster starts.
+fn untested(error: Error) -> Failure {
+    match error {
+        Error::Invalid(_) | Error::Program { .. } => Failure::usage(error),
+        _ => trouble(format!("nothing was tested: {error}")),
+    }
 }
 
 fn cannot_start(error: io::Error) -> Error {

@@ -10,7 +10,7 @@ use super::super::report::check_limit;
 
 use super::environment::Environment;
 use super::running::{self, End};
-use super::{EXIT_TROUBLE, Runner, Trial, interrupted, schedule_of, trouble};
+use super::{EXIT_TROUBLE, Runner, Trial, interrupted, schedule_of, untested};
 use crate::program::failure::Failure;
 
 /// Why a mix can cause no fault.
@@ -38,10 +38,11 @@ impl Trial<'_> {
         let Runner { options, runs, slots, signal } = self.runner;
         let mut signals = signal.subscribe();
         let cluster = tokio::select! {
-            cluster = options.builder.clone().start() => Arc::new(cluster.map_err(trouble)?),
+            cluster = options.builder.clone().start() => Arc::new(cluster.map_err(untested)?),
             Ok(signal) = signals.wait_for(Option::is_some) => return Err(interrupted(signal.unwrap_or(Signal::TERM))),
         };
-        let environment = Environment::new(options, runs, &cluster, slots).await?;
+        let environment =
+            Environment::new(options, runs, &cluster, slots).await.map_err(untested)?;
         let (mut timeline, end) = running::run(&self, &cluster, &environment).await?;
         let output = self.output.end().await;
         cluster.journal().ended(Some(end.0), output.clone());

@@ -1,5 +1,7 @@
 //! Tests of the parts of an exploration.
 
+mod saved;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,7 +91,12 @@ fn the_faults_take_turns_and_the_first_and_the_last_of_similar_requests_come_fir
     };
     let runs = [calls("7"), calls("8")];
     let mask = Mask::new(runs.iter().map(|run| run.iter().map(|call| &call.key[..])));
-    let (plans, _) = plans(&runs[0], &mask, &usual_kinds());
+    let long = [&runs[0][..]; 4].concat();
+    for (samples, expected) in [(true, (94, 306)), (false, (400, 0))] {
+        let found = plans(&long, &mask, &["lose-response"].into(), samples);
+        assert_eq!((found.all.len(), found.not_sampled), expected);
+    }
+    let plans = plans(&runs[0], &mask, &usual_kinds(), true).all;
     let first = Vec::from_iter(plans.iter().take(9).map(|plan| plan.fault));
     assert_eq!(first, [Lose, Fail, Silence, Fail, Silence, Fail, Silence, Kill, Late]);
     let of = |fault| {
@@ -119,6 +126,7 @@ fn report(subject: &str) -> Report {
             subject: subject.into(),
             text: subject.into(),
             origin: String::new(),
+            is_certain: true,
         }],
         request: subject.into(),
         fault: "",
@@ -137,7 +145,7 @@ fn the_known_file_is_read_as_people_save_it_and_only_grows() {
     let text = "\u{feff}# Why\r\n\r\n Accept  OTHER-DATA \"jobs/* .at*\"\r\naccept hang a";
     std::fs::write(&path, text).unwrap();
     for _ in 0..2 {
-        let known = Known::read(&path).unwrap();
+        let known = Known::read(&path, "").unwrap();
         let accepts = |subject| known.accepts(&report(subject).symptoms[0]);
         assert!(accepts("jobs/a/* .attempts") && !accepts("jobs/* .n") && !accepts("a"));
         known.add(&path, &[report("a")]).unwrap();
@@ -146,12 +154,35 @@ fn the_known_file_is_read_as_people_save_it_and_only_grows() {
         std::fs::read_to_string(&path).unwrap(),
         format!("{text}\r\nfailed at the 1st put: lose-response\r\n")
     );
-    assert_eq!(Known::read(&path).unwrap().failed.len(), 1);
-    let exact = Known::parse("Accept Exactly other-data jobs/*".to_owned()).unwrap();
+    assert_eq!(Known::read(&path, "").unwrap().failed.len(), 1);
+    let exact = Known::parse("Accept Exactly other-data jobs/*".to_owned(), "").unwrap();
     let accepts = |subject| exact.accepts(&report(subject).symptoms[0]);
     assert!(accepts("jobs/*") && !accepts("jobs/paid") && !accepts("jobs/* .n"));
     for line in ["accept hang", "failed at 1s: heal", "acept hang a", "accept otherdata a"] {
-        assert!(Known::parse(format!("\n{line}")).err().unwrap().starts_with("line 2"), "{line}");
+        assert!(
+            Known::parse(format!("\n{line}"), "").err().unwrap().starts_with("line 2"),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn a_line_with_a_name_covers_only_that_test() {
+    for (end, applies) in [
+        ("", true),
+        ("in test a.py::t[1]", true),
+        (" IN TEST 'a.py::t'", true),
+        ("in test a.py::*", true),
+        ("in test a.py::t[2]", false),
+        ("in test a.py::", false),
+    ] {
+        let text = format!("accept other-data n {end}\nfailed at the 1st put: lose-response {end}");
+        let known = Known::parse(text, "a.py::t[1]").unwrap();
+        assert_eq!(
+            (known.accepts(&report("n").symptoms[0]), known.failed.len()),
+            (applies, applies.into()),
+            "{end}"
+        );
     }
 }
 

@@ -1,0 +1,109 @@
+//! Makes the clean runs, and finds out whether runs can happen at the same time.
+//!
+//! Copies of a test that share a file or a port can disturb each other, and still pass. In the baseline, their
+//! differences would be masked, and with them the bugs. So they count only if they agree with runs that were alone.
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::baseline::Baseline;
+use super::calls::{BYTES_MAX, CALLS_MAX};
+use super::trial::Trial;
+use crate::testing::error::{Error, GIVE_ENDPOINTS};
+
+/// The least number of clean runs at the usual pace.
+const CLEAN_RUNS: usize = 3;
+
+pub(super) const FOR_SERVICES: &str =
+    "A command for explore must exit; test a service with `kvorum failover`";
+const SHARED: &str = "Turn off the cache of test results, in Go with -count=1, and keep files in $KVORUM_TEST_DIRECTORY";
+
+/// One clean run is slow, so that what depends on the time varies.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Pace {
+    Usual,
+    Slow,
+}
+
+pub(super) struct CleanRuns {
+    pub(super) baseline: Baseline,
+    /// Whether the runs must happen one after the other.
+    pub(super) are_disturbed: bool,
+    pub(super) warning: Option<String>,
+}
+
+/// Makes the runs that follow the first one.
+pub(super) async fn record(
+    first: Trial,
+    parallel: usize,
+    run: impl AsyncFn(Pace) -> Result<Trial, Error>,
+) -> Result<CleanRuns, Error> {
+    let (mut baseline, has_calls) = (Baseline::default(), !first.calls.is_empty());
+    baseline.add(checked(first, 0)?);
+    if !has_calls {
+        return Ok(CleanRuns { baseline, are_disturbed: false, warning: None });
+    }
+    let paces =
+        [Pace::Usual; CLEAN_RUNS - 1].into_iter().chain([Pace::Slow]).filter(|_| parallel > 1);
+    let together: Vec<Trial> =
+        stream::iter(paces).map(|pace| run(pace)).buffered(parallel).try_collect().await?;
+    let mut together = Vec::from_iter(together.into_iter().map(|run| checked(run, 0).ok()));
+    let slow = together.pop().flatten();
+    let agree = |baseline: &Baseline| {
+        parallel > 1
+            && together.iter().all(|run| run.as_ref().is_some_and(|run| baseline.agrees_with(run)))
+    };
+    // More runs alone show what varies anyway.
+    while baseline.runs.len() < CLEAN_RUNS && !agree(&baseline) {
+        baseline.add(checked(run(Pace::Usual).await?, baseline.runs.len())?);
+    }
+    let mut are_disturbed = !agree(&baseline);
+    together.into_iter().flatten().filter(|_| !are_disturbed).for_each(|run| baseline.add(run));
+    let warning = match baseline.variation() {
+        Some((text, true)) => return Err(Error::Untested(format!("{text}. {SHARED}"))),
+        other => other.map(|(text, _)| format!("{text}, which may get no faults. {SHARED}")),
+    };
+    let mut slow = slow.filter(|run| baseline.agrees_with(run));
+    if slow.is_none() {
+        slow = checked(run(Pace::Slow).await?, 0).ok();
+        are_disturbed |= slow.as_ref().is_some_and(|run| baseline.agrees_with(run));
+    }
+    let usual = baseline.runs.iter().map(Trial::given_up).max();
+    slow.into_iter().filter(|run| Some(run.given_up()) <= usual).for_each(|run| baseline.add(run));
+    Ok(CleanRuns { baseline, are_disturbed, warning })
+}
+
+/// Checks that a run without faults can be compared with others. So many have passed before it.
+fn checked(run: Trial, passed: usize) -> Result<Trial, Error> {
+    let mut why = match (run.code, &run.check) {
+        (None, _) => format!(
+            "the test did not end within {:.1?} without faults; give a longer --timeout. {FOR_SERVICES}",
+            run.length
+        ),
+        (Some(127), _) => "the command, or one that it calls, was not found".to_owned(),
+        (Some(code @ 1..), _) => {
+            let often = if passed > 0 { "sometimes " } else { "" };
+            format!(
+                "the test {often}fails without faults, with the exit code {code}; fix that first"
+            )
+        }
+        (_, Some(output)) => format!("--check fails without faults ({output}); fix that first"),
+        _ if run.calls.is_empty() && passed > 0 && !run.has_framework => {
+            format!("the test sent requests only in its first run. {SHARED}")
+        }
+        _ if run.is_too_long => {
+            format!(
+                "the test sends more than {CALLS_MAX} requests or {} MiB; explore a part of it",
+                BYTES_MAX >> 20
+            )
+        }
+        // A test of a suite may need the store only in its set-up.
+        _ if run.calls.is_empty() && !run.has_framework => String::new(),
+        _ => return Ok(run),
+    };
+    if run.calls.is_empty() && passed == 0 && run.code != Some(127) && !run.has_framework {
+        let start = if why.is_empty() { "the test" } else { ". It" };
+        why += &format!("{start} sent no request; {GIVE_ENDPOINTS}");
+    }
+    let output: String = run.output.shown().lines().map(|line| format!("\n| {line}")).collect();
+    Err(Error::Untested(why + &output))
+}
