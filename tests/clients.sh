@@ -104,7 +104,7 @@ if [ -n "$from_git" ]; then
 else
     "${pip[@]}" --no-index --find-links "$files" "kvorum==$version"
 fi
-"${pip[@]}" pytest==$pytest_version etcd3gw==2.8.0
+"${pip[@]}" pytest==$pytest_version etcd3gw==2.8.0 pytest-timeout==2.4.0 testtools==2.9.2
 has_version .venv/bin/kvorum
 # The environment is not activated.
 pytest=(.venv/bin/pytest --quiet --strict-markers -W error)
@@ -119,7 +119,7 @@ def test_after_a_kill(server, _):
     server.kill("leader")'
 } >test_shared.py
 cp "$root"/clients/python/tests/*.py .
-"${pytest[@]}" test_shared.py test_kvorum.py
+"${pytest[@]}" test_shared.py test_kvorum.py test_pytest.py
 pass Python
 
 project node

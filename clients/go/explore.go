@@ -4,7 +4,6 @@ package kvorum
 
 import (
 	"bytes"
-
 	"errors"
 	"fmt"
 	"net/url"
@@ -29,7 +28,8 @@ const (
 )
 
 var (
-	repeatPattern = regexp.MustCompile(`(?m)^  repeat: +kvorum test-cluster explore .*? --schedule '(.*?)' -- .*`)
+	repeatPattern     = regexp.MustCompile(`(?m)^  repeat: +kvorum test-cluster explore .*? --schedule '(.*?)' -- .*`)
+	incompletePattern = regexp.MustCompile(`^incomplete: .*`)
 	// The number of calls of Explore in each test that runs.
 	explorations sync.Map
 )
@@ -91,7 +91,7 @@ func explore(t *testing.T, name string, settings ExploreOptions) {
 	})
 	run := exec.Command(command.Binary(), slices.Concat(
 		[]string{"test-cluster", "explore", "--start=request", "--budget=" + budget.Round(time.Second).String()},
-		settings.flags(), option("--schedule", settings.Schedule), settings.Flags,
+		settings.flags(), option("--test-name", t.Name()), option("--schedule", settings.Schedule), settings.Flags,
 		[]string{"--", program}, own, []string{"-test.v", "-test.count=1", "-test.run=" + strings.Join(patterns, "/")},
 	)...)
 	run.Env = append(os.Environ(), exploredVariable+"="+name)
@@ -104,6 +104,10 @@ func explore(t *testing.T, name string, settings ExploreOptions) {
 	switch {
 	case err == nil:
 		t.Logf("\n%s", result)
+		// The log of a test that passes is hidden.
+		if left := incompletePattern.FindString(result); left != "" && !testing.Verbose() {
+			fmt.Fprintf(os.Stderr, "%s: kvorum explore: %s\n", t.Name(), left)
+		}
 	case !errors.As(err, &exit):
 		check(t, command.CannotRun(err))
 	case exit.ExitCode() == 1:
@@ -125,13 +129,19 @@ func runExplored(t *testing.T, test func(t *testing.T, cluster *Cluster) error, 
 	var end url.Values
 	// t.Fatal ends the goroutine. A panic ends the process, and kvorum reads its message.
 	defer func() {
-		if len(end) == 0 && t.Failed() {
-			end = url.Values{"assertion": {t.Name() + "; the output has its line"}}
+		if end == nil && t.Skipped() {
+			end = url.Values{"error": {t.Name() + ": the test was skipped"}}
 		}
-		if end != nil {
-			_, err := cluster.request("POST", "/end?"+end.Encode(), "", cluster.Timeout)
-			check(t, err)
-		}
+		// This runs after parallel subtests, and before the test's own clean-up.
+		t.Cleanup(func() {
+			if len(end) == 0 && t.Failed() {
+				end = url.Values{"assertion": {t.Name() + "; the output has its line"}}
+			}
+			if end != nil {
+				_, err := cluster.request("POST", "/end?"+end.Encode(), "", cluster.Timeout)
+				check(t, err)
+			}
+		})
 	}()
 
 	if err := test(t, cluster); err != nil && !t.Failed() {

@@ -318,9 +318,20 @@ func TestExploreReportsBugsAndNoErrorThatIsPassedOn(t *testing.T) {
 	if behaviour := os.Getenv(role); behaviour != "" {
 		setUp := func(t *testing.T, cluster *kvorum.Cluster) { cluster.Put(t, "a", "1") }
 		kvorum.Explore(t, func(t *testing.T, cluster *kvorum.Cluster) error {
+			if behaviour == "parallel" {
+				t.Run("late", func(t *testing.T) {
+					t.Parallel()
+					if keys, _ := read(cluster); keys == nil {
+						t.Error("the key is missing")
+					}
+				})
+				return nil
+			}
 			keys, err := read(cluster)
 			if behaviour == "correct" && err != nil {
 				return err
+			} else if behaviour == "skip" && err != nil {
+				t.Skip(err)
 			} else if behaviour == "wrong" && keys == nil || len(*keys) != 1 {
 				t.Fatal("the key is missing")
 			}
@@ -329,9 +340,11 @@ func TestExploreReportsBugsAndNoErrorThatIsPassedOn(t *testing.T) {
 		return
 	}
 	for behaviour, pattern := range map[string]string{
-		"correct": `(?s)Plans: 1 tried \(1 undecided\).*\nPASS`,
-		"wrong":   `(?s)failed-assertion range a.*kvorum_test.go:\d+: the key is missing.*Schedule: "at the 1st.*\nFAIL`,
-		"crash":   `(?s)crash range a.*nil pointer dereference.*\nFAIL`,
+		"correct":  `(?s)Plans: 1 tried \(1 undecided\).*\nPASS`,
+		"wrong":    `(?s)failed-assertion range a.*kvorum_test.go:\d+: the key is missing.*Schedule: "at the 1st.*\nFAIL`,
+		"skip":     `(?s)was skipped.*1 undecided.*\nPASS`,
+		"parallel": `(?s)accept exactly failed-assertion range a in test TestExplore.*\nFAIL`,
+		"crash":    `(?s)crash range a.*nil pointer dereference.*\nFAIL`,
 	} {
 		child := exec.Command(os.Args[0], "-test.v", "-test.run=^"+t.Name()+"$")
 		child.Env = append(os.Environ(), role+"="+behaviour)

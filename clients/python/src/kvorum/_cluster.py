@@ -6,7 +6,7 @@ import base64
 import json
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException
 from typing import TYPE_CHECKING, Any, Literal, TypedDict
@@ -66,15 +66,34 @@ class Member(TypedDict):
 
 def start_cluster(**options: Unpack[Options]) -> Cluster:
     """Starts a cluster, by default of three members. It ends with `close`, `with`, or this process."""
-    binary, timeout = find_binary(), options.pop("timeout", TIMEOUT_SECS)
-    if options.pop("attach", False) and (endpoints := os.environ.get("KVORUM_TEST_ENDPOINTS")):
-        password = os.environ.get("ETCDCTL_USER", "").partition("root:")[2]
-        cluster = attach_cluster(root_password=password or None, timeout=timeout)
-        # Faults of clients affect only these.
-        cluster.endpoints = endpoints.split(",")
-        return cluster
-    process = Process(binary, [f"--{option}" for option in _options(options)], timeout)
+    return Starter.start(options)
+
+
+def _start(options: Options) -> Cluster:
+    timeout = options.get("timeout", TIMEOUT_SECS)
+    if options.get("attach") and os.environ.get("KVORUM_TEST_ENDPOINTS"):
+        return _attach_as_client(os.environ, timeout)
+    binary = find_binary()
+    process = Process(binary, _flags(options), timeout)
     return Cluster(process.ready, binary, options.get("root_password"), timeout, process)
+
+
+class Starter:
+    """The plugin for pytest replaces this function, to see the clusters of a test or to supply them."""
+
+    start: Callable[[Options], Cluster] = _start
+
+
+def _attach_as_client(variables: Mapping[str, str], timeout: float) -> Cluster:
+    password = variables.get("ETCDCTL_USER", "").partition("root:")[2]
+    cluster = attach_cluster(root_password=password or None, timeout=timeout)
+    # Faults of clients affect only these.
+    cluster.endpoints = variables["KVORUM_TEST_ENDPOINTS"].split(",")
+    return cluster
+
+
+def _flags(options: Options) -> list[str]:
+    return [f"--{option}" for option in _options({**options, "attach": None, "timeout": None})]
 
 
 def start_server(**options: Unpack[Options]) -> Cluster:

@@ -1,6 +1,6 @@
-"""`pytest --kvorum-explore`: lets `kvorum test-cluster explore` run each test in processes of its own.
+"""`pytest --kvorum-explore`: lets `kvorum explore` run each test in processes of its own.
 
-The same plugin runs in these processes. There it tells kvorum when the test begins, and how it ends.
+A test first runs as usual, which shows whether it has a cluster. Its result waits for its exploration.
 """
 
 from __future__ import annotations
@@ -12,143 +12,215 @@ import re
 import shlex
 import subprocess
 import sys
-import sysconfig
-import threading
-import traceback
-from collections.abc import Generator, Mapping
-from types import FrameType
-from typing import Any
-from urllib.parse import urlencode
+import tempfile
+from collections.abc import Generator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Literal
 
 import pytest
+from _pytest.runner import runtestprotocol
 
-from ._cluster import TIMEOUT_SECS, _options, _request
+from ._cluster import Cluster, Options, Starter, _flags
+from ._explored import VARIABLE, Selection, positions
 from ._process import find_binary
 
-# The ID of the test, in the processes that kvorum starts.
-VARIABLE = "KVORUM_EXPLORED_TEST"
 # Each test has this budget, unless the user gives another one.
 BUDGET = "--budget=1m"
-# kvorum takes a test for hanging only after a longer time.
-HANG_SECS = 9
-# So many exceptions of a test are checked for being the first one after the fault.
-EXCEPTIONS_MAX = 1000
-TEXT_CHARS_MAX = 300
-
-# The mistakes that Python itself detects. A subclass can be an error of a library.
-CRASHES = (
-    AttributeError,
-    IndexError,
-    KeyError,
-    NameError,
-    RecursionError,
-    TypeError,
-    UnboundLocalError,
-    ZeroDivisionError,
-)
+EXIT_BUG, EXIT_USAGE, EXIT_UNTESTED = 1, 2, 125
 REPEAT = re.compile(r"^  repeat: +kvorum test-cluster explore .*? --schedule '(.*?)' -- .*", re.MULTILINE)
-LIBRARIES = tuple(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib"))
+MARK = r'  repeat:    with this line above the test, it is a regression test:\n             @pytest.mark.kvorum_explore("\1")'
+# The section of a report with the result of a test that has not failed.
+SECTION = "kvorum explore"
+# The properties of a test in JUnit XML.
+SUMMARY, TRIED, LEFT = "kvorum_explore", "kvorum_plans_tried", "kvorum_plans_not_tried"
+
+NEEDS_CLUSTER = "use the fixture kvorum_server or kvorum_cluster, or kvorum.start_server() in a fixture"
 
 
-def explore(item: pytest.Item, options: Mapping[str, Any], plan: str | None) -> tuple[int, str]:
-    """Returns the exit code and the result of `explore` for one test. The code is 1 if it could not begin."""
-    config = item.config
-    flags = [f"--{option}" for option in _options(options)]
-    flags += [BUDGET, *shlex.split(config.getoption("kvorum_explore_flags"))]
-    if plan:
-        flags = [*(flag for flag in flags if not flag.startswith("--faults")), f"--schedule={plan}"]
-    # The options stay, because fixtures can depend on them.
-    command = [sys.executable, "-m", "pytest", *config.invocation_params.args, "--capture=no", "--tb=short"]
-    done = subprocess.run(
-        [find_binary(), "test-cluster", "explore", "--start=request", *flags, "--", *command],
-        cwd=config.invocation_params.dir,
-        env={
-            **os.environ,
-            VARIABLE: f"{item.path}::{item.nodeid.partition('::')[2]}",
-            "PYTHONUNBUFFERED": "1",
-        },
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        check=False,
-    )
-    text = done.stdout or done.stderr
-    mark = r'  repeat:    with this line above the test, it is a regression test:\n             @pytest.mark.kvorum_explore("\1")'
-    code = 1 if done.returncode != 2 and not done.stdout else done.returncode
-    return code, REPEAT.sub(mark, text.decode(errors="replace").strip())
+@dataclass
+class Result:
+    """What one call of `explore` means for a test. It is skipped if no fault can affect it."""
+
+    outcome: Literal["passed", "failed", "skipped"]
+    text: str
+    report: dict[str, Any] = field(default_factory=dict)
 
 
-def _own(stack: traceback.StackSummary) -> list[traceback.FrameSummary]:
-    """Returns the frames of the user's code, or all if that is installed as a library."""
-    return [frame for frame in stack if not frame.filename.startswith((*LIBRARIES, "<"))] or list(stack)
+class Explorer:
+    """The hooks in the user's pytest. It must exist before a conftest.py starts a cluster."""
 
+    def __init__(self) -> None:
+        # Fixtures can add the addresses of their clusters.
+        self._variables = dict(os.environ)
+        # Those that were open during the current test.
+        self._clusters: dict[Cluster, Options] = {}
+        # Those that were set up since the body of the current test began.
+        self._fixtures: list[str] = []
+        self._start, Starter.start = Starter.start, self._note_start
 
-def _described(error: BaseException) -> str:
-    frames = _own(traceback.extract_tb(error.__traceback__))[-1:]
-    place = "".join(f"{os.path.relpath(frame.filename)}:{frame.lineno}" for frame in frames)
-    message = str(error).strip().partition("\n")[0][:TEXT_CHARS_MAX]
-    return f"{place}: {type(error).__name__}: {message}"
+    def _note_start(self, options: Options) -> Cluster:
+        cluster = self._start(options)
+        self._clusters[cluster] = options
+        return cluster
 
+    def _open_clusters(self) -> dict[Cluster, Options]:
+        return {cluster: options for cluster, options in self._clusters.items() if cluster._process}
 
-class Explored:
-    """The hooks in a process that kvorum has started."""
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_fixture_setup(self, fixturedef: Any) -> None:
+        self._fixtures.append(fixturedef.argname)
 
-    def __init__(self, config: pytest.Config) -> None:
-        # The files and the workers are those of the first pytest.
-        directory = os.environ["KVORUM_TEST_DIRECTORY"]
-        vars(config.option).update(
-            basetemp=f"{directory}/pytest",
-            xmlpath=None,
-            numprocesses=0,
-            usepdb=False,
-            no_cov=True,
-            verbose=-2,
-        )
-        config.args = [os.environ[VARIABLE]]
-        self._control = os.environ["KVORUM_TEST_CLUSTER"]
-        self._dead_thread: str | None = None
-        self._exceptions_left = EXCEPTIONS_MAX
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_call(self) -> None:
+        self._fixtures.clear()
 
-    def _trace(self, frame: FrameType, event: str, argument: Any) -> Any:
-        """Prints where the first exception after the fault is raised. The test may handle it, and pass."""
-        frame.f_trace_lines = False
-        if event == "exception" and self._exceptions_left and issubclass(argument[0], Exception):
-            if issubclass(argument[0], (StopIteration, StopAsyncIteration, *CRASHES)):
-                return self._trace
-            self._exceptions_left -= 1
-            if json.loads(_request(self._control, "GET", "/progress", TIMEOUT_SECS))["faults"]:
-                self._exceptions_left = 0
-                stack = "".join(traceback.format_list(_own(traceback.extract_stack(frame))))
-                sys.stderr.write(
-                    f"The first exception after the fault is {argument[0].__name__}, in:\n{stack}"
-                )
-        return self._trace if self._exceptions_left else None
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
+        self._clusters = self._open_clusters()
+        if not (item.config.getoption("kvorum_explore") or item.get_closest_marker("kvorum_explore")):
+            return None
+        item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
+        reports = runtestprotocol(item, log=False, nextitem=nextitem)
+        has_passed = all(report.passed and not hasattr(report, "wasxfail") for report in reports)
+        if has_passed and reports[1].when == "call":
+            self._explore_passed(item, *reports[1:])
+        for report in reports:
+            item.ihook.pytest_runtest_logreport(report=report)
+        item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+        return True
 
-    @pytest.hookimpl(hookwrapper=True, trylast=True)
-    def pytest_runtest_call(self) -> Generator[None, None, None]:
-        def note(thread: threading.ExceptHookArgs) -> None:
-            if thread.exc_value and thread.exc_type is not SystemExit:
-                self._dead_thread = f"{_described(thread.exc_value)}, which has ended a thread"
-            traceback.print_exception(thread.exc_value)
-
-        hook, threading.excepthook = threading.excepthook, note
-        faulthandler.dump_traceback_later(HANG_SECS, repeat=True, file=2)
-        _request(self._control, "POST", "/start", TIMEOUT_SECS)
-        sys.settrace(self._trace)
-        yield
-        sys.settrace(None)
-        faulthandler.cancel_dump_traceback_later()
-        threading.excepthook = hook
-
-    # With unittest, an earlier hook supplies the exception.
-    @pytest.hookimpl(hookwrapper=True)
-    def pytest_runtest_makereport(self, call: pytest.CallInfo[None]) -> Generator[None, None, None]:
-        yield
-        if call.when != "call":
+    def _explore_passed(
+        self, item: pytest.Item, call: pytest.TestReport, teardown: pytest.TestReport
+    ) -> None:
+        """Changes the reports of a test that has passed without faults."""
+        marks = item.iter_markers("kvorum_explore")
+        plans = [mark.args[0] if mark.args else mark.kwargs.get("plan") for mark in marks]
+        if not (self._clusters or plans):
             return
-        end = {"crash": self._dead_thread} if self._dead_thread else {}
-        if call.excinfo and not end:
-            error = call.excinfo.value
-            is_assertion = isinstance(error, (AssertionError, pytest.fail.Exception))
-            kind = "assertion" if is_assertion else "crash" if type(error) in CRASHES else "error"
-            end = {kind: _described(error)}
-        _request(self._control, "POST", f"/end?{urlencode(end)}", TIMEOUT_SECS)
+        needs_fault = bool(plans) or any(flag in ("--strict", "--strict=true") for flag in _user_flags(item))
+        _cancel_time_limits(item)
+        if item.config.getoption("kvorum_explore"):
+            plans = [None]
+            # A fixture of the session can hold ports or files that the runs need. The next test sets it up again.
+            if self._open_clusters():
+                _end_fixtures(item, teardown)
+        results = [self._explore(item, plan) for plan in plans]
+        text = "\n\n".join(result.text for result in results)
+        outcomes = {result.outcome for result in results}
+        if "failed" in outcomes or ("skipped" in outcomes and needs_fault):
+            call.outcome, call.longrepr = "failed", text
+        elif "skipped" in outcomes:
+            call.outcome, call.longrepr = "skipped", (str(item.path), (item.location[1] or 0) + 1, text)
+        if not call.failed:
+            teardown.sections.append((SECTION, text))
+        properties = [
+            (SUMMARY, "; ".join(one.report.get("summary", "nothing was tested") for one in results)),
+            (TRIED, sum(one.report.get("tried", 0) for one in results)),
+            (LEFT, sum(one.report.get("left", 0) for one in results)),
+        ]
+        teardown.user_properties.extend(properties)
+
+    def _explore(self, item: pytest.Item, plan: str | None) -> Result:
+        if not self._clusters:
+            return Result("skipped", f"not explored: the test has no cluster; {NEEDS_CLUSTER}")
+        if len(self._clusters) > 1:
+            return Result("skipped", f"not explored: the test has {len(self._clusters)} clusters; use one")
+        [options] = self._clusters.values()
+        flags = [*_flags({"members": 3, **options}), BUDGET, f"--test-name={item.nodeid}", *_user_flags(item)]
+        if plan:
+            flags = [*(flag for flag in flags if not flag.startswith("--faults")), f"--schedule={plan}"]
+        # The options stay, because fixtures can depend on them.
+        invocation = item.config.invocation_params
+        command = [sys.executable, "-m", "pytest", *invocation.args, "--capture=no", "--tb=short"]
+        with tempfile.TemporaryDirectory() as directory:
+            file = Path(directory, "report.json")
+            done = subprocess.run(
+                [find_binary(), "explore", "--start=request", f"--report={file}", *flags, "--", *command],
+                cwd=invocation.dir,
+                env={**self._variables, VARIABLE: json.dumps(self._selection(item)), "PYTHONUNBUFFERED": "1"},
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                errors="replace",
+                check=False,
+            )
+            return _result(done, json.loads(file.read_bytes()) if file.exists() else {})
+
+    def _selection(self, item: pytest.Item) -> Selection:
+        classes = [node.name for node in item.listchain() if isinstance(node, pytest.Class)]
+        return {
+            "function": "::".join([str(item.path), *classes, getattr(item, "originalname", item.name)]),
+            "name": item.name,
+            "positions": positions(item),
+            "fixtures": self._fixtures,
+            "variables": {
+                name: value for name, value in self._variables.items() if name.startswith("ETCDCTL_")
+            },
+        }
+
+
+def _user_flags(item: pytest.Item) -> list[str]:
+    return shlex.split(item.config.getoption("kvorum_explore_flags"))
+
+
+def _cancel_time_limits(item: pytest.Item) -> None:
+    """They are meant for one run of the test."""
+    faulthandler.cancel_dump_traceback_later()
+    if cancel := getattr(item.config.hook, "pytest_timeout_cancel_timer", None):
+        cancel(item=item)
+
+
+def _end_fixtures(item: pytest.Item, teardown: pytest.TestReport) -> None:
+    ended = pytest.CallInfo.from_call(
+        lambda: item.session._setupstate.teardown_exact(None), "teardown", reraise=KeyboardInterrupt
+    )
+    if ended.excinfo:
+        teardown.outcome, teardown.longrepr = "failed", item.repr_failure(ended.excinfo)
+
+
+def _result(done: subprocess.CompletedProcess[str], report: dict[str, Any]) -> Result:
+    text = REPEAT.sub(MARK, done.stdout.strip())
+    if done.returncode == EXIT_USAGE:
+        # A worker of pytest-xdist would not show the reason of an exit.
+        if "PYTEST_XDIST_WORKER" not in os.environ:
+            pytest.exit(done.stderr.strip(), returncode=pytest.ExitCode.USAGE_ERROR)
+    elif done.returncode in (0, EXIT_BUG) and report:
+        return Result("failed" if done.returncode else "passed", text, report)
+    elif done.returncode == EXIT_UNTESTED and report and not report["plans"]:
+        which = "for the selected faults" if report["requests"] else "to the endpoints of its cluster"
+        return Result("skipped", f"not explored: the body of the test sends no request {which}", report)
+    return Result("failed", f"{text}\n{done.stderr}".strip(), report)
+
+
+class Totals:
+    """Sums up what `--kvorum-explore` has tried, also in the workers of pytest-xdist."""
+
+    def __init__(self) -> None:
+        self._tests = self._explored = self._tried = self._left = 0
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if report.when == "teardown":
+            properties: dict[str, Any] = dict(report.user_properties)
+            self._tests += 1
+            self._explored += properties.get(TRIED, 0) > 0
+            self._tried += properties.get(TRIED, 0)
+            self._left += properties.get(LEFT, 0)
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtestloop(self, session: pytest.Session) -> Generator[None, None, None]:
+        """Adds an error, which JUnit XML shows too, if the session would pass without a fault."""
+        yield
+        if self._tests and not self._explored and not session.testsfailed:
+            text = (
+                f"--kvorum-explore has explored no test; {NEEDS_CLUSTER}, and send requests to its endpoints"
+            )
+            session.ihook.pytest_collectreport(
+                report=pytest.CollectReport("kvorum-explore", "failed", text, [])
+            )
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_terminal_summary(self, terminalreporter: Any) -> None:
+        terminalreporter.write_line(
+            f"kvorum explore: {self._explored} of {self._tests} tests explored. "
+            f"Plans: {self._tried} tried, {self._left} not tried."
+        )

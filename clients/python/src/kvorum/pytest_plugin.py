@@ -10,15 +10,12 @@ from typing import Any
 
 import pytest
 
-from . import Cluster, _explore, start_cluster, start_server
+from . import Cluster, _explore, _explored, start_cluster, start_server
 
 # pytest would print the options, which can contain a password.
 __tracebackhide__ = True
 
-# The members of each fixture, unless its options say otherwise.
-MEMBERS = {"kvorum_cluster": 3, "kvorum_server": 1}
-
-_FAILURE = pytest.StashKey[str]()
+_HOOKS = _explored.Explored() if _explored.VARIABLE in os.environ else _explore.Explorer()
 _ATTACHED = pytest.StashKey[list[str]]()
 
 
@@ -27,59 +24,24 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     add(
         "--kvorum-explore",
         action="store_true",
-        help="try faults at the requests of each test with a kvorum fixture",
+        help="try faults at the requests of each test that has a kvorum cluster",
     )
-    add("--kvorum-explore-flags", default="", metavar="FLAGS", help="flags of `kvorum test-cluster explore`")
+    add("--kvorum-explore-flags", default="", metavar="FLAGS", help="flags of `kvorum explore`")
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_cmdline_main(config: pytest.Config) -> None:
-    if _explore.VARIABLE in os.environ:
-        config.pluginmanager.register(_explore.Explored(config))
+    if isinstance(_HOOKS, _explored.Explored):
+        _HOOKS.configure(config)
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "kvorum(**options): options for kvorum_cluster and kvorum_server")
     config.addinivalue_line("markers", "kvorum_explore(plan=None): always try this plan, or all, on the test")
-
-
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Explores the test before its own fixtures exist, because they can take ports or files."""
-    marks = [
-        mark.args[0] if mark.args else mark.kwargs.get("plan") for mark in item.iter_markers("kvorum_explore")
-    ]
-    fixtures = sorted(MEMBERS.keys() & set(getattr(item, "fixturenames", [])))
-    explores_all = (
-        fixtures and item.config.getoption("kvorum_explore") and not item.get_closest_marker("xfail")
-    )
-    if _explore.VARIABLE in os.environ or not (marks or explores_all):
-        return
-    if len(fixtures) != 1:
-        _note(item, "it was not explored; use either kvorum_cluster or kvorum_server", is_failure=bool(marks))
-        return
-    options = {"members": MEMBERS[fixtures[0]], **_options(item), "attach": None, "timeout": None}
-    if fixtures == ["kvorum_server"]:
-        options["members"] = 1
-    for plan in [None] if explores_all else marks:
-        code, text = _explore.explore(item, options, plan)
-        if code == 2:
-            pytest.exit(text, returncode=pytest.ExitCode.USAGE_ERROR)
-        _note(item, text, is_failure=code == 1 or (code != 0 and bool(marks)))
-
-
-def _note(item: pytest.Item, text: str, is_failure: bool) -> None:
-    if is_failure:
-        item.stash[_FAILURE] = f"{item.stash.get(_FAILURE, '')}\n\n{text}".strip()
-    else:
-        item.add_report_section("setup", "kvorum explore", text)
-
-
-@pytest.hookimpl(trylast=True)
-def pytest_runtest_call(item: pytest.Item) -> None:
-    """Fails a test that passes without faults, if its exploration has failed."""
-    __tracebackhide__ = False
-    if _FAILURE in item.stash:
-        pytest.fail(item.stash[_FAILURE], pytrace=False)
+    config.pluginmanager.register(_HOOKS)
+    is_first = isinstance(_HOOKS, _explore.Explorer) and not hasattr(config, "workerinput")
+    if is_first and config.getoption("kvorum_explore"):
+        config.pluginmanager.register(_explore.Totals())
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
@@ -91,7 +53,7 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
             if word == "warning" or not has_note:
                 terminalreporter.write_line(f"{report.nodeid}: {line}", yellow=True)
             has_note |= word == "note"
-        for _, text in report.get_sections("Captured kvorum explore"):
+        for _, text in report.get_sections(_explore.SECTION):
             # The details are indented.
             lines = [line for line in text.splitlines() if terminalreporter.verbosity > 0 or line[:1].strip()]
             terminalreporter.write_line("\n  ".join([f"{report.nodeid}: kvorum explore:", *lines]))
@@ -112,8 +74,6 @@ def _options(item: pytest.Item) -> dict[str, Any]:
 
 def _fixture_options(item: pytest.Item) -> dict[str, Any]:
     options = _options(item)
-    if _explore.VARIABLE in os.environ:
-        return {**options, "attach": True}
     if options.get("attach") and os.environ.get("KVORUM_TEST_ENDPOINTS"):
         item.config.stash.setdefault(_ATTACHED, []).append(item.nodeid)
         # With a bug, kvorum shows the last lines before its fault.
