@@ -11,7 +11,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/traces"
 helpers='ctl() { "$KVORUM" etcdctl "$@"; }
 get() { ctl get "$@" --print-value-only; }
 put() { until ctl put "$@"; do :; done; }
-grant() { ctl lease grant 2 | cut -d" " -f2; }
+grant() { ctl lease grant ${1:-2} | cut -d" " -f2; }
 assertion() { curl -s -X POST "$KVORUM_TEST_CLUSTER/end?assertion=line+1" >/dev/null; }'
 
 # record NAME PLAN SCRIPT
@@ -30,6 +30,9 @@ record counts-twice-and-checks "$lose" "$count"'; [ $(get n) = 1 ]'
 record subtracts-twice "$lose" 'until n=$(get n) && ctl put n $((${n:-9} - 1)); do :; done'
 record appends-twice "$lose" 'until n=$(get n) && ctl put n "$n,job"; do :; done'
 record orders-twice-and-cleans-up "$lose" 'until ctl put orders/$(date +%N) book; do :; done; ctl del --prefix orders/ >&2'
+record repeats-a-whole-operation "${fail/1st/2nd}" 'until n=$(get n) && ctl put n $((n + 1)) && ctl put done yes; do :; done'
+record pops-twice "${lose/put/delete}" 'put q/1 a; put q/2 b; until ctl del $(ctl get --prefix q/ --keys-only --limit=1); do :; done'
+record hangs-until-its-lease-ends 'at the 1st range: hold-response' 'put n 1 --lease=$(grant 5); get n --command-timeout=1s || sleep 600'
 record ignores-a-write "$fail" 'ctl put step/1 a; ctl put step/2 b'
 record ignores-a-write-and-checks "$fail" 'ctl put step/1 a; ctl put step/2 b; [ "$(get step/1)" = a ]'
 record ignores-a-read 'at the 1st range: fail-read' 'put n a; put n "$(get n --command-timeout=1s),b"'
@@ -41,10 +44,14 @@ record hangs "$lose" 'ctl put n 1 || sleep 600'
 
 record counts-its-attempts "$lose" 'n=1; until ctl put n "{\"attempt\":$n}"; do n=$((n + 1)); done'
 record records-a-failure "$fail" 'ctl put n done || put n failed'
-record records-a-lost-response "$lose" 'ctl put n done || { get n; put n unknown; }'
+record records-a-lost-response "$lose" 'ctl put n done || { get n; put n done-after-retry; }'
+record logs-a-lost-response "$lose" 'ctl put log/1 started || put log/2 "write failed"'
+record records-a-failure-elsewhere "$fail" 'ctl put n done || put errors 1'
+record records-a-failed-read 'at the 1st range: fail-read' 'if get n --command-timeout=1s; then put n ok; else put n degraded; fi'
 record stops-halfway-after-a-restart 'during the 1st put: restart-command' '[ "$(get first)" ] || { put first 1; put second 1; }'
 record writes-after-its-lock 'at the 2nd put below n: delay-request 5s, hold-renewals one' \
-    'id=$(grant); ctl lease keep-alive $id >&2 & put lock/$id "" --lease=$id; sleep 1; put n 1; put n 2; put n 3'
+    'id=$(grant); ctl lease keep-alive $id >&2 & printf "create(\"lock\") = \"0\"\n\nput lock 1 --lease=$id\n\n\n" | ctl txn
+    sleep 1; put n 1; put n 2; put n 3'
 record loses-its-lease-while-it-waits 'at the 1st range: hold-response' \
     'put n 1 --lease=$(grant); [ "$(get n --command-timeout=4s || get n)" ] || assertion'
 

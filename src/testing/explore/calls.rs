@@ -37,6 +37,8 @@ pub(super) struct Calls {
     pub(super) used_leases: BTreeSet<i64>,
 
     bytes: usize,
+    /// The checksums of the keys that were put, also during the set-up.
+    keys: BTreeSet<u32>,
     /// The calls in progress, by their numbers, with their clients and their beginnings.
     open: BTreeMap<u64, (Arc<str>, Duration, Arc<Request>)>,
     watchers: BTreeMap<u64, Range>,
@@ -65,6 +67,8 @@ pub(super) struct Call {
     pub(super) deadline: Option<Duration>,
     /// Whether it is a read that needs no leader.
     pub(super) is_local: bool,
+    /// Whether it reads a key that was put before.
+    pub(super) reads_value: bool,
     /// Whether it puts a key with a lease.
     pub(super) has_lease: bool,
     /// Whether a comparison has kept it from writing.
@@ -144,6 +148,10 @@ impl Calls {
                     checksum: request.checksum,
                     is_write: request.is_write,
                     is_local: request.is_serializable && !request.is_write,
+                    reads_value: request
+                        .read
+                        .iter()
+                        .any(|(key, _)| self.keys.contains(&crc32c::crc32c(key))),
                     has_lease: request.put.iter().any(|put| put.lease != 0),
                     has_failed_comparison: self.compared.remove(&request.checksum),
                     error: error.clone(),
@@ -159,6 +167,7 @@ impl Calls {
                     let facts = if put.lease == 0 { &mut self.written } else { &mut self.leased };
                     facts.add(&put.key, &put.value, self.has_fields);
                     self.used_leases.insert(put.lease);
+                    self.keys.insert(crc32c::crc32c(&put.key));
                 }
             }
             Seen::Granted { lease, ttl } => drop(self.leases.insert(lease, ttl)),

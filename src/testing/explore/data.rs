@@ -44,7 +44,7 @@ pub(super) struct Difference {
     pub(super) name: String,
     pub(super) is_of_keys: bool,
     pub(super) change: Change,
-    /// Whether a number has become another number, or a value contains that of the clean runs.
+    /// Whether a number has become another number, or a text has a part of that of the clean runs once more.
     pub(super) is_step: bool,
     /// The values, or else the keys, that only the clean runs have, and only the other one.
     pub(super) missing: String,
@@ -236,8 +236,10 @@ fn number(value: &str) -> Option<f64> {
 }
 
 fn is_step(old: &str, new: &str) -> bool {
-    let text = old.trim_matches('"');
-    number(old).and(number(new)).is_some() || !text.is_empty() && new.contains(text)
+    let (text, longer) = (old.trim_matches('"'), new.trim_matches('"'));
+    let added = longer.strip_prefix(text).or(longer.strip_suffix(text)).unwrap_or_default();
+    let added = added.trim_matches(|char: char| !char.is_alphanumeric());
+    number(old).and(number(new)).is_some() || !added.is_empty() && text.contains(added)
 }
 
 fn values<'a>(facts: Option<&Vec<&'a Fact>>) -> Values<'a> {

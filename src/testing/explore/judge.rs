@@ -3,6 +3,8 @@
 //! No rule reads the words of a log. A test may fail after an error, and from outside that can look like a failed
 //! assertion. So a failure without other evidence is *undecided*. So is other data without a [proof](super::proof).
 
+use std::time::Duration;
+
 use super::baseline::Baseline;
 use super::crash::crashes;
 use super::data::Change;
@@ -29,7 +31,9 @@ const LATE_PUT: &str = "A write without a comparison can take effect after later
 const SKIPPED_ID: &str = "After an error the program stores the same data under other IDs. That is harmless unless \
     the IDs must have no gaps.";
 
-const LEASE_EXPIRED: &str = "A lease expired because the fault held the test up. ";
+/// The trace has the expiry of a lease so much later.
+const EXPIRY_SEEN_WITHIN: Duration = Duration::from_secs(1);
+const LEASE_EXPIRED: &str = "A lease expired while the fault held the test up. ";
 
 /// The kinds of symptoms, the surest first.
 pub(super) fn kinds() -> Vec<&'static str> {
@@ -112,7 +116,8 @@ pub(super) fn judge(clean: &Baseline, fault: Fault, run: &Trial, met: Met<'_>) -
         }));
     }
     // A slow answer of etcd lets the lease of a correct program expire too.
-    if fault != Fault::Expire && met.delay().is_some() && run.expiry >= Some(met.call.sent) {
+    let held_until = met.delay().map(|delay| met.call.sent + delay + EXPIRY_SEEN_WITHIN);
+    if fault != Fault::Expire && run.expiry.is_some() && run.expiry <= held_until {
         for one in &mut bugs {
             one.is_certain = false;
             one.text.insert_str(0, LEASE_EXPIRED);

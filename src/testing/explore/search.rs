@@ -251,6 +251,14 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
             again = Some(self.run(Some(&plan.schedule), false, patience).await?);
             first = again.take_if(|run| run.code.is_some()).unwrap_or(first);
         }
+        if first.code != Some(0)
+            && !first.timeline.actions().iter().any(|action| action.is_scheduled)
+        {
+            return Err(Error::Untested(
+                "the test failed before its fault; check whether an earlier run has left a file"
+                    .to_owned(),
+            ));
+        }
         let Some(met) = first.met(plan) else { return Ok(Verdict::MetNothing) };
         next.set(plan.until_given_up(met.call, met.later));
         let is_patient =

@@ -83,7 +83,7 @@ pub(super) struct Trial {
     pub(super) leased: Facts,
     /// The keys without leases that it has deleted one by one.
     pub(super) deleted: Facts,
-    /// When a lease with keys last expired.
+    /// When a lease with keys first expired after the fault.
     pub(super) expiry: Option<Duration>,
 }
 
@@ -159,6 +159,7 @@ impl Trial {
 pub(super) struct TrialReader {
     trial: Trial,
     calls: Calls,
+    had_fault: bool,
     began: Option<Duration>,
     ended: Option<Duration>,
 }
@@ -184,13 +185,16 @@ impl Reader for TrialReader {
                 self.began = Some(now);
                 self.calls.begin();
             }
-            Event::Action { is_scheduled: true, .. } => trial.output.note_fault(),
+            Event::Action { is_scheduled: true, .. } => {
+                self.had_fault = true;
+                trial.output.note_fault();
+            }
             Event::TestEnded(exception) => {
                 (trial.has_framework, trial.exception) = (true, exception.clone())
             }
             Event::Ended { code, .. } => (self.ended, trial.code) = (Some(now), *code),
-            Event::Expired(lease) if self.calls.used_leases.contains(lease) => {
-                trial.expiry = Some(now)
+            Event::Expired(lease) if self.had_fault && self.calls.used_leases.contains(lease) => {
+                trial.expiry.get_or_insert(now);
             }
             Event::Client { name, seen, .. } => self.calls.record(name, now, seen),
             _ => {}
@@ -210,7 +214,7 @@ impl TrialReader {
     }
 
     pub(super) fn finish(self) -> Trial {
-        let TrialReader { mut trial, mut calls, began, ended } = self;
+        let TrialReader { mut trial, mut calls, began, ended, .. } = self;
         let now = ended.must("the trace has the end of the test");
         trial.timeline.finish(now);
         for silence in trial

@@ -77,7 +77,7 @@ pub(super) const OF_EXPLORE: &[Flag] = &[
     string("schedule", "", "try only this fault, as a `repeat` line names it"),
     REPORT,
     string("known", "", "the file of accepted bugs (default kvorum-explore.txt)"),
-    string("test-name", "", "restrict new lines of that file to this test"),
+    string("test-name", "", "add this name to `accept` and `failed` lines"),
     duration("timeout", "", "a run that takes longer counts as hanging"),
     uint("parallel", "", "runs at a time (default two for each processor)"),
     START,

@@ -80,9 +80,9 @@ pub(super) async fn run(
         _ if exploration.plans.is_empty() => {
             Err(trouble("the command has no request for these --faults"))
         }
-        _ if exploration.tried() > 0 => {
-            Err(trouble("some plans could not run; try a smaller --parallel"))
-        }
+        _ if exploration.tried() > 0 => Err(trouble(
+            "some plans could not run; read the notes above, or try a smaller --parallel",
+        )),
         _ => Err(Failure::with_code(
             "no fault affected the command; check --faults, --schedule and --budget",
             EXIT_TROUBLE,
