@@ -104,7 +104,7 @@ if [ -n "$from_git" ]; then
 else
     "${pip[@]}" --no-index --find-links "$files" "kvorum==$version"
 fi
-"${pip[@]}" pytest==$pytest_version etcd3gw==2.8.0 pytest-timeout==2.4.0 testtools==2.9.2
+"${pip[@]}" pytest==$pytest_version etcd3gw==2.8.0 pytest-timeout==2.4.0 pytest-xdist==3.9.0 testtools==2.9.2
 has_version .venv/bin/kvorum
 # The environment is not activated.
 pytest=(.venv/bin/pytest --quiet --strict-markers -W error)

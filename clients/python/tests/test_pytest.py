@@ -23,7 +23,7 @@ def test_hides_the_error(shop):
         found = call(shop, "range", key="YQ==")["kvs"]
     except OSError:
         found = []
-    assert found
+        assert found
 
 def test_loses_a_thread(shop):
     thread = threading.Thread(target=lambda: call(shop, "range", key="YQ=="))
@@ -112,7 +112,7 @@ def test_has_no_cluster():
 
 
 def test_only_the_bodies_of_existing_tests_get_faults(tmp_path: Path) -> None:
-    printed = run_pytest(tmp_path, EXISTING, *FAIL_REQUESTS, "--junitxml=a.xml")
+    printed = run_pytest(tmp_path, EXISTING, *FAIL_REQUESTS, "--junitxml=a.xml", "-n1")
     assert "4 passed, 1 skipped" in printed and "3 of 5 tests explored. Plans: 3 tried" in printed, printed
     assert (tmp_path / "a.xml").read_text().count("Plans: 1 tried (1 undecided)") == 3
 

@@ -35,6 +35,10 @@ SECTION = "kvorum explore"
 # The properties of a test in JUnit XML.
 SUMMARY, TRIED, LEFT = "kvorum_explore", "kvorum_plans_tried", "kvorum_plans_not_tried"
 
+# Parameters with such a part in their ID probably have another one in the next session.
+RANDOM_ID = re.compile(r"\[.*([0-9a-f]{8}|\d{6}).*\]$")
+
+NEW_FIXTURES = "--kvorum-explore sets up all fixtures again, so this test lacks the keys of earlier tests."
 NEEDS_CLUSTER = "use the fixture kvorum_server or kvorum_cluster, or kvorum.start_server() in a fixture"
 
 
@@ -47,6 +51,18 @@ class Result:
     report: dict[str, Any] = field(default_factory=dict)
 
 
+@dataclass
+class Started:
+    """A cluster, and the fixture that has started it, if any."""
+
+    cluster: Cluster
+    options: Options
+    fixture: Any
+
+    def is_open(self) -> bool:
+        return self.cluster._process is not None
+
+
 class Explorer:
     """The hooks in the user's pytest. It must exist before a conftest.py starts a cluster."""
 
@@ -54,37 +70,55 @@ class Explorer:
         # Fixtures can add the addresses of their clusters.
         self._variables = dict(os.environ)
         # Those that were open during the current test.
-        self._clusters: dict[Cluster, Options] = {}
-        # Those that were set up since the body of the current test began.
+        self._started: list[Started] = []
+        # The fixtures that are being set up.
+        self._setting_up: list[object] = []
+        # The clusters of the current test, and the fixtures that its body has requested.
+        self._clusters: list[Started] = []
         self._fixtures: list[str] = []
+        self._has_ended_fixtures = False
         self._start, Starter.start = Starter.start, self._note_start
 
     def _note_start(self, options: Options) -> Cluster:
         cluster = self._start(options)
-        self._clusters[cluster] = options
+        self._started.append(Started(cluster, options, self._setting_up[-1] if self._setting_up else None))
         return cluster
 
-    def _open_clusters(self) -> dict[Cluster, Options]:
-        return {cluster: options for cluster, options in self._clusters.items() if cluster._process}
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_fixture_setup(self, fixturedef: object) -> Generator[None, None, None]:
+        self._setting_up.append(fixturedef)
+        yield
+        self._setting_up.pop()
 
-    @pytest.hookimpl(tryfirst=True)
-    def pytest_fixture_setup(self, fixturedef: Any) -> None:
-        self._fixtures.append(fixturedef.argname)
-
-    @pytest.hookimpl(tryfirst=True)
-    def pytest_runtest_call(self) -> None:
-        self._fixtures.clear()
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_call(self, item: pytest.Item) -> Generator[None, None, None]:
+        # Only this has the cached fixtures that a test gets from `getfixturevalue`.
+        used = getattr(getattr(item, "_request", None), "_fixture_defs", {})
+        declared, earlier = set(used), len(self._started)
+        yield
+        self._fixtures = [name for name in used if name not in declared]
+        own = [one for one in self._started[:earlier] if one.fixture in used.values()] + self._started[
+            earlier:
+        ]
+        # A fixture can also extend another one with its name, or a module can start a cluster when it is imported.
+        self._clusters = own or [
+            one for one in self._started if not one.fixture or one.fixture.argname in used
+        ]
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
-        self._clusters = self._open_clusters()
+        self._started = [one for one in self._started if one.is_open()]
         if not (item.config.getoption("kvorum_explore") or item.get_closest_marker("kvorum_explore")):
             return None
         item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
+        failures = item.session.testsfailed
         reports = runtestprotocol(item, log=False, nextitem=nextitem)
         has_passed = all(report.passed and not hasattr(report, "wasxfail") for report in reports)
-        if has_passed and reports[1].when == "call":
+        # The failure of a subtest is reported already.
+        if has_passed and reports[1].when == "call" and failures == item.session.testsfailed:
             self._explore_passed(item, *reports[1:])
+        elif reports[1].failed and self._has_ended_fixtures:
+            reports[1].sections.append(("kvorum", NEW_FIXTURES))
         for report in reports:
             item.ihook.pytest_runtest_logreport(report=report)
         item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
@@ -103,10 +137,12 @@ class Explorer:
         if item.config.getoption("kvorum_explore"):
             plans = [None]
             # A fixture of the session can hold ports or files that the runs need. The next test sets it up again.
-            if self._open_clusters():
+            if any(one.fixture and one.is_open() for one in self._clusters):
+                self._has_ended_fixtures = True
                 _end_fixtures(item, teardown)
         results = [self._explore(item, plan) for plan in plans]
         text = "\n\n".join(result.text for result in results)
+        call.duration += sum(one.report.get("length_ms", 0) for one in results) / 1000
         outcomes = {result.outcome for result in results}
         if "failed" in outcomes or ("skipped" in outcomes and needs_fault):
             call.outcome, call.longrepr = "failed", text
@@ -126,8 +162,8 @@ class Explorer:
             return Result("skipped", f"not explored: the test has no cluster; {NEEDS_CLUSTER}")
         if len(self._clusters) > 1:
             return Result("skipped", f"not explored: the test has {len(self._clusters)} clusters; use one")
-        [options] = self._clusters.values()
-        flags = [*_flags({"members": 3, **options}), BUDGET, f"--test-name={item.nodeid}", *_user_flags(item)]
+        options, name = self._clusters[0].options, RANDOM_ID.sub("", item.nodeid)
+        flags = [*_flags({"members": 3, **options}), BUDGET, f"--test-name={name}", *_user_flags(item)]
         if plan:
             flags = [*(flag for flag in flags if not flag.startswith("--faults")), f"--schedule={plan}"]
         # The options stay, because fixtures can depend on them.
@@ -144,7 +180,12 @@ class Explorer:
                 errors="replace",
                 check=False,
             )
-            return _result(done, json.loads(file.read_bytes()) if file.exists() else {})
+            report = json.loads(file.read_bytes()) if file.exists() else {}
+        if done.returncode == EXIT_UNTESTED and not report and self._fixtures:
+            # These may need something that the body does first.
+            self._fixtures = []
+            return self._explore(item, plan)
+        return _result(done, report)
 
     def _selection(self, item: pytest.Item) -> Selection:
         classes = [node.name for node in item.listchain() if isinstance(node, pytest.Class)]

@@ -76,6 +76,13 @@ def _described(error: BaseException) -> str:
     return f"{place}: {type(error).__name__}: {message}"
 
 
+def _reports(failure: BaseException, cause: BaseException) -> bool:
+    """`pytest.fail` and `pytest.raises(match=...)` can wrap an error. Other assertions check the state after it."""
+    names = [type(cause).__name__, str(cause).strip().partition("\n")[0]]
+    is_explicit = failure.__cause__ is cause or isinstance(failure, pytest.fail.Exception)
+    return is_explicit or any(name and name in str(failure) for name in names)
+
+
 def _ending(error: BaseException) -> dict[str, str]:
     """Returns the parameter of `POST /end`."""
     if any(base.__name__ == "BaseExceptionGroup" for base in type(error).__mro__):
@@ -83,9 +90,8 @@ def _ending(error: BaseException) -> dict[str, str]:
         return _ending(group.exceptions[0])
     if not isinstance(error, ASSERTIONS):
         return {"crash" if type(error) in CRASHES else "error": _described(error)}
-    # `pytest.fail(str(error))` and `pytest.raises(match=...)` turn an error into a failed assertion.
     cause = error.__cause__ or error.__context__
-    if cause and not isinstance(cause, ASSERTIONS) and type(cause) not in CRASHES:
+    if cause and not isinstance(cause, ASSERTIONS) and type(cause) not in CRASHES and _reports(error, cause):
         return {"error": _described(cause)}
     return {"assertion": _described(error)}
 
@@ -113,6 +119,8 @@ class Explored:
             **dict.fromkeys(["usepdb", "lf", "stepwise", "cacheclear", "store_durations"], False),
             basetemp=f"{self._directory}/pytest",
             numprocesses=0,
+            dist="no",
+            tx=[],
             no_cov=True,
             verbose=-2,
         )
@@ -126,7 +134,9 @@ class Explored:
         yield
         items[:] = found[:1]
         if not found:
-            sys.stderr.write(f"kvorum: a new pytest has no {name}; give it the same parameters in each run\n")
+            sys.stderr.write(
+                f"kvorum: the test {name} was not found in a new process; give it fixed parameters\n"
+            )
         elif isinstance(found[0], pytest.Function):
             # So their set-up gets no faults.
             found[0].fixturenames.extend(self._selection["fixtures"])

@@ -40,7 +40,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "kvorum_explore(plan=None): always try this plan, or all, on the test")
     config.pluginmanager.register(_HOOKS)
     is_first = isinstance(_HOOKS, _explore.Explorer) and not hasattr(config, "workerinput")
-    if is_first and config.getoption("kvorum_explore"):
+    if is_first and config.getoption("kvorum_explore") and not config.getoption("setuponly", False):
         config.pluginmanager.register(_explore.Totals())
 
 
