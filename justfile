@@ -60,8 +60,8 @@ test-examples *filters: build-third-party
     {{cargo_outside}} test --locked --manifest-path tests/third-party/Cargo.toml --lib
     RUST_TEST_THREADS=1 tests/run.sh test-examples "$@"
 
-# Run the example services with `kvorum test-cluster failover`. Needs Go, Python and Node.js.
-test-services *filters:
+# Run the example services with `kvorum test-cluster failover`. Needs Go, Python, Node.js and protoc.
+test-services *filters: judges build-third-party
     RUST_TEST_THREADS=1 tests/run.sh test-services "$@"
 
 # Run the examples with Kubernetes. Needs Go, Python, curl, and a kube-apiserver in TEST_ASSET_KUBE_APISERVER, beside Kubernetes' other programs.
@@ -161,6 +161,10 @@ failover *flags: contestants
 test-clusters *flags: contestants
     tests/judge/build.sh target/judge clusters
     target/release/examples/kvorum-bench test-clusters {{flags}}
+
+# Measure the library's calls: in this process, over a socket, and with the crate etcd-client. Needs Linux and protoc.
+calls:
+    CARGO_TARGET_DIR=$PWD/target/calls cargo run --release --locked --manifest-path tests/third-party/Cargo.toml --example calls
 
 # Measure the time of a plan of `kvorum test-cluster explore`, on kvorum and on etcd.
 explore: contestants

@@ -2,7 +2,7 @@
 
 /// What to do when the data cannot be recovered.
 pub(crate) const RESTORE: &str = "restore a snapshot (`kvorum snapshot restore <file> --data-dir <new \
-    directory>`) and start with that directory";
+    directory>`) and start with that directory (in Rust: Config::restore with a new directory)";
 
 /// How to get the data of a member that does not start.
 pub(crate) const RESCUE: &str = "To save the data that is intact, run `kvorum snapshot rescue <data \
@@ -18,10 +18,15 @@ pub(crate) fn re_add(member: u64) -> String {
          directory>`). Then remove this member (`etcdctl member remove {id}`; without a majority, as with \
          two members, instead stop the others and start the newest once with --force-new-cluster), move its data \
          aside and keep it, add it again (`etcdctl member add`), and start it with the printed \
-         --initial-cluster and --initial-cluster-state=existing"
+         --initial-cluster and --initial-cluster-state=existing. With a majority, a start with an empty directory and \
+         --join (in Rust: Config::join) removes and adds it"
     )
 }
 
 /// For a server whose tokio runtime has ended.
 pub(crate) const LASTING_RUNTIME: &str = "each #[tokio::test] has a runtime of its own, so start a server \
     that tests share in a runtime in a static, or use kvorum::testing::Cluster";
+
+/// For a client of servers in other processes.
+pub(crate) const ONLY_IN_PROCESS: &str = "kvorum: this call needs a server in this process; use \
+    Client::save_snapshot for a backup, the servers' /metrics for metrics, and etcdctl for the rest";

@@ -280,6 +280,15 @@ pub enum Error {
     /// The tokio runtime of [`Server::start`](crate::Server::start) has ended. The text gives the next step.
     #[error("the tokio runtime in which the server was started has ended; {0}")]
     RuntimeEnded(&'static str),
+    /// The call needs a tokio runtime, and its thread has none. The text has the next step.
+    #[error("kvorum: this thread is not in a tokio runtime; {0}")]
+    NoRuntime(&'static str),
+    /// No endpoint of [`Client::connect`](crate::Client::connect) has taken the request in time.
+    #[error("kvorum: no endpoint is available: {0}")]
+    Unreachable(String),
+    /// An endpoint or a TLS file of [`Client::connect`](crate::Client::connect) is wrong.
+    #[error("kvorum: {0}")]
+    InvalidSettings(String),
     /// Saving a snapshot was aborted. The text gives the reason.
     #[error("{0}")]
     SnapshotGivenUp(String),
@@ -294,6 +303,12 @@ pub enum Error {
 }
 
 impl Error {
+    /// Call this before a timer or a task is created for a caller, because tokio would panic without a runtime.
+    pub(crate) fn check_runtime() -> Result<(), Error> {
+        let next = "await the call in a task, or pass it to tokio::runtime::Handle::block_on";
+        tokio::runtime::Handle::try_current().map(drop).map_err(|_| Error::NoRuntime(next))
+    }
+
     /// The errors whose text is always the same.
     pub(crate) fn all() -> impl Iterator<Item = &'static Error> {
         VARIANTS.iter().flatten()

@@ -30,13 +30,14 @@
 //! | [`Server::client`] | Rust code that works with [keys, watches, locks and elections](client). |
 //! | [`Server::engine`] | Rust code that uses [etcd's messages](pb::etcdserverpb). |
 //! | [`Server::channel`] | An etcd client crate built on tonic, without a socket. |
+//! | [`Client::connect`] | The same client for kvorum or etcd in other processes. |
 //! | [`Server::client_urls`] | Other clients: gRPC, JSON, `/health`, `/metrics` on one port. |
 //!
 //! # Configuration
 //!
 //! A [`Config`] has a field for every etcd flag. [`Config::in_memory`] uses no files and listens on
 //! any free port. [`Config::on_disk`] does the same, but stores data in a directory.
-//! [`Config::member`] is for a member of a cluster, and [`Config::without_sockets`] turns off all listeners.
+//! [`Config::member`] is for a member of a cluster, [`Config::join`] adds one, and [`Config::without_sockets`] turns off all listeners.
 //! [`Config::default`] has etcd's defaults. [`config::parse`] reads a command line, `ETCD_*`
 //! variables and etcd's YAML file. `docs/embedding.md` in the repository is the guide.
 //!
@@ -67,12 +68,13 @@
 //!
 //! # Running inside your process
 //!
-//! - Servers are independent. One process can run several; each has its own state, threads (four
-//!   named `kvorum-…` and, with a log on disk, `log-spares`), sockets and metrics. Only one server
+//! - Servers are independent. One process can run several; each has its own state, threads
+//!   (named `kvorum-…` and, with a log on disk, `log-spares`), sockets and metrics. Only one server
 //!   at a time can use a data directory. Servers in one process share some internals of sled, the
 //!   database that stores the checkpoints. This affects only speed.
 //! - Call [`Server::start`] within a tokio runtime of either flavor, with I/O and time enabled. The
-//!   server's tasks run on that runtime, and end with it.
+//!   server's tasks run on that runtime, and end with it. Only the traffic between members has threads of
+//!   its own, so that a busy program causes no election.
 //! - [`Server::shutdown`] stops all threads and closes all sockets and files. Dropping a server
 //!   also stops it, but does not wait. Handles may outlive the server: their calls fail with
 //!   [`Error::Stopped`].

@@ -149,7 +149,7 @@ async fn serve(
         return Ok(single::serve(config, &sockets, &mut signals, urls_file.as_mut()).await?);
     }
     let server = tokio::select! {
-        server = Server::start_on(sockets, config) => server?,
+        server = Server::start_in_own_process(sockets, config) => server?,
         name = signals.next() => {
             info!(signal = name, "received signal before the server was ready");
             return Ok(());

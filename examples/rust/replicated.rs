@@ -1,4 +1,4 @@
-//! A service of three processes that needs no other server. Each process contains a member of the cluster.
+//! A service of several processes that needs no other server. Each process contains a member of the cluster.
 //! One of them is elected and counts; all of them print the count.
 //!
 //! Copy this file to `src/main.rs`. docs/embedding.md has the dependencies and the commands.
@@ -13,36 +13,49 @@ use tokio::time::{sleep, timeout};
 /// After a crash of the elected process, the others wait this long.
 const TTL_SECS: i64 = 5;
 const STEP: Duration = Duration::from_millis(500);
+/// The elected process writes a backup after so many counts.
+const BACKUP_EVERY: i64 = 10;
+/// A restore raises the revision by this number, so that no fencing token is given twice.
+const BUMP_REVISION: u64 = 1_000_000_000;
+const USAGE: &str = "give NAME PEER_URL [join PEER_URLS | restore FILE], or NAME connect ENDPOINTS";
+
+/// Starts a member, or connects to etcd. The rest of the program is the same for both.
+async fn start(name: &str, arguments: &[&str]) -> Result<(Client, Option<Server>), Box<dyn Error>> {
+    let member = |url| Config::member(name, format!("{name}.data"), &format!("{name}={url}"));
+    let config = match *arguments {
+        ["connect", endpoints] => return Ok((Client::connect(endpoints).await?, None)),
+        [url] => member(url)?,
+        [url, "join", peers] => member(url)?.join(peers)?,
+        [url, "restore", file] => member(url)?.restore(file, BUMP_REVISION),
+        _ => return Err(USAGE.into()),
+    };
+    let server = Server::start(config).await?;
+    Ok((server.client(), Some(server)))
+}
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [name, members] = &arguments[..] else {
-        return Err("give two arguments: NAME a=URL,b=URL,c=URL".into());
-    };
-    let server =
-        Server::start_early(Config::member(name, format!("{name}.data"), members)?).await?;
-    let client = server.client();
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let (name, arguments) = arguments.split_first().ok_or(USAGE)?;
+    let (client, server) = start(name, arguments).await?;
+    println!("ready");
     let mut session = None;
-    let serve = async {
-        server.ready().await?;
-        println!("ready");
-        tokio::select! {
-            () = campaign(&client, name, &mut session) => {}
-            () = print_counts(&client) => {}
-        }
-        Ok::<(), Box<dyn Error>>(())
-    };
     tokio::select! {
-        served = serve => served?,
+        () = campaign(&client, name, &mut session) => {}
+        () = print_counts(&client) => {}
         interrupted = tokio::signal::ctrl_c() => interrupted?,
-        _ = server.wait_for_failure() => {} // `shutdown` returns the reason.
+        // `shutdown` returns the reason.
+        Some(_) = async { Some(server.as_ref()?.wait_for_failure().await) } => {}
     }
     if let Some(session) = session {
         // If this fails, the others wait for the TTL.
         let _ = timeout(STEP, session.close()).await;
     }
-    Ok(server.shutdown().await?)
+    if let Some(server) = server {
+        server.shutdown().await?;
+    }
+    Ok(())
 }
 
 /// Counts whenever this process is elected.
@@ -51,7 +64,7 @@ async fn campaign(client: &Client, name: &str, session: &mut Option<Session>) {
         let term = async {
             let session = session.insert(client.session(TTL_SECS).await?);
             let guard = client.election("counter").campaign(session, name).await?;
-            println!("elected");
+            println!("elected with the token {}", guard.revision());
             tokio::select! {
                 () = guard.lost() => Err(kvorum::Error::SessionLost),
                 counted = count(client, &guard) => counted,
@@ -71,6 +84,11 @@ async fn count(client: &Client, guard: &Guard) -> Result<(), kvorum::Error> {
         // The condition also protects the count from a process that was paused.
         if !client.txn().when(guard.is_held()).then(put).await?.succeeded {
             return Err(kvorum::Error::SessionLost);
+        }
+        if count % BACKUP_EVERY == 0
+            && let Err(error) = client.save_snapshot("backup.db").await
+        {
+            println!("no backup: {error}");
         }
         sleep(STEP).await;
     }

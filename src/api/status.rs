@@ -57,6 +57,9 @@ pub(crate) fn code(error: &Error) -> Code {
         | Error::MemberCannotDowngrade(_)
         | Error::MemberTooOld(_)
         | Error::RuntimeEnded(_)
+        | Error::NoRuntime(_)
+        | Error::Unreachable(_)
+        | Error::InvalidSettings(_)
         | Error::AuthNotEnabled
         | Error::RootUserNotExist
         | Error::RootRoleNotExist
@@ -322,6 +325,17 @@ mod tests {
                 "kvorum: the session is lost: its lease was revoked or not renewed in time, or its key \
                  was deleted. Create a new session and try again",
             ),
+            (
+                Error::NoRuntime("next"),
+                FailedPrecondition,
+                "kvorum: this thread is not in a tokio runtime; next",
+            ),
+            (
+                Error::Unreachable("why".into()),
+                FailedPrecondition,
+                "kvorum: no endpoint is available: why",
+            ),
+            (Error::InvalidSettings("why".into()), FailedPrecondition, "kvorum: why"),
             (
                 Error::RuntimeEnded("next"),
                 FailedPrecondition,

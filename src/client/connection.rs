@@ -1,6 +1,6 @@
-//! Where the calls of a client go: directly to the engine of a server in this process, or over a gRPC
-//! channel. Only [`testing`](crate::testing) and [`saved_state`](crate::saved_state) create clients with a
-//! channel, for servers in other processes.
+//! Where the calls of a client go: directly to the engine of a server in this process, to one of several
+//! servers, or over one gRPC channel. Only [`testing`](crate::testing) and [`saved_state`](crate::saved_state) create
+//! clients with a channel. These repeat nothing, so that a test sees each fault.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -12,16 +12,18 @@ use tokio::time::timeout;
 use tokio_stream::Stream as _;
 use tonic::{Status, Streaming};
 
-use super::remote::{RANGE, Remote, WATCH, error_of};
-use crate::engine::{Engine, Snapshot, WatchStream};
+use super::remote::{KEEP_ALIVE, RANGE, Remote, WATCH, error_of};
+use super::servers::{Effect, ResumedWatch, Servers};
+use crate::engine::{Engine, WatchStream};
 use crate::error::Error;
 use crate::os::{paused_clock, task};
+use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse, WatchRequest,
-    WatchResponse,
+    PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+    WatchCreateRequest, WatchRequest, WatchResponse,
 };
 
 /// A call over a channel fails after this time. Servers answer earlier, if they run.
@@ -31,16 +33,21 @@ const CALL_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone)]
 pub(crate) enum Connection {
     Engine(Engine),
+    Servers(Servers),
     Remote(Remote),
 }
 
-/// Defines calls that both have.
+/// Defines calls that all have.
 macro_rules! calls {
-    ($($name:ident($request:ty) -> $response:ty, $method:expr;)+) => {
+    ($($name:ident($request:ty) -> $response:ty, $method:expr, $effect:expr;)+) => {
         impl Connection {$(
             pub(crate) async fn $name(&self, request: $request) -> Result<$response, Error> {
                 match self {
                     Connection::Engine(engine) => engine.$name(request).await,
+                    Connection::Servers(servers) => {
+                        let effect: fn(&$request) -> Effect = $effect;
+                        servers.call($method, effect(&request), request).await
+                    }
                     Connection::Remote(remote) => answer(remote.call($method, request)).await,
                 }
             }
@@ -49,24 +56,24 @@ macro_rules! calls {
 }
 
 calls! {
-    range(RangeRequest) -> RangeResponse, RANGE;
-    put(PutRequest) -> PutResponse, "/etcdserverpb.KV/Put";
-    delete_range(DeleteRangeRequest) -> DeleteRangeResponse, "/etcdserverpb.KV/DeleteRange";
-    txn(TxnRequest) -> TxnResponse, "/etcdserverpb.KV/Txn";
-    compact(CompactionRequest) -> CompactionResponse, "/etcdserverpb.KV/Compact";
-    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse, "/etcdserverpb.Lease/LeaseGrant";
-    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse, "/etcdserverpb.Lease/LeaseRevoke";
-    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse, "/etcdserverpb.Lease/LeaseTimeToLive";
+    range(RangeRequest) -> RangeResponse, RANGE, Effect::of_range;
+    put(PutRequest) -> PutResponse, "/etcdserverpb.KV/Put", |_| Effect::Write;
+    delete_range(DeleteRangeRequest) -> DeleteRangeResponse, "/etcdserverpb.KV/DeleteRange", |_| Effect::Write;
+    txn(TxnRequest) -> TxnResponse, "/etcdserverpb.KV/Txn", Effect::of_txn;
+    compact(CompactionRequest) -> CompactionResponse, "/etcdserverpb.KV/Compact", |_| Effect::Write;
+    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse, "/etcdserverpb.Lease/LeaseGrant", |_| Effect::Write;
+    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse, "/etcdserverpb.Lease/LeaseRevoke", |_| Effect::Write;
+    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse, "/etcdserverpb.Lease/LeaseTimeToLive", |_| Effect::Read;
 }
 
 impl Connection {
     pub(super) async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         match self {
             Connection::Engine(engine) => engine.lease_keep_alive(id).await,
+            Connection::Servers(servers) => Box::pin(servers.keep_alive(id)).await,
             Connection::Remote(remote) => {
                 let (session, first) = (remote.anonymous(), vec![LeaseKeepAliveRequest { id }]);
-                let mut answers =
-                    answer(session.open("/etcdserverpb.Lease/LeaseKeepAlive", first)).await?.1;
+                let mut answers = answer(session.open(KEEP_ALIVE, first)).await?.1;
                 answer(answers.message()).await?.ok_or(Error::Stopped)
             }
         }
@@ -77,43 +84,42 @@ impl Connection {
         match self {
             // An error means that the sender was dropped, which also means stop.
             Connection::Engine(engine) => drop(engine.stopping().wait_for(|stops| *stops).await),
-            Connection::Remote(_) => std::future::pending().await,
+            Connection::Servers(_) | Connection::Remote(_) => std::future::pending().await,
         }
     }
 
     /// Opens a watch stream with one watch.
     pub(super) async fn watch(
         &self,
-        create: WatchRequest,
+        create: WatchCreateRequest,
         requires_leader: bool,
     ) -> Result<Responses, Error> {
+        let request =
+            |create| WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         match self {
+            Connection::Servers(servers) => {
+                Box::pin(ResumedWatch::begin(servers.clone(), create, requires_leader))
+                    .await
+                    .map(Responses::Servers)
+            }
             Connection::Engine(engine) => {
                 tokio::task::coop::consume_budget().await;
                 let stream = engine.watch()?;
                 let mut leader_lost = JoinSet::new();
                 if requires_leader {
+                    Error::check_runtime()?;
                     engine.has_leader().then_some(()).ok_or(Error::NoLeader)?;
                     leader_lost.spawn(task::boxed(engine.clone().leader_lost()));
                 }
-                stream.requests.send(create).await.map_err(|_| Error::Stopped)?;
+                stream.requests.send(request(create)).await.map_err(|_| Error::Stopped)?;
                 Ok(Responses::Engine { stream, leader_lost })
             }
             Connection::Remote(remote) => {
                 let session = remote.anonymous().needing_leader(requires_leader);
-                let (requests, responses) = answer(session.open(WATCH, vec![create])).await?;
+                let (requests, responses) =
+                    answer(session.open(WATCH, vec![request(create)])).await?;
                 Ok(Responses::Remote { responses: Box::new(responses), _requests: requests })
             }
-        }
-    }
-
-    pub(super) fn snapshot(&self) -> Result<Snapshot, Error> {
-        match self {
-            Connection::Engine(engine) => engine.snapshot(),
-            Connection::Remote(_) => Err(Error::Unimplemented(
-                "this client saves snapshots only of a server in this process; use \
-                 `etcdctl snapshot save`",
-            )),
         }
     }
 }
@@ -126,6 +132,7 @@ pub(super) enum Responses {
         /// Has a task if the watch requires a leader.
         leader_lost: JoinSet<()>,
     },
+    Servers(ResumedWatch),
     Remote {
         responses: Box<Streaming<WatchResponse>>,
         /// The stream ends when this is dropped.
@@ -149,6 +156,7 @@ impl Responses {
                     Poll::Ready(None) | Poll::Pending => Poll::Pending,
                 }
             }
+            Responses::Servers(watch) => watch.poll_next(context),
             Responses::Remote { responses, .. } => {
                 Poll::Ready(match ready!(Pin::new(&mut **responses).poll_next(context)) {
                     Some(Ok(response)) => Ok(response),
@@ -164,6 +172,7 @@ impl Responses {
 
 /// Waits for the answer to a call over a channel.
 async fn answer<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Error> {
+    Error::check_runtime()?;
     let _slow = paused_clock::slow_down();
     let answer = timeout(CALL_MAX, call).await.map_err(|_| Error::Timeout)?;
     answer.map_err(|status| error_of(&status))

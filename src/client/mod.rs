@@ -1,4 +1,5 @@
-//! A client for a server in the same process: etcd's calls as Rust methods with decoded responses.
+//! etcd's calls as Rust methods with decoded responses, for a server in the same process or, with
+//! [`Client::connect`], for kvorum and etcd in other processes.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -66,7 +67,7 @@
 //!
 //! **Authentication.** The program that embeds the server may do everything, without a user.
 //!
-//! For calls that have no method here, use [`Client::engine`] with etcd's messages.
+//! For calls that have no method here, use [`Client::try_engine`] with etcd's messages.
 
 /// Defines a request of [`Client`]: its options are in `request`, and `.await` calls its method
 /// `run`.
@@ -92,6 +93,7 @@ macro_rules! request {
 }
 
 mod concurrency;
+mod connect;
 mod connection;
 mod data;
 mod kv;
@@ -99,19 +101,22 @@ mod lease;
 mod queue;
 #[doc(hidden)]
 pub mod remote;
+mod servers;
 mod session;
+mod shared_view;
+#[doc(hidden)]
+pub mod snapshot_file;
 #[cfg(test)]
 mod tests;
 mod txn;
 mod view;
 mod watch;
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use tonic::transport::Channel;
 
 pub use self::concurrency::{Election, Mutex, Observer};
+pub use self::connect::{Connect, UrlList};
 use self::connection::Connection;
 use self::data::copy;
 pub use self::data::{Copied, Data, Moved};
@@ -122,11 +127,13 @@ pub use self::kv::{
 pub use self::lease::{Lease, LeaseTimeToLive};
 pub use self::queue::Guard;
 use self::queue::Queue;
-use self::remote::{Credentials, Remote};
+use self::remote::{Credentials, RETRY_PAUSE, Remote};
 pub use self::session::Session;
+pub use self::shared_view::SharedView;
 pub use self::txn::{Compare, Comparison, Op, OpResponse, Txn, TxnResponse};
 pub use self::view::View;
 pub use self::watch::{Changes, Event, Watch, Watcher};
+use crate::advice::ONLY_IN_PROCESS;
 use crate::engine::{Engine, Snapshot};
 use crate::error::Error;
 use crate::pb::etcdserverpb::{
@@ -135,12 +142,10 @@ use crate::pb::etcdserverpb::{
 };
 pub use crate::pb::mvccpb::KeyValue;
 
-/// Pause before a session, a lock or a view repeats a request.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// In the protocol, this is the first key, and as the end of a range it means no upper limit.
 const ZERO: Bytes = Bytes::from_static(b"\0");
 
-/// A handle to a server in this process. See the [module](self). Clones use the same server. A
+/// A handle to a store. See the [module](self). Clones use the same server. A
 /// client can outlive the server; its calls then fail with [`Error::Stopped`].
 #[derive(Debug, Clone)]
 pub struct Client {
@@ -158,22 +163,43 @@ impl Client {
         Client { connection: Connection::Remote(Remote::new(channel, Credentials::None)) }
     }
 
+    /// Connects to kvorum or etcd in other processes. Give the client URLs of all members.
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), kvorum::Error> {
+    /// let client = kvorum::Client::connect("10.0.0.1:2379,10.0.0.2:2379").user("app", "secret").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// When a member fails, hangs or is cut off, reads, watches and sessions continue on another one. A write is never
+    /// repeated if a server may have got it: its error is then [ambiguous](Error::is_ambiguous). etcd can also apply the
+    /// write that fills its quota, and return [`Error::NoSpace`].
+    pub fn connect<const IS_LIST: bool>(endpoints: impl UrlList<IS_LIST>) -> Connect {
+        Connect::new(endpoints.joined())
+    }
+
     /// The engine, which takes and returns etcd's messages.
     ///
-    /// # Panics
-    /// If this is a client of a test cluster whose members are processes of their own
-    /// ([`Builder::program`](crate::testing::Builder::program)). Use
-    /// [`Cluster::channel`](crate::testing::Cluster::channel) there.
-    #[expect(clippy::panic, reason = "documented, and only in tests with such a cluster")]
-    pub fn engine(&self) -> &Engine {
+    /// # Errors
+    /// [`Error::Unimplemented`] if the server is in another process.
+    pub fn try_engine(&self) -> Result<&Engine, Error> {
         match &self.connection {
-            Connection::Engine(engine) => engine,
-            Connection::Remote(_) => {
-                panic!(
-                    "the server is not in this process, so it has no engine here; use Cluster::channel"
-                )
+            Connection::Engine(engine) => Ok(engine),
+            Connection::Servers(_) | Connection::Remote(_) => {
+                Err(Error::Unimplemented(ONLY_IN_PROCESS))
             }
         }
+    }
+
+    /// The server's metrics in the text format of Prometheus, for an endpoint of your program.
+    ///
+    /// # Errors
+    /// [`Error::Unimplemented`] if the server is in another process.
+    pub fn metrics(&self) -> Result<String, Error> {
+        let engine = self.try_engine()?;
+        engine.refresh_metrics();
+        engine.metrics().render().map_err(|error| Error::Other(error.to_string()))
     }
 
     /// Reads a key. Returns `None` if the key does not exist.
@@ -296,29 +322,12 @@ impl Client {
     /// of the server's state at this moment and is returned in pieces. Drop the returned value to
     /// stop early.
     ///
-    /// Blocks while a large write is applied. Async code therefore uses [`Engine::begin_snapshot`]:
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let server = kvorum::Server::start(kvorum::Config::in_memory()).await?;
-    /// # let mut file = Vec::new();
-    /// use std::io::Write as _;
-    ///
-    /// let mut snapshot = server.engine().begin_snapshot().await?;
-    /// while let Some(bytes) = snapshot.next().await? {
-    ///     file.write_all(&bytes)?;
-    /// }
-    /// # assert_eq!(file.len() % 4096, 32);
-    /// # server.shutdown().await?;
-    /// # Ok(())
-    /// # }
-    /// ```
+    /// Blocks while a large write is applied. [`Client::save_snapshot`] and [`Engine::begin_snapshot`] do not.
     ///
     /// # Errors
     /// [`Error::TooManyRequests`] if several other snapshots are in progress.
     pub fn snapshot(&self) -> Result<Snapshot, Error> {
-        self.connection.snapshot()
+        self.try_engine()?.snapshot()
     }
 
     /// A handle to a lease that was granted before. This does not check whether the lease still
@@ -364,6 +373,8 @@ fn is_temporary(error: &Error) -> bool {
             | Error::TimeoutWaitAppliedIndex
             | Error::TooManyRequests
             | Error::Stopped
+            | Error::ProposalDropped
+            | Error::Unreachable(_)
     )
 }
 

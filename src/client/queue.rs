@@ -35,6 +35,7 @@ impl Queue {
 
     /// Waits until the session's key is the first one.
     pub(super) async fn acquire(&self, session: &Session, value: Bytes) -> Result<Guard, Error> {
+        Error::check_runtime()?;
         let entered = async {
             let turn = session.turn(&self.key(session)).lock_owned().await;
             self.enter(session, value, turn).await

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, watch};
@@ -22,6 +23,8 @@ use crate::os::task;
 
 /// Renewals per TTL, as in etcd's client.
 const RENEWALS: u32 = 3;
+/// Attempts per TTL while no renewal is answered.
+const ATTEMPTS: u32 = 10;
 /// A session ends by this part of its TTL before its lease can, so that its holder has time to stop.
 const MARGIN_PART: u32 = 10;
 /// Timers stand still while the machine is suspended. So no wait for the deadline is longer than this.
@@ -139,14 +142,26 @@ impl Deadline {
         tokio::task::coop::consume_budget().await;
         let mut changes = self.0.subscribe();
         while let Some(left) = Some(self.left()).filter(|left| !left.is_zero()) {
-            // After a timeout and after a change, look again.
-            let _ = timeout(left.min(SLEEP_MAX), changes.changed()).await;
+            // After a timeout and after a change, look again. Without a timer, the task of the session tells the end.
+            match Error::check_runtime() {
+                Ok(()) => _ = timeout(left.min(SLEEP_MAX), changes.changed()).await,
+                Err(_) => _ = changes.changed().await,
+            }
         }
+    }
+}
+
+struct EndOnDrop<'a>(&'a Deadline);
+
+impl Drop for EndOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.end();
     }
 }
 
 /// The task of a session. `sent` is the time of its grant.
 async fn keep(lease: Lease, deadline: Deadline, sent: Duration) {
+    let _also_with_its_runtime = EndOnDrop(&deadline);
     tokio::select! {
         () = renew(&lease, &deadline, sent) => {}
         () = lease.connection.stopped() => {}
@@ -163,17 +178,29 @@ async fn keep(lease: Lease, deadline: Deadline, sent: Duration) {
 async fn renew(lease: &Lease, deadline: &Deadline, mut sent: Duration) {
     loop {
         sleep((sent + ttl(lease) / RENEWALS).saturating_sub(now())).await;
-        let (attempt, left) = (now(), deadline.left());
+        let left = deadline.left();
         if left.is_zero() {
             return;
         }
-        match timeout(left, lease.keep_alive()).await {
-            Ok(Ok(_)) => {
-                sent = attempt;
-                deadline.extend(sent + lifetime(lease));
+        let Ok(Ok(renewed)) = timeout(left, renew_once(lease)).await else { return };
+        sent = renewed;
+        deadline.extend(sent + lifetime(lease));
+    }
+}
+
+/// Returns when the renewal that has succeeded was sent. One that etcd has passed to a leader that hangs gets no answer
+/// for seconds. So more follow, and the slow ones still count. The TTL limits their number.
+async fn renew_once(lease: &Lease) -> Result<Duration, Error> {
+    let mut attempts = FuturesUnordered::new();
+    loop {
+        let sent = now();
+        attempts.push(async move { lease.keep_alive().await.map(|_| sent) });
+        match timeout(ttl(lease) / ATTEMPTS, attempts.next()).await {
+            Ok(Some(Err(error))) if is_temporary(&error) || error.is_ambiguous() => {
+                sleep(RETRY_PAUSE).await
             }
-            Ok(Err(error)) if is_temporary(&error) => sleep(RETRY_PAUSE).await,
-            Ok(Err(_)) | Err(_) => return,
+            Ok(Some(ended)) => return ended,
+            Ok(None) | Err(_) => {}
         }
     }
 }

@@ -16,12 +16,12 @@ use crate::pb::mvccpb::KeyValue;
 /// It resumes a broken watch, and reads the keys again after a compaction.
 #[derive(Debug)]
 pub struct View {
-    keys: BTreeMap<Bytes, KeyValue>,
+    pub(super) keys: BTreeMap<Bytes, KeyValue>,
     revision: i64,
     watch: Watch,
     step: Step,
     /// Whether [`Error::NoLeader`] was returned, and there has been no watch since.
-    lacks_leader: bool,
+    pub(super) lacks_leader: bool,
 }
 
 /// What a view does next.
@@ -75,37 +75,47 @@ impl View {
     /// for each loss of the leader: the view may be stale, and the next call waits for a leader.
     pub async fn recv(&mut self) -> Result<Changes, Error> {
         loop {
-            let error = match self.advance().await {
-                Ok(Some(changes)) => return Ok(changes),
-                Ok(None) => continue,
-                Err(error) => error,
-            };
-            if error == Error::Compacted {
-                self.step = Step::List;
-                continue;
-            }
-            if matches!(self.step, Step::Receive(_)) {
-                self.step = Step::Watch;
-            }
-            let is_news = error == Error::NoLeader
-                && self.watch.request.requires_leader
-                && !std::mem::replace(&mut self.lacks_leader, true);
-            if is_news || !is_temporary(&error) {
-                return Err(error);
-            }
-            tokio::select! {
-                () = self.watch.connection.stopped() => return Err(Error::Stopped),
-                () = sleep(RETRY_PAUSE) => {}
+            if let Some(changes) = self.step().await? {
+                return Ok(changes);
             }
         }
     }
 
-    /// Does the next step.
+    /// Does the next step. After a temporary error, it pauses and prepares another attempt.
+    pub(super) async fn step(&mut self) -> Result<Option<Changes>, Error> {
+        let error = match self.advance().await {
+            Err(Error::Compacted) => {
+                self.step = Step::List;
+                return Ok(None);
+            }
+            Err(error) => error,
+            changes => return changes,
+        };
+        if matches!(self.step, Step::Receive(_)) {
+            self.step = Step::Watch;
+        }
+        let is_news = error == Error::NoLeader
+            && self.watch.request.requires_leader
+            && !std::mem::replace(&mut self.lacks_leader, true);
+        if is_news || !is_temporary(&error) {
+            return Err(error);
+        }
+        Error::check_runtime()?;
+        tokio::select! {
+            () = self.watch.connection.stopped() => Err(Error::Stopped),
+            () = sleep(RETRY_PAUSE) => Ok(None),
+        }
+    }
+
     async fn advance(&mut self) -> Result<Option<Changes>, Error> {
         let mut changes = match &mut self.step {
             Step::Receive(watcher) => watcher.recv().await?,
             Step::Watch => {
                 let watcher = self.watch.clone().start_revision(self.revision + 1).await?;
+                // The member is behind, or a backup was restored. A new list is right in both cases.
+                if watcher.revision() < self.revision {
+                    return Err(Error::Compacted);
+                }
                 (self.step, self.lacks_leader) = (Step::Receive(watcher), false);
                 return Ok(None);
             }

@@ -14,8 +14,7 @@ use super::kv::{GetPrefix, GetResponse};
 use super::revision;
 use crate::error::Error;
 use crate::pb::etcdserverpb::watch_create_request::FilterType;
-use crate::pb::etcdserverpb::watch_request::RequestUnion;
-use crate::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use crate::pb::mvccpb::event::EventType;
 use crate::pb::mvccpb::{self, KeyValue};
 
@@ -74,7 +73,8 @@ impl Watch {
     }
 
     /// Fails with [`Error::NoLeader`] if the member has no leader, and ends with that error when it has had
-    /// none for three election timeouts. Otherwise a watch on an isolated member just gets no events.
+    /// none for three election timeouts. Otherwise a watch on an isolated member just gets no events. With
+    /// [`Client::connect`](super::Client::connect), a watch moves to another endpoint, and ends only if none has a leader.
     pub fn require_leader(mut self) -> Watch {
         self.request.requires_leader = true;
         self
@@ -88,7 +88,6 @@ impl Watch {
 
     async fn run(self) -> Result<Watcher, Error> {
         let Options { create, requires_leader } = self.request;
-        let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let mut responses = self.connection.watch(create, requires_leader).await?;
         let created = poll_fn(|context| responses.poll_next(context)).await?;
         if created.canceled {

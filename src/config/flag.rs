@@ -194,7 +194,7 @@ fn urls(text: &str) -> Vec<Url> {
 /// The heading of kvorum's own flags.
 #[cfg(test)]
 pub(super) const OWN_GROUP: &str = "Not in etcd";
-pub(super) const DEFAULT_NAME: &str = "default";
+pub(crate) const DEFAULT_NAME: &str = "default";
 const PEER_URL: &str = "http://localhost:2380";
 const CLIENT_URL: &str = "http://localhost:2379";
 const ROTATION: &str =
@@ -523,6 +523,14 @@ flags! {
         /// Start a member without data from this snapshot file, also with --in-memory. All members of a
         /// new cluster need the same file. A member that has data, or joins a cluster, ignores it.
         "initial-snapshot" initial_snapshot: Option<PathBuf> = None, Same, Works;
+        /// Raise the revision of --initial-snapshot by this number and mark it as compacted, so that
+        /// watchers and fencing tokens do not go back.
+        "initial-snapshot-bump-revision" initial_snapshot_bump_revision: u64 = 0, Same, Works;
+        /// Peer URLs of members of a running cluster. A member without data joins that cluster, or replaces
+        /// its earlier member there, and never creates a new cluster. The flag can stay for later starts.
+        "join" join: Vec<Url> = Vec::new(), Same, Works;
+        /// A user with the role root, as name:password, for --join to a cluster with authentication.
+        "join-user" join_user: String = String::new(), Same, Works;
         /// Accepted, and not needed: the data directory of a stopped etcd is opened without it.
         "import-etcd-data" import_etcd_data: bool = false, Same,
             Nothing("the data directory of a stopped etcd is opened without it");

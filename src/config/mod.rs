@@ -64,6 +64,7 @@ pub use effective::AutoCompaction;
 #[doc(hidden)]
 pub use encoding::decode as decode_text;
 pub use features::{FeatureGates, Gate, Stage};
+pub(crate) use flag::DEFAULT_NAME;
 pub use flag::{Config, SAME_ORIGIN};
 pub use go_number::parse_int;
 #[doc(hidden)]
@@ -74,7 +75,7 @@ pub use report::{ConfigErrors, Notice, Origin, Problem, Warnings};
 #[doc(hidden)]
 pub use secrets::without_users;
 pub use tls::CipherSuite;
-pub use url::{Address, Scheme, Url};
+pub use url::{Address, InvalidUrl, Scheme, Url};
 pub use value::{
     AutoCompactionMode, ClusterState, LogFormat, LogLevel, LogOutput, MetricsLevel, TlsVersion,
 };

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use super::flag::{Config, DEFAULT_NAME};
 use super::report::{ConfigErrors, Origin, Problem};
 use super::secrets::{shown, without_users};
-use super::url::{HAS_USER, Url};
+use super::tidy::items;
+use super::url::{HAS_USER, Url, parse_list};
 use super::value::Value as _;
 
 impl Config {
@@ -59,16 +60,8 @@ impl Config {
         members: &str,
     ) -> Result<Config, ConfigErrors> {
         let mut config = Config::on_disk(directory).without_sockets();
-        let wrong = |message: String| ConfigErrors {
-            problems: vec![Problem {
-                flag: "initial-cluster".to_owned(),
-                value: shown("initial-cluster", members),
-                origin: Origin::Program,
-                message,
-                fix: "write the members like a=http://10.0.0.1:2380,b=http://10.0.0.2:2380"
-                    .to_owned(),
-            }],
-        };
+        let fix = "write the members like a=http://10.0.0.1:2380,b=http://10.0.0.2:2380";
+        let wrong = |message| wrong("initial-cluster", members, message, fix);
         // Another error could repeat a part of the password.
         if without_users(members) != members {
             return Err(wrong(HAS_USER.to_owned()));
@@ -86,6 +79,71 @@ impl Config {
         config.validate_new_member().map(|()| config)
     }
 
+    /// Joins the running cluster that has a member at one of these peer URLs, which are separated by commas.
+    ///
+    /// ```
+    /// let config = kvorum::Config::member("b", "data", "b=http://10.0.0.2:2380")?.join("http://10.0.0.1:2380")?;
+    /// # Ok::<(), kvorum::config::ConfigErrors>(())
+    /// ```
+    ///
+    /// The server is ready when it has the data and votes. The setting can stay: a member with data just starts, and
+    /// one that has lost its directory replaces its earlier member. With authentication, set `join_user` too.
+    ///
+    /// # Errors
+    /// `peer_urls` is empty or cannot be parsed.
+    pub fn join(self, peer_urls: impl AsRef<str>) -> Result<Config, ConfigErrors> {
+        let given = peer_urls.as_ref();
+        // Those of `Server::peer_urls` end with a slash.
+        let urls = Vec::from_iter(items(given).map(|url| url.trim_end_matches('/'))).join(",");
+        let parsed = match &*urls {
+            _ if without_users(given) != given => Err(HAS_USER.to_owned()),
+            "" => Err("there is no URL to join".to_owned()),
+            urls => parse_list(urls),
+        };
+        let fix = "give the peer URL of a running member, like http://10.0.0.1:2380";
+        Ok(Config { join: parsed.map_err(|message| wrong("join", given, message, fix))?, ..self })
+    }
+
+    /// Starts with the data of a [backup](crate::Client::save_snapshot), if the member has no data and joins no cluster.
+    ///
+    /// `bump_revision` raises the revision. Make it larger than the growth of the revision since the backup, including that
+    /// by earlier restores. Otherwise [fencing tokens](crate::client::Guard::revision) repeat, and watchers miss the restore.
+    #[must_use]
+    pub fn restore(self, file: impl Into<PathBuf>, bump_revision: u64) -> Config {
+        Config {
+            initial_snapshot: Some(file.into()),
+            initial_snapshot_bump_revision: bump_revision,
+            ..self
+        }
+    }
+
+    /// For a server in a program that may change its working directory.
+    pub(crate) fn with_absolute_paths(mut self) -> Config {
+        let optional = [
+            &mut self.wal_dir,
+            &mut self.initial_snapshot,
+            &mut self.cert_file,
+            &mut self.key_file,
+            &mut self.client_cert_file,
+            &mut self.client_key_file,
+            &mut self.client_crl_file,
+            &mut self.trusted_ca_file,
+            &mut self.peer_cert_file,
+            &mut self.peer_key_file,
+            &mut self.peer_client_cert_file,
+            &mut self.peer_client_key_file,
+            &mut self.peer_trusted_ca_file,
+            &mut self.peer_crl_file,
+        ];
+        for path in optional.into_iter().flatten().chain([&mut self.data_dir]) {
+            // An empty path stays empty. Without a working directory, the first use of the path reports the error.
+            if let Ok(absolute) = std::path::absolute(&*path) {
+                *path = absolute;
+            }
+        }
+        self
+    }
+
     /// Turns off all listeners, for a single member that only its own program uses:
     /// `Config::in_memory().without_sockets()`.
     #[must_use]
@@ -99,6 +157,11 @@ impl Config {
             ..self
         }
     }
+}
+
+fn wrong(flag: &str, value: &str, message: String, fix: &str) -> ConfigErrors {
+    let (value, flag, fix) = (shown(flag, value), flag.to_owned(), fix.to_owned());
+    ConfigErrors { problems: vec![Problem { flag, value, origin: Origin::Program, message, fix }] }
 }
 
 /// The URL to listen on, so that peers reach the member at this one. A listener cannot have a host name.

@@ -177,11 +177,36 @@ impl Url {
     }
 }
 
+/// Why a text is no [`Url`]. It converts to its message, and has the methods of a `String`.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidUrl(String);
+
+impl From<InvalidUrl> for String {
+    fn from(error: InvalidUrl) -> String {
+        error.0
+    }
+}
+
+impl std::ops::Deref for InvalidUrl {
+    type Target = String;
+
+    fn deref(&self) -> &String {
+        &self.0
+    }
+}
+
+impl PartialEq<&str> for InvalidUrl {
+    fn eq(&self, text: &&str) -> bool {
+        self.0 == *text
+    }
+}
+
 impl FromStr for Url {
-    type Err = String;
+    type Err = InvalidUrl;
 
     /// Parses one URL. The error is etcd's text, if etcd has one.
-    fn from_str(text: &str) -> Result<Url, String> {
+    fn from_str(text: &str) -> Result<Url, InvalidUrl> {
         let text = text.trim();
         // As in Go, only the scheme is case-insensitive.
         let text = match text.split_once(':') {
@@ -189,9 +214,9 @@ impl FromStr for Url {
             None => text.to_owned(),
         };
         if without_users(&text) != text {
-            return Err(HAS_USER.to_owned());
+            return Err(InvalidUrl(HAS_USER.to_owned()));
         }
-        split(&text)?;
+        split(&text).map_err(InvalidUrl)?;
         Ok(Url { text })
     }
 }
@@ -204,7 +229,7 @@ impl fmt::Display for Url {
 
 /// Parses a comma-separated list. Sorts it and removes duplicates, like etcd.
 pub(super) fn parse_list(text: &str) -> Result<Vec<Url>, String> {
-    let mut urls = items(text).map(str::parse).collect::<Result<Vec<Url>, String>>()?;
+    let mut urls = items(text).map(str::parse).collect::<Result<Vec<Url>, _>>()?;
     if urls.is_empty() {
         // The text has only commas. Return the error for an empty URL.
         urls.push(text.parse()?);

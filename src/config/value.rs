@@ -244,7 +244,9 @@ impl Value for BTreeMap<String, Vec<Url>> {
         let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
         for item in items(text) {
             let (name, peer_url) = item.split_once('=').unwrap_or((item, ""));
-            let peer_url: Url = tidy::strip(peer_url).parse().map_err(Invalid::Rule)?;
+            let peer_url: Url = tidy::strip(peer_url)
+                .parse()
+                .map_err(|error: url::InvalidUrl| Invalid::Rule(error.into()))?;
             members.entry(tidy::strip(name).to_owned()).or_default().push(peer_url);
         }
         for urls in members.values_mut() {

@@ -136,6 +136,7 @@ impl Engine {
         T: Send + 'static,
         W: Future<Output = Result<T, Error>> + Send + 'static,
     {
+        Error::check_runtime()?;
         let (engine, work) = (self.clone(), work(self.clone(), identity.clone()));
         let task = task::spawn(async move {
             let changed = work.await;

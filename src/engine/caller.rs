@@ -6,6 +6,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use http::uri::PathAndQuery;
 
@@ -33,6 +34,12 @@ impl Engine {
     /// An engine that acts for a client that has proved nothing.
     pub(crate) fn for_anyone(&self) -> Engine {
         Engine { parts: Arc::clone(&self.parts), client: Some(Arc::default()), trace: None }
+    }
+
+    /// Lets a stopped engine stand for a server in another process.
+    pub(crate) fn as_absent(&self) -> Engine {
+        self.parts.is_absent.store(true, Ordering::Relaxed);
+        self.for_anyone()
     }
 
     /// An engine that acts for the member itself: to undo what a client has done, whose token may have
@@ -67,6 +74,9 @@ impl Engine {
     /// [`Error::InvalidAuthToken`].
     pub(super) fn identity(&self) -> Result<Option<Identity>, Error> {
         let Some(client) = &self.client else { return Ok(None) };
+        if self.parts.is_absent.load(Ordering::Relaxed) {
+            return Err(Error::Unimplemented(crate::advice::ONLY_IN_PROCESS));
+        }
         let has_proof = client.token.is_some() || client.common_name.is_some();
         if !has_proof || !self.parts.shared.published.is_auth_enabled() {
             return Ok(Some(Identity::default()));

@@ -135,6 +135,7 @@ impl Engine {
         } else {
             // A comparison reads its whole range in one step.
             let (engine, request) = (self.clone(), request.clone());
+            Error::check_runtime()?;
             let scan = move || Handle::current().block_on(engine.scan_txn(&request));
             task::spawn_blocking(scan).await.unwrap_or(Err(Error::Stopped))
         };

@@ -46,6 +46,7 @@ impl Engine {
         Here: Future<Output = Result<T, Error>>,
         There: Future<Output = Result<T, Option<Error>>>,
     {
+        Error::check_runtime()?;
         let deadline = Instant::now() + self.request_timeout();
         let mut role = self.parts.shared.published.role.subscribe();
         let mut stopped = self.parts.shared.published.stopped.subscribe();
@@ -137,6 +138,7 @@ impl Engine {
     }
 
     async fn hand_over_leases(&self) -> Result<(), Error> {
+        Error::check_runtime()?;
         let shared = &self.parts.shared;
         shared.fatal.guard_future("leases", shared.leases.hand_over(&self.parts.proposer)).await
     }

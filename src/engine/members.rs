@@ -98,6 +98,14 @@ impl Engine {
     /// [`Error::NotEnoughStartedMembers`] and [`Error::UnhealthyCluster`]; no response from the
     /// cluster.
     pub async fn member_add(&self, request: MemberAddRequest) -> Result<MemberAddResponse, Error> {
+        self.add_within(request, self.parts.limits.max_learners).await
+    }
+
+    pub(super) async fn add_within(
+        &self,
+        request: MemberAddRequest,
+        max_learners: u64,
+    ) -> Result<MemberAddResponse, Error> {
         consume_budget().await;
         let mut peer_urls = reconfig::peer_urls(&request.peer_ur_ls)?;
         let identity = self.authorize(Access::Root)?;
@@ -108,7 +116,7 @@ impl Engine {
         let id = member_id(&peer_urls, &now.as_secs().to_string());
         let record = MemberRecord { id, peer_urls, is_learner, ..MemberRecord::default() };
         let member = Some(Member::from(&record));
-        let max_learners = is_learner.then_some(self.parts.limits.max_learners);
+        let max_learners = is_learner.then_some(max_learners);
         let add = |engine: Engine, identity| async move {
             engine.change_members(identity, Change::Add(record), max_learners).await
         };

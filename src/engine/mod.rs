@@ -28,6 +28,7 @@
 
 // The requests, mostly by etcd's services.
 mod auth;
+mod join;
 mod kv;
 mod lease;
 mod maintenance;
@@ -55,6 +56,7 @@ mod caller;
 mod corruption;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
@@ -173,6 +175,8 @@ pub(crate) struct Parts {
     pub(crate) tracer: Option<Tracer>,
     /// True when the server is stopping and accepts no new work.
     pub(crate) stopping: watch::Receiver<bool>,
+    /// See [`Engine::as_absent`].
+    pub(crate) is_absent: AtomicBool,
     pub(crate) limits: Limits,
     pub(crate) versions: Versions,
 }
@@ -318,6 +322,13 @@ impl Engine {
     /// for them.
     pub(crate) fn stopping(&self) -> watch::Receiver<bool> {
         self.parts.stopping.clone()
+    }
+
+    /// Whether the member has stopped or is about to, for any reason.
+    pub(crate) fn has_stopped(&self) -> bool {
+        *self.parts.stopping.borrow()
+            || self.tasks_check().is_err()
+            || self.is_removed(self.member_id())
     }
 
     /// Waits until a published value meets a condition. Fails when the server begins to stop.

@@ -50,6 +50,7 @@ impl Engine {
     /// # Errors
     /// [`Error::TooManyRequests`] if `SAVES_MAX` saves are already running; [`Error::Stopped`].
     pub fn snapshot(&self) -> Result<Snapshot, Error> {
+        Error::check_runtime()?;
         self.serializable_check()?;
         self.authorize(Access::Root)?;
         let slot = Arc::clone(&self.parts.saves).try_acquire_owned();

@@ -9,6 +9,7 @@ pub(crate) mod large_file;
 pub(crate) mod localhost;
 pub(crate) mod memory;
 pub(crate) mod paused_clock;
+pub(crate) mod runtime;
 pub(crate) mod task;
 #[cfg(test)]
 pub(crate) mod test_ports;

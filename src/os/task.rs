@@ -8,7 +8,7 @@
 
 use std::any::Any;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either};
 use tokio::task::{JoinError, JoinHandle};
 
 /// The argument for `spawn` of a `JoinSet` or a `Handle`.
@@ -23,12 +23,16 @@ pub(crate) fn spawn<T: Send + 'static>(
     tokio::spawn(boxed(task))
 }
 
-/// Like [`tokio::task::spawn_blocking`]: the work begins at once, and continues if the future is dropped.
+/// Like [`tokio::task::spawn_blocking`]: the work begins at once, and continues if the future is dropped. A thread
+/// outside of a runtime may block, so it does the work itself.
 #[expect(clippy::expect_used, reason = "the box has the result of `work`")]
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, JoinError>> {
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
-    let running = tokio::task::spawn_blocking(work);
+    let running = match tokio::runtime::Handle::try_current() {
+        Ok(runtime) => Either::Left(runtime.spawn_blocking(work)),
+        Err(_) => Either::Right(std::future::ready(Ok(work()))),
+    };
     async { Ok(*running.await?.downcast().expect("the result has its type")) }
 }

@@ -254,6 +254,66 @@ pub struct CheckpointHead {
     #[prost(uint64, tag = "14")]
     pub versions_set_at: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JoinRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// False for the default name, which several members can have.
+    #[prost(bool, tag = "6")]
+    pub has_own_name: bool,
+    #[prost(string, repeated, tag = "2")]
+    pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "3")]
+    pub login: ::core::option::Option<super::etcdserverpb::AuthenticateRequest>,
+    /// Set if all answers have had this one for long enough.
+    #[prost(message, optional, tag = "4")]
+    pub overdue: ::core::option::Option<Obstacle>,
+    /// Unless 0, the caller has the data of this member. It only asks for the cluster, and whether it was removed.
+    #[prost(fixed64, tag = "5")]
+    pub existing: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct JoinResponse {
+    #[prost(message, optional, tag = "5")]
+    pub cluster: ::core::option::Option<MembersResponse>,
+    #[prost(oneof = "join_response::Outcome", tags = "1, 2, 3, 4")]
+    pub outcome: ::core::option::Option<join_response::Outcome>,
+}
+/// Nested message and enum types in `JoinResponse`.
+pub mod join_response {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        /// The ID of the caller's learner.
+        #[prost(fixed64, tag = "1")]
+        Added(u64),
+        /// A member that was removed. The caller asks again.
+        #[prost(fixed64, tag = "2")]
+        Removed(u64),
+        #[prost(message, tag = "3")]
+        WaitsFor(super::Obstacle),
+        /// Why the caller cannot join, and what to do.
+        #[prost(string, tag = "4")]
+        Refused(::prost::alloc::string::String),
+    }
+}
+/// A member for which a joining node has to wait.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Obstacle {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(bool, tag = "2")]
+    pub is_gone: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProbeRequest {
+    #[prost(fixed64, tag = "1")]
+    pub member: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProbeResponse {
+    #[prost(bool, tag = "1")]
+    pub may_run: bool,
+}
 /// Some of raft's messages, each in raft's own encoding.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RaftMessages {
@@ -816,6 +876,45 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("kvorumpb.Peer", "Confirm"));
             self.inner.unary(req, path, codec).await
         }
+        /// Makes the next membership change that the caller needs to become a learner. The caller is no
+        /// member, and needs the permissions of a client that adds one.
+        pub async fn join(
+            &mut self,
+            request: impl tonic::IntoRequest<super::JoinRequest>,
+        ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvorumpb.Peer/Join");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvorumpb.Peer", "Join"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Whether the receiver finds a sign that another member runs.
+        pub async fn probe(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ProbeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProbeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvorumpb.Peer/Probe");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvorumpb.Peer", "Probe"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -927,6 +1026,17 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::ConfirmRequest>,
         ) -> std::result::Result<tonic::Response<super::ConfirmResponse>, tonic::Status>;
+        /// Makes the next membership change that the caller needs to become a learner. The caller is no
+        /// member, and needs the permissions of a client that adds one.
+        async fn join(
+            &self,
+            request: tonic::Request<super::JoinRequest>,
+        ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status>;
+        /// Whether the receiver finds a sign that another member runs.
+        async fn probe(
+            &self,
+            request: tonic::Request<super::ProbeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProbeResponse>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct PeerServer<T> {
@@ -1496,6 +1606,92 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ConfirmSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvorumpb.Peer/Join" => {
+                    #[allow(non_camel_case_types)]
+                    struct JoinSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::JoinRequest>
+                    for JoinSvc<T> {
+                        type Response = super::JoinResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::JoinRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::join(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = JoinSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvorumpb.Peer/Probe" => {
+                    #[allow(non_camel_case_types)]
+                    struct ProbeSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::ProbeRequest>
+                    for ProbeSvc<T> {
+                        type Response = super::ProbeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ProbeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::probe(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ProbeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -43,6 +43,7 @@ pub mod directories;
 pub mod identity;
 mod levels;
 mod link;
+mod probe;
 pub mod proofs;
 pub mod pull;
 mod queue;

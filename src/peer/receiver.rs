@@ -18,8 +18,8 @@ use crate::pb::etcdserverpb::{
     LeaseTimeToLiveResponse, MemberPromoteResponse,
 };
 use crate::pb::kvorumpb::{
-    self, MembersResponse, Proposal, Refusal, RollingHashesRequest, RollingHashesResponse,
-    SnapshotChunk, SnapshotProgress,
+    self, JoinRequest, JoinResponse, MembersResponse, Proposal, Refusal, RollingHashesRequest,
+    RollingHashesResponse, SnapshotChunk, SnapshotProgress,
 };
 
 /// Progress messages that are sent while a snapshot is being received.
@@ -48,7 +48,7 @@ pub struct Call {
 
 /// A member, as seen by other members. Before a method is called, it was checked that the caller
 /// belongs to this cluster, was not removed, meant to call this member, and is admitted. Only
-/// [`Receiver::members`] and [`Receiver::downgrade_enabled`] are called without these checks.
+/// [`Receiver::members`], [`Receiver::join`] and [`Receiver::downgrade_enabled`] are called without these checks.
 #[tonic::async_trait]
 pub trait Receiver: Send + Sync + 'static {
     /// The identity of this member.
@@ -63,6 +63,18 @@ pub trait Receiver: Send + Sync + 'static {
     /// The IDs of the data directories that this member knows.
     fn directories(&self) -> Directories {
         Directories::default()
+    }
+    /// Answers a node that wants to join from this address.
+    async fn join(
+        &self,
+        _node: JoinRequest,
+        _remote: Option<SocketAddr>,
+    ) -> Result<JoinResponse, Error> {
+        Err(Error::UnknownMethod)
+    }
+    /// Whether there is a sign that another member runs.
+    async fn may_run(&self, _member: u64) -> bool {
+        true
     }
     /// Stops this member, if it can trust a caller that says that its earlier cluster has a leader.
     async fn stop_as_second_cluster(&self, _call: &Call) {}

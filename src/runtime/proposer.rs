@@ -130,6 +130,7 @@ impl Proposer {
         request: Request,
     ) -> Result<Outcome, Error> {
         let deadline = Instant::now() + self.request_timeout();
+        Error::check_runtime()?;
         let _slow = paused_clock::slow_down();
         let level = level::required(&request);
         if level > Level::FIRST {
@@ -173,6 +174,10 @@ impl Proposer {
             let traced = traced.map(|(trace, queue)| Traced { trace, queue });
             let proposal = Proposal { command: data.into(), change, sequence, traced };
             if !role.is_leader {
+                // The leader could apply it, and nothing here would answer.
+                if *self.published.stopped.borrow() {
+                    return Err(Error::Stopped);
+                }
                 self.forwarder.forward(role.leader, role.term, proposal);
             } else {
                 let input = RaftInput::Propose { proposal, term: role.term };
@@ -294,6 +299,7 @@ impl Proposer {
 
     /// The commit index, which the leader has confirmed with a majority after the call began.
     async fn read_index(&self, deadline: Instant) -> Result<u64, Error> {
+        Error::check_runtime()?;
         let _slow = paused_clock::slow_down();
         let (reply, confirmed) = oneshot::channel();
         let before = self.has_etcd_errors.then(|| *self.published.role.borrow());
@@ -382,6 +388,7 @@ impl Proposer {
         condition: impl FnMut(&T) -> bool,
         deadline: Instant,
     ) -> Result<(), Error> {
+        Error::check_runtime()?;
         let _slow = paused_clock::slow_down();
         let mut value = published.subscribe();
         let mut stopped = self.published.stopped.subscribe();

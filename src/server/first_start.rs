@@ -33,6 +33,7 @@ use super::peer_port::confirming_router;
 use super::sockets::{bind_peers, peer_serve_options};
 use crate::config::Config;
 use crate::engine::Engine;
+use crate::os::runtime::WeakRuntime;
 use crate::peer::identity::Secret;
 use crate::transport::listener::{Listener, refuse, serve};
 
@@ -41,16 +42,18 @@ pub(super) struct PeerListeners<'a> {
     config: &'a Config,
     open: Vec<OwnedFd>,
     bound: Option<Vec<Listener>>,
+    /// It has all traffic between members.
+    pub(super) runtime: WeakRuntime,
 }
 
 impl<'a> PeerListeners<'a> {
     pub(super) fn new(config: &'a Config) -> PeerListeners<'a> {
-        PeerListeners { config, open: Vec::new(), bound: None }
+        PeerListeners { config, open: Vec::new(), bound: None, runtime: WeakRuntime::default() }
     }
 
     /// Uses these sockets, which already listen, unless there are none.
-    pub(super) fn on(self, open: Vec<OwnedFd>) -> PeerListeners<'a> {
-        PeerListeners { open, ..self }
+    pub(super) fn on(self, open: Vec<OwnedFd>, runtime: WeakRuntime) -> PeerListeners<'a> {
+        PeerListeners { open, runtime, ..self }
     }
 
     /// Binds the listeners unless they are already bound.
@@ -58,9 +61,10 @@ impl<'a> PeerListeners<'a> {
         if self.bound.is_none() {
             // Copies, so that the sockets stay open when `confirm_during` drops the listeners.
             let open = self.open.iter().map(OwnedFd::try_clone).collect::<Result<_, _>>();
-            self.bound = Some(bind_peers(self.config, open.map_err(StartError::Listen)?)?);
+            let open = open.map_err(StartError::Listen)?;
+            self.bound = Some(self.runtime.enter(|| bind_peers(self.config, open))?);
         }
-        self.check(self.config.initial_cluster.len() > 1)
+        self.check(self.config.initial_cluster.len() > 1 || !self.config.join.is_empty())
     }
 
     fn check(&self, has_peers: bool) -> Result<(), StartError> {

@@ -22,6 +22,7 @@
 //! 4. The raft thread stops, then the log thread (after an fsync), the apply thread and the
 //!    checkpoint thread.
 
+mod absent_engine;
 mod blocking;
 #[cfg(test)]
 mod corruption_tests;
@@ -31,6 +32,8 @@ mod first_start;
 mod hooks;
 #[cfg(test)]
 mod invariant_tests;
+mod join;
+mod leave;
 mod member;
 mod open_sockets;
 #[doc(hidden)]
@@ -48,9 +51,11 @@ mod stop;
 mod version_tests;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use futures_util::future::BoxFuture;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -72,6 +77,7 @@ use crate::config::{Config, ConfigErrors, Gate};
 use crate::engine::{Engine, Inconsistent};
 use crate::error::Error;
 use crate::invariant;
+use crate::os::runtime::Runtime;
 use crate::os::{paused_clock, task};
 use crate::runtime::fatal::FatalCell;
 use crate::startup::error::OpenError;
@@ -95,6 +101,9 @@ pub use crate::tls::TlsError;
 /// Older names of these modules, which programs may use.
 #[doc(hidden)]
 pub use {discovery::peers as discover, repair as heal};
+
+/// The workers for the traffic between members, in a program that embeds the server.
+const PEER_WORKERS_MAX: usize = 2;
 
 /// Why a server does not start. Each text names what to change. `Debug` gives the same text, because
 /// a `main` that returns an error prints that.
@@ -162,6 +171,8 @@ impl std::fmt::Debug for StartError {
 pub(crate) enum Start {
     /// Both when the member is ready.
     WhenReady,
+    /// The same in a process whose runtime and working directory belong to the server.
+    InOwnProcess,
     /// It returns at once. The listeners serve when the member is ready: before, its users, roles and alarms
     /// can be out of date.
     Early,
@@ -187,6 +198,10 @@ pub struct Server {
     peers_stop: watch::Sender<bool>,
     peer_listeners: Vec<JoinHandle<()>>,
     closing: events::Closing,
+    /// The runtime of the start, and the one that keeps a busy program from delaying heartbeats.
+    runtime: Handle,
+    peer_runtime: Option<Runtime>,
+    is_leaving: AtomicBool,
 }
 
 impl Server {
@@ -194,7 +209,7 @@ impl Server {
     /// accepts connections.
     ///
     /// Call this within a tokio runtime with I/O and time enabled. The server's tasks run in that
-    /// runtime. Dropping the future during startup stops everything that was already started.
+    /// runtime, except for the traffic between members. Dropping the future during startup stops everything that was already started.
     ///
     /// # Errors
     /// Returns a [`StartError`]; nothing is left running. If a first start fails because of the
@@ -225,21 +240,51 @@ impl Server {
         Server::start_with(config, sockets, Start::WhenReady).await
     }
 
+    /// [`Server::start_on`] for the program `kvorum`.
+    #[doc(hidden)]
+    pub async fn start_in_own_process(
+        sockets: OpenSockets,
+        config: Config,
+    ) -> Result<Server, StartError> {
+        Server::start_with(config, sockets, Start::InOwnProcess).await
+    }
+
     /// [Boxed](task).
     pub(crate) fn start_with(
         config: Config,
         sockets: OpenSockets,
         start: Start,
     ) -> BoxFuture<'static, Result<Server, StartError>> {
-        Box::pin(Server::open(config, sockets, start))
+        Box::pin(async move {
+            Error::check_runtime().map_err(|error| Fatal::new(error.to_string()))?;
+            let is_embedded = matches!(start, Start::WhenReady | Start::Early);
+            let has_peer_port = !config.listen_peer_urls.is_empty() || !sockets.peers.is_empty();
+            let peer_runtime = (is_embedded && has_peer_port)
+                .then(|| Runtime::new("kvorum-peers", PEER_WORKERS_MAX));
+            let peer_runtime = peer_runtime.transpose().map_err(StartError::Thread)?;
+            match Box::pin(Server::open(config, sockets, start, peer_runtime.as_ref())).await {
+                Ok(server) => Ok(Server { peer_runtime, ..server }),
+                Err(error) => {
+                    end(peer_runtime).await;
+                    Err(error)
+                }
+            }
+        })
     }
 
     async fn open(
         config: Config,
         sockets: OpenSockets,
         start: Start,
+        peer_runtime: Option<&Runtime>,
     ) -> Result<Server, StartError> {
-        let waits = matches!(start, Start::WhenReady);
+        let waits = matches!(start, Start::WhenReady | Start::InOwnProcess);
+        let config = if matches!(start, Start::InOwnProcess) {
+            config
+        } else {
+            config.with_absolute_paths()
+        };
+        let for_peers = peer_runtime.map(Runtime::downgrade).unwrap_or_default();
         let hooks = if let Start::InTest(hooks) = start { Some(hooks) } else { None };
         let (began, _slow) = (Instant::now(), paused_clock::slow_down());
         for notice in config.validate()? {
@@ -249,11 +294,11 @@ impl Server {
         let traces = Traces::begin(&config);
         let Bound { clients, http_only, metrics, client_urls, metrics_urls, http_urls } =
             Bound::bind(&config, sockets.clients)?;
-        let mut peers = PeerListeners::new(&config).on(sockets.peers);
+        let mut peers = PeerListeners::new(&config).on(sockets.peers, for_peers.clone());
         let gate = hooks.as_ref().map(|hooks| hooks.faults.gate.clone());
         let layer = hooks.as_ref().map(|hooks| Arc::clone(&hooks.layer));
         let member = invariant::catch_future(Member::start(&config, &mut peers, hooks));
-        let member = member.await.map_err(Fatal::from)??;
+        let mut member = member.await.map_err(Fatal::from)??;
         traces.keep();
         let engine = member.engine.clone();
         if config.feature_gates.enabled(Gate::InitialCorruptCheck)
@@ -269,27 +314,20 @@ impl Server {
                 return Err(error);
             }
         };
+        // Without `--join`, the program keeps the stored URLs, as etcd does.
+        if peer_runtime.is_some() || !config.join.is_empty() {
+            member.peer_urls = sockets::advertised_peer_urls(&config, &peers);
+        }
+        // A member whose other tasks have ended with the program's runtime must not go on as the leader.
+        member.stop.tasks.extend(peer_runtime.map(Runtime::end_on_drop).map(|end| {
+            task::spawn(async move {
+                let _end = end;
+                std::future::pending().await
+            })
+        }));
         let peers_stop = watch::Sender::new(false);
         let peer_urls = peers.iter().map(|listener| listener.local_url().clone()).collect();
-        let mut peer_listeners = Vec::new();
-        let router = peer_router(&engine, Arc::clone(&member.peer_service), peers_stop.subscribe());
-        for listener in peers {
-            events::serving_peers(&listener);
-            let mut stop = peers_stop.subscribe();
-            let stopped = async move {
-                // An error means that the sender was dropped, which also means stop.
-                let _ = stop.wait_for(|stop| *stop).await;
-            };
-            let (router, options) = (router.clone(), peer_serve_options(&config));
-            peer_listeners.push(listener::serve(listener, router, options, stopped));
-        }
-        let (member_engine, mut stop) = (engine.clone(), peers_stop.subscribe());
-        peer_listeners.push(task::spawn(async move {
-            tokio::select! {
-                never = peer_port::contacts::follow(&member_engine, &router) => match never {},
-                _ = stop.wait_for(|stop| *stop) => {}
-            }
-        }));
+        let peer_listeners = for_peers.enter(|| serve_peers(&config, &member, peers, &peers_stop));
         let mut listeners = Vec::new();
         let (readiness, is_ready) = watch::channel(waits);
         let mut serve = |served: Vec<Listener>,
@@ -383,6 +421,9 @@ impl Server {
             peers_stop,
             peer_listeners,
             closing,
+            runtime: Handle::current(),
+            peer_runtime: None,
+            is_leaving: AtomicBool::new(false),
         })
     }
 
@@ -454,6 +495,7 @@ impl Server {
     /// # }
     /// ```
     pub fn channel(&self) -> tonic::transport::Channel {
+        let _entered = Error::check_runtime().is_err().then(|| self.runtime.enter());
         in_process_channel(self.router.clone())
     }
 
@@ -468,6 +510,7 @@ impl Server {
     /// # Errors
     /// Returns the fatal error that had stopped the server before, if any.
     pub async fn shutdown(mut self) -> Result<(), Fatal> {
+        let _slow = paused_clock::slow_down();
         self.closing.log("closing etcd server");
         self.engine.resign().await;
         self.stop.begin();
@@ -482,12 +525,52 @@ impl Server {
         }
         self.stop.finish().await;
         self.engine.disconnect();
+        end(self.peer_runtime).await;
         self.closing.log("closed etcd server");
         match self.fatal.get() {
+            Some(fatal) if fatal.is_removal() && self.is_leaving.into_inner() => Ok(()),
             Some(fatal) => Err(fatal),
             None => Ok(()),
         }
     }
+}
+
+/// Returns when its sockets are closed.
+async fn end(peer_runtime: Option<Runtime>) {
+    if let Some(mut runtime) = peer_runtime {
+        // After an error it was dropped, which ends it too.
+        let _ = task::spawn_blocking(move || runtime.end()).await;
+    }
+}
+
+/// Starts the tasks of the peer port.
+fn serve_peers(
+    config: &Config,
+    member: &Member,
+    peers: Vec<Listener>,
+    peers_stop: &watch::Sender<bool>,
+) -> Vec<JoinHandle<()>> {
+    let mut peer_listeners = Vec::new();
+    let router =
+        peer_router(&member.engine, Arc::clone(&member.peer_service), peers_stop.subscribe());
+    for listener in peers {
+        events::serving_peers(&listener);
+        let mut stop = peers_stop.subscribe();
+        let stopped = async move {
+            // An error means that the sender was dropped, which also means stop.
+            let _ = stop.wait_for(|stop| *stop).await;
+        };
+        let (router, options) = (router.clone(), peer_serve_options(config));
+        peer_listeners.push(listener::serve(listener, router, options, stopped));
+    }
+    let (member_engine, mut stop) = (member.engine.clone(), peers_stop.subscribe());
+    peer_listeners.push(task::spawn(async move {
+        tokio::select! {
+            never = peer_port::contacts::follow(&member_engine, &router) => match never {},
+            _ = stop.wait_for(|stop| *stop) => {}
+        }
+    }));
+    peer_listeners
 }
 
 /// Lets requests wait until the member is ready.

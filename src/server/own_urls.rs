@@ -1,4 +1,5 @@
-//! Checks that `--initial-cluster` has the URLs that a new member advertises.
+//! Checks that `--initial-cluster` has the URLs that a new member advertises, and corrects the stored URLs
+//! of a member that has moved.
 //!
 //! The members of a new cluster reach each other at the URLs in `--initial-cluster`, and each
 //! advertises its own in `--initial-advertise-peer-urls`. As in etcd, both must lead to the same
@@ -8,13 +9,16 @@
 
 use std::cell::Cell;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::StartError;
 use super::blocking::blocking;
+use crate::config::{Config, Url};
+use crate::engine::Engine;
+use crate::pb::etcdserverpb::MemberUpdateRequest;
 use crate::startup::join;
 
 /// No new lookup starts later than this after the first one; etcd's value.
@@ -65,13 +69,40 @@ pub(super) async fn check(
     }
 }
 
+/// Stores the URLs that a member advertises, if it is the only voter or has `--join`. Others would not reach it at earlier ones.
+pub(super) async fn correct(engine: &Engine, config: &Config, advertised: &[String]) {
+    let (own, others): (Vec<_>, Vec<_>) =
+        engine.member_records().into_iter().partition(|one| one.id == engine.member_id());
+    let may_correct = !config.join.is_empty() || others.iter().all(|other| other.is_learner);
+    let Some(member) = own.first().filter(|_| may_correct) else { return };
+    // These may only be left over, after an operator has set a better address with `member update`.
+    let is_default =
+        config.initial_advertise_peer_urls == Config::default().initial_advertise_peer_urls;
+    let is_less_useful = is_default || are_local(advertised) && !are_local(&member.peer_urls);
+    if is_less_useful || advertised.iter().all(|url| member.peer_urls.contains(url)) {
+        return;
+    }
+    let update = MemberUpdateRequest { id: member.id, peer_ur_ls: advertised.to_vec() };
+    if let Err(error) = engine.member_update(update).await {
+        tracing::warn!(%error, "cannot store this member's peer URLs; start it again before you add a member");
+    }
+}
+
+fn are_local(urls: &[String]) -> bool {
+    let is_local = |host: &str| {
+        host == "localhost"
+            || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified())
+    };
+    urls.iter().flat_map(|url| url.parse::<Url>()).all(|url| url.host().is_none_or(is_local))
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
-    use crate::{Config, Server};
+    use crate::Server;
 
     async fn compare(
         in_cluster: &str,

@@ -1,5 +1,6 @@
 //! Implements the gRPC service that the other members call.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,15 +11,16 @@ use tokio_stream::StreamExt as _;
 use tonic::{Status, Streaming};
 
 use crate::config::Config;
-use crate::engine::{Engine, RaftStatus};
+use crate::engine::{Credentials, Engine, RaftStatus};
 use crate::error::Error;
 use crate::faults::Gate;
 use crate::metrics::PeerMetrics;
 use crate::os::task;
 use crate::pb::etcdserverpb::*;
+use crate::pb::kvorumpb::join_response::Outcome;
 use crate::pb::kvorumpb::{
-    self, MembersResponse, Refusal, RollingHash, RollingHashesRequest, RollingHashesResponse,
-    SnapshotChunk, SnapshotProgress,
+    self, JoinRequest, JoinResponse, MembersResponse, Refusal, RollingHash, RollingHashesRequest,
+    RollingHashesResponse, SnapshotChunk, SnapshotProgress,
 };
 use crate::peer::directories::Directories;
 use crate::peer::identity::{Identity, Secret};
@@ -48,6 +50,9 @@ const AFTER_PAUSE: Duration = Duration::from_secs(1);
 /// No proposer waits for a command with this sequence number.
 const NO_SEQUENCE: u64 = u64::MAX;
 
+const NEEDS_CERTIFICATES: &str = "the cluster demands certificates of its clients, but not of its peers; give \
+    its members https peer URLs and --peer-trusted-ca-file, or use `etcdctl member add`";
+
 /// See the module documentation.
 pub(super) struct PeerService {
     pub(super) engine: Engine,
@@ -63,6 +68,8 @@ pub(super) struct PeerService {
     pub(super) member_dir: Option<PathBuf>,
     /// The gate of a test cluster's member with etcd's errors.
     pub(super) etcd_gate: Option<Gate>,
+    /// See [`lacks_certificates`].
+    pub(super) lacks_certificates: bool,
 }
 
 /// Gives a proposal to the current leader, in any term, as etcd does with those that it reads after a pause. So a
@@ -106,6 +113,25 @@ impl Receiver for PeerService {
 
     fn directories(&self) -> Directories {
         self.engine.peers().directories().clone()
+    }
+
+    async fn join(
+        &self,
+        node: JoinRequest,
+        remote: Option<SocketAddr>,
+    ) -> Result<JoinResponse, Error> {
+        let method = Some(http::uri::PathAndQuery::from_static("/kvorumpb.Peer/Join"));
+        let caller = Credentials { remote, method, ..Credentials::default() };
+        let outcome = match node.existing {
+            0 if self.lacks_certificates => Some(Outcome::Refused(NEEDS_CERTIFICATES.to_owned())),
+            0 => Some(self.engine.join_step(node, caller).await?),
+            id => self.is_removed(id).then_some(Outcome::Removed(id)),
+        };
+        Ok(JoinResponse { outcome, cluster: Some(self.engine.members_response()) })
+    }
+
+    async fn may_run(&self, member: u64) -> bool {
+        self.engine.peers().may_run(member).await
     }
 
     async fn stop_as_second_cluster(&self, call: &Call) {
@@ -328,12 +354,19 @@ impl PeerService {
     }
 }
 
+fn verifies_peers(config: &Config) -> bool {
+    config.peer_trusted_ca_file.is_some()
+        && config.listen_peer_urls.iter().all(|url| url.scheme().is_tls())
+}
+
+/// Whether `member add` needs a certificate, and the peer port does not.
+pub(super) fn lacks_certificates(config: &Config) -> bool {
+    config.trusted_ca_file.is_some() && !verifies_peers(config)
+}
+
 /// Warns if authentication is enabled and a peer listener accepts callers without a certificate.
 pub(super) fn warn_if_unverified(config: &Config, engine: &Engine) {
-    let urls = &config.listen_peer_urls;
-    let is_verified =
-        config.peer_trusted_ca_file.is_some() && urls.iter().all(|url| url.scheme().is_tls());
-    if engine.auth_status().enabled && !is_verified {
+    if engine.auth_status().enabled && !verifies_peers(config) {
         tracing::warn!(
             "authentication is enabled, but peers are not verified by certificates: whoever can \
              read the traffic between members, or use the address of a member, can read and \

@@ -317,6 +317,14 @@ pub(super) fn advertised(config: &Config, listened: &[url::Url]) -> Vec<String> 
     urls.collect()
 }
 
+/// `--initial-advertise-peer-urls`, with the actual ports. Empty if no peer can connect.
+pub(super) fn advertised_peer_urls(config: &Config, bound: &[Listener]) -> Vec<String> {
+    let (with_ports, given) = (own_peer_urls(config, bound), &config.initial_advertise_peer_urls);
+    let are_complete =
+        with_ports.is_empty() && !bound.is_empty() && given.iter().all(|url| url.port() != Some(0));
+    if are_complete { given.iter().map(Url::to_string).collect() } else { with_ports }
+}
+
 /// The peer URLs of a member that is alone and listens on port 0, with the actual ports. Empty if
 /// `--initial-advertise-peer-urls` has other ports.
 pub(super) fn own_peer_urls(config: &Config, bound: &[Listener]) -> Vec<String> {

@@ -21,6 +21,8 @@ pub struct Status {
     pub leader_name: Option<String>,
     /// The raft term.
     pub term: u64,
+    /// Whether it has failed, was removed, or has ended with its runtime. It is then not ready, and knows no leader.
+    pub is_stopped: bool,
 }
 
 /// The result of [`Server::status_changes`](super::Server::status_changes).
@@ -45,7 +47,7 @@ impl StatusChanges {
         let mut stopping = self.engine.stopping();
         let mut members = self.engine.shared().published.members.subscribe();
         while !*stopping.borrow_and_update() {
-            let status = self.current();
+            let status = Some(self.current()).filter(|status| !status.is_stopped)?;
             if self.reported.as_ref() != Some(&status) {
                 self.reported = Some(status.clone());
                 return Some(status);
@@ -62,6 +64,16 @@ impl StatusChanges {
 
     pub(super) fn current(&self) -> Status {
         let Role { leader, is_leader, term } = *self.role.borrow();
+        if self.engine.has_stopped() {
+            return Status {
+                is_ready: false,
+                is_leader: false,
+                leader_id: None,
+                leader_name: None,
+                term,
+                is_stopped: true,
+            };
+        }
         let is_ready = *self.is_ready.borrow();
         let state = self.engine.shared().state.outline();
         let name = state.members.get(leader).map(|member| member.name.clone());
@@ -71,6 +83,7 @@ impl StatusChanges {
             leader_id: Some(leader).filter(|leader| *leader != 0),
             leader_name: name.filter(|name| !name.is_empty()),
             term,
+            is_stopped: false,
         }
     }
 

@@ -74,7 +74,9 @@ pub enum OpenError {
     #[error("--data-dir holds the data of an etcd member, which cannot be taken over: {0}")]
     Import(#[from] ImportError),
     /// Correct the file of `--initial-snapshot`.
-    #[error("cannot start from --initial-snapshot: {0}")]
+    #[error(
+        "cannot start from --initial-snapshot: {0}. In Rust, check the arguments of Config::restore"
+    )]
     InitialSnapshot(StageError),
     /// Run `kvorum snapshot restore` again.
     #[error(

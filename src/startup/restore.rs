@@ -13,7 +13,6 @@ use super::overwritten;
 pub use super::stage::RESTORED;
 use super::stage::{self, NewMember, Source, StageError, StagingDirectory};
 use crate::log::{Identity, Log};
-use crate::mvcc::Revision;
 use crate::os::files;
 use crate::state::members::{Members, member_id};
 
@@ -101,7 +100,7 @@ pub fn restore(
         cluster_id: members.cluster_id(),
         member_id: member_id(urls, &restore.cluster_token),
     };
-    let bumped = bumped(source.contents.last, restore.bump_revision)?;
+    let bumped = source.bumped(restore.bump_revision)?;
     let member = NewMember { bumped, ..NewMember::restored(identity, members.records()) };
     let records = source.contents.records;
     let mut staging = StagingDirectory::begin(&claim)?;
@@ -117,19 +116,6 @@ pub fn restore(
     let revision = member.bumped.map_or(source.contents.revision(), |bumped| bumped.main);
     let Identity { cluster_id, member_id } = identity;
     Ok(Restored { member_id, cluster_id, revision, records })
-}
-
-/// The highest revision that a restore may produce. It leaves more revisions than a cluster can
-/// ever use.
-const REVISION_MAX: i64 = i64::MAX / 2;
-
-/// The revision after `--bump-revision`, as etcdutl computes it: the newest revision plus `by`.
-fn bumped(last: Revision, by: u64) -> Result<Option<Revision>, StageError> {
-    if by == 0 {
-        return Ok(None);
-    }
-    let main = last.main.checked_add_unsigned(by).filter(|main| *main <= REVISION_MAX);
-    Ok(Some(Revision { main: main.ok_or(StageError::Bump(by))?, sub: 0 }))
 }
 
 /// Checks that the data directory and the log directory hold no data. Both can be mount points, and have

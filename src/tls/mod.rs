@@ -83,6 +83,8 @@ impl Side {
                 other => format!("--{other}"),
             },
             Side::Peer => format!("--peer-{name}"),
+            Side::Library if name == "trusted-ca-file" => "Connect::ca_file".to_owned(),
+            Side::Library => "Connect::certificate".to_owned(),
             Side::Command => match name {
                 "cert-file" => "--cert".to_owned(),
                 "key-file" => "--key".to_owned(),

@@ -24,6 +24,8 @@ pub enum Side {
     Command,
     /// A member that connects to a discovery service: `--discovery-cert` etc.
     Discovery,
+    /// A client of `Client::connect`.
+    Library,
 }
 
 /// The values of the TLS flags for one [`Side`].

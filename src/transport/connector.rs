@@ -80,6 +80,8 @@ pub struct Dial {
     pub ping_interval: Duration,
     /// Time to wait for the response to a ping before the connection is closed.
     pub ping_timeout: Duration,
+    /// Whether a connection without calls gets pings too. etcd closes that of a client then.
+    pub pings_while_idle: bool,
 }
 
 impl Default for Dial {
@@ -89,6 +91,7 @@ impl Default for Dial {
             timeout: CONNECT_TIMEOUT,
             ping_interval: PING_INTERVAL,
             ping_timeout: PING_TIMEOUT,
+            pings_while_idle: true,
         }
     }
 }
@@ -213,7 +216,7 @@ fn channel(target: Target, dial: Dial, wire: Option<(Wire, String)>) -> Channel 
         .connect_timeout(dial.timeout)
         .http2_keep_alive_interval(dial.ping_interval)
         .keep_alive_timeout(dial.ping_timeout)
-        .keep_alive_while_idle(true)
+        .keep_alive_while_idle(dial.pings_while_idle)
         .connect_with_connector_lazy(connect)
 }
 

@@ -597,6 +597,21 @@ fn a_start_that_is_dropped_leaves_nothing() {
 }
 
 #[test]
+fn the_program_may_change_its_working_directory() {
+    let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    alone(|| async {
+        let before = std::env::current_dir().unwrap();
+        std::env::set_current_dir(&first).unwrap();
+        let server = start(Config::on_disk("data")).await;
+        std::env::set_current_dir(&second).unwrap();
+        server.engine().defragment().await.unwrap();
+        stop(server).await;
+        std::env::set_current_dir(before).unwrap();
+    });
+    assert_eq!(fs::read_dir(&second).unwrap().count(), 0);
+}
+
+#[test]
 fn one_thread_is_enough() {
     let dir = tempfile::tempdir().unwrap();
     for config in [Config::in_memory(), Config::for_test(dir.path())] {

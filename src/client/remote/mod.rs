@@ -1,8 +1,11 @@
 //! Calls to a kvorum or etcd in another process. The commands, the discovery service, test clusters and saved
-//! states all use this client. Its callers choose the endpoint and the timeouts.
+//! states all use this client. [`Remote`] calls one server, and [`Endpoints`] chooses among several.
 
 mod encoded;
+mod endpoint;
+mod endpoints;
 mod paging;
+mod unusable;
 
 use std::sync::Arc;
 
@@ -20,8 +23,11 @@ use tonic::{Code, Extensions, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use self::encoded::Encoded;
+pub use self::endpoint::{Endpoint, endpoint_url, has_tls};
+pub use self::endpoints::{Call, Endpoints, Failed, Policy, RETRY_PAUSE};
 pub(crate) use self::paging::decode;
 pub use self::paging::{Page, Paging, resume};
+pub use self::unusable::Unusable;
 use crate::error::Error;
 use crate::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 
@@ -34,6 +40,11 @@ const OLD_REVISION_RETRIES_MAX: usize = 100;
 pub const RANGE: &str = "/etcdserverpb.KV/Range";
 /// The method that watches keys.
 pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
+/// The method that renews leases.
+pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+/// The method that saves a snapshot file.
+pub const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// Who a client is for the server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -126,12 +137,13 @@ impl Remote {
     /// # Errors
     /// Those of `Authenticate`. A server without authentication is no error, as in etcdctl.
     pub async fn log_in(&self) -> Result<Session<'_>, Status> {
-        let known = self.token.lock().clone();
-        let token: Arc<str> = match (known, self.credentials.clone()) {
-            (Some(token), _) => return Ok(Session { token, ..self.anonymous() }),
-            (None, Credentials::None) => "".into(),
-            (None, Credentials::Token(token)) => token.into(),
-            (None, Credentials::Password(name, password)) => {
+        if let Some(token) = self.token.lock().clone() {
+            return Ok(Session { token, ..self.anonymous() });
+        }
+        let token: Arc<str> = match self.credentials.clone() {
+            Credentials::None => "".into(),
+            Credentials::Token(token) => token.into(),
+            Credentials::Password(name, password) => {
                 let login = AuthenticateRequest { name, password }.encode_to_vec().into();
                 match self.anonymous().call("/etcdserverpb.Auth/Authenticate", login).await {
                     Ok(answer) => AuthenticateResponse::decode(answer)
@@ -151,7 +163,7 @@ impl Remote {
     pub fn anonymous(&self) -> Session<'_> {
         Session {
             remote: self,
-            token: "".into(),
+            token: Arc::default(),
             needs_leader: false,
             response_bytes_max: usize::MAX,
         }

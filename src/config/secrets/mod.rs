@@ -18,6 +18,7 @@ pub(super) fn is_secret(flag: &str) -> bool {
             | "discovery-token"
             | "discovery-user"
             | "initial-cluster-token"
+            | "join-user"
     )
 }
 

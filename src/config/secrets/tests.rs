@@ -28,9 +28,14 @@ fn assert_hidden_everywhere(name: &str, value: &str) {
 
 #[test]
 fn secret_flags_are_never_shown() {
-    for name in
-        ["auth-token", "discovery", "discovery-password", "discovery-token", "discovery-user"]
-    {
+    for name in [
+        "auth-token",
+        "discovery",
+        "discovery-password",
+        "discovery-token",
+        "discovery-user",
+        "join-user",
+    ] {
         assert_hidden_everywhere(name, "s3cret");
         assert_hidden_everywhere(name, "'s3cret'\r");
     }

@@ -108,7 +108,7 @@ socket-reuse-port strict-reconfig-check tls-max-version tls-min-version trusted-
 version wal-dir warning-apply-duration warning-unary-request-duration watch-progress-notify-interval";
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 8] = [
+const OWN_FLAGS: [&str; 11] = [
     "in-memory",
     "value-cache-bytes",
     "listen-urls-file",
@@ -116,6 +116,9 @@ const OWN_FLAGS: [&str; 8] = [
     "listen-control-url",
     "test-members",
     "initial-snapshot",
+    "initial-snapshot-bump-revision",
+    "join",
+    "join-user",
     "import-etcd-data",
 ];
 
@@ -1255,7 +1258,7 @@ fn urls_keep_their_text() {
         ("http://u@h:1", "URL must not contain a user or a password"),
         ("unix://", "URL does not name a socket file: unix://"),
     ] {
-        assert_eq!(text.parse::<Url>(), Err(error.to_owned()), "{text}");
+        assert_eq!(text.parse::<Url>().map_err(String::from), Err(error.to_owned()), "{text}");
     }
     let url: Url = "http://[::]:0".parse().unwrap();
     assert_eq!(url.with_port(2379).as_str(), "http://[::]:2379");

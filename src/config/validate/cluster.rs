@@ -109,7 +109,31 @@ impl Check<'_> {
         }
     }
 
+    fn join(&mut self) {
+        let config = self.config;
+        if !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty() {
+            self.problem(
+                "join",
+                "--join and discovery both name the cluster",
+                "remove one of them",
+            );
+        }
+        if !config.in_memory && config.listen_peer_urls.iter().any(|url| url.port() == Some(0)) {
+            self.problem(
+                "join",
+                "a member with port 0 in its peer URL would have another address after each start",
+                "give it a fixed peer URL, in Rust with Config::member",
+            );
+        }
+        if !config.join_user.is_empty() && !config.join_user.contains(':') {
+            self.problem("join-user", "--join-user has no password", "write it as name:password");
+        }
+    }
+
     pub(super) fn cluster(&mut self) {
+        if !self.config.join.is_empty() {
+            self.join();
+        }
         let config = self.config;
         let sources = [
             !config.initial_cluster.is_empty(),
@@ -155,6 +179,10 @@ impl Check<'_> {
 
     pub(super) fn new_member(&mut self) {
         let config = self.config;
+        if !config.join.is_empty() {
+            // The cluster tells its members.
+            return;
+        }
         let joins = config.initial_cluster_state == ClusterState::Existing;
         if !config.discovery_endpoints.is_empty() {
             if joins {

@@ -3,19 +3,16 @@
 //! An endpoint without a scheme is an `https` URL if a TLS flag is set, else an `http` URL. Without
 //! `--cacert`, the CAs that the system trusts verify the server's certificate.
 
-use std::error::Error as _;
-use std::fmt;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kvorum::client::remote::Credentials;
+use kvorum::client::remote::{Credentials, endpoint_url, has_tls};
 use kvorum::config::closest;
 use kvorum::tls::client::ClientTls;
 use kvorum::tls::{Side, TlsSettings};
 use kvorum::transport::connector::{CLIENT_PING_INTERVAL, Dial, connector_with};
 use tonic::transport::Channel;
-use tonic::{ConnectError, Status};
 
 use super::arguments::{
     Arguments, Flag, WRITE_OUT, duration, items, list, string, switch, variable_of,
@@ -162,19 +159,7 @@ impl Settings {
             || tls.trusted_ca_file.is_some()
             || tls.cert_file.is_some()
             || tls.skip_verify;
-        if let Some((scheme @ ("unix" | "unixs"), path)) = endpoint.split_once(':') {
-            let path = path.strip_prefix("//").unwrap_or(path);
-            return format!("{}://{path}", if is_secure { "unixs" } else { scheme });
-        }
-        let default = (if is_secure { "https" } else { "http" }, endpoint);
-        let (scheme, address) = endpoint.split_once("://").unwrap_or(default);
-        // Go accepts brackets around any host, and templates for IPv6 write them.
-        let bracketed = address.strip_prefix('[').and_then(|rest| rest.split_once(']'));
-        let bracketed = bracketed.filter(|(host, _)| !host.contains(':'));
-        let address = bracketed.map_or(address.to_owned(), |(host, port)| format!("{host}{port}"));
-        // For Go, `:2379` is on this machine.
-        let host = if address.starts_with(':') { "127.0.0.1" } else { "" };
-        format!("{}://{host}{address}", scheme.to_lowercase())
+        endpoint_url(endpoint, is_secure)
     }
 
     /// Returns a channel that connects when it is used. Call it within a tokio runtime.
@@ -186,10 +171,6 @@ impl Settings {
         let tls = has_tls(url).then(|| ClientTls::load(self.tls.clone()));
         tls.transpose().map_err(|error| error.to_string())
     }
-}
-
-pub(super) fn has_tls(url: &str) -> bool {
-    url.starts_with("https:") || url.starts_with("unixs:")
 }
 
 /// The domain whose records name the endpoints. Its variable does not replace `--endpoints` on the command line.
@@ -230,38 +211,4 @@ pub(super) fn check_variables(given: &Arguments) {
         };
         let _ = writeln!(io::stderr(), "Warning: {problem}");
     }
-}
-
-/// Returns whether a request was not sent, because there was no connection.
-pub(crate) fn is_unsent(status: &Status) -> bool {
-    std::iter::successors(status.source(), |cause| (*cause).source())
-        .any(|cause| cause.is::<ConnectError>())
-}
-
-/// The flags of the client's certificate.
-pub(super) const CERTIFICATE: &str = "--cert and --key";
-
-/// Why a server cannot be used.
-pub(super) struct Unusable {
-    pub(super) cause: String,
-    /// What the user should check.
-    pub(super) check: Option<&'static str>,
-}
-
-impl fmt::Display for Unusable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.cause)?;
-        self.check.map_or(Ok(()), |check| write!(f, "; check {check}"))
-    }
-}
-
-/// Explains a failed connection. Returns `None` if the server itself returned the error.
-pub(super) fn transport_error(url: &str, status: &Status) -> Option<Unusable> {
-    let cause =
-        std::iter::successors(status.source(), |cause| (*cause).source()).last()?.to_string();
-    // The words are those of the TLS library. An alert means that the server refused the client.
-    let checks = [("alert", CERTIFICATE), ("certificate", "--cacert")];
-    let check = checks.into_iter().find(|(word, _)| cause.contains(word));
-    let check = Some(check.map_or("--endpoints", |(_, flags)| flags));
-    Some(Unusable { cause: format!("cannot reach {url}: {cause}"), check })
 }

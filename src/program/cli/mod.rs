@@ -4,7 +4,6 @@ pub(crate) mod arguments;
 pub(crate) mod client;
 pub(crate) mod completion;
 pub(crate) mod connection;
-mod endpoint;
 pub(crate) mod help;
 pub(crate) mod history;
 pub(crate) mod keys;

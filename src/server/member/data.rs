@@ -19,7 +19,8 @@ use crate::server::discovery::registry::Registry;
 #[cfg(feature = "discovery")]
 use crate::server::discovery::srv;
 use crate::server::first_start::PeerListeners;
-use crate::server::sockets::{own_peer_urls, peer_timeouts};
+use crate::server::join::{Join, set_aside};
+use crate::server::sockets::{advertised_peer_urls, own_peer_urls, peer_timeouts};
 use crate::server::{StartError, discovery, own_urls, repair};
 use crate::snapshot::transfer::RESUME_MAX;
 use crate::startup::error::OpenError;
@@ -28,6 +29,7 @@ use crate::startup::recover::{self, Bootstrap, Place, Recovery};
 use crate::startup::stage::RESTORED;
 use crate::state::StateMachine;
 use crate::state::members::Members;
+use crate::state::reconfig::join::is_joining;
 use crate::version::ETCD_STORAGE_VERSION;
 
 /// What is in the data directory before the start.
@@ -58,46 +60,9 @@ pub(super) async fn open(
     connector: &Connector,
     listeners: &mut PeerListeners<'_>,
 ) -> Result<Recovery, StartError> {
-    let mut bootstrap = bootstrap(config);
-    let Found { is_new, is_first_start } = found;
-    if is_new {
-        find_cluster(config, &mut bootstrap).await?;
-    } else if !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty() {
-        tracing::info!(
-            "ignored the --discovery-* flags, because the cluster is already initialized"
-        );
-    }
-    let urls = bootstrap.other_peer_urls();
-    if is_new && !bootstrap.joins {
-        check_own_urls(config, &bootstrap).await?;
-        let question = discovery::peers::when_new(&urls, &**connector);
-        bootstrap.running = listeners.refuse_during(question).await?;
-    }
-    if is_first_start && !(is_new && bootstrap.joins) {
-        listeners.bind()?;
-        if bootstrap.initial_cluster.len() == 1 {
-            bootstrap.own_peer_urls = own_peer_urls(config, listeners.bound());
-        }
-    }
-    let timeouts = peer_timeouts(config);
-    let mut recovery = match repair::open(
-        place.clone(),
-        bootstrap.clone(),
-        connector,
-        timeouts,
-        listeners,
-    )
-    .await
-    {
-        // The member is new and joins a cluster. `NoPeerAnswered` excludes a member that only lost
-        // the files that show that it is not new.
-        Err(StartError::Open(OpenError::NoPeerAnswered)) => {
-            bootstrap.running =
-                Some(discovery::peers::when_joining(&urls, &**connector, timeouts).await?);
-            listeners.bind()?;
-            repair::open(place, bootstrap, connector, timeouts, listeners).await?
-        }
-        opened => opened?,
+    let mut recovery = match config.join.is_empty() {
+        true => open_by_flags(config, place, found, connector, listeners).await?,
+        false => open_or_join(config, place, connector, listeners).await?,
     };
     let Recovery { state, start, identity, is_new, .. } = &mut recovery;
     warn_of_flags(config, state, *is_new);
@@ -124,6 +89,87 @@ pub(super) async fn open(
         "starting a member"
     );
     Ok(recovery)
+}
+
+/// For a member whose cluster is described by `--initial-cluster` or by discovery.
+async fn open_by_flags(
+    config: &Config,
+    place: Place,
+    found: Found,
+    connector: &Connector,
+    listeners: &mut PeerListeners<'_>,
+) -> Result<Recovery, StartError> {
+    let mut bootstrap = bootstrap(config);
+    let Found { is_new, is_first_start } = found;
+    if is_new {
+        find_cluster(config, &mut bootstrap).await?;
+    } else if !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty() {
+        tracing::info!(
+            "ignored the --discovery-* flags, because the cluster is already initialized"
+        );
+    }
+    let urls = bootstrap.other_peer_urls();
+    if is_new && !bootstrap.joins {
+        check_own_urls(config, &bootstrap).await?;
+        let question = discovery::peers::when_new(&urls, &**connector);
+        bootstrap.running = listeners.refuse_during(question).await?;
+    }
+    if is_first_start && !(is_new && bootstrap.joins) {
+        listeners.bind()?;
+        if bootstrap.initial_cluster.len() == 1 {
+            bootstrap.own_peer_urls = own_peer_urls(config, listeners.bound());
+        }
+    }
+    let timeouts = peer_timeouts(config);
+    match repair::open(place.clone(), bootstrap.clone(), connector, timeouts, listeners).await {
+        // The member is new and joins a cluster. `NoPeerAnswered` excludes a member that only lost
+        // the files that show that it is not new.
+        Err(StartError::Open(OpenError::NoPeerAnswered)) => {
+            bootstrap.running =
+                Some(discovery::peers::when_joining(&urls, &**connector, timeouts).await?);
+            listeners.bind()?;
+            repair::open(place, bootstrap, connector, timeouts, listeners).await
+        }
+        opened => opened,
+    }
+}
+
+/// For a member with `--join`.
+async fn open_or_join(
+    config: &Config,
+    place: Place,
+    connector: &Connector,
+    listeners: &mut PeerListeners<'_>,
+) -> Result<Recovery, StartError> {
+    let (cluster, timeouts) = (Join { config, connector }, peer_timeouts(config));
+    let mut bootstrap = Bootstrap { joins: true, ..bootstrap(config) };
+    // The repair of a damaged checkpoint asks these members.
+    let others = cluster.others().map(|url| (url.to_string(), vec![url.to_string()]));
+    bootstrap.initial_cluster.extend(others);
+    match repair::open(place.clone(), bootstrap.clone(), connector, timeouts, listeners).await {
+        // The directory has no data.
+        Err(StartError::Open(OpenError::NoPeerAnswered)) => {}
+        opened => {
+            let recovery = opened?;
+            let id = recovery.identity.member_id;
+            if recovery.state.members().records().len() == 1 {
+                cluster.check_cluster(recovery.identity).await?;
+            }
+            let is_interrupted = recovery.state.members().get(id).is_some_and(is_joining);
+            // A separate log cannot be moved in the same step, and a forced member must keep its data.
+            let may_move = config.wal_dir.is_none() && !config.force_new_cluster;
+            if !(is_interrupted && may_move && cluster.was_removed(id).await) {
+                return Ok(recovery);
+            }
+            blocking(move || drop(recovery)).await?;
+        }
+    }
+    // A node whose port is in use changes nothing in the cluster.
+    listeners.bind()?;
+    set_aside(config).await?;
+    let added = cluster.be_added(advertised_peer_urls(config, listeners.bound()));
+    let (id, members) = listeners.refuse_during(added).await??;
+    repair::open(place, bootstrap.as_added(id, members), connector, timeouts, listeners).await
 }
 
 /// Reads the IDs of the members' data directories, or gives an ID to a new or restored directory.
@@ -173,7 +219,7 @@ async fn find_cluster(config: &Config, bootstrap: &mut Bootstrap) -> Result<(), 
 
 /// Warns about flags that do not have the effect that the operator may expect.
 fn warn_of_flags(config: &Config, state: &StateMachine, is_new: bool) {
-    let joins = config.initial_cluster_state == ClusterState::Existing;
+    let joins = config.initial_cluster_state == ClusterState::Existing || !config.join.is_empty();
     if config.initial_snapshot.is_some() && (joins || !is_new) {
         tracing::warn!(
             data_dir = %config.data_dir.display(),
@@ -181,7 +227,11 @@ fn warn_of_flags(config: &Config, state: &StateMachine, is_new: bool) {
              the file, use a new --data-dir and --initial-cluster-state=new"
         );
     }
-    if is_new && config.force_new_cluster && config.initial_snapshot.is_none() {
+    if is_new
+        && config.join.is_empty()
+        && config.force_new_cluster
+        && config.initial_snapshot.is_none()
+    {
         tracing::warn!(
             data_dir = %config.data_dir.display(),
             "--force-new-cluster creates an empty cluster because the data directory has no data. \
@@ -197,7 +247,7 @@ fn warn_of_flags(config: &Config, state: &StateMachine, is_new: bool) {
     let advertised: BTreeSet<&str> =
         config.initial_advertise_peer_urls.iter().map(|url| url.as_str()).collect();
     let known: BTreeSet<&str> = member.peer_urls.iter().map(String::as_str).collect();
-    if known != advertised {
+    if known != advertised && config.join.is_empty() {
         let command = format!("etcdctl member update {:x} --peer-urls=…", member.id);
         tracing::warn!(
             ?known,
@@ -290,5 +340,6 @@ fn bootstrap(config: &Config) -> Bootstrap {
         max_learners: config.max_learners,
         force_new_cluster: config.force_new_cluster,
         initial_snapshot: config.initial_snapshot.clone(),
+        bump_revision: config.initial_snapshot_bump_revision,
     }
 }

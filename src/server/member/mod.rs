@@ -17,6 +17,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Semaphore, watch};
 
 use self::peer_events::peer_events;
@@ -25,7 +26,7 @@ use self::settings::{
 };
 use super::blocking::blocking;
 use super::first_start::PeerListeners;
-use super::peer_service::{PULLS_MAX, PeerService};
+use super::peer_service::{PULLS_MAX, PeerService, lacks_certificates};
 use super::sockets::{peer_connector, peer_timeouts};
 use super::stop::{Stop, Threads, end_on_fatal, spawn, spawn_task};
 use super::{Hooks, StartError};
@@ -36,10 +37,11 @@ use crate::engine::{Audit, Engine, Parts, SAVES_MAX, Versions};
 use crate::log::LogWithFaults;
 use crate::metrics::Metrics;
 use crate::os::boot_clock::BootClock;
+use crate::os::runtime::WeakRuntime;
 use crate::os::task;
-use crate::peer::Peers;
 use crate::peer::proofs::Proofs;
 use crate::peer::snapshot::Incoming;
+use crate::peer::{Connector, Peers};
 use crate::runtime::assemble::{Durable, Network, assemble};
 use crate::runtime::auto_compact;
 use crate::runtime::fatal::FatalCell;
@@ -68,6 +70,8 @@ pub(super) struct Member {
     published: Arc<Published>,
     /// The commit index that was on disk before the start.
     recovered_commit: u64,
+    /// Those that it advertises, once it listens for peers.
+    pub(super) peer_urls: Vec<String>,
     pub(super) fatal: FatalCell,
     pub(super) stop: Stop,
 }
@@ -86,7 +90,12 @@ impl Member {
         let has_etcd_errors = faults.as_ref().is_some_and(|faults| faults.has_etcd_errors);
         let etcd_gate =
             faults.as_ref().filter(|_| has_etcd_errors).map(|faults| faults.gate.clone());
-        let connector = peer_connector(config, found.is_new, wire)?;
+        let peer_runtime = listeners.runtime.clone();
+        let connector: Connector = {
+            let (connect, runtime) =
+                (peer_connector(config, found.is_new, wire)?, peer_runtime.clone());
+            Arc::new(move |url| runtime.enter(|| connect(url)))
+        };
         let build = match config.metrics {
             MetricsLevel::Extensive => Metrics::extensive,
             MetricsLevel::Basic => Metrics::new,
@@ -131,15 +140,17 @@ impl Member {
             peers: peers.clone(),
             election_timeout: limits.election_timeout,
         };
-        membership.connect(&mut None);
+        peer_runtime.enter(|| membership.connect(&mut None));
         let snapshots = Arc::new(shared.outgoing_snapshots());
         let network = Network {
-            outbox: Box::new(PeerOutbox::new(
-                peers.clone(),
-                Arc::clone(&snapshots),
-                to_raft.clone(),
-                config.snapshot_send_bytes_per_sec,
-            )),
+            outbox: Box::new(peer_runtime.enter(|| {
+                PeerOutbox::new(
+                    peers.clone(),
+                    Arc::clone(&snapshots),
+                    to_raft.clone(),
+                    config.snapshot_send_bytes_per_sec,
+                )
+            })),
             forwarder: Arc::new(PeerForwarder {
                 peers: peers.clone(),
                 waiters: Arc::clone(&shared.waiters),
@@ -195,6 +206,7 @@ impl Member {
             audit: Audit::default(),
             tracer,
             stopping: signal.subscribe(),
+            is_absent: AtomicBool::new(false),
             limits: limits.clone(),
             versions: Versions { server: ETCD_VERSION, storage: ETCD_STORAGE_VERSION },
         });
@@ -208,6 +220,7 @@ impl Member {
             fatal: shared.fatal.clone(),
             member_dir: place.member_dir(),
             etcd_gate,
+            lacks_certificates: lacks_certificates(config),
         });
 
         let (checkpoint, log) = (assembled.checkpoint, assembled.log);
@@ -243,11 +256,16 @@ impl Member {
                 .transpose()?,
         };
 
+        // Leases follow a paused clock, which only a runtime with one thread can have.
+        let lease_runtime = match Handle::current().runtime_flavor() {
+            RuntimeFlavor::CurrentThread => WeakRuntime::default(),
+            _ => peer_runtime.clone(),
+        };
         let mut tasks = vec![
             spawn_task("watch", &shared.fatal, assembled.hub.run()),
-            spawn_task("leases", &shared.fatal, assembled.leases.run()),
+            lease_runtime.enter(|| spawn_task("leases", &shared.fatal, assembled.leases.run())),
             task::spawn(assembled.hasher),
-            task::spawn(membership.follow()),
+            peer_runtime.enter(|| task::spawn(membership.follow())),
             task::spawn(engine.clone().compare_states()),
             task::spawn(engine.clone().follow_versions()),
             task::spawn(engine.clone().free_unread_values()),
@@ -273,9 +291,18 @@ impl Member {
             tasks.push(task::spawn(space_watch::run(directories, shared.clone())));
         }
         let stop = Stop { signal, hub: hub.clone(), tasks, threads: Some(threads), export };
-        task::spawn(end_on_fatal(shared.clone(), hub, to_raft, stop.signal.clone()));
+        peer_runtime
+            .enter(|| task::spawn(end_on_fatal(shared.clone(), hub, to_raft, stop.signal.clone())));
         let Shared { published, fatal, .. } = shared;
-        Ok(Member { engine, peer_service, published, recovered_commit, fatal, stop })
+        Ok(Member {
+            engine,
+            peer_service,
+            published,
+            recovered_commit,
+            peer_urls: Vec::new(),
+            fatal,
+            stop,
+        })
     }
 }
 

@@ -11,7 +11,7 @@ use crate::engine::Engine;
 use crate::error::Error;
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::published::Published;
-use crate::server::{StartError, events};
+use crate::server::{StartError, events, join, own_urls};
 
 /// Pause before the member publishes its name and client URLs again after a failure.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
@@ -49,6 +49,7 @@ impl Member {
             engine: self.engine.clone(),
             published: Arc::clone(&self.published),
             fatal: self.fatal.clone(),
+            peer_urls: self.peer_urls.clone(),
         }
     }
 }
@@ -58,6 +59,7 @@ pub(in crate::server) struct Readiness {
     engine: Engine,
     published: Arc<Published>,
     fatal: FatalCell,
+    peer_urls: Vec<String>,
 }
 
 impl Readiness {
@@ -69,6 +71,9 @@ impl Readiness {
         config: &Config,
         client_urls: Vec<String>,
     ) -> Result<(), StartError> {
+        if !config.join.is_empty() {
+            join::become_voter(&self.engine).await;
+        }
         let mut role = self.published.role.subscribe();
         let mut applied = self.published.applied.subscribe();
         let mut tell = interval_at(Instant::now() + TELL_EVERY, TELL_EVERY);
@@ -102,6 +107,7 @@ impl Readiness {
                 // including a CORRUPT alarm that names this member.
                 Ok(()) => {
                     events::published(&self.engine, &config.name, &client_urls);
+                    own_urls::correct(&self.engine, config, &self.peer_urls).await;
                     self.engine.answer_alarm_first().await;
                     return self.fatal.get().map_or(Ok(()), |fatal| Err(fatal.into()));
                 }

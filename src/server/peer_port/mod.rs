@@ -7,7 +7,7 @@
 //!
 //! `Members`, `Confirm` and the HTTP endpoints are open to everybody, and change no data. A link begins with
 //! `Members`, so that is where a member learns that it is a second cluster, or was removed by
-//! `--force-new-cluster`.
+//! `--force-new-cluster`. `Join` checks its caller as the client port does.
 //!
 //! Raft messages and commands for the leader are passed to the receiver in batches as they arrive,
 //! in the task of their connection. The caller is checked again for each batch: it may have been removed,
@@ -51,13 +51,14 @@ use crate::pb::etcdserverpb::{
 };
 use crate::pb::kvorumpb::peer_server::{self, PeerServer};
 use crate::pb::kvorumpb::{
-    ConfirmRequest, ConfirmResponse, MembersRequest, MembersResponse, Proposal, PullImageRequest,
-    RaftMessages, RaftMessagesReply, Refusal, ReverseBytes, RollingHashesRequest,
-    RollingHashesResponse, SnapshotChunk,
+    ConfirmRequest, ConfirmResponse, JoinRequest, JoinResponse, MembersRequest, MembersResponse,
+    ProbeRequest, ProbeResponse, Proposal, PullImageRequest, RaftMessages, RaftMessagesReply,
+    Refusal, ReverseBytes, RollingHashesRequest, RollingHashesResponse, SnapshotChunk,
 };
 use crate::peer::identity::Secret;
 use crate::peer::pull::ImageChunks;
 use crate::peer::{Call, PEER_MESSAGE_BYTES_MAX, Receiver, Refusals, SnapshotReplies, refusal};
+use crate::transport::listener::Connection;
 
 /// Limit of refused commands in one reply. Further ones are in the next reply.
 const REFUSALS_MAX: usize = 1024;
@@ -401,6 +402,19 @@ impl peer_server::Peer for Peer {
         let mut response = answer(self.receiver.members(request.into_inner().linearizable).await)?;
         self.receiver.directories().tell(response.metadata_mut());
         Ok(response)
+    }
+
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        let remote = request.extensions().get::<Arc<Connection>>().and_then(|of| of.remote);
+        answer(self.receiver.join(request.into_inner(), remote).await)
+    }
+
+    async fn probe(
+        &self,
+        request: Request<ProbeRequest>,
+    ) -> Result<Response<ProbeResponse>, Status> {
+        let (_, request) = self.callers.admit("/kvorumpb.Peer/Probe", request).await?;
+        Ok(Response::new(ProbeResponse { may_run: self.receiver.may_run(request.member).await }))
     }
 
     async fn confirm(

@@ -8,9 +8,11 @@
 //! - An empty directory is refused only if the old one has taken part.
 //! - Only a forced member stops the members of a cluster that has a majority, and only while it runs.
 //! - The cluster takes writes between a change of URLs and the restarts.
+//! - A join removes no member that runs, and the cluster takes writes after one has failed (`join`).
 //! - After the advice was followed, all members serve, and have all acknowledged writes.
 
 mod host;
+mod join;
 mod site;
 mod splits;
 
@@ -60,13 +62,16 @@ impl Operator {
         let any = hosts[self.site.random.index(hosts.len())];
         let free = (0..HOSTS).find(|host| !hosts.contains(host));
         let learner = self.members.iter().find(|member| member.is_learner).map(|of| of.id);
-        match (self.site.random.below(14), free, learner) {
+        match (self.site.random.below(17), free, learner) {
             (0, ..) => self.create(true)?,
             (1..=3, ..) if hosts.len() > 1 => self.lose_directories(any)?,
             (4..=5, ..) if hosts.len() > 1 => self.force_by_mistake(any)?,
             (6, ..) => self.force(any)?,
             (7..=8, _, Some(id)) => self.change(Change::Promote(id))?,
-            (12.., ..) if hosts.len() > 1 => self.update_urls(any)?,
+            (14, Some(host), _) => self.join(host)?,
+            (15, ..) if self.has_majority_without(&[any]) => self.join(any)?,
+            (16, ..) if self.has_majority_without(&[any]) => self.leave(any)?,
+            (12..=13, ..) if hosts.len() > 1 => self.update_urls(any)?,
             (_, Some(host), _) => {
                 // A member that is down meanwhile may not know the next leader.
                 if self.has_majority_without(&[any]) && self.site.random.chance(300) {

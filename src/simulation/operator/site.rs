@@ -115,7 +115,7 @@ impl Site {
     }
 
     /// What a host answers to `Members`.
-    fn answer(&self, host: usize) -> Option<MembersResponse> {
+    pub(super) fn answer(&self, host: usize) -> Option<MembersResponse> {
         let run = self.hosts[host].run.as_ref()?;
         let (cluster_id, members) = (run.life.shared.identity.cluster_id, run.members());
         let applied_index = run.applied();

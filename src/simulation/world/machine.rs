@@ -77,6 +77,7 @@ pub(super) fn bootstrap(members: usize, name: usize) -> Bootstrap {
         max_learners: 1,
         force_new_cluster: false,
         initial_snapshot: None,
+        bump_revision: 0,
     }
 }
 

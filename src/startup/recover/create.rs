@@ -76,7 +76,7 @@ impl OnDisk<'_> {
         }
         if let Some(snapshot) = snapshot {
             let (mut generations, mut storage) = DiskGenerations::begin_first(&self.member_dir)?;
-            copy(&snapshot, &state, &mut storage)?;
+            copy(&snapshot, bootstrap.bump_revision, &state, &mut storage)?;
             begin_log(&mut log, &mut recovered, mark)?;
             generations.switch()?;
             drop((log, storage, generations));
@@ -141,7 +141,7 @@ pub(super) fn in_memory(bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
     let mut storage = MemoryStorage::new();
     let mut state = first_state(bootstrap, Path::new("(memory)"))?;
     if let Some(snapshot) = initial_snapshot(bootstrap)? {
-        copy(&snapshot, &state, &mut storage)?;
+        copy(&snapshot, bootstrap.bump_revision, &state, &mut storage)?;
         state = StateMachine::restore(records::recover(&storage)?);
     } else {
         records::fill(&mut storage, &state.take_delta())?;
@@ -177,10 +177,13 @@ fn initial_snapshot(bootstrap: &Bootstrap) -> Result<Option<Source>, OpenError> 
 /// Writes the first checkpoint from a snapshot file and the members of the first state.
 fn copy(
     snapshot: &Source,
+    bump_revision: u64,
     first: &StateMachine,
     storage: &mut dyn Storage,
 ) -> Result<(), OpenError> {
-    let member = NewMember::restored(identity(first), first.members().records());
+    let bumped = snapshot.bumped(bump_revision).map_err(OpenError::InitialSnapshot)?;
+    let member =
+        NewMember { bumped, ..NewMember::restored(identity(first), first.members().records()) };
     member.copy(snapshot, storage, &mut drop).map_err(OpenError::InitialSnapshot)
 }
 

@@ -9,7 +9,7 @@
 //! | otherwise                          | new       | the `--initial-*` flags              |
 //!
 //! - A **returning** member loads the checkpoint, which has the state as of its applied index. Then
-//!   raft applies the later entries from the log. The `--initial-*` flags are ignored.
+//!   raft applies the later entries from the log. The `--initial-*` flags do not matter here.
 //! - A **joining** member has an empty log and an empty raft configuration until it receives a
 //!   snapshot.
 //! - A **new** member founds a cluster with the other members in `--initial-cluster`. Its log
@@ -101,9 +101,27 @@ pub struct Bootstrap {
     pub force_new_cluster: bool,
     /// `--initial-snapshot`: a new member starts with the data of this file.
     pub initial_snapshot: Option<PathBuf>,
+    /// `--initial-snapshot-bump-revision`.
+    pub bump_revision: u64,
 }
 
 impl Bootstrap {
+    /// For the learner `id`, which this cluster has added for `--join`.
+    pub(crate) fn as_added(&self, id: u64, cluster: MembersResponse) -> Bootstrap {
+        // The members need not have different names.
+        let members =
+            cluster.members.iter().map(|member| (member.id.to_string(), member.peer_urls.clone()));
+        let (name, initial_cluster) = (id.to_string(), members.collect());
+        Bootstrap {
+            name,
+            initial_cluster,
+            joins: true,
+            running: Some(cluster),
+            max_learners: u64::MAX,
+            ..self.clone()
+        }
+    }
+
     /// The peer URLs of all other members, in etcd's order. The caller requests
     /// [`Bootstrap::running`] from them.
     pub fn other_peer_urls(&self) -> Vec<String> {

@@ -7,6 +7,7 @@ use super::StageError;
 use crate::etcd_files::bolt::read::Database;
 use crate::etcd_files::decode::{self, Contents, DecodeError, major_minor};
 use crate::etcd_files::file::{FileError, SnapshotFile};
+use crate::mvcc::Revision;
 use crate::pb::etcdserverpb::AlarmType;
 use crate::state::{AuthTable, auth::rows};
 use crate::version::ETCD_STORAGE_VERSION;
@@ -67,4 +68,20 @@ fn check(file: &SnapshotFile) -> Result<(Database, Contents), FileError> {
     let contents = decode::read(&database, |_, _, _| Ok::<_, DecodeError>(()))
         .map_err(|error| file.content_error(error))?;
     Ok((database, contents))
+}
+
+/// The highest revision that a restore may produce. It leaves more revisions than a cluster can
+/// ever use.
+const REVISION_MAX: i64 = i64::MAX / 2;
+
+impl Source {
+    /// The revision after `--bump-revision`, as etcdutl computes it: the newest revision plus `by`.
+    pub(in crate::startup) fn bumped(&self, by: u64) -> Result<Option<Revision>, StageError> {
+        if by == 0 {
+            return Ok(None);
+        }
+        let main =
+            self.contents.last.main.checked_add_unsigned(by).filter(|main| *main <= REVISION_MAX);
+        Ok(Some(Revision { main: main.ok_or(StageError::Bump(by))?, sub: 0 }))
+    }
 }

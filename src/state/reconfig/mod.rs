@@ -18,6 +18,8 @@
 //! These are etcd's rules with their exceptions: a single member may always add another one, and a
 //! learner may always be removed.
 
+pub(crate) mod join;
+
 use std::time::Duration;
 
 use super::members::Members;

@@ -277,7 +277,7 @@ impl Certificates {
 fn url(port: u16, has_tls: bool) -> Result<Vec<Url>, Error> {
     let scheme = if has_tls { "https" } else { "http" };
     let url = format!("{scheme}://127.0.0.1:{port}").parse();
-    url.map(|url| vec![url]).map_err(|reason: String| Error::Io {
+    url.map(|url| vec![url]).map_err(|reason: crate::config::InvalidUrl| Error::Io {
         what: "use the URL of a member",
         error: io::Error::other(reason),
         next: "please report this bug",

@@ -121,6 +121,9 @@ impl Judge {
             None if !process.is_operator => {
                 format!("the service exited with {code} before its first request; {GIVE_ENDPOINTS}")
             }
+            _ if code != 0 => {
+                format!("the service exited with {code} before any fault; it must keep running")
+            }
             _ => format!(
                 "the service exited with {code} before any fault; it must keep running. Test a short script with `kvorum explore`"
             ),

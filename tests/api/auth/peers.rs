@@ -97,6 +97,9 @@ fn cases() -> Vec<Case> {
         ("MemberPromote", MemberPromoteRequest { id: 1 }.encode_to_vec(), root),
         ("HashKV", Vec::new(), members),
         ("RollingHashes", Vec::new(), members),
+        ("Probe", Vec::new(), members),
+        // It needs root's password.
+        ("Join", Vec::new(), |_| false),
         ("Members", Vec::new(), anyone),
         ("Confirm", Vec::new(), anyone),
     ]
@@ -246,7 +249,8 @@ async fn the_peer_port_allows_each_caller_what_the_table_says() {
 async fn a_verified_certificate_replaces_the_proof_and_not_the_user() {
     let mut rig = Rig::start(true).await;
     for case in &cases() {
-        assert!(rig.is_allowed(NoProof, case).await, "{}", case.0);
+        // A join also needs the root role, which a peer certificate does not give.
+        assert_eq!(rig.is_allowed(NoProof, case).await, case.0 != "Join", "{}", case.0);
         for who in [Client, Itself, Removed, For(""), For("plain")] {
             assert_eq!(rig.is_allowed(who, case).await, case.2(who), "{who:?} calls {}", case.0);
         }

@@ -1,5 +1,8 @@
 //! What a service uses that embeds a member: `kvorum::Client`, and the start and status of its server.
 
+mod connect;
+mod host;
+mod join;
 mod keys;
 mod locks;
 mod member;

@@ -135,14 +135,14 @@ fn the_exit_code_tells_whether_the_command_was_tested() {
             0,
             "passed",
         ),
-        (&["--member-flags=--log-level=debug"], "true", 125, "for a whole process"),
+        (&["--member-flags=--log-level=debug"], "true", 2, "for a whole process"),
         (&["--timeout=100ms", "--quiet-time=0s"], "sleep 600", 124, "within --timeout"),
         (&["--start=request"], locked, 0, "bug former-lock-holder"),
         (&["--start=request", "--strict"], locked, 1, "which --strict does not allow"),
         (
             &["--members=2", "--member-flags=--listen-metrics-urls=http://127.0.0.1:1"],
             "true",
-            125,
+            2,
             "several members",
         ),
         (

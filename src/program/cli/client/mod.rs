@@ -10,31 +10,30 @@ use std::cell::{Cell, RefCell};
 use std::io::{self, Write as _};
 use std::pin::{Pin, pin};
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use kvorum::Error;
 use kvorum::api::LOGIN_KEY;
-use kvorum::client::remote::{Credentials, RANGE, Remote, Session, error_in};
+pub(crate) use kvorum::client::remote::RETRY_PAUSE;
+use kvorum::client::remote::{Call, Credentials, Endpoint, Endpoints, RANGE, Unusable, error_in};
 use kvorum::pb::etcdserverpb::AuthenticateRequest;
 use kvorum::server::client_urls;
 use kvorum::transport::connector;
 use prost::Message;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
-use tonic::metadata::MetadataValue;
+use tokio::time::timeout;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status, Streaming};
 
 pub(crate) use self::watch::WatchStream;
 use super::arguments::Arguments;
-use super::connection::{self, Settings, Unusable, transport_error};
-use super::endpoint::{Endpoint, PATIENCE};
+use super::connection::{self, Settings};
 use crate::program::failure::{EXIT_BAD_CONNECTION, Failure, bad_arguments};
 
-/// Pause after no endpoint could be reached.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The size limit for requests, as in etcdctl.
 const REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024;
 
@@ -84,11 +83,9 @@ thread_local! {
 pub(crate) struct Client {
     runtime: Rc<Runtime>,
     pub(crate) settings: Settings,
-    endpoints: Vec<Endpoint>,
-    /// That of the first endpoint. All share its token.
-    remote: Remote,
-    /// The endpoint to try first, and when it answered last.
-    at: Rc<Cell<(usize, Option<Instant>)>>,
+    endpoints: Arc<Endpoints>,
+    /// The index of the endpoint that answered last.
+    answered: Cell<usize>,
     /// Whether [`Settings::first_wait`] is over.
     has_waited: Cell<bool>,
     request_bytes_max: usize,
@@ -122,33 +119,29 @@ impl Client {
         };
         let (request_bytes_max, response_bytes_max) =
             (bytes("max-request-bytes", REQUEST_BYTES_MAX)?, bytes("max-recv-bytes", usize::MAX)?);
-        Client::with(runtime, settings, request_bytes_max, response_bytes_max)
+        Client::with(runtime, settings, MetadataMap::new(), request_bytes_max, response_bytes_max)
     }
 
     fn with(
         runtime: Rc<Runtime>,
         settings: Settings,
+        headers: MetadataMap,
         request_bytes_max: usize,
         response_bytes_max: usize,
     ) -> Result<Client, Failure> {
         let within = runtime.enter();
-        let (mut endpoints, mut first) = (Vec::new(), None);
-        for url in settings.endpoints.iter().map(|endpoint| settings.url(endpoint)) {
-            let channel = settings.channel(&url).map_err(bad_arguments)?;
-            let mut remote = first
-                .get_or_insert_with(|| Remote::new(channel.clone(), settings.credentials.clone()))
-                .clone();
-            remote.channel = channel;
-            endpoints.push(Endpoint { url, remote });
-        }
+        let urls = settings.endpoints.iter().map(|endpoint| settings.url(endpoint));
+        let channels = urls.map(|url| settings.channel(&url).map(|channel| (url, channel)));
+        let channels = channels.collect::<Result<_, _>>().map_err(bad_arguments)?;
+        let endpoints =
+            Endpoints::new(channels, settings.credentials.clone(), headers).map(Arc::new);
         drop(within);
         let missing = "at least one endpoint is required: set --endpoints";
         Ok(Client {
             runtime,
             settings,
-            endpoints,
-            remote: first.ok_or_else(|| Failure::with_code(missing, EXIT_BAD_CONNECTION))?,
-            at: Rc::default(),
+            endpoints: endpoints.ok_or_else(|| Failure::with_code(missing, EXIT_BAD_CONNECTION))?,
+            answered: Cell::new(0),
             has_waited: Cell::new(false),
             request_bytes_max,
             response_bytes_max,
@@ -157,15 +150,21 @@ impl Client {
 
     /// Returns a client for one endpoint, with the same settings.
     pub(crate) fn only(&self, endpoint: &str) -> Result<Client, Failure> {
-        self.only_as(endpoint, self.settings.credentials.clone())
+        self.only_as(endpoint, self.settings.credentials.clone(), MetadataMap::new())
     }
 
-    fn only_as(&self, endpoint: &str, credentials: Credentials) -> Result<Client, Failure> {
+    fn only_as(
+        &self,
+        endpoint: &str,
+        credentials: Credentials,
+        headers: MetadataMap,
+    ) -> Result<Client, Failure> {
         let mut settings = self.settings.clone();
         (settings.endpoints, settings.credentials) = (vec![endpoint.to_owned()], credentials);
         Client::with(
             Rc::clone(&self.runtime),
             settings,
+            headers,
             self.request_bytes_max,
             self.response_bytes_max,
         )
@@ -176,20 +175,18 @@ impl Client {
         &self,
         login: &AuthenticateRequest,
     ) -> Result<Client, Failure> {
-        let mut client = self.only_as(self.url(), Credentials::None)?;
-        for Endpoint { remote, .. } in &mut client.endpoints {
-            remote.headers.insert_bin(LOGIN_KEY, MetadataValue::from_bytes(&login.encode_to_vec()));
-        }
-        Ok(client)
+        let mut headers = MetadataMap::new();
+        headers.insert_bin(LOGIN_KEY, MetadataValue::from_bytes(&login.encode_to_vec()));
+        self.only_as(self.url(), Credentials::None, headers)
     }
 
-    /// The URL of the endpoint that answered last.
+    /// The URL of the endpoint that is in use.
     pub(crate) fn url(&self) -> &str {
-        self.endpoint().map_or("", |endpoint| &endpoint.url)
+        &self.endpoint().url
     }
 
-    fn endpoint(&self) -> Option<&Endpoint> {
-        self.endpoints.get(self.at.get().0)
+    fn endpoint(&self) -> &Endpoint {
+        self.endpoints.get(self.endpoints.index())
     }
 
     /// Runs a future of a command. With `dyn`, futures with the same output share tokio's code.
@@ -237,8 +234,9 @@ impl Client {
             )));
         }
         let bytes_max = bytes_max.min(self.response_bytes_max);
-        let call = async |session: Session<'_>| {
-            session.within(bytes_max).call(method, request.clone()).await
+        let call: Call<'_, _> = &|session| {
+            let request = request.clone();
+            Box::pin(async move { session.within(bytes_max).call(method, request).await })
         };
         self.attempt(is_repeatable, self.settings.command_timeout, call).await
     }
@@ -253,8 +251,12 @@ impl Client {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        self.remote.log_out();
-        let download = async |session: Session<'_>| session.download(method, request.clone()).await;
+        self.endpoint().remote.log_out();
+        let bytes_max = self.response_bytes_max;
+        let download: Call<'_, _> = &|session| {
+            let request = request.clone();
+            Box::pin(async move { session.within(bytes_max).download(method, request).await })
+        };
         self.attempt(true, self.settings.command_timeout, download).await
     }
 
@@ -270,30 +272,32 @@ impl Client {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        self.remote.log_out();
-        let opened = self.attempt(true, Duration::MAX, async |session: Session<'_>| {
-            session.needing_leader(self.settings.needs_leader).open(method, first.to_vec()).await
-        });
+        self.endpoint().remote.log_out();
+        let (bytes_max, needs_leader) = (self.response_bytes_max, self.settings.needs_leader);
+        let open: Call<'_, _> = &|session| {
+            let (session, first) =
+                (session.within(bytes_max).needing_leader(needs_leader), first.to_vec());
+            Box::pin(async move { session.open(method, first).await })
+        };
+        let opened = self.attempt(true, Duration::MAX, open);
         opened.await.map(|(requests, messages)| (requests, self.watched(messages)))
     }
 
     /// Ends a stream that was just opened when its endpoint fails, if there are others.
     pub(crate) fn watched<A>(&self, messages: Streaming<A>) -> Responses<A> {
-        let (at, (used, _), count) = (Rc::clone(&self.at), self.at.get(), self.endpoints.len());
         let failure =
-            self.failure_of(used, PATIENCE).inspect(move |_| at.set(((used + 1) % count, None)));
+            Arc::clone(&self.endpoints).failure(self.answered.get(), self.settings.needs_leader);
         Responses { messages, failure: Box::pin(failure.fuse()) }
     }
 
     /// Whether the endpoint passes a health check that needs a leader.
     pub(crate) async fn has_leader(&self) -> bool {
-        let Some(endpoint) = self.endpoint() else { return false };
-        endpoint.problem(true, self.settings.dial.timeout).await.is_none()
+        self.endpoint().problem(true, self.settings.dial.timeout).await.is_none()
     }
 
     /// The status and the text of an HTTP route of the first endpoint.
     pub(crate) async fn get(&self, path: &str) -> Result<(u16, String), Failure> {
-        let url = self.endpoints.first().map_or("", |endpoint| &endpoint.url);
+        let url = &self.endpoints.get(0).url;
         let answer = connector::get(url, self.settings.tls_for(url).map_err(Failure::new)?, path);
         let answer = timeout(self.settings.command_timeout, answer).await;
         let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
@@ -320,22 +324,8 @@ pub(crate) fn failure(url: &str, status: &Status) -> Failure {
         .then(|| Error::ResponseTooLarge { sizes: status.message().to_owned(), is_applied: false });
     Failure {
         error: error_in(status.message()).or(too_large),
-        ..Failure::new(unusable(url, status))
+        ..Failure::new(Unusable::of(url, status))
     }
-}
-
-/// The text of an error, as Go's client shows it.
-fn unusable(url: &str, status: &Status) -> Unusable {
-    let text = status.message();
-    let code = format!("{:?}", status.code()).replace("Cancelled", "Canceled");
-    let cause = match text.starts_with("etcdserver: ") {
-        true => text.to_owned(),
-        false => format!("rpc error: code = {code} desc = {text}"),
-    };
-    // The words are tonic's.
-    let is_http = text.contains("with status: ") || text.contains("from HTTP status");
-    let check = is_http.then_some("that the endpoint is a client port, not a peer port");
-    transport_error(url, status).unwrap_or(Unusable { cause, check })
 }
 
 /// Finds the endpoints of `--discovery-srv`. Without records, the original uses `--endpoints` or its default,

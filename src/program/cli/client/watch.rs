@@ -54,7 +54,9 @@ impl<'a> WatchStream<'a> {
     pub(crate) async fn receive(&mut self) -> Result<Option<WatchResponse>, Failure> {
         let Some((_, responses)) = &mut self.stream else { return Ok(None) };
         let status = match responses.message().await {
-            Ok(Some(response)) if !self.client.remote.is_revision_old(&response.cancel_reason) => {
+            Ok(Some(response))
+                if !self.client.endpoint().remote.is_revision_old(&response.cancel_reason) =>
+            {
                 return Ok(Some(response));
             }
             ended => ended.err(),

@@ -1,0 +1,65 @@
+//! Answers a node that wants to join, with the membership calls that a client would use.
+
+use futures_util::future::join_all;
+
+use super::{Credentials, Engine};
+use crate::error::Error;
+use crate::invariant::Must as _;
+use crate::pb::etcdserverpb::{MemberAddRequest, MemberRemoveRequest};
+use crate::pb::kvorumpb::join_response::Outcome;
+use crate::pb::kvorumpb::{JoinRequest, MemberRecord, Obstacle};
+use crate::state::Access;
+use crate::state::reconfig::join::{self, Step};
+use crate::state::reconfig::peer_urls;
+
+impl Engine {
+    /// Makes at most one membership change.
+    pub(crate) async fn join_step(
+        &self,
+        mut node: JoinRequest,
+        caller: Credentials,
+    ) -> Result<Outcome, Error> {
+        // Its own URLs can still be wrong.
+        if !self.parts.shared.published.has_caught_up() {
+            return Err(Error::NoLeader);
+        }
+        // This member may have yet to learn that authentication is enabled.
+        self.linearizable_barrier().await?;
+        let has_auth = self.auth_status().enabled;
+        let token = match node.login.take().filter(|_| has_auth) {
+            Some(login) => {
+                Some(self.for_client(caller.clone(), None).await.authenticate(login).await?.token)
+            }
+            None => None,
+        };
+        let client = self.for_client(Credentials { token, ..caller }, None).await;
+        client.authorize(Access::Root)?;
+        node.peer_urls = peer_urls(&node.peer_urls)?;
+
+        let (members, max_learners) = (self.member_records(), self.parts.limits.max_learners);
+        let is_gone = match join::obstacle(&members, &node, max_learners) {
+            Some(member) => self.is_gone(&members, member.id).await,
+            None => false,
+        };
+        Ok(match join::next_step(&members, &node, max_learners, is_gone) {
+            Step::Add(max_learners) => {
+                let request = MemberAddRequest { peer_ur_ls: node.peer_urls, is_learner: true };
+                let added = client.add_within(request, max_learners).await?;
+                Outcome::Added(added.member.must("the response has the new member").id)
+            }
+            Step::Remove(id) => {
+                client.member_remove(MemberRemoveRequest { id }).await?;
+                Outcome::Removed(id)
+            }
+            Step::WaitFor(id) => Outcome::WaitsFor(Obstacle { id, is_gone }),
+            Step::Refuse(reason) => Outcome::Refused(reason),
+        })
+    }
+
+    async fn is_gone(&self, members: &[MemberRecord], id: u64) -> bool {
+        let voters = members.iter().filter(|member| !member.is_learner && member.id != id);
+        let answers = join_all(voters.map(|voter| self.peers().ask_may_run(voter.id, id))).await;
+        id != self.member_id()
+            && join::is_gone(members, &Vec::from_iter(answers.into_iter().flatten()))
+    }
+}

@@ -1,0 +1,72 @@
+//! Looks for a sign that a member runs, before a joining node takes its place.
+
+use std::error::Error as _;
+use std::io;
+
+use futures_util::future::join_all;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use super::{ACCEPT_TIMEOUT, Peers};
+use crate::pb::kvorumpb::peer_client::PeerClient;
+use crate::pb::kvorumpb::{MembersRequest, ProbeRequest, RollingHashesRequest};
+
+impl Peers {
+    /// False only if this member knows the other one, has no connection to it, and cannot open one.
+    pub(crate) async fn may_run(&self, member: u64) -> bool {
+        let Some(urls) = self.links.read().get(&member).map(|link| link.urls()) else {
+            return true;
+        };
+        let is_connected = || self.active_since(member).is_some();
+        is_connected()
+            || join_all(urls.iter().map(|url| self.may_run_at(url, member))).await.contains(&true)
+            || is_connected()
+    }
+
+    async fn may_run_at(&self, url: &str, member: u64) -> bool {
+        let Ok(channel) = (self.shared.connector)(url) else { return false };
+        let mut client = super::client(channel, self.shared.caller(member));
+        // Any call that names its receiver would do.
+        let call = client.rolling_hashes(RollingHashesRequest::default());
+        match timeout(self.shared.timeouts.exchange(ACCEPT_TIMEOUT), call).await {
+            // A paused process accepts the connection, and says nothing.
+            Err(_) | Ok(Ok(_)) => true,
+            // Another member at this URL answers with that code.
+            Ok(Err(status)) if status.source().is_none() => {
+                status.code() != Code::FailedPrecondition
+            }
+            Ok(Err(status)) => is_tls_error(&status) || self.is_silent_without_tls(url).await,
+        }
+    }
+
+    /// The TLS handshake with a paused process times out like a connection to a lost machine. Without TLS, the two differ.
+    async fn is_silent_without_tls(&self, url: &str) -> bool {
+        let plain = url.replacen("https:", "http:", 1).replacen("unixs:", "unix:", 1);
+        let Some(channel) = (self.shared.connector)(&plain).ok().filter(|_| plain != url) else {
+            return false;
+        };
+        // This client sends no proof.
+        let (mut client, limit) =
+            (PeerClient::new(channel), self.shared.timeouts.exchange(ACCEPT_TIMEOUT));
+        timeout(limit, client.members(MembersRequest::default())).await.is_err()
+    }
+
+    /// The result of [`Peers::may_run`] on `voter`, if it answers.
+    pub(crate) async fn ask_may_run(&self, voter: u64, member: u64) -> Option<bool> {
+        if voter == self.shared.identity.member_id {
+            return Some(self.may_run(member).await);
+        }
+        let (mut client, limit) =
+            (self.client(voter)?, 2 * self.shared.timeouts.exchange(ACCEPT_TIMEOUT));
+        let answer = timeout(limit, client.probe(ProbeRequest { member })).await.ok()?.ok()?;
+        Some(answer.into_inner().may_run)
+    }
+}
+
+/// Whether a server has answered, and a certificate was refused.
+fn is_tls_error(status: &Status) -> bool {
+    let causes = std::iter::successors(status.source(), |cause| (*cause).source());
+    causes
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|error| error.kind() == io::ErrorKind::InvalidData)
+}

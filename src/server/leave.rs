@@ -1,0 +1,64 @@
+//! Removes a server from its cluster.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::Server;
+use crate::error::Error;
+use crate::os::paused_clock;
+use crate::pb::etcdserverpb::{MemberRemoveRequest, MoveLeaderRequest};
+
+/// No new attempt begins after this time. It is longer than a new connection needs to count as healthy.
+const ATTEMPTS_FOR: Duration = Duration::from_secs(15);
+const PAUSE: Duration = Duration::from_millis(100);
+
+impl Server {
+    /// Removes this member from its cluster, and waits until it has stopped serving. Call [`Server::shutdown`] afterwards.
+    /// To [join](crate::Config::join) again, it needs an empty directory. As with `member remove`, let one member leave at a time.
+    ///
+    /// # Errors
+    /// [`Error::NotEnoughStartedMembers`] for the last member, [`Error::UnhealthyCluster`] if the others would have no
+    /// majority, or no response from the cluster. The server keeps running, unless it was removed after an ambiguous error.
+    pub async fn leave(&self) -> Result<(), Error> {
+        Error::check_runtime()?;
+        let (id, began, _slow) =
+            (self.engine.member_id(), Instant::now(), paused_clock::slow_down());
+        self.is_leaving.store(true, Ordering::Relaxed);
+        self.hand_over().await;
+        let mut unknown = None;
+        while let Err(error) = self.engine.member_remove(MemberRemoveRequest { id }).await {
+            // The others stop answering a member as soon as they have removed it.
+            if self.engine.is_removed(id)
+                || self.fatal.get().is_some_and(|fatal| fatal.is_removal())
+            {
+                break;
+            }
+            unknown = unknown.or_else(|| Some(error.clone()).filter(Error::is_ambiguous));
+            if self.engine.peers().is_empty()
+                || self.engine.has_stopped()
+                || began.elapsed() >= ATTEMPTS_FOR
+            {
+                self.is_leaving.store(unknown.is_some(), Ordering::Relaxed);
+                return Err(unknown.unwrap_or(error));
+            }
+            sleep(PAUSE).await;
+        }
+        // Until then, the others may need this member to learn of the removal.
+        let mut stopped = self.engine.shared().published.stopped.subscribe();
+        stopped.wait_for(|stopped| *stopped).await.map(drop).map_err(|_| Error::Stopped)
+    }
+
+    /// Spares the others an election. Unlike before a stop, this member may lead again, because its removal can fail.
+    async fn hand_over(&self) {
+        let members = self.engine.member_records();
+        let successor = members
+            .iter()
+            .find(|one| !one.is_learner && self.engine.peers().active_since(one.id).is_some());
+        if let Some(successor) = successor {
+            // This fails at once on a follower, and a leader can be removed too.
+            let _ = self.engine.move_leader(MoveLeaderRequest { target_id: successor.id }).await;
+        }
+    }
+}

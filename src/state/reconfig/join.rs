@@ -1,0 +1,156 @@
+//! Chooses the next membership change for a node that wants to join.
+//!
+//! A join has no state of its own. Its member publishes a name only after its promotion, so a learner without a
+//! name is a join that has not ended. Until then the quorum is unchanged, and a failure stops no write.
+
+use super::quorum;
+use crate::pb::kvorumpb::{JoinRequest, MemberRecord, Obstacle};
+
+/// Joins that run and do not end can exceed `--max-learners` by so many.
+const EXTRA_LEARNERS_MAX: u64 = 4;
+
+/// The result of [`next_step`].
+#[derive(Debug, PartialEq)]
+pub(crate) enum Step {
+    /// Add a learner, unless that makes more than so many.
+    Add(u64),
+    Remove(u64),
+    WaitFor(u64),
+    Refuse(String),
+}
+
+/// Whether a member has begun to join, and does not vote yet.
+pub(crate) fn is_joining(member: &MemberRecord) -> bool {
+    member.is_learner && member.name.is_empty()
+}
+
+/// Whether a majority of all voters has looked for a member, and none has found a sign that it runs.
+pub(crate) fn is_gone(members: &[MemberRecord], may_run: &[bool]) -> bool {
+    let voters = members.iter().filter(|member| !member.is_learner).count();
+    may_run.len() >= quorum(voters) && !may_run.contains(&true)
+}
+
+/// The member that keeps the node from being added: its earlier one, or another join.
+pub(crate) fn obstacle<'a>(
+    members: &'a [MemberRecord],
+    node: &JoinRequest,
+    max_learners: u64,
+) -> Option<&'a MemberRecord> {
+    let is_full = learners(members) >= max_learners;
+    let find = |is_it: &dyn Fn(&MemberRecord) -> bool| members.iter().find(|member| is_it(member));
+    find(&|member| has_url(member, node))
+        .or_else(|| find(&|member| has_name(member, node)))
+        .or_else(|| find(&|member| is_full && is_joining(member)))
+}
+
+/// `is_gone` tells whether the [`obstacle`] [is gone](is_gone).
+pub(crate) fn next_step(
+    members: &[MemberRecord],
+    node: &JoinRequest,
+    max_learners: u64,
+    is_gone: bool,
+) -> Step {
+    let Some(member @ &MemberRecord { id, ref name, ref peer_urls, .. }) =
+        obstacle(members, node, max_learners)
+    else {
+        return match learners(members) {
+            count if count < max_learners => Step::Add(max_learners),
+            _ => Step::Refuse(
+                "the cluster has as many learners as --max-learners allows; promote or remove one"
+                    .to_owned(),
+            ),
+        };
+    };
+    let (has_url, urls) = (has_url(member, node), peer_urls.join(","));
+    if has_url && !name.is_empty() && *name != node.name {
+        return Step::Refuse(format!(
+            "the member {name:?} has the peer URL {urls}; use another URL, or that name to replace it"
+        ));
+    }
+    let is_overdue = node.overdue == Some(Obstacle { id, is_gone });
+    // At another URL, the member may only be restarting.
+    if is_gone && (has_url || is_overdue) {
+        Step::Remove(id)
+    } else if !is_overdue {
+        Step::WaitFor(id)
+    } else if has_url || has_name(member, node) {
+        Step::Refuse(format!(
+            "the member {name:?} at {urls} may still run; give this one another name and peer URL, or stop that member to replace it"
+        ))
+    } else {
+        Step::Add(max_learners.saturating_add(EXTRA_LEARNERS_MAX))
+    }
+}
+
+fn learners(members: &[MemberRecord]) -> u64 {
+    members.iter().filter(|member| member.is_learner).count() as u64
+}
+
+fn has_url(member: &MemberRecord, node: &JoinRequest) -> bool {
+    member.peer_urls.iter().any(|url| node.peer_urls.contains(url))
+}
+
+fn has_name(member: &MemberRecord, node: &JoinRequest) -> bool {
+    node.has_own_name && member.name == node.name
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn members() -> Vec<MemberRecord> {
+        let member = |(id, name): (u64, &str)| MemberRecord {
+            id,
+            name: name.into(),
+            peer_urls: vec![id.to_string()],
+            is_learner: id == 4,
+            ..Default::default()
+        };
+        (1..).zip(["a", "b", "default", ""]).map(member).collect()
+    }
+
+    #[test]
+    fn only_a_member_that_is_gone_makes_room() {
+        for (name, url, overdue, is_gone, expected) in [
+            ("b", "2", 0, true, "Remove(2)"),
+            ("b", "2", 0, false, "WaitFor(2)"),
+            ("b", "2", 2, false, "may still run"),
+            ("b", "9", 0, true, "WaitFor(2)"),
+            ("b", "9", 2, true, "Remove(2)"),
+            ("b", "9", 2, false, "may still run"),
+            ("x", "2", 2, true, "has the peer URL"),
+            ("default", "3", 0, true, "Remove(3)"),
+            ("default", "9", 3, true, "WaitFor(4)"),
+            ("x", "4", 0, true, "Remove(4)"),
+            ("x", "9", 4, true, "Remove(4)"),
+            ("x", "9", 4, false, "Add(5)"),
+        ] {
+            let node = JoinRequest {
+                name: name.into(),
+                has_own_name: name != "default",
+                peer_urls: vec![url.into()],
+                overdue: Some(Obstacle { id: overdue, is_gone }),
+                ..Default::default()
+            };
+            let step = format!("{:?}", next_step(&members(), &node, 1, is_gone));
+            assert!(step.contains(expected), "{node:?}, gone: {is_gone}: {step}");
+        }
+    }
+
+    #[test]
+    fn the_time_in_which_a_member_ran_does_not_count_as_its_absence() {
+        let overdue = Some(Obstacle { id: 2, is_gone: false });
+        let node =
+            JoinRequest { name: "b".into(), has_own_name: true, overdue, ..Default::default() };
+        assert_eq!(next_step(&members(), &node, 1, true), Step::WaitFor(2));
+    }
+
+    #[test]
+    fn a_majority_must_miss_a_member_and_nobody_may_find_it() {
+        assert_eq!(
+            [&[false][..], &[false, false], &[false, false, true]]
+                .map(|answers| is_gone(&members(), answers)),
+            [false, true, false]
+        );
+    }
+}

@@ -1,0 +1,102 @@
+//! `Client::connect`, and the calls for operation.
+
+use std::time::Duration;
+
+use kvorum::pb::etcdserverpb::MemberListRequest;
+use kvorum::testing::{Cluster, Selector};
+use kvorum::{Client, Config, Error, Server};
+
+use crate::common::wait::{soon, until};
+
+#[tokio::test]
+async fn a_watch_and_a_session_continue_on_another_member() {
+    let cluster = Cluster::builder().etcd_errors().start().await.unwrap();
+    let client = Client::connect(cluster.endpoints()).await.unwrap();
+    let (mut watcher, session) =
+        (client.watch("key").await.unwrap(), client.session(10).await.unwrap());
+    for (member, fault) in ["pause m1", "isolate m2", "kill m3"].into_iter().enumerate() {
+        cluster.apply(&fault.parse().unwrap()).await.unwrap();
+        cluster.leader().await.unwrap();
+        let put = cluster.client((member + 1) % 3).put("key", fault).await.unwrap();
+        assert_eq!(soon(fault, watcher.recv()).await.unwrap().revision, put.revision);
+        assert_eq!(client.get("key").await.unwrap().unwrap().value, fault);
+        cluster.quiet().await.unwrap();
+    }
+    assert!(!session.is_lost());
+}
+
+#[tokio::test]
+async fn a_write_is_sent_once_and_its_error_tells_whether_it_may_have_happened() {
+    let cluster = Cluster::builder().members(1).kvorum_errors().start().await.unwrap();
+    let twice = [cluster.endpoints(), cluster.endpoints()].concat();
+    let client = Client::connect(twice).timeout(Duration::from_secs(2)).await.unwrap();
+    for (version, fault) in (1..).zip(["lose-response", "hold-response"]) {
+        cluster.apply(&fault.parse().unwrap()).await.unwrap();
+        assert!(client.put("key", fault).await.unwrap_err().is_ambiguous());
+        assert_eq!(client.get("key").await.unwrap().unwrap().version, version);
+    }
+    cluster.kill(0).await.unwrap();
+    client.get("key").await.unwrap_err();
+    let unsent = client.put("key", "").await.unwrap_err();
+    assert!(matches!(unsent, Error::Unreachable(_)) && !unsent.is_ambiguous(), "{unsent}");
+}
+
+#[tokio::test]
+async fn it_logs_in_again_over_tls_and_saves_a_backup() {
+    let cluster =
+        Cluster::builder().members(1).tls().root_password("secret").start().await.unwrap();
+    let files = cluster.certificates().unwrap();
+    let connect = Client::connect(cluster.endpoints().join(", "))
+        .ca_file(&files.ca)
+        .certificate(&files.cert, &files.key);
+    assert_eq!(connect.clone().user("root", "wrong").await.unwrap_err(), Error::AuthFailed);
+    let client = connect.user("root", "secret").await.unwrap();
+    assert!(!format!("{client:?}").contains("secret"));
+    let mut watcher = client.watch("key").await.unwrap();
+    let put = client.put("key", "1").await.unwrap();
+    watcher.recv().await.unwrap();
+    cluster.expire_tokens().await.unwrap();
+    cluster.cancel_watch(Selector::default()).await.unwrap();
+    cluster.client(0).put("key", "2").await.unwrap();
+    assert_eq!(soon("the event", watcher.recv()).await.unwrap().revision, put.revision + 1);
+
+    let file = cluster.scratch_directory().unwrap().join("backup");
+    client.save_snapshot(&file).await.unwrap();
+    let restored = Server::start(Config::in_memory().restore(file, 100)).await.unwrap();
+    let read = restored.client().get("key").response().await.unwrap();
+    assert_eq!((read.revision, &read.kvs[0].value[..]), (put.revision + 101, &b"2"[..]));
+}
+
+#[tokio::test]
+async fn a_shared_view_follows_a_restore_and_tells_when_it_is_stale() {
+    let cluster = Cluster::builder().members(1).kvorum_errors().start().await.unwrap();
+    let client = Client::connect(cluster.endpoints()).await.unwrap();
+    let view = client.watch("key").require_leader().view().await.unwrap().share();
+    cluster.save_snapshot().await.unwrap();
+    soon("the change", view.wait_for(client.put("key", "1").await.unwrap().revision))
+        .await
+        .unwrap();
+    assert_eq!(view.clone().list().unwrap().count, 1);
+    cluster.kill(0).await.unwrap();
+    until("an error", || async { (view.get("key") == Err(Error::NoLeader)).then_some(()) }).await;
+    cluster.restore_snapshot().await.unwrap();
+    until("the restored keys", || async { (view.get("key") == Ok(None)).then_some(()) }).await;
+}
+
+#[tokio::test]
+async fn calls_that_need_a_server_in_this_process_return_errors() {
+    let server = Server::start(Config::in_memory()).await.unwrap();
+    assert!(server.client().metrics().unwrap().contains("etcd_server_has_leader 1"));
+    let client = Client::connect(server.client_urls()).await.unwrap();
+    let error = client.try_engine().unwrap_err();
+    assert_eq!(
+        [client.metrics().unwrap_err(), client.snapshot().unwrap_err()],
+        [error.clone(), error.clone()]
+    );
+    assert_eq!(client.engine().member_list(MemberListRequest::default()).await.unwrap_err(), error);
+    for wrong in ["", "ftp://a:1", "http://user:secret@a:1"] {
+        assert!(
+            matches!(Client::connect(wrong).await, Err(Error::InvalidSettings(text)) if !text.contains("secret"))
+        );
+    }
+}
