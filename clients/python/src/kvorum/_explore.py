@@ -25,6 +25,9 @@ from ._cluster import Cluster, Options, Starter, _flags
 from ._explored import VARIABLE, Selection, positions
 from ._process import find_binary
 
+# pytest would print the arguments of these functions, which can be passwords.
+__tracebackhide__ = True
+
 # Each test has this budget, unless the user gives another one.
 BUDGET = "--budget=1m"
 EXIT_BUG, EXIT_USAGE, EXIT_UNTESTED = 1, 2, 125
