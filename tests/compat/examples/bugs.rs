@@ -13,8 +13,9 @@ const BUG_SECONDS: &str = "150";
 /// Longer than the first fault.
 const TWIN_SECONDS: &str = "6";
 
-/// The first plans find these bugs. The others are for similar requests.
-const BUDGET: &str = "--budget=10s";
+/// The first plans find these bugs. The clean runs count too: if they differ by chance, five runs of two seconds follow
+/// each other.
+const BUDGET: &str = "--budget=20s";
 
 /// The name of a program, the members of its cluster, the kind of faults, and a part of its message.
 ///
