@@ -143,7 +143,8 @@ impl Part {
         synced.map_err(|error| self.failed(&error))?;
         let renamed = fs::rename(&self.path, target);
         renamed.map_err(|error| {
-            format!("could not rename {} to {}: {error}", self.path.display(), target.display())
+            let (from, to) = (self.path.display(), target.display());
+            format!("could not rename {from} to {to}: {error}; check that the target is a file that you may replace")
         })?;
         self.file = None;
         // The rename is durable only after the directory is synced.

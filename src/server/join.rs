@@ -17,6 +17,7 @@ use super::sockets::peer_timeouts;
 use crate::config::{Config, DEFAULT_NAME, Url};
 use crate::engine::Engine;
 use crate::error::Error;
+use crate::invariant::Must as _;
 use crate::log::Identity;
 use crate::os::files;
 use crate::pb::etcdserverpb::{AuthenticateRequest, MemberPromoteRequest};
@@ -94,10 +95,16 @@ impl Join<'_> {
         peer_urls: Vec<String>,
     ) -> Result<(u64, MembersResponse), StartError> {
         let (node, urls) = (self.node(peer_urls), Vec::from_iter(self.others()));
-        let (mut answered, mut awaited) = (Instant::now(), (None, Instant::now()));
-        let (mut errors, mut failures) = (BTreeSet::new(), 0_usize);
-        while let Some(url) = failures.checked_rem(urls.len()).and_then(|index| urls.get(index)) {
-            let overdue = awaited.0.filter(|_| awaited.1.elapsed() >= PATIENCE);
+        let mut urls = urls.into_iter().cycle();
+        let Some(mut url) = urls.next() else {
+            return Err(failed(
+                "the only URL to join is this member's own; add that of another member, or leave out the setting to create a new cluster",
+            ));
+        };
+        let (mut answered, mut errors) = (Instant::now(), BTreeSet::new());
+        let (mut awaited, mut awaited_since) = (None, answered);
+        loop {
+            let overdue = awaited.filter(|_| awaited_since.elapsed() >= PATIENCE);
             match self.call(url, JoinRequest { overdue, ..node.clone() }, STEP_MAX).await {
                 Ok(JoinResponse { outcome: Some(outcome), cluster: Some(cluster) }) => {
                     answered = Instant::now();
@@ -108,19 +115,19 @@ impl Join<'_> {
                             member = format!("{id:x}"),
                             "removed a member that is gone, to join in its place"
                         ),
-                        Outcome::WaitsFor(obstacle) if Some(obstacle) == awaited.0 => {}
+                        Outcome::WaitsFor(obstacle) if Some(obstacle) == awaited => {}
                         Outcome::WaitsFor(obstacle @ Obstacle { id, .. }) => {
                             tracing::info!(
                                 member = format!("{id:x}"),
                                 "waiting for another member before the join"
                             );
-                            awaited = (Some(obstacle), answered);
+                            (awaited, awaited_since) = (Some(obstacle), answered);
                         }
                     }
                 }
                 Ok(_) => {
                     return Err(failed(
-                        "its answer is unknown; use the version of kvorum that its members run",
+                        "the response to the join request is not recognized; use the version of kvorum that the members run",
                     ));
                 }
                 Err(status) => {
@@ -128,7 +135,7 @@ impl Join<'_> {
                     if errors.len() < ERRORS_MAX && errors.insert(error.clone()) {
                         tracing::info!(error, "cannot join the cluster yet; retrying");
                     }
-                    failures += 1;
+                    url = urls.next().must("a cycle of URLs has no end");
                 }
             }
             if answered.elapsed() >= peer_timeouts(self.config).nested(SILENCE_MAX) {
@@ -139,9 +146,6 @@ impl Join<'_> {
             }
             sleep(PAUSE).await;
         }
-        Err(failed(
-            "the only URL to join is this member's own; add that of another member, or leave out the setting to create a new cluster",
-        ))
     }
 
     fn node(&self, peer_urls: Vec<String>) -> JoinRequest {

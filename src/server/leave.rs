@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::Server;
 use crate::error::Error;
 use crate::os::paused_clock;
-use crate::pb::etcdserverpb::{MemberRemoveRequest, MoveLeaderRequest};
+use crate::pb::etcdserverpb::MemberRemoveRequest;
 
 /// No new attempt begins after this time. It is longer than a new connection needs to count as healthy.
 const ATTEMPTS_FOR: Duration = Duration::from_secs(15);
@@ -26,7 +26,6 @@ impl Server {
         let (id, began, _slow) =
             (self.engine.member_id(), Instant::now(), paused_clock::slow_down());
         self.is_leaving.store(true, Ordering::Relaxed);
-        self.hand_over().await;
         let mut unknown = None;
         while let Err(error) = self.engine.member_remove(MemberRemoveRequest { id }).await {
             // The others stop answering a member as soon as they have removed it.
@@ -48,17 +47,5 @@ impl Server {
         // Until then, the others may need this member to learn of the removal.
         let mut stopped = self.engine.shared().published.stopped.subscribe();
         stopped.wait_for(|stopped| *stopped).await.map(drop).map_err(|_| Error::Stopped)
-    }
-
-    /// Spares the others an election. Unlike before a stop, this member may lead again, because its removal can fail.
-    async fn hand_over(&self) {
-        let members = self.engine.member_records();
-        let successor = members
-            .iter()
-            .find(|one| !one.is_learner && self.engine.peers().active_since(one.id).is_some());
-        if let Some(successor) = successor {
-            // This fails at once on a follower, and a leader can be removed too.
-            let _ = self.engine.move_leader(MoveLeaderRequest { target_id: successor.id }).await;
-        }
     }
 }

@@ -66,6 +66,7 @@ pub use self::discovery::srv::client_urls;
 use self::first_start::{PeerListeners, Traces};
 pub(crate) use self::hooks::Hooks;
 use self::member::Member;
+use self::own_urls::Advertised;
 use self::peer_service::PeerService;
 pub(crate) use self::sockets::tls_settings as client_tls_settings;
 use self::sockets::{Bound, advertised, grpc_serve_options, peer_serve_options, serve_options};
@@ -314,10 +315,11 @@ impl Server {
                 return Err(error);
             }
         };
-        // Without `--join`, the program keeps the stored URLs, as etcd does.
-        if peer_runtime.is_some() || !config.join.is_empty() {
-            member.peer_urls = sockets::advertised_peer_urls(&config, &peers);
-        }
+        let advertised = Advertised {
+            client_urls: advertised(&config, &client_urls),
+            peer_urls: sockets::advertised_peer_urls(&config, &peers),
+            is_embedded: peer_runtime.is_some(),
+        };
         // A member whose other tasks have ended with the program's runtime must not go on as the leader.
         member.stop.tasks.extend(peer_runtime.map(Runtime::end_on_drop).map(|end| {
             task::spawn(async move {
@@ -355,9 +357,8 @@ impl Server {
         // Serve the metrics before there is a leader: they help to find out why there is none.
         metrics.iter().for_each(events::serving_metrics);
         serve(metrics, monitoring_router(&engine).into(), serve_options(&config), false);
-        let advertised = advertised(&config, &client_urls);
-        events::listening(&config, &engine, &advertised);
-        let closing = events::Closing::new(&config, advertised.clone());
+        events::listening(&config, &engine, &advertised.client_urls);
+        let closing = events::Closing::new(&config, advertised.client_urls.clone());
         let mut waiting = None;
         let ready = if waits {
             member.ready(&config, advertised).await

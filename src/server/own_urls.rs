@@ -69,11 +69,23 @@ pub(super) async fn check(
     }
 }
 
-/// Stores the URLs that a member advertises, if it is the only voter or has `--join`. Others would not reach it at earlier ones.
-pub(super) async fn correct(engine: &Engine, config: &Config, advertised: &[String]) {
+/// The URLs that a member tells the others.
+#[derive(Default)]
+pub(super) struct Advertised {
+    pub(super) client_urls: Vec<String>,
+    pub(super) peer_urls: Vec<String>,
+    /// Whether the member is part of another program, and listens for peers.
+    pub(super) is_embedded: bool,
+}
+
+/// Stores the peer URLs of a member that has `--join`, or is embedded and the only voter. Others would not reach it
+/// at earlier ones. Any other member keeps its stored URLs, as in etcd.
+pub(super) async fn correct(engine: &Engine, config: &Config, advertised: &Advertised) {
+    let Advertised { peer_urls: advertised, is_embedded, .. } = advertised;
     let (own, others): (Vec<_>, Vec<_>) =
         engine.member_records().into_iter().partition(|one| one.id == engine.member_id());
-    let may_correct = !config.join.is_empty() || others.iter().all(|other| other.is_learner);
+    let is_only_voter = others.iter().all(|other| other.is_learner);
+    let may_correct = !config.join.is_empty() || *is_embedded && is_only_voter;
     let Some(member) = own.first().filter(|_| may_correct) else { return };
     // These may only be left over, after an operator has set a better address with `member update`.
     let is_default =
@@ -84,7 +96,7 @@ pub(super) async fn correct(engine: &Engine, config: &Config, advertised: &[Stri
     }
     let update = MemberUpdateRequest { id: member.id, peer_ur_ls: advertised.to_vec() };
     if let Err(error) = engine.member_update(update).await {
-        tracing::warn!(%error, "cannot store this member's peer URLs; start it again before you add a member");
+        tracing::warn!(%error, "cannot store this member's peer URLs; restart the member before you add another one");
     }
 }
 

@@ -223,7 +223,7 @@ mod tests {
             let config = Config::in_memory();
             let mut peers = PeerListeners::new(&config);
             let member = Member::start(&config, &mut peers, None).await.unwrap();
-            member.ready(&config, Vec::new()).await.unwrap();
+            member.ready(&config, Default::default()).await.unwrap();
             // This index was never committed.
             let too_far = RaftInput::Applied(u64::MAX);
             member.stop.threads.as_ref().unwrap().raft.send(too_far).unwrap();

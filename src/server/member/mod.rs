@@ -70,8 +70,6 @@ pub(super) struct Member {
     published: Arc<Published>,
     /// The commit index that was on disk before the start.
     recovered_commit: u64,
-    /// Those that it advertises, once it listens for peers.
-    pub(super) peer_urls: Vec<String>,
     pub(super) fatal: FatalCell,
     pub(super) stop: Stop,
 }
@@ -294,15 +292,7 @@ impl Member {
         peer_runtime
             .enter(|| task::spawn(end_on_fatal(shared.clone(), hub, to_raft, stop.signal.clone())));
         let Shared { published, fatal, .. } = shared;
-        Ok(Member {
-            engine,
-            peer_service,
-            published,
-            recovered_commit,
-            peer_urls: Vec::new(),
-            fatal,
-            stop,
-        })
+        Ok(Member { engine, peer_service, published, recovered_commit, fatal, stop })
     }
 }
 

@@ -11,7 +11,8 @@ use crate::engine::Engine;
 use crate::error::Error;
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::published::Published;
-use crate::server::{StartError, events, join, own_urls};
+use crate::server::own_urls::{self, Advertised};
+use crate::server::{StartError, events, join};
 
 /// Pause before the member publishes its name and client URLs again after a failure.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
@@ -38,9 +39,9 @@ impl Member {
     pub(in crate::server) async fn ready(
         &self,
         config: &Config,
-        client_urls: Vec<String>,
+        advertised: Advertised,
     ) -> Result<(), StartError> {
-        self.readiness().reached(config, client_urls).await
+        self.readiness().reached(config, advertised).await
     }
 
     /// What a task needs to wait until the member is ready.
@@ -49,7 +50,6 @@ impl Member {
             engine: self.engine.clone(),
             published: Arc::clone(&self.published),
             fatal: self.fatal.clone(),
-            peer_urls: self.peer_urls.clone(),
         }
     }
 }
@@ -59,7 +59,6 @@ pub(in crate::server) struct Readiness {
     engine: Engine,
     published: Arc<Published>,
     fatal: FatalCell,
-    peer_urls: Vec<String>,
 }
 
 impl Readiness {
@@ -69,7 +68,7 @@ impl Readiness {
     pub(in crate::server) async fn reached(
         &self,
         config: &Config,
-        client_urls: Vec<String>,
+        advertised: Advertised,
     ) -> Result<(), StartError> {
         if !config.join.is_empty() {
             join::become_voter(&self.engine).await;
@@ -99,6 +98,7 @@ impl Readiness {
         let mut tell_at = Instant::now() + TELL_EVERY;
         // Client URLs tell the others that this member has run, so that they refuse it if it loses its data.
         // So a member without any publishes an empty one, which member lists leave out.
+        let client_urls = &advertised.client_urls;
         let urls = if client_urls.is_empty() { vec![String::new()] } else { client_urls.clone() };
         loop {
             let published = self.engine.publish(config.name.clone(), urls.clone()).await;
@@ -106,8 +106,8 @@ impl Readiness {
                 // This entry is applied, so every entry from before the last stop is applied too,
                 // including a CORRUPT alarm that names this member.
                 Ok(()) => {
-                    events::published(&self.engine, &config.name, &client_urls);
-                    own_urls::correct(&self.engine, config, &self.peer_urls).await;
+                    events::published(&self.engine, &config.name, client_urls);
+                    own_urls::correct(&self.engine, config, &advertised).await;
                     self.engine.answer_alarm_first().await;
                     return self.fatal.get().map_or(Ok(()), |fatal| Err(fatal.into()));
                 }
@@ -153,7 +153,7 @@ mod tests {
         let member = Member::start(&config, &mut peers, None).await.unwrap();
         member.published.role.subscribe().wait_for(|role| role.leader != 0).await.unwrap();
         tokio::time::pause();
-        let ready = member.ready(&config, Vec::new());
+        let ready = member.ready(&config, Advertised::default());
         tokio::time::timeout(6 * TELL_EVERY, ready).await.unwrap_err();
         tokio::time::resume();
         member.stop.finish().await;

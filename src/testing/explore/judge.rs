@@ -33,7 +33,7 @@ const SKIPPED_ID: &str = "After an error the program stores the same data under 
 
 /// The trace has the expiry of a lease so much later.
 const EXPIRY_SEEN_WITHIN: Duration = Duration::from_secs(1);
-const LEASE_EXPIRED: &str = "A lease expired while the fault held the test up. ";
+const LEASE_EXPIRED: &str = "A lease expired while the fault delayed the test. ";
 
 /// The kinds of symptoms, the surest first.
 pub(super) fn kinds() -> Vec<&'static str> {

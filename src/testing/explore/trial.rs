@@ -96,7 +96,7 @@ pub(super) struct Met<'a> {
 }
 
 impl Met<'_> {
-    /// For how long the request and its failed repetitions have held the test up, unless that is negligible.
+    /// For how long the request and its failed repetitions have delayed the test, unless that is negligible.
     pub(super) fn delay(self) -> Option<Duration> {
         let Met { call, later } = self;
         let failures =
