@@ -292,14 +292,14 @@ impl Store {
         });
     }
 
-    /// Sets the new place of a version, if it is on disk. If it is in memory, returns its bytes.
-    pub fn relocate(&mut self, key: &[u8], revision: Revision, place: &Place) -> Option<Bytes> {
+    /// Gives a version that is on disk its new place, or its bytes. If it is in memory, returns its bytes.
+    pub fn relocate(&mut self, key: &[u8], revision: Revision, to: &Kv) -> Option<Bytes> {
         self.tree.update(key, |chain| {
             let version = chain.version_mut(revision)?;
             if let Kv::Memory(kv) = &version.kv {
                 return Some(kv.clone());
             }
-            version.kv = Kv::Disk(place.clone());
+            version.kv = to.clone();
             None
         })?
     }

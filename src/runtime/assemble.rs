@@ -30,7 +30,7 @@ use crate::pb::etcdserverpb::ResponseHeader;
 use crate::raft::{self, Node, Start};
 use crate::snapshot::hashes::{self, CompactionHashes};
 use crate::snapshot::outline::Outline;
-use crate::storage::{Generations, Storage};
+use crate::storage::{Generations, SledLimit, Storage};
 
 /// The settings of the parts, most of them from flags.
 #[derive(Debug, Clone)]
@@ -53,6 +53,8 @@ pub(crate) struct Settings {
     pub watch: WatchConfig,
     /// `--data-dir`; `None` when the data is in memory.
     pub data_dir: Option<PathBuf>,
+    /// How much may be in sled.
+    pub sled_limit: SledLimit,
     /// The memory for versions that are also on disk, in bytes.
     pub resident_bytes: usize,
     /// Pause before a checkpoint whose disk was full is tried again.
@@ -145,7 +147,7 @@ pub(crate) fn assemble(
     shared.metrics.kvorum_raft_log_first_index.set(start.start.index as i64 + 1);
     let checkpoint_bytes =
         storage.size_uncompressed().map_err(|error| Fatal::new(error.to_string()))?;
-    let stored_bytes = storage.size_on_disk().map_err(|error| Fatal::new(error.to_string()))?;
+    let stored_bytes = storage.size_compressed().map_err(|error| Fatal::new(error.to_string()))?;
     shared.published.set_checkpoint_bytes(checkpoint_bytes, stored_bytes);
     let replay = Replay::take_from(&mut start);
     let node = Node::new(start).map_err(|error| Fatal::new(error.to_string()))?;
@@ -216,6 +218,7 @@ pub(crate) fn assemble(
         checkpoint: CheckpointThread {
             storage: Some(storage),
             generations,
+            sled_limit: settings.sled_limit,
             shared: shared.clone(),
             tasks: checkpoint_tasks,
             log: to_log,

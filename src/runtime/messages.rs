@@ -194,6 +194,8 @@ pub(crate) enum CheckpointTask {
     Install(Box<Install>),
     /// Stop. Tasks queued before this one are done first.
     Stop,
+    /// Like `Stop`, but sled gets the changes since the last delta. The apply thread must have ended.
+    WriteLast,
 }
 
 /// Why a delta is taken.

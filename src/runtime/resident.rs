@@ -1,4 +1,4 @@
-//! Limits the memory for versions that are also on disk.
+//! Limits the memory for versions that are also in the version file. Those in sled always stay in memory.
 //!
 //! A new version is in memory until the checkpoint has it. After that it may stay there, because recent
 //! versions are read most: by clients, and by watchers that are behind. When such versions take more
@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::mvcc::{Revision, key_of};
 use crate::snapshot::records::Written;
 use crate::snapshot::state_lock::StateLock;
-use crate::values::Place;
+use crate::values::Kv;
 
 /// Versions that are freed, compacted or get a new place per hold of the state's lock: well under a
 /// millisecond.
@@ -38,8 +38,9 @@ pub(crate) struct Resident {
 /// New places of versions, after a rewrite of the checkpoint.
 #[derive(Debug)]
 pub(crate) struct Moved {
-    /// The key, the revision and the new place of each version, in revision order.
-    pub(super) versions: Vec<(Box<[u8]>, Revision, Place)>,
+    /// The key, the revision and the new place of each version, in revision order. A version that is now in sled
+    /// comes with its bytes instead.
+    pub(super) versions: Vec<(Box<[u8]>, Revision, Kv)>,
     /// Whether these are the first versions of the checkpoint.
     pub(super) is_first: bool,
     /// Counts the messages that the apply thread has yet to handle.
@@ -122,8 +123,8 @@ impl Resident {
         }
         let mut in_memory = Vec::new();
         let mut state = state.write();
-        for (key, revision, place) in moved.versions {
-            if let Some(kv) = state.relocate(&key, revision, &place) {
+        for (key, revision, to) in moved.versions {
+            if let (Some(kv), Kv::Disk(place)) = (state.relocate(&key, revision, &to), to) {
                 in_memory.push(Written { revision, kv, place });
             }
         }
@@ -144,6 +145,7 @@ mod tests {
     use super::*;
     use crate::mvcc::Store;
     use crate::state::StateMachine;
+    use crate::values::Place;
 
     fn place(kv: &Bytes) -> Place {
         Place::simulated(kv.clone())
@@ -203,7 +205,7 @@ mod tests {
         let mut resident = Resident::new(2500);
         let moved: Vec<_> = versions
             .iter()
-            .map(|version| (Box::from(&b"k"[..]), version.revision, place(&version.kv)))
+            .map(|version| (Box::from(&b"k"[..]), version.revision, Kv::Disk(place(&version.kv))))
             .collect();
         resident.add(versions);
         resident.free_some(&state, VERSIONS_PER_STEP);
@@ -218,6 +220,6 @@ mod tests {
         resident.bytes_max = 0;
         resident.free_some(&state, VERSIONS_PER_STEP);
         let last = state.blocking_read().store().get(b"k", 6).unwrap().kv.clone();
-        assert_eq!(last, crate::values::Kv::Disk(moved[4].2.clone()));
+        assert_eq!(last, moved[4].2);
     }
 }

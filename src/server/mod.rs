@@ -81,6 +81,7 @@ use crate::invariant;
 use crate::os::runtime::Runtime;
 use crate::os::{paused_clock, task};
 use crate::runtime::fatal::FatalCell;
+use crate::runtime::messages::CheckpointTask;
 use crate::startup::error::OpenError;
 use crate::transport::in_process::in_process_channel;
 use crate::transport::listener::{self, Listener, ServeOptions};
@@ -524,7 +525,7 @@ impl Server {
         for listener in self.peer_listeners.drain(..) {
             let _ = listener.await;
         }
-        self.stop.finish().await;
+        self.stop.finish_with(CheckpointTask::WriteLast).await;
         self.engine.disconnect();
         end(self.peer_runtime).await;
         self.closing.log("closed etcd server");

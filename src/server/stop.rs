@@ -53,11 +53,16 @@ impl Stop {
     }
 
     /// Stops all tasks and threads, and waits until they have ended.
-    pub(super) async fn finish(mut self) {
+    pub(super) async fn finish(self) {
+        self.finish_with(CheckpointTask::Stop).await;
+    }
+
+    /// Like [`Stop::finish`]. `last` ends the checkpoint thread.
+    pub(super) async fn finish_with(mut self, last: CheckpointTask) {
         self.begin();
         if let Some(threads) = self.take_threads() {
             // Joining threads blocks. Ignore their panics here; `PanicGuard` reports them.
-            let _ = task::spawn_blocking(move || threads.join()).await;
+            let _ = task::spawn_blocking(move || threads.join(last)).await;
         }
         if let Some(export) = self.export.take() {
             export.finish().await;
@@ -68,7 +73,7 @@ impl Stop {
     pub(super) fn finish_blocking(mut self) {
         self.begin();
         if let Some(threads) = self.take_threads() {
-            threads.join();
+            threads.join(CheckpointTask::Stop);
         }
     }
 
@@ -114,7 +119,7 @@ impl Threads {
 
     /// Stops the threads and waits for them. Afterwards all acknowledged writes are on disk.
     /// Blocks.
-    fn join(self) {
+    fn join(self, last: CheckpointTask) {
         let _ = self.raft.send(RaftInput::Stop);
         for thread in self.front {
             // An error means that the thread panicked, so it has ended too.
@@ -123,7 +128,7 @@ impl Threads {
         self.waiters.fail_all(&Error::Stopped);
         // While the checkpoint is open, no other member can start on these files.
         let _ = self.file_watch.map(ThreadHandle::join);
-        let _ = self.checkpoint.send(CheckpointTask::Stop);
+        let _ = self.checkpoint.send(last);
         let _ = self.checkpointer.join();
     }
 }

@@ -14,7 +14,7 @@ use crate::log::{
 use crate::snapshot::records;
 use crate::startup::recover;
 use crate::state::StateMachine;
-use crate::storage::{FaultyDisk, Generations, Storage, StorageError};
+use crate::storage::{FaultyDisk, Generations, Layout, Storage, StorageError};
 
 /// Holds the log and the checkpoints. Clones refer to the same disk.
 #[derive(Clone)]
@@ -36,7 +36,7 @@ struct Stores {
 impl Disk {
     /// A disk with the first state of a member.
     pub(super) fn with(mut state: StateMachine, random: &mut Random) -> Disk {
-        let current = FaultyDisk::new();
+        let current = FaultyDisk::with([Layout::Sled, Layout::File][random.index(2)]);
         let random = Random::new(random.next());
         let stores = Stores { current, next: None, random, is_spared: false, reopened: 0 };
         let log = MemoryDisk::new(recover::identity(&state));
@@ -134,8 +134,8 @@ pub(super) fn log_fault(random: &mut Random) -> Fault {
 }
 
 impl Generations for Disk {
-    fn begin(&mut self) -> Result<Box<dyn Storage>, StorageError> {
-        let next = FaultyDisk::new();
+    fn begin(&mut self, layout: Layout) -> Result<Box<dyn Storage>, StorageError> {
+        let next = FaultyDisk::with(layout);
         let stores = &mut *self.store.lock();
         if !stores.is_spared && stores.random.chance(100) {
             next.fill_after(stores.random.below(8));

@@ -7,10 +7,13 @@ use std::sync::Arc;
 
 use super::claim::Claim;
 use super::error::OpenError;
+use super::rescue;
 use crate::snapshot::records;
 use crate::snapshot::state_lock::StateLock;
 use crate::state::StateMachine;
-use crate::storage::{DiskGenerations, Generations as _, StorageError};
+use crate::storage::{
+    DiskGenerations, Generations as _, Layout, SledLimit, Storage as _, StorageError, Usage,
+};
 use crate::values::RUN_BYTES;
 
 /// `data_dir` must have a member of kvorum. Blocks.
@@ -21,13 +24,28 @@ pub fn defragment(data_dir: &Path) -> Result<(), OpenError> {
     let claim = Claim::of(data_dir, true);
     let claim = claim.map_err(|error| StorageError::io(data_dir, "lock it", error))?;
     let _claim = claim.ok_or_else(|| OpenError::InUse(data_dir.to_owned()))?;
-    let (mut generations, old) = DiskGenerations::open(&data_dir.join("member"))?;
+    let member_dir = data_dir.join("member");
+    match rewrite(&member_dir) {
+        Err(error) if rescue::rewrite(&member_dir, &error, SledLimit::default())? => {
+            rewrite(&member_dir)
+        }
+        rewritten => rewritten,
+    }
+}
+
+fn rewrite(member_dir: &Path) -> Result<(), OpenError> {
+    let (mut generations, old) = DiskGenerations::open(member_dir)?;
     let restored = records::recover_in_parallel(&old)?;
+    // Only a start knows whether the member has the memory to move its versions into sled.
+    let layout = match old.usage() {
+        Usage { layout: Layout::File, .. } => Layout::File,
+        usage => SledLimit::default().on_disk(Some(member_dir)).layout_after(usage),
+    };
     let installed = restored.head.installed;
     let state = Arc::new(StateLock::new(StateMachine::restore(restored)));
     let (mut rest, mut records) = records::snapshot(&state, &Arc::default());
     rest.head.installed = installed;
-    let written = generations.begin().and_then(|mut next| {
+    let written = generations.begin(layout).and_then(|mut next| {
         while records.append_run(next.as_mut(), RUN_BYTES, &mut |_, _| {})? {}
         records::append(next.as_mut(), &mut records)?;
         records.error.take().map_or(Ok(()), Err)?;

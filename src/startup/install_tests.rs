@@ -163,6 +163,7 @@ impl Bench {
             log: log_sender,
             apply: apply_sender,
             durable_index: applied.index,
+            sled_limit: Default::default(),
             overhead_bytes: 0,
             durable_revision,
             busy: Arc::default(),
@@ -273,13 +274,13 @@ struct FullAtFirst {
 }
 
 impl Generations for FullAtFirst {
-    fn begin(&mut self) -> Result<Box<dyn Storage>, StorageError> {
+    fn begin(&mut self, layout: crate::storage::Layout) -> Result<Box<dyn Storage>, StorageError> {
         if self.full_for > 0 {
             self.full_for -= 1;
             let source = std::io::Error::from(std::io::ErrorKind::StorageFull);
             return Err(StorageError::Io { dir: "(full)".into(), action: "write", source });
         }
-        self.generations.begin()
+        self.generations.begin(layout)
     }
 
     fn switch(&mut self) -> Result<(), StorageError> {

@@ -25,7 +25,8 @@ use parking_lot::Mutex;
 use super::record_file::Directory;
 use super::version_file::{ExtendError, INDEX, VersionFile};
 use super::{
-    Batch, MemoryStorage, Order, Placed, Storage, StorageError, Table, Visit, VisitVersion,
+    Batch, Layout, MemoryStorage, Order, Placed, Storage, StorageError, Table, Usage, Visit,
+    VisitVersion, counted_bytes, in_order,
 };
 use crate::values::{DataFile, KvFile};
 
@@ -39,6 +40,7 @@ type VersionFileRecords = [Vec<u8>; 2];
 
 #[derive(Debug, Default)]
 struct Disk {
+    layout: Layout,
     /// The part of the database that certainly survives a power failure.
     synced: Database,
     /// Writes since the last sync, oldest first.
@@ -131,12 +133,18 @@ impl FaultyDisk {
         FaultyDisk::default()
     }
 
+    /// Like [`FaultyDisk::new`], for a checkpoint with this layout.
+    pub fn with(layout: Layout) -> FaultyDisk {
+        FaultyDisk(Arc::new(Mutex::new(Disk { layout, ..Disk::default() })))
+    }
+
     /// Opens the storage on this disk.
     pub fn open(&self) -> FaultyStorage {
         let disk = self.0.lock();
         let encoded =
             if COUNTS_LEFTOVERS.get() { &disk.extended } else { &disk.current.version_file };
         let (encoded, opened_after_cuts) = (encoded.clone(), disk.cuts);
+        let uses_file = disk.layout == Layout::File || encoded.is_some();
         drop(disk);
         let version_file = encoded.map(|[of_data, of_index]| {
             VersionFile::open(self, &of_data, Some(&of_index)).expect("an intact version file")
@@ -144,6 +152,8 @@ impl FaultyDisk {
         FaultyStorage {
             disk: self.clone(),
             opened_after_cuts,
+            appended: Batch::new(),
+            uses_file,
             version_file,
             version_file_grew: false,
         }
@@ -193,6 +203,7 @@ impl FaultyDisk {
             content.bytes.lock().truncate(content.synced_len.load(Ordering::Relaxed) as usize);
         }
         *disk = Disk {
+            layout: disk.layout,
             synced: survivor.clone(),
             current: survivor,
             files: std::mem::take(&mut disk.files),
@@ -256,6 +267,9 @@ impl DataFile for FaultyFile {
 pub struct FaultyStorage {
     disk: FaultyDisk,
     opened_after_cuts: u64,
+    /// The versions that the next batch adds to the database.
+    appended: Batch,
+    uses_file: bool,
     version_file: Option<VersionFile>,
     /// Whether the version file has records that the database does not know yet.
     version_file_grew: bool,
@@ -280,8 +294,25 @@ impl FaultyStorage {
 }
 
 impl Storage for FaultyStorage {
-    fn write(&mut self, batch: Batch) -> Result<(), StorageError> {
-        batch.check(self.last_version().as_deref())?;
+    fn usage(&self) -> Usage {
+        let (mut count, mut bytes) =
+            self.version_file.as_ref().map(VersionFile::records).unwrap_or_default();
+        let disk = self.disk.0.lock();
+        let _ = disk.current.records.scan_versions(&mut |key, value, _| {
+            (count, bytes) = (count + 1, bytes + (key.len() + value.len()) as u64);
+            ControlFlow::Continue(())
+        });
+        let has_overflowed = disk.layout == Layout::Sled && self.uses_file;
+        Usage { layout: disk.layout, has_overflowed, counted_bytes: counted_bytes(count, bytes) }
+    }
+
+    fn overflow(&mut self) {
+        self.uses_file = true;
+    }
+
+    fn write(&mut self, mut batch: Batch) -> Result<(), StorageError> {
+        batch.check()?;
+        batch.changes.extend(std::mem::take(&mut self.appended).changes);
         let version_file =
             self.version_file.as_ref().filter(|_| self.version_file_grew).map(VersionFile::encode);
         self.with_disk(|disk| {
@@ -300,8 +331,11 @@ impl Storage for FaultyStorage {
         order: Order,
         placed: &mut Placed<'_>,
     ) -> Result<(), StorageError> {
-        if self.with_disk(|disk| Ok(disk.current.records.has_versions()))? {
-            return Err(StorageError::VersionOrder);
+        self.with_disk(|_| Ok(()))?;
+        if !self.uses_file {
+            return in_order(records, order, self.last_version()).try_for_each(|record| {
+                record.map(|(key, value)| self.appended.put(Table::Mvcc, key, value))
+            });
         }
         let mut records = records.peekable();
         if records.peek().is_none() {
@@ -322,13 +356,13 @@ impl Storage for FaultyStorage {
     }
 
     fn scan_versions(&self, visit: &mut VisitVersion<'_>) -> Result<(), StorageError> {
-        let records = self.records()?;
-        if let Some(version_file) = &self.version_file
-            && version_file.scan_places(visit).map_err(damaged)?.is_break()
-        {
-            return Ok(());
-        }
-        records.scan_versions(visit)
+        let mut flow = ControlFlow::Continue(());
+        self.records()?.scan_versions(&mut |key, value, place| {
+            flow = visit(key, value, place);
+            flow
+        })?;
+        let version_file = self.version_file.as_ref().filter(|_| flow.is_continue());
+        version_file.map(|file| file.scan_places(visit)).transpose().map(drop).map_err(damaged)
     }
 
     fn kv_file(&self) -> Option<Arc<KvFile>> {
@@ -344,7 +378,9 @@ impl Storage for FaultyStorage {
     }
 
     fn last_version(&self) -> Option<Bytes> {
-        self.version_file.as_ref().map(|version_file| Bytes::copy_from_slice(version_file.last()))
+        let in_file = self.version_file.as_ref().map(|file| Bytes::copy_from_slice(file.last()));
+        let appended = self.appended.changes.last_key_value().map(|((_, key), _)| key.clone());
+        in_file.max(appended).max(self.disk.0.lock().current.records.last_version())
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
@@ -372,13 +408,14 @@ impl Storage for FaultyStorage {
         to: &[u8],
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
-        let records = self.records()?;
-        if let Some(version_file) = self.version_file.as_ref().filter(|_| table == Table::Mvcc)
-            && version_file.scan(from, to, visit).map_err(damaged)?.is_break()
-        {
-            return Ok(());
-        }
-        records.scan(table, from, to, visit)
+        let mut flow = ControlFlow::Continue(());
+        self.records()?.scan(table, from, to, &mut |key, value| {
+            flow = visit(key, value);
+            flow
+        })?;
+        let version_file =
+            self.version_file.as_ref().filter(|_| table == Table::Mvcc && flow.is_continue());
+        version_file.map(|file| file.scan(from, to, visit)).transpose().map(drop).map_err(damaged)
     }
 
     fn may_be_reopened(&mut self) -> bool {
@@ -386,15 +423,15 @@ impl Storage for FaultyStorage {
         disk.full && !disk.sync_failed
     }
 
-    fn size_on_disk(&self) -> Result<u64, StorageError> {
+    fn size_compressed(&self) -> Result<u64, StorageError> {
         self.with_disk(|disk| {
             let files = disk.files.values().map(|content| content.bytes.lock().len() as u64);
-            Ok(files.sum::<u64>() + disk.current.records.size_on_disk()?)
+            Ok(files.sum::<u64>() + disk.current.records.size_compressed()?)
         })
     }
 
     fn size_uncompressed(&self) -> Result<u64, StorageError> {
-        let bytes = self.size_on_disk()?;
+        let bytes = self.size_compressed()?;
         Ok(self
             .version_file
             .as_ref()

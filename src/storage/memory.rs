@@ -6,13 +6,12 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::{Batch, Order, Placed, Storage, StorageError, Table, Visit};
+use super::{Batch, Order, Placed, Storage, StorageError, Table, Visit, in_order};
 
 /// A [`Storage`] in memory. All data is lost when it is dropped. A clone is an independent copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemoryStorage {
     records: BTreeMap<(Table, Bytes), Bytes>,
-    last_version: Option<Bytes>,
 }
 
 impl MemoryStorage {
@@ -30,19 +29,11 @@ impl MemoryStorage {
             };
         }
     }
-
-    /// Whether there are records of [`Table::Mvcc`] that were not added by
-    /// [`Storage::append_versions`].
-    pub(super) fn has_versions(&self) -> bool {
-        let (from, to) = ((Table::Mvcc, Bytes::new()), (Table::Lease, Bytes::new()));
-        let last = self.records.range(from..to).next_back();
-        last.is_some_and(|((_, key), _)| self.last_version.as_ref() < Some(key))
-    }
 }
 
 impl Storage for MemoryStorage {
     fn write(&mut self, batch: Batch) -> Result<(), StorageError> {
-        batch.check(self.last_version.as_deref())?;
+        batch.check()?;
         self.apply(batch);
         Ok(())
     }
@@ -53,25 +44,16 @@ impl Storage for MemoryStorage {
         order: Order,
         _placed: &mut Placed<'_>,
     ) -> Result<(), StorageError> {
-        if self.has_versions() {
-            return Err(StorageError::VersionOrder);
-        }
-        let mut records: Vec<_> = records.collect();
-        if order == Order::Run {
-            records.sort_unstable();
-        }
-        for (key, value) in records {
-            if self.last_version.as_ref() >= Some(&key) {
-                return Err(StorageError::VersionOrder);
-            }
-            self.last_version = Some(key.clone());
+        for record in in_order(records, order, self.last_version()) {
+            let (key, value) = record?;
             self.records.insert((Table::Mvcc, key), value.into());
         }
         Ok(())
     }
 
     fn last_version(&self) -> Option<Bytes> {
-        self.last_version.clone()
+        let (from, to) = ((Table::Mvcc, Bytes::new()), (Table::Lease, Bytes::new()));
+        self.records.range(from..to).next_back().map(|((_, key), _)| key.clone())
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
@@ -109,7 +91,7 @@ impl Storage for MemoryStorage {
         false
     }
 
-    fn size_on_disk(&self) -> Result<u64, StorageError> {
+    fn size_compressed(&self) -> Result<u64, StorageError> {
         Ok(self.records.iter().map(|((_, key), value)| (key.len() + value.len()) as u64).sum())
     }
 }

@@ -24,6 +24,7 @@ pub(crate) mod failpoint;
 #[cfg(test)]
 mod faulty;
 mod generations;
+mod layout;
 mod memory;
 pub mod received_snapshot;
 mod record;
@@ -50,14 +51,15 @@ pub(crate) use faulty::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS, FORGETS_READERS}
 #[cfg(test)]
 pub use faulty::{FaultyDisk, FaultyStorage};
 pub use generations::{DiskGenerations, Generations, MemoryGenerations};
+pub use layout::{Layout, SledLimit, Usage, counted_bytes};
 pub use memory::MemoryStorage;
 pub use sled_storage::SledStorage;
 pub(crate) use sled_storage::salvage::Tables;
 use version_file::VersionFile;
-pub(crate) use version_file::salvage::{Found, versions};
+pub(crate) use version_file::salvage::Found;
 
-/// Maximum number of changes that a batch should hold. sled blocks all readers in the process while
-/// it applies a batch, so this should take less than a millisecond or two.
+/// Maximum number of changes that a batch should hold, if it need not be atomic. While sled applies a batch, the
+/// checkpoints of all other servers in the process wait.
 pub const BATCH_MAX_CHANGES: usize = 200;
 /// Maximum size of keys and values that a batch should hold, in bytes.
 pub const BATCH_MAX_BYTES: usize = 1 << 20;
@@ -92,11 +94,15 @@ pub enum Table {
 }
 
 impl Table {
+    /// All tables.
+    pub(crate) const ALL: [Table; 9] = {
+        use Table::{Alarm, Auth, Head, Lease, Member, Mvcc, RemovedMember, Role, User};
+        [Head, Mvcc, Lease, Member, RemovedMember, Alarm, Auth, User, Role]
+    };
+
     /// The table with this number, if it exists.
     fn of_number(number: u8) -> Option<Table> {
-        use Table::{Alarm, Auth, Head, Lease, Member, Mvcc, RemovedMember, Role, User};
-        let all = [Head, Mvcc, Lease, Member, RemovedMember, Alarm, Auth, User, Role];
-        all.into_iter().find(|table| *table as u8 == number)
+        Table::ALL.into_iter().find(|table| *table as u8 == number)
     }
 }
 
@@ -148,20 +154,32 @@ impl Batch {
             .must("a batch counts all its values");
     }
 
-    /// Checks that no key is too long, and that no key of [`Table::Mvcc`] up to and including
-    /// `last_version` changes.
-    fn check(&self, last_version: Option<&[u8]>) -> Result<(), StorageError> {
-        let mut keys = self.changes.keys();
-        if let Some((table, key)) = keys.find(|(_, key)| key.len() > KEY_MAX_BYTES) {
-            return Err(StorageError::KeyTooLong { table: *table, len: key.len() });
-        }
-        match self.changes.range((Table::Mvcc, Bytes::new())..).next() {
-            Some(((Table::Mvcc, key), _)) if Some(&key[..]) <= last_version => {
-                Err(StorageError::VersionOrder)
-            }
+    /// Checks that no key is too long, and that no version changes.
+    fn check(&self) -> Result<(), StorageError> {
+        self.changes.keys().try_for_each(|(table, key)| match (*table, key.len()) {
+            (Table::Mvcc, _) => Err(StorageError::VersionOrder),
+            (table, len) if len > KEY_MAX_BYTES => Err(StorageError::KeyTooLong { table, len }),
             _ => Ok(()),
-        }
+        })
     }
+}
+
+/// The records of [`Storage::append_versions_at`] in the order of their keys, which must follow `last`.
+fn in_order(
+    records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+    order: Order,
+    mut last: Option<Bytes>,
+) -> impl Iterator<Item = Result<(Bytes, Vec<u8>), StorageError>> {
+    let mut run = Vec::new();
+    if order == Order::Run {
+        run.extend(&mut *records);
+        run.sort_unstable();
+    }
+    let rest = (order == Order::Revisions).then_some(records).into_iter().flatten();
+    run.into_iter().chain(rest).map(move |(key, value)| match last.replace(key.clone()) {
+        Some(last) if key <= last => Err(StorageError::VersionOrder),
+        _ => Ok((key, value)),
+    })
 }
 
 /// Receives the records of a scan. `Break` ends the scan.
@@ -192,17 +210,24 @@ pub trait Storage: Send {
     /// the next [`Storage::sync`], or earlier.
     ///
     /// # Errors
-    /// `KeyTooLong` before anything is changed; otherwise an I/O error or damage.
+    /// `KeyTooLong`, or `VersionOrder` for a change of [`Table::Mvcc`], before anything is changed; otherwise an
+    /// I/O error or damage.
     fn write(&mut self, batch: Batch) -> Result<(), StorageError>;
 
-    /// Appends records to [`Table::Mvcc`] that never change. Their keys must be in order and
-    /// greater than all existing ones. The iterator may be slow. These records take less space than
-    /// others, but no batch may change a key up to [`Storage::last_version`]. They may become
-    /// visible only with the next batch, which writes all of them or none.
+    /// Where its versions are, and how much they count.
+    fn usage(&self) -> Usage {
+        Usage::default()
+    }
+
+    /// Makes further versions go to the version file.
+    fn overflow(&mut self) {}
+
+    /// Appends records to [`Table::Mvcc`], which never change. Their keys must be in order and
+    /// greater than all existing ones. The iterator may be slow. They may become visible only with the next
+    /// batch. If [`Table::Head`] has a record, that batch writes all of them or none.
     ///
     /// # Errors
-    /// An I/O error; `VersionOrder` if the keys are not in order, or if the table has records that
-    /// were written with [`Storage::write`].
+    /// An I/O error; `VersionOrder` if the keys are not in order.
     fn append_versions(
         &mut self,
         records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
@@ -252,7 +277,7 @@ pub trait Storage: Send {
     /// All places in a file must share one: it counts the readers, and collects their errors.
     fn keep_kv_file(&mut self, _earlier: Option<Arc<KvFile>>) {}
 
-    /// The last key in [`Table::Mvcc`] that cannot be changed or removed.
+    /// The last key in [`Table::Mvcc`].
     fn last_version(&self) -> Option<Bytes>;
 
     /// Makes all earlier writes durable, so that they survive a power failure.
@@ -287,13 +312,13 @@ pub trait Storage: Send {
     /// shows as intact, and only a new copy can be trusted.
     fn may_be_reopened(&mut self) -> bool;
 
-    /// The size of the checkpoint on disk in bytes.
-    fn size_on_disk(&self) -> Result<u64, StorageError>;
+    /// About the disk space that the checkpoint would take with [`Layout::File`], in bytes.
+    fn size_compressed(&self) -> Result<u64, StorageError>;
 
-    /// The size that the checkpoint would have without compression and without the index. It can be
+    /// The size that the checkpoint would have without compression, the index and sled's copies of versions. It can be
     /// compared with the size of the records, and with the quota.
     fn size_uncompressed(&self) -> Result<u64, StorageError> {
-        self.size_on_disk()
+        self.size_compressed()
     }
 
     /// Whether the checkpoint takes writes. If not, the start has found that it would lose them, or a

@@ -6,7 +6,7 @@
 //!
 //! The snapshot is verified while it arrives. Its key versions go to a version file in that directory. The
 //! new checkpoint gets a hard link to that file, so the data is written only once. On a file system without
-//! hard links, it gets a copy. The other records stay in memory, where the state will have them too.
+//! hard links, or if the versions fit into sled, it gets a copy. The other records stay in memory, where the state will have them too.
 //!
 //! The directory is deleted when the received snapshot is dropped. The next start removes what a crash left
 //! behind; the sender then starts again. Threads free the space of deleted files. They end before the last
@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 
 use super::snapshot_stream::{SnapshotError, SnapshotReader, SnapshotRecord};
 use super::version_file::{ExtendError, VersionFile};
-use super::{Order, Storage, StorageError, Table};
+use super::{Order, Storage, StorageError, Table, counted_bytes};
 use crate::os::{files, large_file};
 
 /// Maximum number of received snapshots at a time. Each can become as large as the whole state.
@@ -106,6 +106,7 @@ pub struct ReceivedSnapshot {
     /// The other records.
     records: Vec<(Table, Bytes, Bytes)>,
     records_bytes: u64,
+    counted_bytes: u64,
     len: u64,
     live: Arc<Live>,
 }
@@ -157,6 +158,7 @@ impl ReceivedSnapshots {
             is_shared: false,
             records: Vec::new(),
             records_bytes: 0,
+            counted_bytes: 0,
             len: 0,
             live: Arc::clone(&self.live),
         };
@@ -187,8 +189,16 @@ impl ReceivedSnapshot {
         if self.failure.is_some() {
             return Ok(());
         }
-        let ReceivedSnapshot { reader, versions, records, records_bytes, .. } = self;
+        let ReceivedSnapshot {
+            reader,
+            versions,
+            records,
+            records_bytes,
+            counted_bytes: counted,
+            ..
+        } = self;
         let pushed = reader.push(&bytes, &mut |(table, key, value): SnapshotRecord<'_>| {
+            *counted += counted_bytes(1, (key.len() + value.len()) as u64);
             if let Some(versions) = versions.as_mut().filter(|_| table == Table::Mvcc) {
                 return versions.push(key, value).map_err(not_stored);
             }
@@ -211,6 +221,11 @@ impl ReceivedSnapshot {
     /// The space that their records take in a checkpoint.
     pub fn stored_bytes(&self) -> u64 {
         self.records_bytes + self.versions.as_ref().map_or(0, VersionFile::stored_bytes)
+    }
+
+    /// What their records count for a [`SledLimit`](super::SledLimit).
+    pub fn counted_bytes(&self) -> u64 {
+        self.counted_bytes
     }
 
     /// The space that is needed if `more_bytes` are stored before the installation.
@@ -320,7 +335,7 @@ mod tests {
 
     use super::super::failpoint::{Operation, PLAN};
     use super::super::snapshot_stream::SnapshotWriter;
-    use super::super::{Batch, SledStorage};
+    use super::super::{Batch, Layout, SledStorage};
     use super::*;
     use crate::random::Rng;
 
@@ -363,7 +378,7 @@ mod tests {
             // The first attempt is given up, as on a full disk.
             let [first, second] = ["ckpt-1", "ckpt-2"].map(|name| dir.path().join(name));
             for path in [&first, &second] {
-                let mut storage = SledStorage::open(path).unwrap();
+                let mut storage = SledStorage::create(path, Layout::File).unwrap();
                 let mut refusal = (!has_links).then_some(io::ErrorKind::CrossesDevices);
                 PLAN.set(Some(Box::new(move |it| refusal.take_if(|_| it == Operation::Open))));
                 assert!(received.add_versions_to(&mut storage, &|| false).unwrap());

@@ -7,6 +7,8 @@
 //! 255 | table | key | number u32      checksum | a piece of the value
 //! ```
 //!
+//! In a checkpoint of [`Layout::Sled`](super::Layout), these values are inside envelopes.
+//!
 //! A value longer than [`PIECE_BYTES`] is stored in pieces. sled writes a page larger than a
 //! quarter of its segment to a separate file, and never syncs that file. A page has about 20
 //! entries, which determines the size of a piece.
@@ -21,7 +23,8 @@ pub(super) const PIECE_BYTES: usize = 32 << 10;
 pub(super) const OWN_TABLE: u8 = 0;
 const PIECES_TABLE: u8 = 255;
 
-const CHECKSUM_BYTES: usize = 4;
+/// The size of a checksum.
+pub(super) const CHECKSUM_BYTES: usize = 4;
 const WHOLE: u8 = 0;
 const IN_PIECES: u8 = 1;
 
@@ -45,6 +48,11 @@ impl Pieces {
     /// The number of pieces.
     pub(super) fn count(self) -> u64 {
         self.len.div_ceil(PIECE_BYTES as u64)
+    }
+
+    /// Whether this is the value.
+    pub(super) fn describes(self, value: &[u8]) -> bool {
+        pieces_of(value) == Some(self)
     }
 }
 

@@ -10,6 +10,8 @@ use tempfile::TempDir;
 use super::record::{PIECE_BYTES, stored_key};
 use super::*;
 
+const LAYOUTS: [Layout; 2] = [Layout::Sled, Layout::File];
+
 type Records = Vec<(Vec<u8>, Bytes)>;
 
 fn records_between(storage: &dyn Storage, table: Table, from: &[u8], to: &[u8]) -> Records {
@@ -32,7 +34,7 @@ fn keys(records: &Records) -> Vec<&[u8]> {
 
 fn put(storage: &mut dyn Storage, key: &[u8], value: impl Into<Bytes>) {
     let mut batch = Batch::new();
-    batch.put(Table::Mvcc, key.to_vec(), value);
+    batch.put(Table::Lease, key.to_vec(), value);
     storage.write(batch).unwrap();
 }
 
@@ -44,17 +46,22 @@ fn long_value(len: usize, seed: usize) -> Bytes {
 /// Runs a test on every kind of storage.
 fn on_each(test: fn(&mut dyn Storage)) {
     test(&mut MemoryStorage::new());
-    test(&mut FaultyDisk::new().open());
-    let dir = TempDir::new().unwrap();
-    test(&mut SledStorage::open(&dir.path().join("checkpoint")).unwrap());
+    for layout in LAYOUTS {
+        test(&mut FaultyDisk::with(layout).open());
+        let dir = TempDir::new().unwrap();
+        test(&mut SledStorage::create(&checkpoint(&dir), layout).unwrap());
+    }
 }
 
 /// Runs a test on every kind of storage that can be opened again.
-fn on_each_disk(test: fn(open: &dyn Fn() -> Box<dyn Storage>)) {
-    let disk = FaultyDisk::new();
-    test(&|| Box::new(disk.open()));
-    let dir = TempDir::new().unwrap();
-    test(&|| Box::new(SledStorage::open(&checkpoint(&dir)).unwrap()));
+fn on_each_disk(layouts: &[Layout], test: fn(open: &dyn Fn() -> Box<dyn Storage>)) {
+    for &layout in layouts {
+        let disk = FaultyDisk::with(layout);
+        test(&|| Box::new(disk.open()));
+        let dir = TempDir::new().unwrap();
+        drop(SledStorage::create(&checkpoint(&dir), layout).unwrap());
+        test(&|| Box::new(SledStorage::open(&checkpoint(&dir)).unwrap()));
+    }
 }
 
 #[test]
@@ -63,17 +70,17 @@ fn what_was_written_is_read() {
         put(storage, b"a", "1");
         put(storage, b"b", "2");
         put(storage, b"a", "");
-        assert_eq!(storage.get(Table::Mvcc, b"a").unwrap(), Some(Bytes::new()));
-        assert_eq!(storage.get(Table::Mvcc, b"b").unwrap(), Some("2".into()));
-        assert_eq!(storage.get(Table::Mvcc, b"").unwrap(), None);
+        assert_eq!(storage.get(Table::Lease, b"a").unwrap(), Some(Bytes::new()));
+        assert_eq!(storage.get(Table::Lease, b"b").unwrap(), Some("2".into()));
+        assert_eq!(storage.get(Table::Lease, b"").unwrap(), None);
         let mut batch = Batch::new();
-        batch.delete(Table::Mvcc, "b");
-        batch.delete(Table::Mvcc, "never there");
-        batch.put(Table::Mvcc, "", "empty key");
+        batch.delete(Table::Lease, "b");
+        batch.delete(Table::Lease, "never there");
+        batch.put(Table::Lease, "", "empty key");
         storage.write(batch).unwrap();
         storage.sync().unwrap();
         assert_eq!(
-            records(storage, Table::Mvcc),
+            records(storage, Table::Lease),
             [(b"".to_vec(), Bytes::from("empty key")), (b"a".to_vec(), Bytes::new())]
         );
     });
@@ -84,7 +91,6 @@ fn tables_are_apart() {
     on_each(|storage| {
         let all = [
             Table::Head,
-            Table::Mvcc,
             Table::Lease,
             Table::Member,
             Table::RemovedMember,
@@ -124,10 +130,10 @@ fn a_scan_keeps_to_its_bounds() {
             (b"d", b"", &[]),
         ];
         for (from, to, expected) in table {
-            assert_eq!(keys(&records_between(storage, Table::Mvcc, from, to)), expected);
+            assert_eq!(keys(&records_between(storage, Table::Lease, from, to)), expected);
         }
         let mut visited = 0;
-        let scanned = storage.scan(Table::Mvcc, b"", b"", &mut |_, _| {
+        let scanned = storage.scan(Table::Lease, b"", b"", &mut |_, _| {
             visited += 1;
             if visited == 2 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
@@ -143,11 +149,11 @@ fn long_values_come_back_whole() {
         for (seed, len) in lens.into_iter().enumerate() {
             // Use the same key, so that each value replaces the previous one.
             put(storage, b"k", long_value(len, seed));
-            assert_eq!(storage.get(Table::Mvcc, b"k").unwrap(), Some(long_value(len, seed)));
+            assert_eq!(storage.get(Table::Lease, b"k").unwrap(), Some(long_value(len, seed)));
         }
         put(storage, b"k\0\0\0\0", long_value(PIECE_BYTES * 3, 1));
         put(storage, b"k", long_value(PIECE_BYTES * 3, 2));
-        let found = records(storage, Table::Mvcc);
+        let found = records(storage, Table::Lease);
         assert_eq!(keys(&found), [&b"k"[..], b"k\0\0\0\0"]);
         assert_eq!(found[0].1, long_value(PIECE_BYTES * 3, 2));
         assert_eq!(found[1].1, long_value(PIECE_BYTES * 3, 1));
@@ -208,7 +214,7 @@ fn version_records_come_in_order() {
 /// A crash between appending records and the next batch loses the records.
 #[test]
 fn version_records_count_with_the_next_batch() {
-    on_each_disk(|open| {
+    on_each_disk(&LAYOUTS, |open| {
         for (count, counts) in [(10, false), (15, true), (20, false), (17, false), (30, true)] {
             let mut storage = open();
             let before = records(&*storage, Table::Mvcc).len();
@@ -234,7 +240,7 @@ fn version_records_count_with_the_next_batch() {
 #[test]
 fn damage_to_version_records_is_named() {
     let dir = TempDir::new().unwrap();
-    let mut storage = SledStorage::open(&checkpoint(&dir)).unwrap();
+    let mut storage = SledStorage::create(&checkpoint(&dir), Layout::File).unwrap();
     storage.append_versions(&mut version_records(20)).unwrap();
     put_head(&mut storage);
     storage.sync().unwrap();
@@ -291,19 +297,19 @@ fn a_key_that_is_too_long_changes_nothing() {
 fn a_batch_knows_its_size() {
     let mut batch = Batch::new();
     assert!(!batch.is_full());
-    batch.put(Table::Mvcc, "key", "value");
+    batch.put(Table::Lease, "key", "value");
     assert_eq!((batch.changes.len(), batch.size_bytes), (1, 8));
-    batch.put(Table::Mvcc, "key", "v");
+    batch.put(Table::Lease, "key", "v");
     assert_eq!((batch.changes.len(), batch.size_bytes), (1, 4));
-    batch.delete(Table::Mvcc, "key");
     batch.delete(Table::Lease, "key");
+    batch.delete(Table::User, "key");
     assert_eq!((batch.changes.len(), batch.size_bytes), (2, 6));
-    batch.put(Table::Mvcc, "large", vec![0; BATCH_MAX_BYTES]);
+    batch.put(Table::Lease, "large", vec![0; BATCH_MAX_BYTES]);
     assert!(batch.is_full());
     let mut batch = Batch::new();
     for number in 0..BATCH_MAX_CHANGES {
         assert!(!batch.is_full());
-        batch.delete(Table::Mvcc, vec![number as u8]);
+        batch.delete(Table::Lease, vec![number as u8]);
     }
     assert!(batch.is_full());
 }
@@ -319,13 +325,13 @@ fn a_power_cut_loses_the_last_writes_but_never_parts_of_one() {
     put(&mut storage, b"a", "3");
     assert_eq!(disk.unsynced_writes(), 3);
     disk.power_cut(2);
-    assert!(matches!(storage.get(Table::Mvcc, b"a"), Err(StorageError::Failed { .. })));
+    assert!(matches!(storage.get(Table::Lease, b"a"), Err(StorageError::Failed { .. })));
     let mut storage = disk.open();
-    assert_eq!(keys(&records(&storage, Table::Mvcc)), [b"a", b"b", b"c"]);
-    assert_eq!(storage.get(Table::Mvcc, b"a").unwrap(), Some("synced".into()));
+    assert_eq!(keys(&records(&storage, Table::Lease)), [b"a", b"b", b"c"]);
+    assert_eq!(storage.get(Table::Lease, b"a").unwrap(), Some("synced".into()));
     put(&mut storage, b"d", "4");
     disk.power_cut(0);
-    assert_eq!(keys(&records(&disk.open(), Table::Mvcc)), [b"a", b"b", b"c"]);
+    assert_eq!(keys(&records(&disk.open(), Table::Lease)), [b"a", b"b", b"c"]);
 }
 
 #[test]
@@ -335,21 +341,21 @@ fn an_ordered_fault_strikes_once_and_for_all() {
     disk.fail_write_after(1);
     put(&mut storage, b"a", "1");
     let mut batch = Batch::new();
-    batch.put(Table::Mvcc, "b", "2");
+    batch.put(Table::Lease, "b", "2");
     assert!(matches!(storage.write(batch.clone()), Err(StorageError::Io { .. })));
     assert!(matches!(storage.write(batch), Err(StorageError::Failed { .. })));
     assert!(matches!(storage.sync(), Err(StorageError::Failed { .. })));
     // The failed write may still have reached the disk.
     disk.power_cut(2);
-    assert_eq!(keys(&records(&disk.open(), Table::Mvcc)), [b"a", b"b"]);
+    assert_eq!(keys(&records(&disk.open(), Table::Lease)), [b"a", b"b"]);
 
     let mut storage = disk.open();
     disk.fail_sync_after(0);
     put(&mut storage, b"c", "3");
     assert!(matches!(storage.sync(), Err(StorageError::Io { .. })));
-    assert!(matches!(storage.get(Table::Mvcc, b"c"), Err(StorageError::Failed { .. })));
+    assert!(matches!(storage.get(Table::Lease, b"c"), Err(StorageError::Failed { .. })));
     disk.power_cut(0);
-    assert_eq!(keys(&records(&disk.open(), Table::Mvcc)), [b"a", b"b"]);
+    assert_eq!(keys(&records(&disk.open(), Table::Lease)), [b"a", b"b"]);
 }
 
 /// If appending records or the next batch fails at any point, either all records are there or none.
@@ -408,7 +414,7 @@ fn checkpoint(dir: &TempDir) -> std::path::PathBuf {
 
 #[test]
 fn versions_are_compressed_and_a_start_reads_the_index() {
-    on_each_disk(|open| {
+    on_each_disk(&[Layout::File], |open| {
         let kv = crate::pb::mvccpb::KeyValue {
             key: "k".into(),
             value: vec![7; 9000].into(),
@@ -421,7 +427,7 @@ fn versions_are_compressed_and_a_start_reads_the_index() {
         storage.sync().unwrap();
         drop(storage);
         let (storage, mut found) = (open(), Vec::new());
-        assert!(storage.size_uncompressed().unwrap() > storage.size_on_disk().unwrap() + 8000);
+        assert!(storage.size_uncompressed().unwrap() > storage.size_compressed().unwrap() + 8000);
         let scanned = storage.scan_versions(&mut |_, value, place| {
             found.push((value.len(), place.unwrap().read().unwrap()));
             ControlFlow::Continue(())
@@ -434,10 +440,10 @@ fn versions_are_compressed_and_a_start_reads_the_index() {
 #[test]
 fn only_the_owner_can_read_a_new_checkpoint() {
     let dir = TempDir::new().unwrap();
-    let storage = SledStorage::open(&checkpoint(&dir)).unwrap();
+    let storage = SledStorage::create(&checkpoint(&dir), Layout::File).unwrap();
     let mode = fs::metadata(checkpoint(&dir)).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o700);
-    let size_bytes = storage.size_on_disk().unwrap();
+    let size_bytes = storage.size_compressed().unwrap();
     assert!((1..100_000).contains(&size_bytes), "an empty checkpoint takes {size_bytes} bytes");
 }
 
@@ -486,7 +492,7 @@ fn a_newer_format_is_refused() {
         db.insert(key, sealed).unwrap();
     });
     let error = SledStorage::open(&checkpoint(&dir)).unwrap_err();
-    assert!(matches!(error, StorageError::NewerFormat { found: 7, known: 4, .. }), "{error}");
+    assert!(matches!(error, StorageError::NewerFormat { found: 7, known: 5, .. }), "{error}");
 }
 
 /// Changes the sled database of a closed checkpoint directly.
@@ -509,30 +515,32 @@ fn a_damaged_record_is_found_and_named() {
     type Damage = fn(&sled::Db);
     // (damage, key of the damaged record, expected part of the error)
     let table: [(Damage, &[u8], &str); 6] = [
-        (|db| flip_last(db, b"\x02short"), b"short", "table 2, key short"),
-        (|db| flip_last(db, b"\x02long"), b"long", "table 2, key long"),
-        (|db| flip_last(db, b"\xff\x02long\0\0\0\x01"), b"long", "key long, piece 1"),
-        (|db| remove(db, b"\xff\x02long\0\0\0\x02"), b"long", "key long, piece 2"),
+        (|db| flip_last(db, b"\x03short"), b"short", "table 3, key short"),
+        (|db| flip_last(db, b"\x03long"), b"long", "table 3, key long"),
+        (|db| flip_last(db, b"\xff\x03long\0\0\0\x01"), b"long", "key long, piece 1"),
+        (|db| remove(db, b"\xff\x03long\0\0\0\x02"), b"long", "key long, piece 2"),
         (
             // The right value under the wrong key.
             |db| {
-                let value = db.get(b"\x02other").unwrap().unwrap();
-                db.insert(b"\x02short", value).unwrap();
+                let value = db.get(b"\x03other").unwrap().unwrap();
+                db.insert(b"\x03short", value).unwrap();
             },
             b"short",
-            "table 2, key short",
+            "table 3, key short",
         ),
         (
             |db| {
-                db.insert(b"\x02short", "").unwrap();
+                db.insert(b"\x03short", "").unwrap();
             },
             b"short",
-            "table 2, key short",
+            "table 3, key short",
         ),
     ];
-    for (damage, key, says) in table {
+    for ((damage, key, says), layout) in
+        table.into_iter().flat_map(|row| LAYOUTS.map(|it| (row, it)))
+    {
         let dir = TempDir::new().unwrap();
-        let mut storage = SledStorage::open(&checkpoint(&dir)).unwrap();
+        let mut storage = SledStorage::create(&checkpoint(&dir), layout).unwrap();
         put(&mut storage, b"short", "value");
         put(&mut storage, b"other", "thing");
         put(&mut storage, b"long", long_value(3 * PIECE_BYTES, 0));
@@ -540,14 +548,16 @@ fn a_damaged_record_is_found_and_named() {
         with_sled(&checkpoint(&dir), damage);
         let storage = SledStorage::open(&checkpoint(&dir)).unwrap();
         for error in [
-            storage.get(Table::Mvcc, key).unwrap_err(),
-            storage.scan(Table::Mvcc, b"", b"", &mut |_, _| ControlFlow::Continue(())).unwrap_err(),
+            storage.get(Table::Lease, key).unwrap_err(),
+            storage
+                .scan(Table::Lease, b"", b"", &mut |_, _| ControlFlow::Continue(()))
+                .unwrap_err(),
         ] {
             assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
             assert!(error.to_string().contains(says), "{error}");
             assert!(error.to_string().contains("ckpt-1"), "{error}");
         }
-        assert_eq!(storage.get(Table::Mvcc, b"other").unwrap(), Some("thing".into()));
+        assert_eq!(storage.get(Table::Lease, b"other").unwrap(), Some("thing".into()));
     }
 }
 
@@ -571,19 +581,19 @@ fn a_lost_record_is_missed() {
         put(&mut storage, key, "value");
     }
     drop(storage);
-    with_sled(&checkpoint(&dir), |db| remove(db, b"\x02b"));
+    with_sled(&checkpoint(&dir), |db| remove(db, b"\x03b"));
     let storage = SledStorage::open(&checkpoint(&dir)).unwrap();
     let mut on = |_: &[u8], _| ControlFlow::Continue(());
-    let error = storage.scan(Table::Mvcc, b"", b"", &mut on).unwrap_err();
+    let error = storage.scan(Table::Lease, b"", b"", &mut on).unwrap_err();
     assert!(error.to_string().contains("2 records instead of 3"), "{error}");
-    storage.scan(Table::Lease, b"", b"", &mut on).unwrap();
+    storage.scan(Table::User, b"", b"", &mut on).unwrap();
 }
 
 #[test]
 fn an_unfinished_snapshot_file_of_sled_is_no_damage_and_a_finished_one_can_be() {
     let dir = TempDir::new().unwrap();
     let path = checkpoint(&dir);
-    let mut storage = SledStorage::open(&path).unwrap();
+    let mut storage = SledStorage::create(&path, Layout::File).unwrap();
     put(&mut storage, b"key", "value");
     storage.sync().unwrap();
     drop(storage);
@@ -593,7 +603,7 @@ fn an_unfinished_snapshot_file_of_sled_is_no_damage_and_a_finished_one_can_be() 
         let copy = TempDir::new().unwrap();
         assert!(Tables::read(&path, copy.path()).unwrap().is_latest && unfinished.exists());
         let storage = SledStorage::open(&path).unwrap();
-        assert_eq!(keys(&records(&storage, Table::Mvcc)), [b"key"]);
+        assert_eq!(keys(&records(&storage, Table::Lease)), [b"key"]);
         assert!(!unfinished.exists());
     }
     fs::write(unfinished.with_extension(""), "damaged").unwrap();
@@ -604,7 +614,7 @@ fn an_unfinished_snapshot_file_of_sled_is_no_damage_and_a_finished_one_can_be() 
 #[test]
 fn an_older_state_is_not_taken_for_the_newest() {
     let dir = TempDir::new().unwrap();
-    let mut storage = SledStorage::open(&checkpoint(&dir)).unwrap();
+    let mut storage = SledStorage::create(&checkpoint(&dir), Layout::File).unwrap();
     put(&mut storage, b"a", "value");
     storage.sync().unwrap();
     drop(storage);
@@ -662,7 +672,7 @@ fn a_file_full_of_garbage_never_reads_as_something_else() {
         // The damage may be detected on opening or on reading, or may hit unused data.
         let Ok(storage) = SledStorage::open(&checkpoint(&copy)) else { continue };
         let mut found = 0;
-        let scanned = storage.scan(Table::Mvcc, b"", b"", &mut |key, value| {
+        let scanned = storage.scan(Table::Lease, b"", b"", &mut |key, value| {
             let number = u32::from_be_bytes(key.try_into().unwrap());
             assert_eq!(value, long_value(500, number as usize));
             found += 1;
@@ -695,7 +705,7 @@ fn sled_keeps_all_pages_in_its_file() {
         }
     }
     storage.sync().unwrap();
-    assert_eq!(records(&storage, Table::Mvcc).len(), 300);
+    assert_eq!(records(&storage, Table::Lease).len(), 300);
 }
 
 #[derive(Debug, Clone)]
@@ -720,8 +730,9 @@ fn any_steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
-    fn batches_do_what_they_do_to_a_map(steps in any_steps()) {
+    fn batches_do_what_they_do_to_a_map(steps in any_steps(), layout in prop::sample::select(&LAYOUTS)) {
         let dir = TempDir::new().unwrap();
+        drop(SledStorage::create(&checkpoint(&dir), layout).unwrap());
         let disk = FaultyDisk::new();
         let open = || -> Vec<Box<dyn Storage>> {
             let sled = SledStorage::open(&checkpoint(&dir)).unwrap();

@@ -44,6 +44,20 @@ pub(crate) fn encode(
     Ok(([&len.to_le_bytes(), &checksum.to_le_bytes(), payload].concat(), is_compressed))
 }
 
+/// About the size of the blocks with these keys and values. Takes as long as encoding them.
+pub(crate) fn stored_bytes<'a>(records: impl Iterator<Item = (impl AsRef<[u8]>, &'a [u8])>) -> u64 {
+    let (mut bytes, mut content, mut records) = (0, Vec::new(), records.peekable());
+    while let Some((key, value)) = records.next() {
+        content.extend_from_slice(key.as_ref());
+        content.extend_from_slice(value);
+        if records.peek().is_none_or(|(_, next)| content.len() + next.len() > CONTENT_BYTES) {
+            bytes += encode(0, &content, true).map_or(content.len(), |(block, _)| block.len());
+            content.clear();
+        }
+    }
+    bytes as u64
+}
+
 /// The size of the block that begins with these bytes, and whether it is compressed.
 pub(crate) fn measure(start: [u8; 4]) -> (u32, bool) {
     let len = u32::from_le_bytes(start);

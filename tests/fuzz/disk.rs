@@ -1,6 +1,7 @@
 //! The files of a member: log segments, the version file and the records of a checkpoint. Also the
 //! stream in which members send such records.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -12,7 +13,7 @@ use kvorum::snapshot::{records, transfer};
 use kvorum::state::StateMachine;
 use kvorum::storage::received_snapshot::ReceivedSnapshots;
 use kvorum::storage::snapshot_stream::SnapshotWriter;
-use kvorum::storage::{Batch, MemoryStorage, SledStorage, Storage, Table};
+use kvorum::storage::{Batch, Layout, MemoryStorage, SledStorage, Storage, Table};
 use kvorum::values::{Kv, read_all};
 
 use super::{damage, run, sample, scratch};
@@ -174,8 +175,15 @@ fn checkpoint_records() {
         let mut damaged = whole.clone();
         damage_records(&mut damaged, rng);
         let mut batch = Batch::new();
-        damaged.into_iter().for_each(|(table, key, value)| batch.put(table, key, value));
+        let mut versions = BTreeMap::new();
+        for (table, key, value) in damaged {
+            match table {
+                Table::Mvcc => drop(versions.insert(key, value.to_vec())),
+                _ => batch.put(table, key, value),
+            }
+        }
         let mut storage = MemoryStorage::new();
+        storage.append_versions(&mut versions.into_iter()).unwrap();
         if storage.write(batch).is_ok()
             && let Ok(restored) = records::recover(&storage)
         {
@@ -188,7 +196,7 @@ fn checkpoint_records() {
 fn version_file() {
     let dir = scratch();
     let path = dir.path().join("ckpt-1");
-    let mut storage = SledStorage::open(&path).unwrap();
+    let mut storage = SledStorage::create(&path, Layout::File).unwrap();
     // Each call writes a block.
     for block in 0..5u8 {
         let record = |number: u8| (Bytes::from(vec![block, number]), vec![number; number.into()]);

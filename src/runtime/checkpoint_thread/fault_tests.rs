@@ -21,12 +21,15 @@ use crate::runtime::resident::Resident;
 use crate::snapshot::state_lock::StateLock;
 use crate::snapshot::transfer::Source;
 use crate::state::{Effects, StateMachine};
-use crate::storage::DiskGenerations;
 use crate::storage::failpoint::{Operation, PLAN};
 use crate::storage::received_snapshot::ReceivedSnapshots;
+use crate::storage::{DiskGenerations, Layout};
 use crate::values::{DataFile as _, Kv};
 
-/// A member that keeps no values in memory, and another one without a disk that applies the same entries.
+const NO_SLED: SledLimit = SledLimit::of_bytes(0);
+const ALL_IN_SLED: SledLimit = SledLimit::of_bytes(u64::MAX);
+
+/// A member that keeps no values of the version file in memory, and another one without a disk that applies the same entries.
 struct Rig {
     bench: Bench,
     applies: Inbox<ApplyTask>,
@@ -41,11 +44,17 @@ struct Rig {
 impl Rig {
     /// The checkpoint has the key `old`, and the reader holds it.
     fn new() -> Rig {
+        Rig::with(NO_SLED)
+    }
+
+    fn with(limit: SledLimit) -> Rig {
+        let layout = limit.layout_for(0);
         // Syncs take most of the time on a disk.
         let dir = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).unwrap();
-        let (mut generations, storage) = DiskGenerations::begin_first(dir.path()).unwrap();
+        let (mut generations, storage) = DiskGenerations::begin_first(dir.path(), layout).unwrap();
         generations.switch().unwrap();
         let mut bench = Bench::new(Some(Box::new(storage)), Box::new(generations));
+        bench.thread.sled_limit = limit;
         let (apply, applies) = mailbox();
         (bench.thread.apply, bench.thread.full_retry) = (apply, Duration::ZERO);
         let leader = Arc::new(StateLock::new(StateMachine::of_new_member()));
@@ -63,7 +72,7 @@ impl Rig {
             .unwrap()
             .kv
             .clone();
-        assert_eq!(kv.in_memory(), None);
+        assert_eq!(kv.in_memory().is_some(), layout == Layout::Sled);
         rig.held.push((kv.clone(), kv.read().unwrap()));
         rig
     }
@@ -189,11 +198,24 @@ fn put(key: &'static str) -> Request {
     })
 }
 
-/// Fails each operation of `work` in turn, once with a full disk and once with another error.
+/// Fails each operation of `work` in turn, once with a full disk and once with another error. The versions are in
+/// sled, in the version file, or move from one to the other.
 fn fail_each_operation(work: fn(&mut Rig) -> Result<(), CheckpointError>) {
+    for before in [NO_SLED, ALL_IN_SLED] {
+        for after in [NO_SLED, ALL_IN_SLED] {
+            fail_each_operation_with([before, after], work);
+        }
+    }
+}
+
+fn fail_each_operation_with(
+    [before, after]: [SledLimit; 2],
+    work: fn(&mut Rig) -> Result<(), CheckpointError>,
+) {
     for kind in [ErrorKind::StorageFull, ErrorKind::Other] {
         for nth in 0.. {
-            let mut rig = Rig::new();
+            let mut rig = Rig::with(before);
+            rig.bench.thread.sled_limit = after;
             let (failed, mut count) = (Rc::new(Cell::new(None)), 0);
             let noted = Rc::clone(&failed);
             PLAN.set(Some(Box::new(move |operation| {
@@ -203,7 +225,9 @@ fn fail_each_operation(work: fn(&mut Rig) -> Result<(), CheckpointError>) {
             let worked = work(&mut rig);
             PLAN.set(None);
             let Some(operation) = failed.get() else {
-                assert!(worked.is_ok() && nth > 5, "{worked:?} after {nth} operations");
+                // A delta for sled is one write and two syncs.
+                let least = if before == ALL_IN_SLED { 3 } else { 6 };
+                assert!(worked.is_ok() && nth >= least, "{worked:?} after {nth} operations");
                 break;
             };
             eprintln!("operation {nth}, {operation:?}, fails with {kind:?}: {worked:?}");

@@ -69,7 +69,9 @@ impl CheckpointThread {
         if self.shared.shortage.set_checkpoint_waits(false) {
             tracing::info!("the disk has enough space for the snapshot again");
         }
-        self.shared.published.set_checkpoint_bytes(next.size_uncompressed()?, next.size_on_disk()?);
+        self.shared
+            .published
+            .set_checkpoint_bytes(next.size_uncompressed()?, next.size_compressed()?);
         // Closes the old store, so that its space can be freed.
         self.replace_storage(next);
         self.reopen = false;
@@ -163,7 +165,8 @@ impl CheckpointThread {
         &mut self,
         received_snapshot: &mut ReceivedSnapshot,
     ) -> Result<(Box<dyn Storage>, Restored), FillError> {
-        let mut next = self.generations.begin()?;
+        let layout = self.limit_now().layout_for(received_snapshot.counted_bytes());
+        let mut next = self.generations.begin(layout)?;
         let Identity { cluster_id, member_id } = self.shared.identity;
         // The space that was required is an estimate.
         let reserve_bytes =

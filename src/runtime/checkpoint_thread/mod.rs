@@ -5,9 +5,9 @@
 //!
 //! ```text
 //! apply thread ── delta (all changes up to index A) ──▶ checkpoint thread
-//!                    key versions, appended to the version file   │ write
-//!                    one batch: leases, members, head with A      │ write (atomic)
-//!                    the store's file                             │ fsync  → A is durable
+//!                    versions that do not fit into sled, to a file │ write
+//!                    one batch: versions, leases, head with A      │ write (atomic)
+//!                    the store's file                              │ fsync  → A is durable
 //! log thread   ◀── truncate to the last snapshot ≤ A − catch-up ──┘
 //! ```
 //!
@@ -15,10 +15,9 @@
 //! the delta, is written to a new checkpoint, and the old one is deleted: see `rewrite`.
 //!
 //! Invariants:
-//! * The head is written after everything it refers to, in one batch with all data other than key
-//!   versions. After a crash before that batch, the key versions already written are not part of
-//!   the checkpoint.
-//! * Versions removed by compaction stay in the version file, and each start compacts them again,
+//! * The head is written in one batch with all data in sled. After a crash before that batch, the versions
+//!   that were added to the version file are not part of the checkpoint.
+//! * Versions removed by compaction stay in the checkpoint, and each start compacts them again,
 //!   until the checkpoint is rewritten without them.
 //! * The log is truncated only up to entries that a durable checkpoint includes.
 //! * The head's index never decreases. Leases are updated in place, so an older head with newer
@@ -26,6 +25,7 @@
 
 mod checkpointer;
 mod install;
+mod layout;
 mod replace;
 mod retired;
 mod rewrite;
@@ -54,7 +54,7 @@ use crate::log::Mark;
 use crate::snapshot::records;
 use crate::snapshot::transfer::FillError;
 use crate::state::Delta;
-use crate::storage::{Generations, Storage, StorageError};
+use crate::storage::{Generations, SledLimit, Storage, StorageError};
 use crate::values::KvFile;
 
 /// Pause before writing to a full store again.
@@ -75,7 +75,9 @@ pub(crate) struct CheckpointThread {
     pub storage: Option<Box<dyn Storage>>,
     /// Creates the next store.
     pub generations: Box<dyn Generations>,
-    /// The member's shared data. This thread only reads the state.
+    /// How much may be in sled, if the disk has room for that.
+    pub sled_limit: SledLimit,
+    /// The member's shared data. While the apply thread runs, this thread only reads the state.
     pub shared: Shared,
     /// The thread's mailbox.
     pub tasks: Receiver<CheckpointTask>,
@@ -176,8 +178,14 @@ impl CheckpointThread {
                     None => return Ok(Flow::Stop),
                 }
             }
+            Ok(CheckpointTask::WriteLast) if under_way.delta.is_none() => {
+                self.cancel_rewrite();
+                self.write_last_changes()?;
+                return Ok(Flow::Stop);
+            }
             // A delta that waits for space is in the log, so it can be dropped.
-            Ok(CheckpointTask::Stop) | Err(RecvTimeoutError::Disconnected) => {
+            Ok(CheckpointTask::Stop | CheckpointTask::WriteLast)
+            | Err(RecvTimeoutError::Disconnected) => {
                 self.cancel_rewrite();
                 return Ok(Flow::Stop);
             }
@@ -266,7 +274,7 @@ impl CheckpointThread {
         delta_bytes: u64,
     ) -> Result<bool, StorageError> {
         // A complete rewrite includes the delta, so the delta is not written separately.
-        let is_due = self.is_worth_rewriting(delta_bytes)?;
+        let is_due = self.is_worth_rewriting(delta_bytes, self.overflows_with(delta))?;
         if is_due && self.start_rewrite()? {
             return Ok(true);
         }
@@ -274,7 +282,11 @@ impl CheckpointThread {
         let fits =
             fits(delta_bytes) || fits(records::new_stored_bytes(delta, self.durable_revision));
         if fits && self.has_storage()? {
+            let overflows = self.overflows_with(delta);
             let Some(storage) = self.storage.as_deref_mut() else { return Ok(false) };
+            if overflows {
+                storage.overflow();
+            }
             let began = Instant::now();
             return match records::write(storage, delta, self.durable_revision) {
                 Ok(written) => {
@@ -292,6 +304,7 @@ impl CheckpointThread {
                         rewrite.grown_bytes += delta_bytes;
                     }
                     self.free_compacted(delta.dirty.removed)?;
+                    self.move_overflowed()?;
                     Ok(true)
                 }
                 Err(error) if error.is_full() => {
@@ -361,7 +374,7 @@ impl CheckpointThread {
         if let Some(storage) = &self.storage {
             self.shared
                 .published
-                .set_checkpoint_bytes(storage.size_uncompressed()?, storage.size_on_disk()?);
+                .set_checkpoint_bytes(storage.size_uncompressed()?, storage.size_compressed()?);
         }
         if reason != CheckpointReason::Dirty {
             self.shared.metrics.debugging_snap_save_total_duration_seconds.observe(took);

@@ -8,9 +8,11 @@ use crate::snapshot::records;
 use crate::storage::StorageError;
 
 impl CheckpointThread {
-    /// After a start, rewrites a checkpoint that loses writes, or has an earlier format or no index.
+    /// After a start, rewrites a checkpoint that loses writes, has an earlier format or no index, or has its
+    /// versions in the wrong place for its size.
     pub(crate) fn convert(&mut self) -> Result<(), StorageError> {
         let Some(storage) = &self.storage else { return Ok(()) };
+        let usage = storage.usage();
         if !storage.is_usable() {
             tracing::warn!(
                 "the checkpoint is damaged and does not keep new writes, so it is rewritten. No data \
@@ -32,6 +34,9 @@ impl CheckpointThread {
                      run `etcdctl defrag`"
                 );
             }
+        } else if self.limit_now().layout_after(usage) != usage.layout {
+            // Without space for the move, both layouts work.
+            let _ = self.begin_rewrite()?;
         }
         Ok(())
     }

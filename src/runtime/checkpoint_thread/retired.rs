@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! 1  switch to the new checkpoint     versions are read from the old file
-//! 2  tell the apply thread the new places, in revision order
+//! 2  tell the apply thread the new places, in revision order, or the values that are now in sled
 //! 3  nothing refers to the old file   its space is freed, in steps
 //! ```
 //!
@@ -93,6 +93,10 @@ impl CheckpointThread {
     /// Tells the apply thread where the versions are in the new checkpoint.
     pub(super) fn tell_places(&self) -> Result<(), StorageError> {
         let Some(storage) = self.storage.as_deref() else { return Ok(()) };
+        if self.retired.is_empty() && storage.kv_file().is_none() {
+            // All versions were in memory, and stay there.
+            return Ok(());
+        }
         let waiting = Arc::new(AtomicUsize::new(0));
         let (mut versions, mut is_first) = (Vec::new(), true);
         let mut send = |versions: Vec<_>| {
@@ -108,11 +112,11 @@ impl CheckpointThread {
             if sent.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
         let mut slice = TimeSlice::begin();
-        let read = records::places(storage, &mut |key, revision, place| {
+        let read = records::places(storage, &mut |key, revision, kv| {
             if self.shared.shortage.has_time_to_spare() {
                 slice.yield_if_over();
             }
-            versions.push((Box::from(key), revision, place));
+            versions.push((Box::from(key), revision, kv));
             if versions.len() < VERSIONS_PER_STEP {
                 return ControlFlow::Continue(());
             }

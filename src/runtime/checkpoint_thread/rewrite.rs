@@ -143,8 +143,9 @@ impl CheckpointThread {
         if self.rewrite.is_some() {
             return Ok(Ok(()));
         }
+        let kept_bytes = records::kept_bytes(&self.shared.state, usize::MAX);
         let needed_bytes =
-            space::new_checkpoint_bytes(self.rewritten_bytes()?, self.reserve_bytes());
+            space::new_checkpoint_bytes(self.rewritten_bytes(kept_bytes)?, self.reserve_bytes());
         if !self.has_free(needed_bytes) {
             let free_bytes = self.directory.as_deref().and_then(space::free_bytes);
             tracing::debug!(
@@ -155,7 +156,7 @@ impl CheckpointThread {
             return Ok(Err(no_space(needed_bytes)));
         }
         let began = Instant::now();
-        let next = match self.generations.begin() {
+        let next = match self.generations.begin(self.next_layout(kept_bytes)) {
             Ok(next) => next,
             Err(error) => return self.give_up(error, needed_bytes),
         };
@@ -231,18 +232,23 @@ impl CheckpointThread {
 
     /// The space for the records of a new checkpoint. How well they compress is not known, so this
     /// assumes that they take no more than now. Each step checks the space again.
-    fn rewritten_bytes(&self) -> Result<u64, StorageError> {
-        let bytes = space::rewritten_bytes(records::kept_bytes(&self.shared.state, usize::MAX));
+    fn rewritten_bytes(&self, kept_bytes: u64) -> Result<u64, StorageError> {
+        let bytes = space::rewritten_bytes(kept_bytes);
         let Some(storage) = &self.storage else { return Ok(bytes) };
-        Ok(bytes.min(storage.size_on_disk()?.saturating_add(self.shared.shortage.owed_bytes())))
+        Ok(bytes.min(storage.size_compressed()?.saturating_add(self.shared.shortage.owed_bytes())))
     }
 
     /// Whether the checkpoint would take much more space than needed after adding a delta of
-    /// `delta_bytes`.
-    pub(super) fn is_worth_rewriting(&self, delta_bytes: u64) -> Result<bool, StorageError> {
+    /// `delta_bytes`. If that `overflows`, a small checkpoint counts too: a rewrite can keep its versions in sled.
+    pub(super) fn is_worth_rewriting(
+        &self,
+        delta_bytes: u64,
+        overflows: bool,
+    ) -> Result<bool, StorageError> {
         let (Some(storage), None) = (&self.storage, &self.rewrite) else { return Ok(false) };
         let on_disk_bytes = storage.size_uncompressed()?.saturating_add(delta_bytes);
-        let floor_bytes = space::rewrite_floor_bytes(self.directory.as_deref());
+        let floor_bytes =
+            if overflows { 0 } else { space::rewrite_floor_bytes(self.directory.as_deref()) };
         let is_due = |kept_bytes| {
             space::is_rewrite_due(on_disk_bytes, kept_bytes, self.overhead_bytes, floor_bytes)
         };
@@ -273,6 +279,9 @@ impl CheckpointThread {
         {
             let dir = self.directory.clone().unwrap_or_default();
             return Err(StorageError::io(&dir, "rewrite it", io::ErrorKind::StorageFull.into()));
+        }
+        if self.limit_now().is_exceeded(next.usage(), *grown_bytes) {
+            next.overflow();
         }
         let step_bytes =
             space::rewrite_floor_bytes(None) / STEP_PART + 2 * std::mem::take(grown_bytes);
@@ -322,14 +331,15 @@ impl CheckpointThread {
         }
         self.mark_if_ahead(rest);
         records::fill(next.as_mut(), rest)?;
-        let (size_bytes, stored_bytes) = (next.size_uncompressed()?, next.size_on_disk()?);
+        let (size_bytes, stored_bytes) = (next.size_uncompressed()?, next.size_compressed()?);
         // Nothing may fail after this: the caller would go on with the old checkpoint.
         self.generations.switch()?;
         self.shared.published.set_checkpoint_bytes(size_bytes, stored_bytes);
         self.overhead_bytes = size_bytes.saturating_sub(space::rewritten_bytes(*written_bytes));
         self.durable_index = rest.head.applied_index;
         self.durable_revision = rest.head.revision;
-        tracing::info!(applied_index = self.durable_index, "rewrote the checkpoint");
+        let layout = next.usage().layout;
+        tracing::info!(applied_index = self.durable_index, ?layout, "rewrote the checkpoint");
         Ok(true)
     }
 }

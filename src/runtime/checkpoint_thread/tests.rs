@@ -9,13 +9,13 @@ use crate::pb::etcdserverpb::{
 };
 use crate::pb::kvorumpb::{Command, command::Request};
 use crate::state::{Effects, StateMachine};
-use crate::storage::{FaultyDisk, MemoryGenerations, MemoryStorage};
+use crate::storage::{FaultyDisk, Layout, MemoryGenerations, MemoryStorage};
 
 /// Fails to create a checkpoint, because the disk is full.
 struct FullDisk;
 
 impl Generations for FullDisk {
-    fn begin(&mut self) -> Result<Box<dyn Storage>, StorageError> {
+    fn begin(&mut self, _: Layout) -> Result<Box<dyn Storage>, StorageError> {
         let source = io::Error::from(io::ErrorKind::StorageFull);
         Err(StorageError::Io { dir: PathBuf::from("(full)"), action: "write", source })
     }
@@ -25,7 +25,7 @@ impl Generations for FullDisk {
     }
 
     fn reopen(&mut self) -> Result<Box<dyn Storage>, StorageError> {
-        self.begin()
+        self.begin(Layout::File)
     }
 
     fn discard(&mut self) {}
@@ -48,6 +48,7 @@ impl Bench {
         let thread = CheckpointThread {
             storage,
             generations,
+            sled_limit: SledLimit::of_bytes(0),
             shared: Shared::of_new_member(),
             tasks: receiver,
             log: log_sender,
@@ -176,12 +177,12 @@ struct Counted {
 }
 
 impl Generations for Counted {
-    fn begin(&mut self) -> Result<Box<dyn Storage>, StorageError> {
+    fn begin(&mut self, _: Layout) -> Result<Box<dyn Storage>, StorageError> {
         self.begun.fetch_add(1, Ordering::Relaxed);
         if let Some(meanwhile) = self.meanwhile.take() {
             meanwhile();
         }
-        MemoryGenerations.begin()
+        MemoryGenerations.begin(Layout::File)
     }
 
     fn switch(&mut self) -> Result<(), StorageError> {
@@ -275,7 +276,7 @@ fn a_delta_older_than_a_rewrite_is_not_written() {
 struct LosingGenerations(FaultyDisk);
 
 impl Generations for LosingGenerations {
-    fn begin(&mut self) -> Result<Box<dyn Storage>, StorageError> {
+    fn begin(&mut self, _: Layout) -> Result<Box<dyn Storage>, StorageError> {
         Ok(Box::new(self.0.open()))
     }
 
@@ -285,7 +286,7 @@ impl Generations for LosingGenerations {
 
     fn reopen(&mut self) -> Result<Box<dyn Storage>, StorageError> {
         self.0.power_cut(0);
-        self.begin()
+        self.begin(Layout::File)
     }
 
     fn discard(&mut self) {}
@@ -392,7 +393,7 @@ fn with_superseded_versions(generations: Box<dyn Generations>) -> (Bench, Box<De
 }
 
 fn on_disk_bytes(bench: &Bench) -> u64 {
-    bench.thread.storage.as_deref().expect("a store").size_on_disk().expect("a size")
+    bench.thread.storage.as_deref().expect("a store").size_compressed().expect("a size")
 }
 
 fn commits(bench: &Bench) -> u64 {
@@ -463,7 +464,7 @@ fn what_the_checkpoint_holds_already_does_not_make_it_due_again() {
     assert_eq!(bench.thread.durable_index, index, "the rewrite includes the current state");
     space::FLOOR_BYTES.set(1 << 20);
     let new_bytes = records::new_bytes(&second, bench.thread.durable_revision);
-    assert!(!bench.thread.is_worth_rewriting(new_bytes).expect("a size"));
+    assert!(!bench.thread.is_worth_rewriting(new_bytes, false).expect("a size"));
 }
 
 #[test]

@@ -341,5 +341,6 @@ fn bootstrap(config: &Config) -> Bootstrap {
         force_new_cluster: config.force_new_cluster,
         initial_snapshot: config.initial_snapshot.clone(),
         bump_revision: config.initial_snapshot_bump_revision,
+        sled_limit: super::settings::sled_limit(config),
     }
 }

@@ -13,6 +13,7 @@ use crate::runtime::checkpoint_thread::FULL_RETRY;
 use crate::runtime::watch_hub::WatchConfig;
 use crate::server::StartError;
 use crate::startup::recover::Place;
+use crate::storage::SledLimit;
 use crate::trace;
 
 pub(super) fn place(config: &Config) -> Place {
@@ -75,9 +76,19 @@ pub(super) fn settings(
             Place::Disk { data_dir, .. } => Some(data_dir.clone()),
             Place::Memory => None,
         },
+        sled_limit: sled_limit(config),
         resident_bytes: cache_bytes(config.value_cache_bytes, memory::limit_bytes(), NEWEST_VALUES),
         full_retry: FULL_RETRY,
     })
+}
+
+/// Values in sled stay in memory, so they get no more than the newest values get of `--value-cache-bytes`.
+pub(super) fn sled_limit(config: &Config) -> SledLimit {
+    match config.value_cache_bytes {
+        _ if config.in_memory => SledLimit::of_bytes(0),
+        0 => SledLimit::default(),
+        bytes => SledLimit::default().at_most(bytes / 2),
+    }
 }
 
 /// The memory for values that are read repeatedly.

@@ -43,6 +43,7 @@ use crate::runtime::shared::Shared;
 use crate::runtime::watch_hub::{HubHandle, WatchConfig};
 use crate::snapshot::transfer::Source;
 use crate::startup::recover;
+use crate::storage::SledLimit;
 use crate::storage::received_snapshot::ReceivedSnapshots;
 use crate::values::{Kv, ReadCache};
 
@@ -261,6 +262,8 @@ impl Life {
                 seed: random.next(),
             },
             data_dir: None,
+            // From no version in sled to all of them.
+            sled_limit: SledLimit::of_bytes([0, 0, 5000, 20_000, 1 << 20][random.index(5)]),
             resident_bytes,
             full_retry: Duration::ZERO,
         };

@@ -78,6 +78,7 @@ pub(super) fn bootstrap(members: usize, name: usize) -> Bootstrap {
         force_new_cluster: false,
         initial_snapshot: None,
         bump_revision: 0,
+        sled_limit: crate::storage::SledLimit::of_bytes(0),
     }
 }
 

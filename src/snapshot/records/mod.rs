@@ -34,8 +34,10 @@ use crate::os::time_slice::TimeSlice;
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::pb::leasepb::Lease;
 use crate::state::{AuthRow, AuthStore, AuthTable, Delta, Restored};
-use crate::storage::{Batch, Order, SledStorage, Storage, StorageError, Table};
-use crate::values::{Place, ReadError, block, bytes_in_run};
+use crate::storage::{
+    Batch, Order, SledStorage, Storage, StorageError, Table, Tables, counted_bytes,
+};
+use crate::values::{Kv, Place, ReadError, block, bytes_in_run};
 
 /// Maximum keys or changes that [`Records`] looks up per hold of the state's lock.
 const LOOKUPS_PER_STEP: usize = 256;
@@ -117,7 +119,7 @@ pub fn auth_table(of: AuthTable) -> Table {
 /// lacks those that compaction removed in the meantime. Writing them again would be wrong: a crash
 /// between such a version and its tombstone would bring a deleted key back.
 ///
-/// Leases and head are written together in one batch, whatever its size. Otherwise the log could be
+/// Versions in sled, leases and head are written together in one batch, whatever its size. Otherwise the log could be
 /// replayed on a state whose leases are already gone, and their keys would remain.
 ///
 /// # Errors
@@ -160,19 +162,15 @@ pub fn new_bytes(delta: &Delta, held: i64) -> u64 {
 
 /// Like [`new_bytes`], but compressed as in the version file. Takes as long as writing them.
 pub fn new_stored_bytes(delta: &Delta, held: i64) -> u64 {
-    let (mut bytes, mut content) = (0, Vec::new());
-    let mut records = new_records(delta, held).peekable();
-    while let Some((revision, tombstone, kv)) = records.next() {
-        content.extend_from_slice(&revision.record_key(*tombstone));
-        content.extend_from_slice(kv);
-        if records.peek().is_none_or(|(.., next)| content.len() + next.len() > block::CONTENT_BYTES)
-        {
-            bytes +=
-                block::encode(0, &content, true).map_or(content.len(), |(block, _)| block.len());
-            content.clear();
-        }
-    }
-    bytes as u64
+    let records = new_records(delta, held);
+    block::stored_bytes(
+        records.map(|(revision, tombstone, kv)| (revision.record_key(*tombstone), &kv[..])),
+    )
+}
+
+/// Like [`new_bytes`], but as a [`SledLimit`](crate::storage::SledLimit) counts them.
+pub fn new_counted_bytes(delta: &Delta, held: i64) -> u64 {
+    counted_bytes(new_records(delta, held).count() as u64, new_bytes(delta, held))
 }
 
 /// Approximate size of the records in a rewritten checkpoint, without those that compaction has yet
@@ -479,10 +477,11 @@ pub(crate) fn version(key: &[u8], mut value: Bytes) -> Result<Record, &'static s
     Ok((revision, tombstone, value))
 }
 
-/// Receives the key, revision and place of a version. `Break` ends the scan.
-pub type VisitPlace<'a> = dyn FnMut(&[u8], Revision, Place) -> ControlFlow<()> + 'a;
+/// Receives the key and revision of a version, and its place or its bytes. `Break` ends the scan.
+pub type VisitPlace<'a> = dyn FnMut(&[u8], Revision, Kv) -> ControlFlow<()> + 'a;
 
-/// Passes the key, revision and place of each version that can be read from disk to `visit`.
+/// Passes each version that is no tombstone to `visit`: with its place if it is in the version file, and else with its
+/// bytes.
 ///
 /// # Errors
 /// The store fails, or has an invalid record.
@@ -491,7 +490,9 @@ pub fn places(storage: &dyn Storage, visit: &mut VisitPlace<'_>) -> Result<(), R
     storage.scan_versions(&mut |key, value, place| match version(key, value)
         .map(|record| (record, place))
     {
-        Ok(((revision, false, kv), Some(place))) => visit(key_of(&kv), revision, place),
+        Ok(((revision, false, kv), place)) => {
+            visit(key_of(&kv), revision, place.map_or_else(|| Kv::Memory(kv.clone()), Kv::Disk))
+        }
         Ok(_) => ControlFlow::Continue(()),
         Err(reason) => {
             found = Err(RecoverError::Record { table: Table::Mvcc, reason: reason.to_owned() });
@@ -521,12 +522,27 @@ pub fn legible(dir: &Path) -> Legible {
     if !fs::read_dir(dir).is_ok_and(|mut names| names.next().is_some()) {
         return Legible::default();
     }
+    if let Ok(Some(tables)) = Tables::search(dir) {
+        let members =
+            decode_found(&tables, Table::Member).filter(|_| tables.is_complete(Table::Member));
+        // An earlier head would not say how far the log must reach.
+        let head = decode_found(&tables, Table::Head).next().filter(|_| tables.is_latest);
+        return Legible { head, members: members.collect() };
+    }
     let Ok(storage) = SledStorage::open(dir) else { return Legible::default() };
     let head = storage.get(Table::Head, HEAD).ok().flatten();
     Legible {
         head: head.and_then(|head| decode(Table::Head, head).ok()),
         members: decode_all(&storage, Table::Member).unwrap_or_default(),
     }
+}
+
+/// The valid records of a table of a damaged checkpoint.
+pub(crate) fn decode_found<M: Message + Default>(
+    tables: &Tables,
+    table: Table,
+) -> impl Iterator<Item = M> {
+    tables.rows(table).filter_map(|(_, value)| M::decode(value.clone()).ok())
 }
 
 /// Calls `visit` for all records of a table, until it fails.

@@ -317,7 +317,8 @@ fn after_a_rewrite_neighbours_share_blocks_and_a_walk_reads_each_block_once() {
     state.store_mut().compact(revision - 5).unwrap();
     let expected: Vec<Record> = state.store().records().collect();
     let dir = tempfile::TempDir::new().unwrap();
-    let mut storage = SledStorage::open(&dir.path().join("ckpt-1")).unwrap();
+    let mut storage =
+        SledStorage::create(&dir.path().join("ckpt-1"), crate::storage::Layout::File).unwrap();
     let (rest, mut records) = snapshot(&Arc::new(StateLock::new(state)), &Arc::default());
     while records.append_run(&mut storage, crate::values::RUN_BYTES, &mut |_, _| {}).unwrap() {}
     fill_with(&mut storage, &rest, &mut records).unwrap();

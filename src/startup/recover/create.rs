@@ -74,8 +74,11 @@ impl OnDisk<'_> {
                 self.data_dir.display()
             )));
         }
+        let limit = bootstrap.sled_limit.on_disk(Some(&self.member_dir));
+        let layout = limit.layout_for(snapshot.as_ref().map_or(0, Source::counted_bytes));
         if let Some(snapshot) = snapshot {
-            let (mut generations, mut storage) = DiskGenerations::begin_first(&self.member_dir)?;
+            let (mut generations, mut storage) =
+                DiskGenerations::begin_first(&self.member_dir, layout)?;
             copy(&snapshot, bootstrap.bump_revision, &state, &mut storage)?;
             begin_log(&mut log, &mut recovered, mark)?;
             generations.switch()?;
@@ -83,7 +86,8 @@ impl OnDisk<'_> {
             return Ok(Recovery { is_new: true, ..self.recover(bootstrap)? });
         }
         begin_log(&mut log, &mut recovered, mark)?;
-        let (mut generations, mut storage) = DiskGenerations::begin_first(&self.member_dir)?;
+        let (mut generations, mut storage) =
+            DiskGenerations::begin_first(&self.member_dir, layout)?;
         // A sync takes tens of milliseconds on macOS, and tests create many members.
         (storage.skips_next_sync, generations.skips_next_sync) = (!self.fsync, !self.fsync);
         records::fill(&mut storage, &state.take_delta())?;

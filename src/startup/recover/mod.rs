@@ -58,7 +58,7 @@ use super::error::{Lost, OpenError};
 use super::force;
 use super::import;
 use super::overwritten;
-use super::stage;
+use super::{rescue, stage};
 use crate::etcd_files::marker;
 use crate::log::{self, HardState, Identity, Log, LogError, LogStore, Mark, Recovered};
 use crate::pb::kvorumpb::MembersResponse;
@@ -67,7 +67,7 @@ use crate::runtime::file_watch;
 use crate::runtime::stop_file::StopFile;
 use crate::snapshot::records;
 use crate::state::StateMachine;
-use crate::storage::{DiskGenerations, Generations, Storage};
+use crate::storage::{DiskGenerations, Generations, SledLimit, Storage};
 use crate::version::Minor;
 
 pub(crate) use self::create::first_state;
@@ -103,6 +103,8 @@ pub struct Bootstrap {
     pub initial_snapshot: Option<PathBuf>,
     /// `--initial-snapshot-bump-revision`.
     pub bump_revision: u64,
+    /// How much a new checkpoint may have in sled.
+    pub sled_limit: SledLimit,
 }
 
 impl Bootstrap {
@@ -280,6 +282,9 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
             };
             let recovery = match opened {
                 Err(error) if error.is_of_current() && current::repair(&disk)? => {
+                    disk.recover(bootstrap)?
+                }
+                Err(error) if rescue::rewrite(&disk.member_dir, &error, bootstrap.sled_limit)? => {
                     disk.recover(bootstrap)?
                 }
                 opened => opened?,

@@ -60,7 +60,7 @@
 //! The log alone is enough to rebuild the state if it was never truncated, so that it has all
 //! entries since the cluster was created. Otherwise, the operator needs a saved snapshot, and the
 //! error says so. If only `CURRENT` is damaged and the checkpoint is intact, see
-//! [`super::current`].
+//! [`super::current`]. If sled's file has an intact copy of each record, see [`super::rescue`].
 
 use std::io;
 use std::path::PathBuf;
@@ -78,8 +78,8 @@ use crate::runtime::stop_file::StopFile;
 use crate::snapshot::records::{self, Legible};
 use crate::snapshot::transfer::{self, FillError};
 use crate::state::StateMachine;
-use crate::storage::DiskGenerations;
 use crate::storage::received_snapshot::ReceivedSnapshots;
+use crate::storage::{DiskGenerations, SledLimit, SledStorage, StorageError};
 
 /// A member with a damaged checkpoint and an intact log. Holds the lock on the member directory.
 #[derive(Debug)]
@@ -90,6 +90,7 @@ pub(crate) struct Damage {
     log: Recovered,
     peer_urls: Vec<String>,
     generations: DiskGenerations,
+    sled_limit: SledLimit,
     /// The error that `examine` got, if `CURRENT` names no checkpoint but one may be intact.
     /// [`Damage::rebuild`] returns it if the log is not enough either.
     unnamed: Option<OpenError>,
@@ -227,6 +228,7 @@ impl Damage {
             log,
             peer_urls,
             generations,
+            sled_limit: bootstrap.sled_limit,
             unnamed: is_unnamed.then_some(error),
         })
     }
@@ -282,7 +284,7 @@ impl Damage {
         let Pulled { mut received_snapshot, index, term } = pulled;
         let announced = Mark { index, term };
         let Identity { cluster_id, member_id } = self.log.identity;
-        let mut storage = self.generations.begin_beside().map_err(FillError::from)?;
+        let mut storage = self.begin(received_snapshot.counted_bytes()).map_err(FillError::from)?;
         let restored =
             transfer::fill(&mut received_snapshot, &mut storage, cluster_id, member_id, &|| false)?;
         drop((storage, received_snapshot));
@@ -326,10 +328,16 @@ impl Damage {
                 self.data_dir.display()
             )));
         };
-        let mut storage = self.generations.begin_beside()?;
+        let mut storage = self.begin(0)?;
         records::fill(&mut storage, &state.take_delta())?;
         drop(storage);
         self.put_in_place()
+    }
+
+    /// Creates the checkpoint for records that count so much.
+    fn begin(&self, counted_bytes: u64) -> Result<SledStorage, StorageError> {
+        let limit = self.sled_limit.on_disk(Some(&self.member_dir));
+        self.generations.begin_beside(limit.layout_for(counted_bytes))
     }
 
     fn put_in_place(&mut self) -> Result<(), OpenError> {

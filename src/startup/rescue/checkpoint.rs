@@ -14,12 +14,12 @@ use crate::pb::kvorumpb::CheckpointHead;
 use crate::pb::mvccpb::KeyValue;
 use crate::snapshot::records;
 use crate::state::{AuthRow, AuthStore, AuthTable, Restored, StateMachine};
-use crate::storage::{DiskGenerations, Found, Table, Tables, versions};
+use crate::storage::{DiskGenerations, Found, StorageError, Table, Tables};
 
 /// A checkpoint that may be damaged.
 pub(super) struct Checkpoint {
-    dir: PathBuf,
-    tables: Tables,
+    pub(super) dir: PathBuf,
+    pub(super) tables: Tables,
 }
 
 /// The checkpoints of a member, also those that a repair has set aside.
@@ -58,13 +58,13 @@ impl Checkpoint {
     }
 
     fn decoded<M: Message + Default>(&self, table: Table) -> impl Iterator<Item = M> {
-        self.tables.rows(table).filter_map(|(_, value)| M::decode(value.clone()).ok())
+        records::decode_found(&self.tables, table)
     }
 
     /// The highest revision of the head and the intact versions.
     fn last_revision(&self) -> Result<i64, RescueError> {
         let mut last = self.head().map_or(1, |head| head.revision);
-        versions(&self.dir, b"", b"", &mut |found| {
+        self.tables.versions(&self.dir, b"", &mut |found| {
             last = last.max(records::revision(&found.key).unwrap_or_default().main);
         })?;
         Ok(last)
@@ -100,7 +100,7 @@ impl Checkpoint {
         &self,
         head: CheckpointHead,
         lost_value: &Bytes,
-    ) -> Result<Candidate, RescueError> {
+    ) -> Result<Candidate, StorageError> {
         let mut candidate = Candidate::empty(lost_value);
         candidate.is_outdated = !self.tables.is_latest;
         candidate.may_be_ahead = head.installed && self.tables.is_latest;
@@ -111,7 +111,7 @@ impl Checkpoint {
         let (mut added, mut lost) = (0, Vec::new());
         let compacted = Revision { main: head.compact_revision, sub: 0 };
         let runs_end = if compacted.main > 0 { records::key(compacted) } else { Bytes::new() };
-        versions(&self.dir, &self.tables.last_version, &runs_end, &mut |found| {
+        self.tables.versions(&self.dir, &runs_end, &mut |found| {
             let Found { key, value, place, lacks_value, follows_gap } = found;
             is_lacking |= follows_gap;
             let Ok((revision, tombstone, mut kv)) = records::version(&key, value) else { return };

@@ -8,10 +8,13 @@
 //! 3. All versions in the checkpoint, also those that its damaged head does not count.
 //!
 //! An entry is applied only if its effect does not depend on data that is lost.
+//!
+//! If the first of these lacks nothing, a start needs no operator: see `rewrite`.
 
 mod checkpoint;
 mod missing;
 mod replay;
+mod rewrite;
 mod write;
 
 use std::fs::{self, File};
@@ -25,6 +28,7 @@ use rustix::io::Errno;
 use self::checkpoint::Checkpoint;
 pub use self::missing::Missing;
 use self::replay::Candidate;
+pub(super) use self::rewrite::rewrite;
 use crate::etcd_files::marker;
 use crate::log::{BOOTSTRAP, LogError, salvage};
 use crate::os::files;
@@ -118,10 +122,8 @@ pub fn rescue(path: &Path, wal_dir: Option<&Path>, file: &Path) -> Result<Rescue
     files::entries(&member_dir).map_err(failed("read", &member_dir))?;
     let _lock = lock(&member_dir)?;
     let log_dir = wal_dir.map_or_else(|| member_dir.join("wal"), Path::to_owned);
-    let mut lost_value = [0; 32];
-    getrandom::fill(&mut lost_value)
-        .map_err(|error| failed("get random numbers for", file)(error.into()))?;
-    let candidate = choose(&member_dir, &log_dir, &Bytes::copy_from_slice(&lost_value))?;
+    let lost_value = replay::lost_value().map_err(failed("get random numbers for", file))?;
+    let candidate = choose(&member_dir, &log_dir, &lost_value)?;
     write::write(candidate.ok_or_else(|| RescueError::NoData(path.to_owned()))?, file)
 }
 

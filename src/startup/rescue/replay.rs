@@ -1,6 +1,7 @@
 //! Applies the intact entries of a raft log to a rescued state, as far as their effects are certain.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -148,6 +149,13 @@ impl Candidate {
                 matches!(request, request_op::Request::RequestTxn(nested) if self.compares_lost(nested))
             })
     }
+}
+
+/// A new [`Candidate::lost_value`].
+pub(super) fn lost_value() -> io::Result<Bytes> {
+    let mut value = [0; 32];
+    getrandom::fill(&mut value)?;
+    Ok(Bytes::copy_from_slice(&value))
 }
 
 /// The key of an encoded `KeyValue` whose value is lost.

@@ -13,7 +13,7 @@ use crate::mvcc::Revision;
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::snapshot::records;
 use crate::state::{AuthRow, Delta, Dirty};
-use crate::storage::{DiskGenerations, Generations as _, Storage, StorageError};
+use crate::storage::{DiskGenerations, Generations as _, SledLimit, Storage, StorageError};
 use crate::version::ETCD_STORAGE_VERSION;
 
 /// Where the raft logs of restored members begin.
@@ -64,7 +64,7 @@ impl NewMember {
         storage: &mut dyn Storage,
         progress: &mut dyn FnMut(u64),
     ) -> Result<(), StageError> {
-        let Source { file, database, contents } = source;
+        let Source { file, database, contents, .. } = source;
         let (mut run, mut run_bytes, mut count) = (Vec::new(), 0, 0);
         let read = decode::read(database, |revision, tombstone, kv| {
             run.push((records::key(revision), records::value(tombstone, kv)));
@@ -162,7 +162,9 @@ impl StagingDirectory {
         fsync: bool,
         progress: &mut dyn FnMut(u64),
     ) -> Result<(), StageError> {
-        let (mut generations, mut storage) = DiskGenerations::begin_first(&self.dir)?;
+        let layout =
+            SledLimit::default().on_disk(Some(&self.dir)).layout_for(source.counted_bytes());
+        let (mut generations, mut storage) = DiskGenerations::begin_first(&self.dir, layout)?;
         member.copy(source, &mut storage, progress)?;
         self.begin_log(member, log_dir, fsync)?;
         drop(storage);

@@ -7,9 +7,10 @@ use super::StageError;
 use crate::etcd_files::bolt::read::Database;
 use crate::etcd_files::decode::{self, Contents, DecodeError, major_minor};
 use crate::etcd_files::file::{FileError, SnapshotFile};
-use crate::mvcc::Revision;
+use crate::mvcc::{Revision, record_bytes};
 use crate::pb::etcdserverpb::AlarmType;
 use crate::state::{AuthTable, auth::rows};
+use crate::storage::counted_bytes;
 use crate::version::ETCD_STORAGE_VERSION;
 
 /// A database that was read completely and has no errors.
@@ -18,6 +19,8 @@ pub struct Source {
     pub(super) database: Database,
     /// The content of the database, without the keys.
     pub contents: Contents,
+    /// The size of the versions.
+    versions_bytes: u64,
 }
 
 impl Source {
@@ -40,7 +43,7 @@ impl Source {
             Some(Err(panic)) => std::panic::resume_unwind(panic),
             None => {}
         }
-        let (database, mut contents) = checked?;
+        let (database, mut contents, versions_bytes) = checked?;
         // Drop CORRUPT alarms: they say that members differ, but members restored from one file are
         // equal.
         contents.alarms.retain(|alarm| alarm.alarm != AlarmType::Corrupt as i32);
@@ -49,7 +52,15 @@ impl Source {
         {
             return Err(StageError::Newer { path: path.to_owned(), found: found.clone() });
         }
-        Ok(Source { file, database, contents })
+        Ok(Source { file, database, contents, versions_bytes })
+    }
+
+    /// What its records count for a [`SledLimit`](crate::storage::SledLimit).
+    pub(in crate::startup) fn counted_bytes(&self) -> u64 {
+        counted_bytes(
+            self.contents.records + self.contents.leases.len() as u64,
+            self.versions_bytes,
+        )
     }
 
     /// Disables authentication. Users and roles remain.
@@ -62,12 +73,16 @@ impl Source {
     }
 }
 
-/// Reads the database of a file and checks all its content.
-fn check(file: &SnapshotFile) -> Result<(Database, Contents), FileError> {
+/// Reads the database of a file and checks all its content. Also returns the size of its versions.
+fn check(file: &SnapshotFile) -> Result<(Database, Contents, u64), FileError> {
     let database = file.database()?;
-    let contents = decode::read(&database, |_, _, _| Ok::<_, DecodeError>(()))
-        .map_err(|error| file.content_error(error))?;
-    Ok((database, contents))
+    let mut versions_bytes = 0;
+    let contents = decode::read(&database, |_, _, kv| {
+        versions_bytes += record_bytes(kv.len());
+        Ok::<_, DecodeError>(())
+    });
+    let contents = contents.map_err(|error| file.content_error(error))?;
+    Ok((database, contents, versions_bytes))
 }
 
 /// The highest revision that a restore may produce. It leaves more revisions than a cluster can

@@ -38,7 +38,7 @@ use crate::pb::etcdserverpb::{
     LeaseRevokeResponse, alarm_request::AlarmAction,
 };
 use crate::pb::kvorumpb::{AuthChange, Command, Identity, MemberRecord, command::Request};
-use crate::values::Place;
+use crate::values::{Kv, Place};
 
 #[cfg(test)]
 thread_local! {
@@ -362,9 +362,9 @@ impl StateMachine {
         });
     }
 
-    /// Sets the new place of a version, if it is on disk. If it is in memory, returns its bytes.
-    pub fn relocate(&mut self, key: &[u8], revision: Revision, place: &Place) -> Option<Bytes> {
-        self.change(|state| state.store.relocate(key, revision, place))
+    /// Gives a version that is on disk its new place, or its bytes. If it is in memory, returns its bytes.
+    pub fn relocate(&mut self, key: &[u8], revision: Revision, to: &Kv) -> Option<Bytes> {
+        self.change(|state| state.store.relocate(key, revision, to))
     }
 
     fn compact(&mut self, revision: i64, effects: &mut Effects) -> Outcome {

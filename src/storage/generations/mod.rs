@@ -38,7 +38,7 @@ use std::path::{Path, PathBuf};
 
 use self::current::{BadCurrent, FORMAT, number_in};
 use super::failpoint::{self, Operation};
-use super::{MemoryStorage, SledStorage, Storage, StorageError};
+use super::{Layout, MemoryStorage, SledStorage, Storage, StorageError};
 use crate::os::file_lock::FileLock;
 use crate::os::files;
 
@@ -62,7 +62,7 @@ pub trait Generations: Send {
     ///
     /// # Errors
     /// As for opening a storage.
-    fn begin(&mut self) -> Result<Box<dyn Storage>, StorageError>;
+    fn begin(&mut self, layout: Layout) -> Result<Box<dyn Storage>, StorageError>;
 
     /// Opens the current checkpoint again after it was dropped. If it was dropped after a failure,
     /// its state is the same as after a crash: all synced data, and possibly more.
@@ -131,16 +131,20 @@ impl DiskGenerations {
     ///
     /// # Errors
     /// See [`StorageError`].
-    pub fn begin_first(member_dir: &Path) -> Result<(DiskGenerations, SledStorage), StorageError> {
+    pub fn begin_first(
+        member_dir: &Path,
+        layout: Layout,
+    ) -> Result<(DiskGenerations, SledStorage), StorageError> {
         let mut generations = DiskGenerations::locked(member_dir)?;
-        let storage = generations.begin_next()?;
+        generations.discard();
+        let storage = generations.begin_next(layout)?;
         Ok((generations, storage))
     }
 
-    fn begin_next(&mut self) -> Result<SledStorage, StorageError> {
-        self.discard();
+    /// Like [`Generations::begin`], but removes nothing.
+    pub(crate) fn begin_next(&mut self, layout: Layout) -> Result<SledStorage, StorageError> {
         self.next = self.number.max(self.highest()?).saturating_add(1);
-        SledStorage::open(&self.dir(self.next))
+        SledStorage::create(&self.dir(self.next), layout)
     }
 
     /// The highest number of any checkpoint; 0 if there is none.
@@ -174,6 +178,16 @@ impl DiskGenerations {
     /// # Errors
     /// See [`StorageError`].
     pub fn open(member_dir: &Path) -> Result<(DiskGenerations, SledStorage), StorageError> {
+        let (mut generations, dir) = DiskGenerations::of_current(member_dir)?;
+        let mut storage = SledStorage::open(&dir)?;
+        generations.probed = storage.probe()?;
+        Ok((generations, storage))
+    }
+
+    /// Locks the member, and returns the directory of its current checkpoint. Changes nothing else.
+    pub(crate) fn of_current(
+        member_dir: &Path,
+    ) -> Result<(DiskGenerations, PathBuf), StorageError> {
         let mut generations = DiskGenerations::locked(member_dir)?;
         let current = member_dir.join(CURRENT);
         let mut text = Vec::new();
@@ -191,9 +205,7 @@ impl DiskGenerations {
             let detail = format!("{CURRENT} names this checkpoint, but it is missing");
             return Err(StorageError::Damaged { dir, detail });
         }
-        let mut storage = SledStorage::open(&dir)?;
-        generations.probed = storage.probe()?;
-        Ok((generations, storage))
+        Ok((generations, dir))
     }
 
     /// Durably writes this version's format into `CURRENT`, unless it is there. Earlier versions refuse
@@ -270,10 +282,10 @@ impl DiskGenerations {
     ///
     /// # Errors
     /// See [`StorageError`].
-    pub fn begin_beside(&self) -> Result<SledStorage, StorageError> {
+    pub fn begin_beside(&self, layout: Layout) -> Result<SledStorage, StorageError> {
         let healing = self.member_dir.join(HEALING);
         remove(&healing).map_err(|error| self.io("remove an incomplete repair", error))?;
-        SledStorage::open(&healing)
+        SledStorage::create(&healing, layout)
     }
 
     /// Durably makes the checkpoint from [`DiskGenerations::begin_beside`] the current one. It must
@@ -346,8 +358,9 @@ fn checkpoints(member_dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 impl Generations for DiskGenerations {
-    fn begin(&mut self) -> Result<Box<dyn Storage>, StorageError> {
-        Ok(Box::new(self.begin_next()?))
+    fn begin(&mut self, layout: Layout) -> Result<Box<dyn Storage>, StorageError> {
+        self.discard();
+        Ok(Box::new(self.begin_next(layout)?))
     }
 
     fn switch(&mut self) -> Result<(), StorageError> {
@@ -355,7 +368,7 @@ impl Generations for DiskGenerations {
     }
 
     fn reopen(&mut self) -> Result<Box<dyn Storage>, StorageError> {
-        let storage = SledStorage::open(&self.dir(self.number))?;
+        let storage = SledStorage::reopen(&self.dir(self.number))?;
         storage.check_probe(std::mem::take(&mut self.probed));
         Ok(Box::new(storage))
     }
@@ -389,7 +402,7 @@ impl Generations for DiskGenerations {
 pub struct MemoryGenerations;
 
 impl Generations for MemoryGenerations {
-    fn begin(&mut self) -> Result<Box<dyn Storage>, StorageError> {
+    fn begin(&mut self, _: Layout) -> Result<Box<dyn Storage>, StorageError> {
         Ok(Box::new(MemoryStorage::new()))
     }
 
@@ -425,13 +438,14 @@ mod tests {
     fn a_checkpoint_counts_from_the_switch_on() {
         let dir = tempfile::tempdir().expect("a directory");
         {
-            let (_, mut storage) = DiskGenerations::begin_first(dir.path()).expect("begin");
+            let (_, mut storage) =
+                DiskGenerations::begin_first(dir.path(), Layout::Sled).expect("begin");
             put(&mut storage, "never counted");
         }
         assert!(DiskGenerations::is_new(dir.path()).expect("looks"));
         {
             let (mut generations, mut storage) =
-                DiskGenerations::begin_first(dir.path()).expect("begin");
+                DiskGenerations::begin_first(dir.path(), Layout::Sled).expect("begin");
             assert!(storage.get(Table::Head, b"k").expect("get").is_none());
             put(&mut storage, "first");
             generations.switch().expect("switch");
@@ -440,7 +454,7 @@ mod tests {
         {
             let (mut generations, storage) = DiskGenerations::open(dir.path()).expect("open");
             assert_eq!(value(&storage), b"first");
-            put(generations.begin().expect("begin").as_mut(), "left behind");
+            put(generations.begin(Layout::Sled).expect("begin").as_mut(), "left behind");
         }
         {
             let (mut generations, storage) = DiskGenerations::open(dir.path()).expect("open");
@@ -448,7 +462,7 @@ mod tests {
             assert_eq!(checkpoints(dir.path()), 2, "whether it fits the log is not known yet");
             generations.discard();
             assert_eq!(checkpoints(dir.path()), 1);
-            let mut next = generations.begin().expect("begin");
+            let mut next = generations.begin(Layout::Sled).expect("begin");
             put(next.as_mut(), "second");
             generations.switch().expect("switch");
             drop((storage, next));
@@ -468,9 +482,10 @@ mod tests {
     #[test]
     fn what_one_server_fills_is_no_leftover_to_another() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (mut generations, storage) = DiskGenerations::begin_first(dir.path()).expect("open");
+        let (mut generations, storage) =
+            DiskGenerations::begin_first(dir.path(), Layout::Sled).expect("open");
         generations.switch().expect("switch");
-        let next = generations.begin().expect("begin");
+        let next = generations.begin(Layout::Sled).expect("begin");
         let error = DiskGenerations::open(dir.path()).expect_err("it is in use");
         assert!(matches!(error, StorageError::Locked { .. }), "{error}");
         assert!(dir.path().join("ckpt-2").is_dir(), "what is being filled is still there");
@@ -486,10 +501,10 @@ mod tests {
             fs::write(dir.path().join(CURRENT), "what is this?").expect("written");
             // An attempt that does not complete.
             let generations = DiskGenerations::of_damaged(dir.path()).expect("locked");
-            put(&mut generations.begin_beside().expect("begun"), "given up");
+            put(&mut generations.begin_beside(Layout::Sled).expect("begun"), "given up");
             drop(generations);
             let mut generations = DiskGenerations::of_damaged(dir.path()).expect("locked");
-            let mut storage = generations.begin_beside().expect("begun");
+            let mut storage = generations.begin_beside(Layout::Sled).expect("begun");
             assert!(storage.get(Table::Head, b"k").expect("get").is_none());
             put(&mut storage, "repaired");
             drop(storage);

@@ -26,14 +26,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::envelope::Envelope;
+use super::segments::SEGMENT_BYTES;
 use crate::os::{file_lock, files};
-use crate::storage::StorageError;
 use crate::storage::failpoint::{self, Operation};
-use crate::storage::record::{Head, OWN_TABLE, Pieces, decode_head, piece_key, unseal};
+use crate::storage::record::{Head, OWN_TABLE, decode_head, piece_key, unseal};
+use crate::storage::{Layout, StorageError};
 
-/// sled writes its file in segments of this size, in bytes. The largest page that stays in the file
-/// is a quarter of it; see `PIECE_BYTES`. It cannot be changed for an existing checkpoint.
-const SEGMENT_BYTES: usize = 4 << 20;
 /// The size of sled's cache in bytes. A larger or smaller cache makes little difference.
 const CACHE_BYTES: u64 = 16 << 20;
 /// How often sled's thread reclaims space, in milliseconds.
@@ -49,6 +48,8 @@ const FLUSH_POLL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct Database {
     pub(super) dir: PathBuf,
+    /// The ID in the envelopes of its records, if they have envelopes.
+    pub(super) id: Option<u64>,
     /// `None` only while this is being dropped.
     db: Option<sled::Db>,
     failed: AtomicBool,
@@ -78,7 +79,10 @@ impl Database {
                 Ok(Ok((db, is_empty))) => {
                     let (failed, panicked) = (AtomicBool::new(false), AtomicBool::new(false));
                     let dir = dir.to_path_buf();
-                    return Ok((Database { dir, db: Some(db), failed, panicked }, is_empty));
+                    return Ok((
+                        Database { dir, id: None, db: Some(db), failed, panicked },
+                        is_empty,
+                    ));
                 }
                 Ok(Err(error)) if is_locked(&error) => {
                     if begun.elapsed() >= file_lock::PATIENCE {
@@ -142,6 +146,15 @@ impl Database {
         })
     }
 
+    /// The position in sled's log up to which [`Database::flush`] has written, or a later one.
+    pub(super) fn flushed_position(&self) -> Result<i64, StorageError> {
+        Ok(self.usable()?.context.pagecache.log.stable_offset())
+    }
+
+    pub(super) fn layout(&self) -> Layout {
+        if self.id.is_some() { Layout::Sled } else { Layout::File }
+    }
+
     /// The database, unless an earlier call failed.
     pub(super) fn usable(&self) -> Result<&sled::Db, StorageError> {
         let db = self.db.as_ref().filter(|_| !self.failed.load(Ordering::Relaxed));
@@ -170,40 +183,58 @@ impl Database {
     /// The value of the record under this key.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let stored = self.call("read", |db| db.get(key))?;
-        stored.map(|stored| self.value_of(key, &stored)).transpose()
+        let found = stored.map(|stored| self.value_of(key, &stored)).transpose()?;
+        Ok(found.flatten().map(|(value, _)| value))
     }
 
-    /// `None` if there is no record under this key; `Some(Some(_))` if its value is stored in
-    /// pieces.
-    pub(super) fn pieces_at(&self, key: &[u8]) -> Result<Option<Option<Pieces>>, StorageError> {
-        let Some(stored) = self.call("read", |db| db.get(key))? else { return Ok(None) };
-        match decode_head(key, &stored) {
-            Some(Head::Whole(_)) => Ok(Some(None)),
-            Some(Head::InPieces(pieces)) => Ok(Some(Some(pieces))),
-            None => Err(self.damaged(describe(key))),
-        }
+    /// Decodes what sled has stored under a key. Also returns the checksum of the envelope, or 0 without one.
+    /// Returns `None` if the record was deleted.
+    pub(super) fn head_of<'a>(
+        &self,
+        key: &[u8],
+        stored: &'a [u8],
+    ) -> Result<Option<(Head<'a>, u32)>, StorageError> {
+        let damaged = || self.damaged(describe(key));
+        let (body, checksum) = match self.id {
+            None => (stored, 0),
+            Some(_) => match Envelope::decode(stored).filter(|envelope| envelope.key == key) {
+                Some(envelope) if envelope.is_deleted() => return Ok(None),
+                Some(envelope) => (envelope.body, envelope.checksum),
+                None => return Err(damaged()),
+            },
+        };
+        Ok(Some((decode_head(key, body).ok_or_else(damaged)?, checksum)))
     }
 
-    /// The value of the record with this key and stored data.
-    pub(super) fn value_of(&self, key: &[u8], stored: &[u8]) -> Result<Bytes, StorageError> {
-        let pieces = match decode_head(key, stored) {
-            Some(Head::Whole(value)) => return Ok(Bytes::copy_from_slice(value)),
-            Some(Head::InPieces(pieces)) => pieces,
-            None => return Err(self.damaged(describe(key))),
+    /// Like [`Database::head_of`], with the whole value.
+    pub(super) fn value_of(
+        &self,
+        key: &[u8],
+        stored: &[u8],
+    ) -> Result<Option<(Bytes, u32)>, StorageError> {
+        let Some((head, checksum)) = self.head_of(key, stored)? else { return Ok(None) };
+        let pieces = match head {
+            Head::Whole(value) => return Ok(Some((Bytes::copy_from_slice(value), checksum))),
+            Head::InPieces(pieces) => pieces,
         };
         let mut value = Vec::new();
         for number in 0..pieces.count() {
             let piece_key = piece_key(key, number);
             let stored = self.call("read", |db| db.get(&piece_key))?;
-            match stored.as_ref().and_then(|stored| unseal(&piece_key, stored)) {
+            let body = stored.as_deref().and_then(|stored| match self.id {
+                Some(_) => Some(Envelope::decode(stored)?.body),
+                None => Some(stored),
+            });
+            match body.and_then(|body| unseal(&piece_key, body)) {
                 Some(piece) => value.extend_from_slice(piece),
                 None => return Err(self.damaged(format!("{}, piece {number}", describe(key)))),
             }
         }
-        if value.len() as u64 != pieces.len || crc32c::crc32c(&value) != pieces.checksum {
+        if !pieces.describes(&value) {
             return Err(self.damaged(describe(key)));
         }
-        Ok(value.into())
+        // The value of a version stays in memory, without unused capacity.
+        Ok(Some((value.into_boxed_slice().into(), checksum)))
     }
 }
 

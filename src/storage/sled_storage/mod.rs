@@ -13,18 +13,20 @@
 //!   values are stored in pieces, and each sync checks that no such file exists.
 //! - Only sled's own thread reclaims free space, therefore `flush_every_ms` is set. The file never
 //!   shrinks, but free space in it is reused.
-//! - sled uses much more space than its records. The records of [`Table::Mvcc`] are therefore
-//!   stored in a plain file, and sled stores only its length, record count and last key
-//!   ([`super::version_file`]).
+//! - sled overwrites the data that follows damage when it opens its file. If it has the versions, the file is
+//!   therefore checked first ([`segments`]), and each record can be found without sled ([`envelope`]).
 //!
-//! Opening a new directory takes a few milliseconds. Opening one with a million records of 300
-//! bytes takes a third of a second. sled uses about as much memory as disk space, whatever its
-//! cache size is.
+//! A checkpoint has its versions in sled or in the version file: see [`super::layout`]. For the version file, sled
+//! stores its length, record count and last key. After an overflow, its versions follow those in sled.
 
+mod changes;
 mod database;
+mod envelope;
+mod progress;
 pub(super) mod salvage;
+mod search;
+mod segments;
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Bound::{Excluded, Included};
@@ -35,29 +37,32 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustix::io::Errno;
 
+use self::changes::{Changes, VERSION_FILE_KEYS};
 use self::database::Database;
+use self::envelope::Envelope;
+use self::progress::{PROGRESS_KEY, Progress, Total};
 use super::failpoint::{self, Operation};
-use super::record::{
-    Head, OWN_TABLE, PIECE_BYTES, Pieces, decode_head, encode_head, piece_key, pieces_of, seal,
-    stored_key,
-};
-use super::sync_count::SyncCount;
+use super::record::{Head, OWN_TABLE, decode_head, stored_key};
+use super::sync_count::{LogEnd, SyncCount, Synced};
 use super::version_file::{self, ExtendError, VersionFile};
-use super::{Batch, Order, Placed, Storage, StorageError, Table, Visit, VisitVersion};
+use super::{
+    BATCH_MAX_BYTES, BATCH_MAX_CHANGES, Batch, Layout, Order, Placed, Storage, StorageError, Table,
+    Usage, Visit, VisitVersion, counted_bytes, in_order,
+};
 use crate::invariant::invariant;
 use crate::os::{files, large_file};
 use crate::values::{KvFile, ReadError};
 
-/// The format described in [`super::record`]. Format 3 is the same, but its version file has no runs.
-const FORMAT: u32 = 4;
+/// The format of [`Layout::Sled`]: that of [`FORMAT_FILE`] with envelopes.
+const FORMAT_SLED: u32 = 5;
+/// The format of [`Layout::File`], described in [`super::record`]. Format 3 is the same, but its version file has no
+/// runs.
+const FORMAT_FILE: u32 = 4;
 /// The same format, but the version file has no runs, no compression and no index. A checkpoint keeps its
 /// format until it is rewritten. No release used format 1.
 const FORMAT_PLAIN: u32 = 2;
 const FORMAT_KEY: &[u8] = b"format";
 const FORMAT_MAGIC: &[u8] = b"kvorum checkpoint ";
-const PROGRESS_KEY: &[u8] = b"progress";
-const VERSION_FILE_KEY: &[u8] = b"frozen";
-const INDEX_KEY: &[u8] = b"index";
 /// The file with the number of synced writes.
 const SYNC_COUNT_FILE: &str = "synced";
 
@@ -68,6 +73,8 @@ pub struct SledStorage {
     format: u32,
     /// sled's file, for syncing.
     file: File,
+    /// Its length at the last [`Storage::verify_some`].
+    file_bytes: u64,
     /// Whether a sync failed. The kernel reports lost pages only once.
     sync_failed: bool,
     /// Whether the directory and its entry in the parent directory have been synced.
@@ -75,44 +82,16 @@ pub struct SledStorage {
     progress: Progress,
     /// The number of synced writes.
     sync_count: SyncCount,
+    /// The versions that the next batch adds to sled.
+    appended: Vec<(Bytes, Vec<u8>)>,
+    /// Whether new versions go to the version file.
+    uses_file: bool,
     /// The version file, if it exists.
     version_file: Option<VersionFile>,
     /// Whether the version file has records that are not yet registered in sled.
     version_file_grew: bool,
     /// Whether the next sync only passes the data to the operating system.
     pub(crate) skips_next_sync: bool,
-}
-
-/// Stored with every batch: describes the state after the batch.
-#[derive(Debug, Default)]
-struct Progress {
-    /// Number of batches written so far.
-    writes: u64,
-    /// Number of records in each table.
-    counts: BTreeMap<u8, u64>,
-}
-
-impl Progress {
-    fn encode(&self) -> Vec<u8> {
-        let mut encoded = self.writes.to_le_bytes().to_vec();
-        for (table, count) in &self.counts {
-            encoded.push(*table);
-            encoded.extend_from_slice(&count.to_le_bytes());
-        }
-        encoded
-    }
-
-    fn decode(encoded: &[u8]) -> Option<Progress> {
-        let (writes, counts) = encoded.split_first_chunk::<8>()?;
-        let counts = counts.chunks(9).map(|entry| {
-            let (table, count) = entry.split_first()?;
-            Some((*table, u64::from_le_bytes(count.try_into().ok()?)))
-        });
-        Some(Progress {
-            writes: u64::from_le_bytes(*writes),
-            counts: counts.collect::<Option<_>>()?,
-        })
-    }
 }
 
 impl SledStorage {
@@ -122,6 +101,24 @@ impl SledStorage {
     /// # Errors
     /// See [`StorageError`]. Each error says what to do.
     pub fn open(dir: &Path) -> Result<SledStorage, StorageError> {
+        check_file(dir)?;
+        SledStorage::reopen(dir)
+    }
+
+    /// Like [`SledStorage::open`], for a checkpoint that this process has checked or written.
+    pub(super) fn reopen(dir: &Path) -> Result<SledStorage, StorageError> {
+        SledStorage::open_or_create(dir, Layout::Sled)
+    }
+
+    /// Creates a checkpoint in `dir`, which must not have one.
+    ///
+    /// # Errors
+    /// See [`StorageError`].
+    pub fn create(dir: &Path, layout: Layout) -> Result<SledStorage, StorageError> {
+        SledStorage::open_or_create(dir, layout)
+    }
+
+    fn open_or_create(dir: &Path, layout: Layout) -> Result<SledStorage, StorageError> {
         files::create_directory(dir)
             .map_err(|error| StorageError::io(dir, "create the directory", error))?;
         let (db, is_empty) = Database::open(dir)?;
@@ -142,27 +139,33 @@ impl SledStorage {
                 return Err(StorageError::Foreign { dir: dir.to_path_buf(), detail });
             }
         };
+        let file_bytes =
+            file.metadata().map_err(|error| db.io("measure sled's file", error))?.len();
         let mut storage = SledStorage {
             db,
-            format: FORMAT,
+            file_bytes,
+            format: FORMAT_FILE,
             file,
             sync_failed: false,
             // 0 means that no sync has ever succeeded, so the names may not be durable.
             names_synced: sync_count.number() > 0,
             progress: Progress::default(),
             sync_count,
+            appended: Vec::new(),
+            uses_file: layout == Layout::File,
             version_file: None,
             version_file_grew: false,
             skips_next_sync: false,
         };
         if is_empty && storage.sync_count.number() == 0 {
-            storage.begin()?;
+            storage.begin(layout)?;
             return Ok(storage);
         }
         if !is_empty {
             storage.format = storage.read_format()?;
-            storage.progress = storage.read_progress()?;
+            (storage.db.id, storage.progress) = storage.read_progress()?;
             storage.version_file = storage.open_version_file()?;
+            storage.uses_file = storage.db.id.is_none() || storage.version_file.is_some();
         }
         let (writes, synced) = (storage.progress.writes, storage.sync_count.number());
         if writes < synced {
@@ -198,14 +201,17 @@ impl SledStorage {
 
     /// Writes the format record to an empty checkpoint. It becomes durable with the first sync,
     /// because a checkpoint without any synced data can be discarded.
-    fn begin(&mut self) -> Result<(), StorageError> {
-        let key = stored_key(OWN_TABLE, FORMAT_KEY);
-        let mut format = FORMAT_MAGIC.to_vec();
-        format.extend_from_slice(&FORMAT.to_le_bytes());
-        let mut batch = sled::Batch::default();
-        batch.insert(key.clone(), encode_head(&key, &Head::Whole(&format)));
+    fn begin(&mut self, layout: Layout) -> Result<(), StorageError> {
+        if layout == Layout::Sled {
+            let id =
+                getrandom::u64().map_err(|error| self.db.io("get random numbers", error.into()))?;
+            (self.format, self.db.id) = (FORMAT_SLED, Some(id));
+        }
+        let mut changes = Changes::after(&self.db, &self.progress);
+        let format = [FORMAT_MAGIC, &self.format.to_le_bytes()].concat();
+        changes.put_format(&stored_key(OWN_TABLE, FORMAT_KEY), &format);
         self.names_synced = false;
-        self.apply(batch, BTreeMap::new())
+        self.apply(changes.finish())
     }
 
     /// For a new checkpoint, makes the directory entries of its files durable.
@@ -233,11 +239,11 @@ impl SledStorage {
         };
         let version = format.strip_prefix(FORMAT_MAGIC).and_then(|rest| rest.try_into().ok());
         let found = u32::from_le_bytes(version.ok_or_else(|| foreign("an unknown format"))?);
-        if found > FORMAT {
+        if found > FORMAT_SLED {
             return Err(StorageError::NewerFormat {
                 dir: self.db.dir.clone(),
                 found,
-                known: FORMAT,
+                known: FORMAT_SLED,
             });
         }
         if found < FORMAT_PLAIN {
@@ -246,21 +252,35 @@ impl SledStorage {
         Ok(found)
     }
 
-    fn read_progress(&self) -> Result<Progress, StorageError> {
+    /// Also returns the ID in the envelopes, if the format has them.
+    fn read_progress(&self) -> Result<(Option<u64>, Progress), StorageError> {
         let key = stored_key(OWN_TABLE, PROGRESS_KEY);
         let stored = self.db.call("read", |db| db.get(&key))?;
-        let progress = stored.as_ref().and_then(|stored| match decode_head(&key, stored)? {
-            Head::Whole(progress) => Progress::decode(progress),
-            Head::InPieces(_) => None,
-        });
-        progress.ok_or_else(|| self.db.damaged("invalid progress record".into()))
+        let decode = |stored: &[u8]| {
+            let (id, layout, body) = match self.format {
+                FORMAT_SLED => {
+                    Envelope::decode(stored).map(|it| (Some(it.stamp.id), Layout::Sled, it.body))?
+                }
+                _ => (None, Layout::File, stored),
+            };
+            let Head::Whole(progress) = decode_head(&key, body)? else { return None };
+            Some((id, Progress::decode_for(layout, progress)?))
+        };
+        stored
+            .as_deref()
+            .and_then(decode)
+            .ok_or_else(|| self.db.damaged("invalid progress record".into()))
     }
 
     fn open_version_file(&self) -> Result<Option<VersionFile>, StorageError> {
-        let encoded = self.db.get(&stored_key(OWN_TABLE, VERSION_FILE_KEY))?;
-        let of_index = self.db.get(&stored_key(OWN_TABLE, INDEX_KEY))?;
-        let opened = encoded
-            .map(|of_data| VersionFile::open(self.db.dir.as_path(), &of_data, of_index.as_deref()));
+        let mut encoded = self.progress.version_file.clone();
+        if self.db.layout() == Layout::File {
+            for key in VERSION_FILE_KEYS {
+                encoded.extend(self.db.get(&stored_key(OWN_TABLE, key))?.map(Vec::from));
+            }
+        }
+        let (dir, of_index) = (self.db.dir.as_path(), encoded.get(1).map(Vec::as_slice));
+        let opened = encoded.first().map(|of_data| VersionFile::open(dir, of_data, of_index));
         opened.transpose().map_err(|error| self.unreadable(error))
     }
 
@@ -278,27 +298,10 @@ impl SledStorage {
         }
     }
 
-    /// Applies changes. `counts` is the number of records in each table afterwards.
-    fn apply(
-        &mut self,
-        mut changes: sled::Batch,
-        counts: BTreeMap<u8, u64>,
-    ) -> Result<(), StorageError> {
-        let progress = Progress { writes: self.progress.writes.saturating_add(1), counts };
-        let mut insert_own = |key: &[u8], value: &[u8]| {
-            let key = stored_key(OWN_TABLE, key);
-            let sealed = encode_head(&key, &Head::Whole(value));
-            changes.insert(key, sealed);
-        };
-        insert_own(PROGRESS_KEY, &progress.encode());
-        if let Some(version_file) = self.version_file.as_ref().filter(|_| self.version_file_grew) {
-            let [of_data, of_index] = version_file.encode();
-            insert_own(VERSION_FILE_KEY, &of_data);
-            insert_own(INDEX_KEY, &of_index);
-        }
+    fn apply(&mut self, (batch, progress): (sled::Batch, Progress)) -> Result<(), StorageError> {
         self.db.call("write", |db| {
             failpoint::reach(Operation::Write)?;
-            db.apply_batch(changes)
+            db.apply_batch(batch)
         })?;
         self.progress = progress;
         self.version_file_grew = false;
@@ -312,7 +315,7 @@ impl SledStorage {
         from: &[u8],
         to: &[u8],
         visit: &mut Visit<'_>,
-    ) -> Result<(), StorageError> {
+    ) -> Result<ControlFlow<()>, StorageError> {
         let start = stored_key(table as u8, from);
         let end = match to {
             b"" => vec![(table as u8).saturating_add(1)],
@@ -320,20 +323,64 @@ impl SledStorage {
         };
         let mut records =
             self.db.call("read", |db| Ok(db.range((Included(start), Excluded(end)))))?;
-        let mut seen = 0_u64;
+        let mut seen = Total::default();
         while let Some((key, stored)) = self.db.call("read", |_| records.next().transpose())? {
-            let value = self.db.value_of(&key, &stored)?;
-            seen = seen.saturating_add(1);
-            if visit(key.get(1..).unwrap_or_default(), value) == ControlFlow::Break(()) {
-                return Ok(());
+            let Some((value, checksum)) = self.db.value_of(&key, &stored)? else { continue };
+            seen.add(checksum);
+            if visit(key.get(1..).unwrap_or_default(), value).is_break() {
+                return Ok(ControlFlow::Break(()));
             }
         }
-        let written = self.progress.counts.get(&(table as u8)).copied().unwrap_or(0);
-        if from.is_empty() && to.is_empty() && seen != written {
-            let detail = format!("table {table:?} has {seen} records instead of {written}");
-            return Err(self.db.damaged(detail));
+        let written = self.progress.total(table);
+        if !from.is_empty() || !to.is_empty() || seen == written {
+            return Ok(ControlFlow::Continue(()));
+        }
+        Err(self.db.damaged(if seen.count == written.count {
+            format!("table {table:?} has an outdated record")
+        } else {
+            format!("table {table:?} has {} records instead of {}", seen.count, written.count)
+        }))
+    }
+
+    /// Keeps versions for the next batch. A checkpoint without a head is not in use yet, and gets several small
+    /// batches instead.
+    fn append_to_sled(
+        &mut self,
+        records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        order: Order,
+    ) -> Result<(), StorageError> {
+        let (is_in_use, mut bytes) = (self.progress.total(Table::Head).count > 0, 0);
+        for record in in_order(records, order, self.last_version()) {
+            let (key, value) = record.inspect_err(|_| self.db.fail())?;
+            bytes += value.len();
+            self.appended.push((key, value));
+            if !is_in_use && (self.appended.len() >= BATCH_MAX_CHANGES || bytes >= BATCH_MAX_BYTES)
+            {
+                self.write(Batch::new())?;
+                bytes = 0;
+            }
         }
         Ok(())
+    }
+
+    /// The size of the files in its directory.
+    fn files_bytes(&self) -> Result<u64, StorageError> {
+        let sizes = || -> io::Result<u64> {
+            let mut total_bytes = 0_u64;
+            for entry in fs::read_dir(&self.db.dir)? {
+                // sled renames and removes its own files.
+                let metadata = files::if_there(entry?.metadata())?;
+                let file = metadata.filter(fs::Metadata::is_file);
+                total_bytes = total_bytes.saturating_add(file.map_or(0, |file| file.len()));
+            }
+            Ok(total_bytes)
+        };
+        sizes().map_err(|error| StorageError::io(&self.db.dir, "measure the size", error))
+    }
+
+    /// The number of versions in the version file, and their size.
+    fn in_file(&self) -> (u64, u64) {
+        self.version_file.as_ref().map(VersionFile::records).unwrap_or_default()
     }
 
     /// Appends records to the version file, and creates it if necessary. It stays in `version_file` after an
@@ -354,47 +401,48 @@ impl SledStorage {
         self.version_file.insert(version_file).extend(records, order, placed)
     }
 
-    /// The version file, if it belongs to this table. Its keys are smaller than those in sled.
+    /// The version file, if it belongs to this table. Its keys are greater than those in sled.
     fn version_file_of(&self, table: Table) -> Option<&VersionFile> {
         self.version_file.as_ref().filter(|_| table == Table::Mvcc)
     }
 }
 
+/// Checks sled's file, if the checkpoint has envelopes and was synced.
+fn check_file(dir: &Path) -> Result<(), StorageError> {
+    let Some(Synced { log: Some(log), .. }) = Synced::read(&dir.join(SYNC_COUNT_FILE)) else {
+        return Ok(());
+    };
+    let found = segments::check(dir, log.position)
+        .map_err(|error| StorageError::io(dir, "read sled's file", error))?;
+    found.map_or(Ok(()), |detail| Err(StorageError::Damaged { dir: dir.to_owned(), detail }))
+}
+
 impl Storage for SledStorage {
     fn write(&mut self, batch: Batch) -> Result<(), StorageError> {
-        batch.check(self.last_version().as_deref())?;
-        let mut counts = self.progress.counts.clone();
-        let mut changes = sled::Batch::default();
+        batch.check()?;
+        let mut changes = Changes::after(&self.db, &self.progress);
         for ((table, key), value) in batch.changes {
-            let key = stored_key(table as u8, &key);
-            let before = self.db.pieces_at(&key)?;
-            let pieces = value.as_deref().and_then(pieces_of);
-            if let Some(value) = &value {
-                let head = pieces.map_or(Head::Whole(value), Head::InPieces);
-                changes.insert(&key[..], encode_head(&key, &head));
-                if pieces.is_some() {
-                    for (number, piece) in (0..).zip(value.chunks(PIECE_BYTES)) {
-                        let key = piece_key(&key, number);
-                        let sealed = seal(&key, &[piece]);
-                        changes.insert(key, sealed);
-                    }
-                }
-            } else {
-                changes.remove(&key[..]);
-            }
-            let needed = pieces.map_or(0, Pieces::count);
-            let present = before.flatten().map_or(0, Pieces::count);
-            for number in needed..present {
-                changes.remove(piece_key(&key, number));
-            }
-            let count = counts.entry(table as u8).or_default();
-            match (before.is_some(), value.is_some()) {
-                (false, true) => *count = count.saturating_add(1),
-                (true, false) => *count = count.saturating_sub(1),
-                _ => {}
-            }
+            changes.set(table, &key, value.as_deref())?;
         }
-        self.apply(changes, counts)
+        changes.append_versions(std::mem::take(&mut self.appended));
+        if let Some(version_file) = self.version_file.as_ref().filter(|_| self.version_file_grew) {
+            changes.register(version_file);
+        }
+        self.apply(changes.finish())
+    }
+
+    fn usage(&self) -> Usage {
+        let (layout, (count, bytes)) = (self.db.layout(), self.in_file());
+        let count = count + self.progress.counts.values().sum::<u64>();
+        Usage {
+            layout,
+            has_overflowed: layout == Layout::Sled && self.uses_file,
+            counted_bytes: counted_bytes(count, bytes + self.progress.bytes),
+        }
+    }
+
+    fn overflow(&mut self) {
+        self.uses_file = true;
     }
 
     fn sync_often(&mut self, is_on: bool) {
@@ -409,14 +457,15 @@ impl Storage for SledStorage {
         order: Order,
         placed: &mut Placed<'_>,
     ) -> Result<(), StorageError> {
-        let in_sled = self.progress.counts.get(&(Table::Mvcc as u8)).copied().unwrap_or(0);
-        if in_sled > 0 {
-            return Err(StorageError::VersionOrder);
-        }
         self.db.usable()?;
+        if !self.uses_file {
+            return self.append_to_sled(records, order);
+        }
         let mut records = records.peekable();
-        if records.peek().is_none() {
-            return Ok(());
+        let Some((first, _)) = records.peek() else { return Ok(()) };
+        if self.last_version().is_some_and(|last| *first <= last) {
+            self.db.fail();
+            return Err(StorageError::VersionOrder);
         }
         match self.extend_version_file(&mut records, order, placed) {
             Ok(()) => {}
@@ -438,6 +487,9 @@ impl Storage for SledStorage {
     fn link_versions(&mut self, file: &VersionFile) -> Result<bool, StorageError> {
         invariant!(self.version_file.is_none(), "only a new checkpoint links a version file");
         self.db.usable()?;
+        if !self.uses_file {
+            return Ok(false);
+        }
         // The file names must be durable before sled refers to the files.
         self.names_synced = false;
         let linked = file.link(&self.db.dir).and_then(|linked| self.sync_names().map(|()| linked));
@@ -447,7 +499,9 @@ impl Storage for SledStorage {
     }
 
     fn last_version(&self) -> Option<Bytes> {
-        self.version_file.as_ref().map(|version_file| Bytes::copy_from_slice(version_file.last()))
+        let in_file = self.version_file.as_ref().map(|file| Bytes::copy_from_slice(file.last()));
+        let appended = self.appended.last().map(|(key, _)| key.clone());
+        in_file.max(appended).max(self.progress.last_version.clone())
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
@@ -455,6 +509,7 @@ impl Storage for SledStorage {
         if std::mem::take(&mut self.skips_next_sync) {
             return Ok(());
         }
+        let position = self.db.flushed_position()?;
         if let Err(source) = failpoint::reach(Operation::Sync).and_then(|()| self.file.sync_data())
         {
             self.sync_failed = true;
@@ -471,7 +526,8 @@ impl Storage for SledStorage {
             self.sync_failed = true;
             return Err(self.db.io("sync the directory", source));
         }
-        if let Err(source) = self.sync_count.advance(self.progress.writes) {
+        let log = self.db.id.map(|id| LogEnd { id, position });
+        if let Err(source) = self.sync_count.advance(Synced { writes: self.progress.writes, log }) {
             self.sync_failed = true;
             return Err(self.db.io("sync write counter", source));
         }
@@ -479,17 +535,15 @@ impl Storage for SledStorage {
     }
 
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        if let Some(version_file) =
-            self.version_file_of(table).filter(|version_file| key <= version_file.last())
-        {
-            let mut found = None;
+        let mut found = self.db.get(&stored_key(table as u8, key))?;
+        if let Some(version_file) = self.version_file_of(table).filter(|_| found.is_none()) {
             let scanned = version_file.scan(key, b"", &mut |at, value| {
                 found = (at == key).then_some(value);
                 ControlFlow::Break(())
             });
-            return scanned.map(|_| found).map_err(|error| self.unreadable(error));
+            let _ = scanned.map_err(|error| self.unreadable(error))?;
         }
-        self.db.get(&stored_key(table as u8, key))
+        Ok(found)
     }
 
     fn scan(
@@ -502,25 +556,29 @@ impl Storage for SledStorage {
         if !to.is_empty() && from >= to {
             return Ok(());
         }
-        if let Some(version_file) = self.version_file_of(table)
-            && version_file
-                .scan(from, to, visit)
-                .map_err(|error| self.unreadable(error))?
-                .is_break()
+        if self.scan_sled(table, from, to, visit)?.is_continue()
+            && let Some(version_file) = self.version_file_of(table)
         {
-            return Ok(());
+            return version_file
+                .scan(from, to, visit)
+                .map(drop)
+                .map_err(|error| self.unreadable(error));
         }
-        self.scan_sled(table, from, to, visit)
+        Ok(())
     }
 
     fn scan_versions(&self, visit: &mut VisitVersion<'_>) -> Result<(), StorageError> {
-        if let Some(version_file) = &self.version_file {
-            let scanned = version_file.scan_places(visit);
-            if scanned.map_err(|error| self.unreadable(error))?.is_break() {
-                return Ok(());
-            }
+        if self
+            .scan_sled(Table::Mvcc, b"", b"", &mut |key, value| visit(key, value, None))?
+            .is_continue()
+            && let Some(version_file) = &self.version_file
+        {
+            return version_file
+                .scan_places(visit)
+                .map(drop)
+                .map_err(|error| self.unreadable(error));
         }
-        self.scan_sled(Table::Mvcc, b"", b"", &mut |key, value| visit(key, value, None))
+        Ok(())
     }
 
     fn kv_file(&self) -> Option<Arc<KvFile>> {
@@ -540,7 +598,10 @@ impl Storage for SledStorage {
     }
 
     fn size_uncompressed(&self) -> Result<u64, StorageError> {
-        let bytes = self.size_on_disk()?;
+        if self.db.layout() == Layout::Sled {
+            return Ok(self.progress.bytes + self.in_file().1);
+        }
+        let bytes = self.files_bytes()?;
         Ok(self
             .version_file
             .as_ref()
@@ -561,53 +622,24 @@ impl Storage for SledStorage {
     }
 
     fn verify_some(&mut self) -> Result<bool, ReadError> {
+        // sled cuts off unused segments, but another program may have cut off versions.
+        if let Ok(bytes) = self.file.metadata().map(|file| file.len())
+            && bytes < std::mem::replace(&mut self.file_bytes, bytes)
+            && let Err(StorageError::Damaged { detail, .. }) = check_file(&self.db.dir)
+        {
+            return Err(ReadError::new(&detail));
+        }
         self.version_file.as_mut().map_or(Ok(false), VersionFile::verify_some)
     }
 
-    fn size_on_disk(&self) -> Result<u64, StorageError> {
-        let sizes = || -> io::Result<u64> {
-            let mut total_bytes = 0_u64;
-            for entry in fs::read_dir(&self.db.dir)? {
-                // sled renames and removes its own files.
-                let metadata = files::if_there(entry?.metadata())?;
-                let file = metadata.filter(fs::Metadata::is_file);
-                total_bytes = total_bytes.saturating_add(file.map_or(0, |file| file.len()));
-            }
-            Ok(total_bytes)
-        };
-        sizes().map_err(|error| StorageError::io(&self.db.dir, "measure the size", error))
+    fn size_compressed(&self) -> Result<u64, StorageError> {
+        let in_file = self.version_file.as_ref().map_or(0, VersionFile::stored_bytes);
+        match self.db.layout() {
+            Layout::Sled => Ok(self.progress.compressed_bytes + in_file),
+            Layout::File => self.files_bytes(),
+        }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn after_a_panic_sled_is_left_alone() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let mut storage = SledStorage::open(&dir.path().join("ckpt-1")).unwrap();
-        let error =
-            storage.db.call::<()>("read", |_| panic!("a page of no known kind")).unwrap_err();
-        assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
-        assert!(error.to_string().contains("a page of no known kind"), "{error}");
-        assert!(matches!(storage.get(Table::Head, b""), Err(StorageError::Failed { .. })));
-        assert!(matches!(storage.write(Batch::new()), Err(StorageError::Failed { .. })));
-        assert!(matches!(storage.sync(), Err(StorageError::Failed { .. })));
-        drop(storage);
-        let error = SledStorage::open(&dir.path().join("ckpt-1")).unwrap_err();
-        assert!(matches!(error, StorageError::Locked { .. }), "never closed: {error}");
-    }
-
-    #[test]
-    fn a_failed_sync_is_not_tried_again() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let path = dir.path().join("ckpt-1");
-        let mut storage = SledStorage::open(&path).unwrap();
-        // sled creates such a file for a page that is too large.
-        fs::write(path.join("blobs").join("1"), "page").unwrap();
-        assert!(matches!(storage.sync(), Err(StorageError::Io { .. })));
-        fs::remove_file(path.join("blobs").join("1")).unwrap();
-        assert!(matches!(storage.sync(), Err(StorageError::Failed { .. })));
-    }
-}
+mod tests;

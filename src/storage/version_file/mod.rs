@@ -1,8 +1,8 @@
 //! The version file: versions and tombstones in an append-only file.
 //!
-//! For each byte of records, sled uses two bytes on disk and one in memory, and writes five. The
-//! records of a checkpoint's largest table arrive in key order and never change, so they are
-//! appended to a separate file. Nothing is removed from it. The next checkpoint is written without
+//! It has the versions of a store that is [too large for sled](super::layout), which writes several times as
+//! much and needs several times the disk space. Versions arrive in key order and never change, so they are
+//! appended to a compressed file. Nothing is removed from it. The next checkpoint is written without
 //! the compacted versions, and has runs in the order of the users' keys ([`Order::Run`]).
 //!
 //! A second file, the index, has the same records without the values of the users' keys, always in
@@ -268,6 +268,11 @@ impl VersionFile {
         &self.last
     }
 
+    /// The number of its records, and about the size of their keys and values.
+    pub(super) fn records(&self) -> (u64, u64) {
+        (self.records, self.data.len.saturating_add(self.saved_bytes))
+    }
+
     pub(super) fn has_index(&self) -> bool {
         self.index.is_some()
     }
@@ -419,7 +424,7 @@ fn locate(block: &Block, value: &Range<usize>) -> io::Result<Location> {
 
 /// The parts of a record's value before and after the field `value` of its `KeyValue`. `None` if there
 /// is no such field, or nothing before it: an empty `KeyValue` has another meaning.
-fn around_value(record: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(super) fn around_value(record: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut rest = record.get(VERSION_FLAGS_BYTES..)?;
     while !rest.is_empty() {
         let before = record.get(..record.len() - rest.len())?;

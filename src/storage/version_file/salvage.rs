@@ -17,6 +17,7 @@ use crate::storage::{StorageError, VERSION_FLAGS_BYTES};
 use crate::values::{KvFile, Location, Place, RUN_BYTES, bytes_in_run};
 
 /// A record of [`Table::Mvcc`](crate::storage::Table::Mvcc) that was found.
+#[derive(Debug, Clone)]
 pub(crate) struct Found {
     pub(crate) key: Bytes,
     /// The flags and the `KeyValue`.
@@ -42,7 +43,7 @@ struct Record {
 ///
 /// # Errors
 /// A file exists and cannot be opened.
-pub(crate) fn versions(
+pub(in crate::storage) fn versions(
     dir: &Path,
     last: &[u8],
     runs_end: &[u8],

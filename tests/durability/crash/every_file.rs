@@ -12,7 +12,7 @@ use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::{CompactionRequest, HashKvRequest, LeaseGrantRequest, PutRequest};
 use kvorum::random::Rng;
-use kvorum::storage::SledStorage;
+use kvorum::storage::{Layout, SledStorage};
 use kvorum::{Config, Server};
 use tempfile::TempDir;
 
@@ -46,15 +46,21 @@ enum End {
 /// A file: its bytes without the zeros at its end, and its length.
 type Content = (Vec<u8>, u64);
 
-/// A data directory.
+/// A data directory, and where it has its versions.
 #[derive(Clone)]
-struct Files(BTreeMap<PathBuf, Content>);
+struct Files(BTreeMap<PathBuf, Content>, Layout);
+
+/// The `--value-cache-bytes` that leads to a layout.
+fn cache_bytes(layout: Layout) -> u64 {
+    u64::from(layout == Layout::File)
+}
 
 impl Files {
-    async fn of_a_member(end: End) -> Files {
+    async fn of_a_member(end: End, layout: Layout) -> Files {
         let directory = tempfile::tempdir().unwrap();
         let count = format!("--snapshot-count={SNAPSHOT_COUNT}");
-        let flags = [count.as_str(), "--snapshot-catchup-entries=2"];
+        let cache = format!("--value-cache-bytes={}", cache_bytes(layout));
+        let flags = [count.as_str(), "--snapshot-catchup-entries=2", &cache];
         let mut node = TestServer::new(&kvorum(), directory.path(), "data", &flags);
         let mut rng = Rng::new(0);
         for life in 0..2 {
@@ -84,7 +90,7 @@ impl Files {
         if end == End::Idle {
             drop(SledStorage::open(&node.data_dir().join("member/ckpt-1")).unwrap());
         }
-        let mut files = Files(BTreeMap::new());
+        let mut files = Files(BTreeMap::new(), layout);
         files.read(&node.data_dir(), Path::new(""));
         files
     }
@@ -177,11 +183,11 @@ fn put(number: usize, value: Vec<u8>) -> PutRequest {
     PutRequest { key: format!("key {number}").into(), value: value.into(), ..PutRequest::default() }
 }
 
-async fn start(data_dir: &Path) -> Result<Server, String> {
+async fn start(data_dir: &Path, layout: Layout) -> Result<Server, String> {
     let config = Config {
         snapshot_count: SNAPSHOT_COUNT,
         snapshot_catchup_entries: 2,
-        value_cache_bytes: 1,
+        value_cache_bytes: cache_bytes(layout),
         ..Config::for_test(data_dir)
     };
     soon("a start", Server::start(config)).await.map_err(|error| error.to_string())
@@ -201,7 +207,7 @@ async fn hash(server: &Server) -> Result<Hash, String> {
 async fn serve(files: &Files, what: &str) -> Result<Hash, String> {
     let directory = files.write();
     let is_refusal = |error: &String| assert!(!error.contains("invariant"), "{what}: {error}");
-    let server = start(directory.path()).await.inspect_err(is_refusal)?;
+    let server = start(directory.path(), files.1).await.inspect_err(is_refusal)?;
     let fail =
         |error: &dyn std::fmt::Display| -> ! { panic!("{what}: it started, and then: {error}") };
     let found = hash(&server).await.unwrap_or_else(|error| fail(&error));
@@ -211,7 +217,7 @@ async fn serve(files: &Files, what: &str) -> Result<Hash, String> {
     }
     let written = hash(&server).await.unwrap_or_else(|error| fail(&error));
     soon("a shutdown", server.shutdown()).await.unwrap_or_else(|error| fail(&error));
-    let server = start(directory.path()).await.unwrap_or_else(|error| fail(&error));
+    let server = start(directory.path(), files.1).await.unwrap_or_else(|error| fail(&error));
     assert_eq!(hash(&server).await, Ok(written), "{what}");
     soon("a shutdown", server.shutdown()).await.unwrap_or_else(|error| fail(&error));
     Ok(found)
@@ -220,8 +226,10 @@ async fn serve(files: &Files, what: &str) -> Result<Hash, String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_starts_despite_damage_starts_again() {
     let mut sources = Vec::new();
-    for end in [End::Killed, End::Stopped, End::Idle] {
-        let files = Files::of_a_member(end).await;
+    let ends = [End::Killed, End::Stopped, End::Idle];
+    for (end, layout) in ends.into_iter().flat_map(|end| [(end, Layout::Sled), (end, Layout::File)])
+    {
+        let files = Files::of_a_member(end, layout).await;
         let whole = serve(&files, "no damage").await.unwrap();
         sources.push((end, files, whole));
     }
@@ -231,7 +239,11 @@ async fn a_member_that_starts_despite_damage_starts_again() {
         let (end, files, whole) = &sources[rng.below(sources.len())];
         let mut files = files.clone();
         let what = files.damage(seed, &mut rng);
-        let what = format!("KVORUM_CRASH_DAMAGE_SEEDS={seed}..{}: {end:?}, {what}", seed + 1);
+        let what = format!(
+            "KVORUM_CRASH_DAMAGE_SEEDS={seed}..{}: {end:?}, {:?}, {what}",
+            seed + 1,
+            files.1
+        );
         let found = serve(&files, &what).await;
         println!("{what}: {found:?}");
         let Ok(found) = found else {
@@ -249,15 +261,17 @@ async fn a_member_that_starts_despite_damage_starts_again() {
 /// sled accepts writes then, and lacks them when it is opened again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_header_of_sleds_segment_loses_nothing() {
-    let mut files = Files::of_a_member(End::Idle).await;
-    let whole = serve(&files, "no damage").await.unwrap();
-    files.of_checkpoint("db")[3] ^= 1;
-    assert_eq!(serve(&files, "a bit in the header").await, Ok(whole));
+    for layout in [Layout::Sled, Layout::File] {
+        let mut files = Files::of_a_member(End::Idle, layout).await;
+        let whole = serve(&files, "no damage").await.unwrap();
+        files.of_checkpoint("db")[3] ^= 1;
+        assert_eq!(serve(&files, "a bit in the header").await, Ok(whole));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_in_a_compacted_value_is_removed() {
-    let mut files = Files::of_a_member(End::Idle).await;
+    let mut files = Files::of_a_member(End::Idle, Layout::File).await;
     let whole = serve(&files, "no damage").await.unwrap();
     let versions = files.of_checkpoint("frozen");
     let at = versions.windows(COMPACTED.len()).position(|bytes| bytes == COMPACTED).unwrap();
@@ -265,7 +279,7 @@ async fn damage_in_a_compacted_value_is_removed() {
     assert_eq!(serve(&files, "a bit in a compacted value").await, Ok(whole));
 
     let directory = files.write();
-    let server = start(directory.path()).await.unwrap();
+    let server = start(directory.path(), files.1).await.unwrap();
     let damaged =
         directory.path().join(files.0.keys().find(|path| path.ends_with("frozen")).unwrap());
     tokio::task::block_in_place(|| {

@@ -498,7 +498,7 @@ fn a_checkpoint_that_ran_into_the_end_of_its_disk_is_opened_anew() {
         let put = |storage: &mut SledStorage, number: u32| {
             let mut batch = Batch::new();
             let value = vec![number as u8; 300 << 10];
-            batch.put(Table::Mvcc, number.to_be_bytes().to_vec(), value);
+            batch.put(Table::Lease, number.to_be_bytes().to_vec(), value);
             storage.write(batch)?;
             storage.sync()
         };
@@ -527,7 +527,7 @@ fn a_checkpoint_that_ran_into_the_end_of_its_disk_is_opened_anew() {
             if number >= synced {
                 put(&mut storage, number).unwrap();
             }
-            let value = storage.get(Table::Mvcc, &number.to_be_bytes()).unwrap().unwrap();
+            let value = storage.get(Table::Lease, &number.to_be_bytes()).unwrap().unwrap();
             assert!(value.len() == 300 << 10 && value.iter().all(|&byte| byte == number as u8));
         }
     }

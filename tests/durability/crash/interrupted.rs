@@ -3,7 +3,7 @@
 //! data.
 //!
 //! `interrupted.c` counts the operations and interrupts one. An ordinary run takes a sample of them.
-//! `KVORUM_CRASH_POINTS=1000` takes all.
+//! `KVORUM_CRASH_POINTS=1000` takes all, and repeats them for each of the [`CACHES`].
 
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
 
@@ -18,6 +18,7 @@ use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use kvorum::pb::mvccpb::KeyValue;
+use kvorum::random::Rng;
 use kvorum::startup::rescue::rescue;
 use kvorum::startup::stage;
 use prost::Message as _;
@@ -42,6 +43,10 @@ const LATE_KEY: &str = "late";
 /// With a truncated log, only the checkpoint has the first keys.
 const TRUNCATES: [&str; 2] = ["--snapshot-count=10", "--snapshot-catchup-entries=2"];
 
+/// The `--value-cache-bytes` of the member that has written the data, and of the interrupted one. With 0, versions
+/// are in sled, and with 1 in the version file. So they move in the last two.
+const CACHES: [[u64; 2]; 4] = [[0, 0], [1, 1], [0, 1], [1, 0]];
+
 /// What is interrupted. A server also gets a put.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Job {
@@ -51,6 +56,8 @@ enum Job {
     Start,
     /// A start that rebuilds a damaged checkpoint from the log.
     Repair,
+    /// A start that rewrites a checkpoint that sled cannot open.
+    Rewrite,
     /// With `--wal-dir`.
     Restore,
     Defragment,
@@ -137,6 +144,8 @@ fn members(directory: &Path, peer_ports: [u16; 3]) -> [TestServer; 3] {
 /// A job and what it begins with.
 struct Rig {
     job: Job,
+    /// The flag with the second number of [`CACHES`].
+    cache: String,
     /// Has the data directory `data` of a killed member, and its `snapshot`.
     source: TempDir,
     library: PathBuf,
@@ -146,7 +155,8 @@ struct Rig {
 }
 
 impl Rig {
-    async fn new(job: Job, libraries: &Path) -> Rig {
+    async fn new(job: Job, caches: [u64; 2], libraries: &Path) -> Rig {
+        let [first_cache, cache] = caches.map(|bytes| format!("--value-cache-bytes={bytes}"));
         let library = libraries.join("interrupted.so");
         let code = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/durability/crash/interrupted.c");
         succeeds(Command::new("cc").args(["-shared", "-fPIC", code, "-ldl", "-o"]).arg(&library));
@@ -159,6 +169,7 @@ impl Rig {
             node = peers.remove(0);
             peers.iter_mut().for_each(TestServer::spawn);
         }
+        node.flags.push(first_cache);
         for life in 0..2 {
             if life > 0 {
                 assert!(node.terminate().success());
@@ -185,14 +196,18 @@ impl Rig {
         if job == Job::Repair {
             fs::remove_file(node.data_dir().join("member/ckpt-1/db")).unwrap();
         }
-        Rig { job, source, library, expected, peer_ports }
+        if job == Job::Rewrite {
+            fs::write(node.data_dir().join("member/ckpt-1/snap.00000000FFFFFFFF"), "invalid")
+                .unwrap();
+        }
+        Rig { job, cache, source, library, expected, peer_ports }
     }
 
     /// The command line of `job`, with the files below `root`.
     fn arguments(&self, job: Job, root: &Path, node: &TestServer) -> Vec<String> {
         if self.job == Job::Install {
-            return [node.arguments(), vec![format!("--data-dir={}/data", root.display())]]
-                .concat();
+            let data_dir = format!("--data-dir={}/data", root.display());
+            return [node.arguments(), vec![data_dir, self.cache.clone()]].concat();
         }
         let (root, url) = (root.display(), node.client_url());
         let snapshot = self.source.path().join("snapshot");
@@ -203,7 +218,8 @@ impl Rig {
             Job::Restore => format!("snapshot restore {snapshot} --data-dir={root}/data"),
             _ => format!(
                 "--data-dir={root}/data --listen-client-urls={url} --advertise-client-urls={url} \
-                 --listen-peer-urls=http://127.0.0.1:0"
+                 --listen-peer-urls=http://127.0.0.1:0 {}",
+                self.cache
             ),
         };
         match self.job {
@@ -320,11 +336,31 @@ impl Rig {
 
 async fn sweep(job: Job, faults: &[Fault]) {
     let mut rng = seeded(&format!("{job:?}"));
+    // These have no earlier data or no such flag, or need sled.
+    let differs = |[first, second]: &[u64; 2]| match job {
+        Job::Start | Job::Install => true,
+        Job::Restore => *first == 0 && *second == 0,
+        Job::Rewrite => *first == 0,
+        _ => first == second,
+    };
+    let all = Vec::from_iter(CACHES.into_iter().filter(differs));
+    let is_sample = setting("KVORUM_CRASH_POINTS", POINTS) == POINTS;
+    for caches in if is_sample { vec![rng.pick(&all)] } else { all } {
+        println!("caches: {caches:?}");
+        sweep_with(job, caches, faults, &mut rng).await;
+    }
+}
+
+async fn sweep_with(job: Job, caches: [u64; 2], faults: &[Fault], rng: &mut Rng) {
     // /dev/shm may not allow programs.
     let libraries = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let rig = Arc::new(Rig::new(job, libraries.path()).await);
+    let rig = Arc::new(Rig::new(job, caches, libraries.path()).await);
     let trace = Arc::clone(&rig).check(Fault::Kill, NEVER).await;
-    assert!(trace.contains("/db\n"), "sled is not in {trace}");
+    // A rescue writes to sled only to open a copy of a checkpoint without envelopes.
+    assert!(
+        trace.contains("/db\n") || job == Job::Rescue && caches == [0, 0],
+        "sled is not in {trace}"
+    );
     assert!(job != Job::Install || trace.contains("/incoming-"), "no snapshot is in {trace}");
     let mut failed = Vec::new();
     for &fault in faults {
@@ -351,7 +387,7 @@ async fn sweep(job: Job, faults: &[Fault]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_failed_write_of_sled_blocks_a_checkpoint() {
     let libraries = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let rig = Arc::new(Rig::new(Job::Defragment, libraries.path()).await);
+    let rig = Arc::new(Rig::new(Job::Defragment, [0, 0], libraries.path()).await);
     let trace = Arc::clone(&rig).check(Fault::FullOnce, NEVER).await;
     let writes: Vec<_> = trace
         .lines()
@@ -387,6 +423,7 @@ sweeps!(
     an_interrupted_start_from_a_snapshot_is_completed: StartFromSnapshot,
     an_interrupted_start_loses_nothing: Start,
     an_interrupted_repair_loses_nothing: Repair,
+    an_interrupted_rewrite_of_an_unreadable_checkpoint_loses_nothing: Rewrite,
     an_interrupted_restore_is_complete_or_can_be_repeated: Restore,
     an_interrupted_defragmentation_loses_nothing: Defragment,
     an_interrupted_rescue_is_complete_or_can_be_repeated: Rescue,

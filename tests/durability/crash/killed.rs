@@ -26,8 +26,9 @@ pub(crate) fn arguments(rng: &mut Rng) -> Vec<String> {
         format!("--snapshot-catchup-entries={kept}"),
         "--compaction-sleep-interval=1ms".to_owned(),
         format!("--compaction-batch-limit={}", rng.pick(&[5, 50, 1000])),
-        // With a small cache, values are read from the checkpoint.
-        format!("--value-cache-bytes={}", rng.pick(&[0, 1, 20_000])),
+        // With a small cache, values are read from the version file. The load exceeds the limit for sled that
+        // follows from a medium one, and with the default, a start moves the versions back.
+        format!("--value-cache-bytes={}", rng.pick(&[0, 0, 1, 20_000, 2_000_000])),
     ]
 }
 

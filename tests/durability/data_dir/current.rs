@@ -140,10 +140,10 @@ async fn the_only_checkpoint_is_named_again() {
             if let Some(records) = records {
                 let (mut generations, _) =
                     DiskGenerations::open(&member.data_dir().join("member")).unwrap();
-                let mut next = generations.begin().unwrap();
+                let mut next = generations.begin(kvorum::storage::Layout::Sled).unwrap();
                 let mut batch = Batch::new();
                 for number in 0..records {
-                    batch.put(Table::Mvcc, vec![number; 16], vec![0; 100]);
+                    batch.put(Table::Lease, vec![number; 16], vec![0; 100]);
                 }
                 next.write(batch).unwrap();
             } else {

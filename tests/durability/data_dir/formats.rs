@@ -31,7 +31,7 @@ use crate::data_dir::rig::{checkpoint, config, everything, files_below, put, soo
 
 const MANIFEST: &str = "MANIFEST";
 /// All that were released.
-const FORMATS: &[&str] = &["format-1", "format-2", "format-3", "format-4"];
+const FORMATS: &[&str] = &["format-1", "format-2", "format-3", "format-4", "format-5"];
 
 fn released() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data_dir/released")
@@ -170,8 +170,9 @@ async fn directories_of_released_formats_are_opened() {
             let what = format!("{format}, life {life}");
             let server = soon(&what, Server::start(configured(&data_dir))).await.expect("it opens");
             assert_filled(&server, &what).await;
-            let has_index = async || checkpoint(&data_dir).join("index").exists().then_some(());
-            until("the conversion", has_index).await;
+            let is_in_sled =
+                async || (!checkpoint(&data_dir).join("frozen").exists()).then_some(());
+            until("the conversion", is_in_sled).await;
             assert_filled(&server, &what).await;
             soon(&what, server.shutdown()).await.unwrap();
             let is_old = |path: &PathBuf| path.extension().is_some_and(|end| end == "log");

@@ -11,14 +11,19 @@ use tempfile::TempDir;
 use tokio::task::JoinSet;
 
 use crate::common::wait::until;
-use crate::data_dir::rig::{checkpoint, config, copy_dir, files_below, put, soon};
+use crate::data_dir::rig::{
+    checkpoint, config, config_with_file, copy_dir, files_below, put, soon,
+};
 
 /// The beginnings and ends of names that cleanup jobs and backup tools match.
 const PREFIXES: &[&str] = &["core", "cache", "tmp", "temp", ".", "#"];
 const SUFFIXES: &[&str] = &[".log", ".tmp", ".temp", ".bak", ".old", ".orig", ".swp", "~", "cache"];
 
+/// `config` or `config_with_file`.
+type Configure = fn(&Path) -> Config;
+
 /// The data directory of a stopped member whose checkpoint has versions, and whose log has two segments.
-async fn used() -> TempDir {
+async fn used(config: Configure) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let server = soon("a start", Server::start(config(dir.path()))).await.expect("it starts");
     put(&server, "large 1", &"x".repeat(900_000)).await;
@@ -30,8 +35,8 @@ async fn used() -> TempDir {
 }
 
 /// Like [`used`], without the spare, which is large.
-async fn to_copy() -> TempDir {
-    let dir = used().await;
+async fn to_copy(config: Configure) -> TempDir {
+    let dir = used(config).await;
     let is_spare = |path: &PathBuf| path.extension().is_some_and(|end| end == "spare");
     files_below(dir.path()).into_iter().filter(is_spare).try_for_each(fs::remove_file).unwrap();
     dir
@@ -45,9 +50,9 @@ fn segments(data_dir: &Path) -> Vec<PathBuf> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_name_in_a_used_directory_is_one_that_cleanup_jobs_match() {
-    let dir = used().await;
+    let dir = used(config_with_file).await;
     // A start adds files.
-    let server = soon("a start", Server::start(config(dir.path()))).await.unwrap();
+    let server = soon("a start", Server::start(config_with_file(dir.path()))).await.unwrap();
     soon("a shutdown", server.shutdown()).await.unwrap();
     for path in files_below(dir.path()) {
         for name in path.strip_prefix(dir.path()).unwrap() {
@@ -92,6 +97,7 @@ async fn survives(used: PathBuf, name: &str, harm: Harm, stops: bool) {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("data");
     copy_dir(&used, &data_dir);
+    let config = if name == "frozen" { config_with_file } else { config };
     let server = soon(&what, Server::start(config(&data_dir))).await.unwrap();
     let path = match name {
         "sealed segment" => segments(&data_dir).remove(0),
@@ -150,10 +156,11 @@ async fn survives(used: PathBuf, name: &str, harm: Harm, stops: bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_member_that_loses_a_file_stops_and_saves_what_it_has_acknowledged() {
-    let used = to_copy().await;
+    let (in_sled, in_file) = (to_copy(config).await, to_copy(config_with_file).await);
     let mut cases = JoinSet::new();
     let mut add = |names: &[&'static str], harm| {
         for name in names {
+            let used = if *name == "frozen" { &in_file } else { &in_sled };
             cases.spawn(survives(used.path().into(), name, harm, false));
         }
     };
@@ -166,7 +173,7 @@ async fn a_member_that_loses_a_file_stops_and_saves_what_it_has_acknowledged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_loss_just_before_a_shutdown_is_found() {
-    let used = to_copy().await;
+    let used = to_copy(config).await;
     for name in ["last segment", "data directory"] {
         survives(used.path().into(), name, Harm::Removed, true).await;
     }
@@ -174,15 +181,27 @@ async fn a_loss_just_before_a_shutdown_is_found() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_values_are_lost_says_that_it_cannot_save_them() {
-    let dir = used().await;
+    let dir = used(config_with_file).await;
     let data_dir = dir.path().to_owned();
-    let server = soon("a start", Server::start(config(&data_dir))).await.unwrap();
+    let server = soon("a start", Server::start(config_with_file(&data_dir))).await.unwrap();
     Harm::Truncated.strike(&checkpoint(&data_dir).join("frozen"));
     let error = soon("the error", server.wait_for_failure()).await.to_string();
     assert!(error.contains("frozen was truncated"), "{error}");
     assert!(error.contains("No snapshot file could be saved"), "{error}");
     soon("a shutdown", server.shutdown()).await.unwrap_err();
     assert_eq!(fs::read_dir(&data_dir).unwrap().count(), 1, "an incomplete file is left");
+}
+
+/// sled shortens its file too, so this is no reason to stop.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_writes_its_values_again_if_sleds_file_loses_its_end() {
+    let dir = used(config).await;
+    let server = soon("a start", Server::start(config(dir.path()))).await.unwrap();
+    let file = checkpoint(dir.path()).join("db");
+    OpenOptions::new().write(true).open(&file).unwrap().set_len((1 << 20) + 1).unwrap();
+    until("a rewrite", async || (!file.exists()).then_some(())).await;
+    soon("a shutdown", server.shutdown()).await.unwrap();
+    assert_eq!(keys_of(config(dir.path())).await, Ok(2));
 }
 
 fn disposable(data_dir: &Path) -> Config {
@@ -216,7 +235,7 @@ async fn a_member_without_fsync_saves_nothing_and_starts_empty() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_fsync_a_partly_removed_directory_is_empty_and_a_wrong_flag_removes_nothing() {
-    let used = to_copy().await;
+    let used = to_copy(config).await;
     let parts = ["CURRENT", "ckpt-2/db", "wal"];
     for removed in (0..1_u32 << parts.len()).filter(|removed| removed.count_ones() >= 2) {
         let dir = tempfile::tempdir().unwrap();

@@ -10,6 +10,7 @@
 //! * [`etcds`]: an etcd that is started there by mistake exits and changes nothing.
 //! * [`first_start`]: a failed first start changes nothing.
 //! * [`formats`]: opens directories of released versions, which are in this repository.
+//! * [`in_sled`]: the versions are in sled up to a limit, and are found there after damage.
 //! * [`lost_files`]: other programs remove, replace or truncate the files of a running member.
 //! * [`long_log`]: a start applies a long log with little memory.
 //! * [`sorted`]: a rewrite sorts the version file by key, and changes no result.
@@ -18,6 +19,7 @@ mod current;
 mod etcds;
 mod first_start;
 mod formats;
+mod in_sled;
 mod long_log;
 mod lost_files;
 mod mutated;

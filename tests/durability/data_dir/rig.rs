@@ -16,6 +16,11 @@ pub(crate) fn config(data_dir: &Path) -> Config {
     Config { in_memory: false, data_dir: data_dir.to_owned(), ..Config::in_memory() }
 }
 
+/// Like [`config`], with all versions in the version file.
+pub(crate) fn config_with_file(data_dir: &Path) -> Config {
+    Config { value_cache_bytes: 1, ..config(data_dir) }
+}
+
 /// The configurations of a new cluster's members below `dir`, whose logs are truncated soon.
 pub(crate) fn configs(count: usize, dir: &Path) -> Vec<Config> {
     let url = |_| -> Url { format!("http://127.0.0.1:{}", free_port()).parse().unwrap() };

@@ -8,7 +8,7 @@ use kvorum::pb::etcdserverpb as pb;
 use kvorum::startup::rescue::{Missing, rescue};
 
 use crate::common::wait::until;
-use crate::data_dir::rig::{checkpoint, config, everything, hash, put};
+use crate::data_dir::rig::{checkpoint, config_with_file, everything, hash, put};
 
 /// With values of 32 KiB, these fill three runs.
 const KEYS: usize = 300;
@@ -28,7 +28,7 @@ fn changes_of_namespace(data_dir: &Path) -> usize {
 async fn a_rewrite_sorts_old_versions_and_changes_no_result() {
     for is_running in [true, false] {
         let dir = tempfile::TempDir::new().unwrap();
-        let server = Server::start(config(dir.path())).await.unwrap();
+        let server = Server::start(config_with_file(dir.path())).await.unwrap();
         for number in 0..KEYS {
             // Random bytes do not compress, so the keys can be found in the file.
             let mut value = vec![0; 32 << 10];
@@ -56,7 +56,7 @@ async fn a_rewrite_sorts_old_versions_and_changes_no_result() {
             kvorum::startup::defragment::defragment(dir.path()).unwrap();
         }
         assert_eq!(changes_of_namespace(dir.path()), 5, "two namespaces in each of three runs");
-        let server = Server::start(config(dir.path())).await.unwrap();
+        let server = Server::start(config_with_file(dir.path())).await.unwrap();
         assert!((hash(&server).await, everything(&server).await.kvs) == expected);
         server.shutdown().await.unwrap();
         assert_a_rescue_loses_one_value(dir.path());

@@ -42,15 +42,18 @@ fn checksums(dir: &Path) -> Vec<(u32, PathBuf)> {
     files(dir).into_iter().map(|path| (crc32c::crc32c(&fs::read(&path).unwrap()), path)).collect()
 }
 
-/// Flips a bit of `text` in a file whose name ends with `name`.
+/// Flips a bit in each copy of `text`, in the file whose name ends with `name`.
 fn flip(dir: &Path, name: &str, text: &[u8]) {
     let named = files(dir).into_iter().filter(|path| path.to_str().unwrap().ends_with(name));
     let found = named.filter_map(|path| {
-        Some((fs::read(&path).unwrap().windows(text.len()).position(|it| it == text)?, path))
+        let bytes = fs::read(&path).unwrap();
+        let places = bytes.windows(text.len()).enumerate().filter(|(_, it)| *it == text);
+        Some((Vec::from_iter(places.map(|(at, _)| at)), path))
+            .filter(|(places, _)| !places.is_empty())
     });
-    let [(at, path)] = &found.collect::<Vec<_>>()[..] else { panic!("not one {name} has it") };
+    let [(places, path)] = &found.collect::<Vec<_>>()[..] else { panic!("not one {name} has it") };
     let file = fs::File::options().write(true).open(path).unwrap();
-    file.write_all_at(&[text[0] ^ 1], *at as u64).unwrap();
+    places.iter().for_each(|at| file.write_all_at(&[text[0] ^ 1], *at as u64).unwrap());
 }
 
 async fn put(node: &Node, key: &'static str, value: Vec<u8>) -> i64 {
@@ -142,8 +145,8 @@ async fn lost_values_and_writes_are_named() {
     put(&node, "later\n", b"intact".to_vec()).await;
     stage.stop_with_first_checkpoint(node);
     fs::remove_dir_all(stage.path("first/member/ckpt-1")).unwrap();
-    flip(&stage.path("data"), "frozen", b"EARLIER");
-    flip(&stage.path("data"), "frozen", b"CURRENT");
+    flip(&stage.path("data"), "ckpt-1/db", b"EARLIER");
+    flip(&stage.path("data"), "ckpt-1/db", b"CURRENT");
     flip(&stage.path("data/member/wal"), "", b"LOGGED");
 
     let (code, text) = stage.tool(&["rescue", "first", "from-log"]);
@@ -197,16 +200,27 @@ fn is_named(missing: &Missing, at: Revision) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn after_any_damage_nothing_is_wrong_and_all_that_is_absent_is_reported() {
+    for (cache, values) in [("--value-cache-bytes=0", "db"), ("--value-cache-bytes=1", "frozen")] {
+        damage_each_file(cache, values).await;
+    }
+}
+
+/// With this flag, the values are in the file with that name.
+async fn damage_each_file(cache: &str, values: &str) {
     let mut stage = Stage::new("rescue");
     let mut node = stage.kvorum("first", &[]);
     fill(&node, &mut stage.rng).await;
     assert!(node.started.terminate().success());
     stage.restore_first();
-    let node = stage.kvorum("data", &[]);
+    let mut node = stage.kvorum("data", &[cache]);
+    MaintenanceClient::new(node.channel())
+        .defragment(kvorum::pb::etcdserverpb::DefragmentRequest {})
+        .await
+        .unwrap();
     for _ in 0..20 {
         put(&node, "key/07", stage.rng.noise(300)).await;
     }
-    stage.stop_with_first_checkpoint(node);
+    node.started.kill();
     let (data, saved, aside) = (stage.path("data"), stage.path("saved"), stage.path("aside"));
     assert_eq!(rescue(&data, None, &saved).unwrap().missing, []);
     let (records, leases, compact_revision) = contents(&saved);
@@ -253,7 +267,7 @@ async fn after_any_damage_nothing_is_wrong_and_all_that_is_absent_is_reported() 
             assert!(found_leases == leases || missing.contains(&Missing::Leases), "{what}");
             assert!(found_compacted >= compact_revision, "{what}");
             // One damaged place costs less than the file, except in the file with the values.
-            assert!(path.ends_with("frozen") || found.values().any(|(gone, _)| !gone), "{what}");
+            assert!(path.ends_with(values) || found.values().any(|(gone, _)| !gone), "{what}");
             incomplete += usize::from(!missing.is_empty());
             if place == 0 {
                 fs::rename(&aside, &path).unwrap();

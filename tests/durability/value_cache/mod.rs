@@ -57,6 +57,19 @@ async fn cold(directory: &Path) -> Server {
     Server::start(config).await.unwrap()
 }
 
+/// Restarts a [`cold`] member with a cache. Its values are not moved to sled, because deleted ones count too.
+async fn with_cache(server: Server, directory: &Path) -> Server {
+    for _ in 0..3 {
+        server.client().put("deleted", vec![0; 1 << 20]).await.unwrap();
+    }
+    server.client().delete("deleted").await.unwrap();
+    forget(&server).await;
+    server.shutdown().await.unwrap();
+    Server::start(Config { value_cache_bytes: 8 << 20, ..Config::for_test(directory) })
+        .await
+        .unwrap()
+}
+
 /// Waits until no value is in memory.
 async fn forget(server: &Server) {
     let address = server.client_urls()[0].authority().to_owned();
@@ -125,10 +138,7 @@ async fn a_list_stays_in_memory_from_its_second_time_on() {
         server.engine().put(put(number, VALUE_BYTES)).await.unwrap();
     }
     let written = server.engine().range(all()).await.unwrap().kvs;
-    forget(&server).await;
-    server.shutdown().await.unwrap();
-
-    let server = Server::start(Config::for_test(directory.path())).await.unwrap();
+    let server = with_cache(server, directory.path()).await;
     let address = server.client_urls()[0].authority().to_owned();
     let mut cached = Vec::new();
     for _ in 0..3 {
@@ -149,10 +159,7 @@ async fn lists_of_different_keys_share_their_compressed_blocks() {
     let txn = TxnRequest { success: success.collect(), ..TxnRequest::default() };
     server.engine().txn(txn).await.unwrap();
     let written = server.engine().range(all()).await.unwrap().kvs;
-    forget(&server).await;
-    server.shutdown().await.unwrap();
-
-    let server = Server::start(Config::for_test(directory.path())).await.unwrap();
+    let server = with_cache(server, directory.path()).await;
     let address = server.client_urls()[0].authority().to_owned();
     let mut client = KvClient::new(server.channel());
     let mut cached = Vec::new();

@@ -1,0 +1,61 @@
+//! Keeps the versions in sled while they fit, and moves them with a rewrite: see [`SledLimit`].
+
+use super::CheckpointThread;
+use crate::snapshot::records;
+use crate::state::Delta;
+use crate::storage::{Layout, SledLimit, StorageError};
+
+impl CheckpointThread {
+    /// The limit with the disk space that is free now.
+    pub(super) fn limit_now(&self) -> SledLimit {
+        self.sled_limit.on_disk(self.directory.as_deref())
+    }
+
+    /// Whether this delta must go to the version file, although the checkpoint has its versions in sled.
+    pub(super) fn overflows_with(&self, delta: &Delta) -> bool {
+        let usage = self.storage.as_ref().map(|storage| storage.usage());
+        usage.filter(|usage| usage.layout == Layout::Sled).is_some_and(|usage| {
+            let more_bytes = records::new_counted_bytes(delta, self.durable_revision);
+            usage.has_overflowed || self.limit_now().is_exceeded(usage, more_bytes)
+        })
+    }
+
+    /// The layout for a rewrite with so many bytes of records.
+    pub(super) fn next_layout(&self, kept_bytes: u64) -> Layout {
+        // Without a storage, the disk was full or damaged.
+        let Some(storage) = &self.storage else { return Layout::File };
+        let limit = self.limit_now();
+        match limit.layout_after(storage.usage()) {
+            Layout::Sled => limit.layout_for(kept_bytes),
+            Layout::File => Layout::File,
+        }
+    }
+
+    /// Begins the rewrite that follows an overflow. Without space for it, the next delta tries again.
+    pub(super) fn move_overflowed(&mut self) -> Result<(), StorageError> {
+        let has_overflowed = self.storage.as_ref().is_some_and(|it| it.usage().has_overflowed);
+        if has_overflowed && self.rewrite.is_none() {
+            let _ = self.begin_rewrite()?;
+        }
+        Ok(())
+    }
+
+    /// Adds the changes since the last delta to sled, so that sled has all keys of a stopped member. The apply
+    /// thread must have ended. Does nothing if they do not fit, because the log has them too.
+    pub(super) fn write_last_changes(&mut self) -> Result<(), StorageError> {
+        let is_in_sled = self.storage.as_ref().is_some_and(|it| it.usage().layout == Layout::Sled);
+        if !is_in_sled || self.shared.fatal.get().is_some() {
+            return Ok(());
+        }
+        let mut delta = self.shared.state.write().take_delta();
+        if delta.dirty.is_empty() || self.overflows_with(&delta) {
+            return Ok(());
+        }
+        self.mark_if_ahead(&mut delta);
+        let Some(storage) = self.storage.as_deref_mut() else { return Ok(()) };
+        match records::write(storage, &delta, self.durable_revision) {
+            Err(error) if !error.is_full() => Err(error),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Replaces a checkpoint that sled cannot read, if nothing in it is lost.
+//!
+//! Much of sled's file is copies and earlier states of records. Damage there loses nothing, and neither does damage
+//! in a compacted value. A crash can leave such a file too. The new checkpoint has the state of the old one, and
+//! replaces it atomically. The raft log is not opened.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::checkpoint::Checkpoint;
+use super::replay::{self, lost_key};
+use crate::snapshot::records::{self, RecoverError};
+use crate::snapshot::state_lock::StateLock;
+use crate::startup::error::OpenError;
+use crate::storage::{
+    DiskGenerations, Generations as _, SledLimit, StorageError, Table, Tables, counted_bytes,
+};
+
+/// Returns whether it has removed the cause of `error`. Otherwise nothing was changed. The old checkpoint stays
+/// until the caller has opened the new one. Blocks.
+///
+/// # Errors
+/// An I/O error.
+pub(in crate::startup) fn rewrite(
+    member_dir: &Path,
+    error: &OpenError,
+    limit: SledLimit,
+) -> Result<bool, StorageError> {
+    let (OpenError::Storage(cause) | OpenError::Checkpoint(RecoverError::Storage(cause))) = error
+    else {
+        return Ok(false);
+    };
+    let (StorageError::Damaged { detail, .. } | StorageError::Foreign { detail, .. }) = cause
+    else {
+        return Ok(false);
+    };
+    let Ok((mut generations, dir)) = DiskGenerations::of_current(member_dir) else {
+        return Ok(false);
+    };
+    let is_whole =
+        |tables: &Tables| tables.is_latest && Table::ALL.iter().all(|it| tables.is_complete(*it));
+    let Some(tables) = Tables::search(&dir)?.filter(is_whole) else { return Ok(false) };
+    let checkpoint = Checkpoint { dir, tables };
+    let Some(head) = checkpoint.head() else { return Ok(false) };
+    let lost_value = replay::lost_value()
+        .map_err(|error| StorageError::io(member_dir, "get random numbers", error))?;
+    let (installed, candidate) = (head.installed, checkpoint.load(head, &lost_value)?);
+    drop(checkpoint);
+    let state = Arc::new(StateLock::new(candidate.state));
+    let needed = || records::snapshot(&state, &Arc::default());
+
+    let (mut kept, mut kept_bytes) = (needed().1, 0);
+    let lacks_value = kept.any(|(.., kv)| {
+        kept_bytes += counted_bytes(1, kv.len() as u64);
+        lost_key(&kv, &lost_value).is_some()
+    });
+    if lacks_value || kept.error.is_some() || !candidate.missing.is_empty() {
+        return Ok(false);
+    }
+
+    let (mut rest, mut records) = needed();
+    rest.head.installed = installed;
+    let layout = limit.on_disk(Some(member_dir)).layout_for(kept_bytes);
+    let mut next = generations.begin_next(layout)?;
+    records::append(&mut next, &mut records)?;
+    records.error.take().map_or(Ok(()), Err)?;
+    records::fill(&mut next, &rest)?;
+    generations.switch()?;
+    tracing::warn!(
+        error = detail,
+        "a part of the checkpoint could not be read, so it was rewritten. No data is lost. Check the disk, unless \
+         the member had crashed"
+    );
+    Ok(true)
+}

@@ -1,0 +1,122 @@
+//! Finds the records of a checkpoint by their [envelopes](super::envelope), without sled. Changes nothing.
+//!
+//! sled's file has most records several times, and also earlier states of them. The state after a batch consists
+//! of the last copy of each key up to that batch. Its [`Progress`] shows whether that has found the right ones.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead as _};
+use std::path::Path;
+
+use bytes::Bytes;
+
+use super::envelope::{Envelope, MAGIC};
+use super::progress::{PROGRESS_KEY, Progress, Total};
+use super::segments;
+use crate::storage::record::{Head, OWN_TABLE, decode_head, piece_key, stored_key, unseal};
+use crate::storage::{Layout, Table};
+
+/// So many of the last batches are tried. The last ones can be incomplete after a crash, or damaged.
+const BATCHES_TRIED_MAX: usize = 8;
+
+/// A record as one batch has written it.
+pub(super) struct Copy {
+    checksum: u32,
+    pub(super) summary: Bytes,
+    /// `None` if it is damaged wherever it was found, and empty if the record was deleted.
+    body: Option<Bytes>,
+}
+
+/// All copies in a file, by stored key and number of the batch.
+#[derive(Default)]
+pub(super) struct Copies(BTreeMap<Bytes, BTreeMap<u64, Copy>>);
+
+impl Copies {
+    /// Reads the checkpoint in `dir`. Without its `id`, that of the first envelope counts. Returns `None` if there
+    /// is neither.
+    pub(super) fn find(dir: &Path, mut id: Option<u64>) -> io::Result<Option<Copies>> {
+        let mut copies = Copies::default();
+        segments::for_each(dir, &mut |_, segment| {
+            let (mut rest, [first, ..]) = (segment, MAGIC);
+            while rest.skip_until(first).is_ok_and(|skipped| skipped > 0) {
+                let found =
+                    segment.get(segment.len() - rest.len() - 1..).and_then(Envelope::decode);
+                if let Some(envelope) =
+                    found.filter(|it| *id.get_or_insert(it.stamp.id) == it.stamp.id)
+                {
+                    copies.add(&envelope);
+                }
+            }
+        })?;
+        Ok(id.map(|_| copies))
+    }
+
+    fn add(&mut self, envelope: &Envelope<'_>) {
+        let &Envelope { checksum, stamp, key, summary, body } = envelope;
+        let copies = self.0.entry(Bytes::copy_from_slice(key)).or_default();
+        let copy = copies.entry(stamp.write).or_insert_with(|| Copy {
+            checksum,
+            summary: Bytes::copy_from_slice(summary),
+            body: None,
+        });
+        let is_wanted = copy.body.is_none() && copy.checksum == checksum;
+        if is_wanted && (envelope.is_deleted() || unseal(key, body).is_some()) {
+            copy.body = Some(Bytes::copy_from_slice(body));
+        }
+    }
+
+    /// The progress of the batch whose state is the most complete. Of equal ones, the last is chosen.
+    pub(super) fn best_batch(&self) -> Option<Progress> {
+        let key = stored_key(OWN_TABLE, PROGRESS_KEY);
+        let batches = self.0.get(&key[..])?.iter().rev().filter_map(|(write, copy)| {
+            Progress::decode_for(Layout::Sled, &self.value(&key, copy, *write)?)
+        });
+        batches.take(BATCHES_TRIED_MAX).max_by_key(|progress| {
+            let has = |table| self.is_complete(table, progress);
+            let has_head = progress.total(Table::Head).count > 0 && has(Table::Head);
+            let others = Table::ALL.into_iter().filter(|table| *table != Table::Mvcc).all(has);
+            (has_head, others, has(Table::Mvcc), progress.writes)
+        })
+    }
+
+    /// Whether a table has the records that it had after this batch. A version may lack its value.
+    pub(super) fn is_complete(&self, table: Table, progress: &Progress) -> bool {
+        let mut total = Total::default();
+        for (key, copy) in self.records(table, progress.writes) {
+            if table == Table::Mvcc || self.value(key, copy, progress.writes).is_some() {
+                total.add(copy.checksum);
+            }
+        }
+        total == progress.total(table)
+    }
+
+    /// The stored keys and the records of a table after a batch.
+    pub(super) fn records(
+        &self,
+        table: Table,
+        write: u64,
+    ) -> impl Iterator<Item = (&Bytes, &Copy)> {
+        let [from, to] = [table as u8, table as u8 + 1].map(|number| Bytes::from(vec![number]));
+        let last =
+            self.0.range(from..to).filter_map(move |(key, _)| Some((key, self.last(key, write)?)));
+        last.filter(|(_, copy)| !copy.body.as_ref().is_some_and(Bytes::is_empty))
+    }
+
+    /// The value of a record after a batch, if it is intact.
+    pub(super) fn value(&self, key: &[u8], copy: &Copy, write: u64) -> Option<Bytes> {
+        let body = copy.body.as_ref()?;
+        let pieces = match decode_head(key, body)? {
+            Head::Whole(value) => return Some(body.slice_ref(value)),
+            Head::InPieces(pieces) => pieces,
+        };
+        let mut value = Vec::new();
+        for number in 0..pieces.count() {
+            let key = piece_key(key, number);
+            value.extend_from_slice(unseal(&key, self.last(&key, write)?.body.as_ref()?)?);
+        }
+        pieces.describes(&value).then(|| value.into())
+    }
+
+    fn last(&self, key: &[u8], write: u64) -> Option<&Copy> {
+        Some(self.0.get(key)?.range(..=write).next_back()?.1)
+    }
+}
