@@ -170,6 +170,10 @@ calls:
 explore: contestants
     bench/explore.sh target/release/kvorum target/judge/etcd
 
+# Measure stores below and above the limit for sled, on etcd and on kvorum.
+sled: contestants
+    bench/sled.sh target/release/examples/kvorum-bench target/judge/etcd target/release/kvorum
+
 # Measure `kvorum state reset`, on etcd and on kvorum.
 state-reset *flags: contestants
     bench/state-reset.sh target/release/kvorum target/judge/etcd {{flags}}

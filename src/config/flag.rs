@@ -507,7 +507,7 @@ flags! {
         /// and --peer-auto-tls write to --data-dir.
         "in-memory" in_memory: bool = false, Same, Works;
         /// Memory for values that are also on disk, in bytes: half for the newest ones, half for those
-        /// that are read most often. The others are read when they are needed. 0 means a part of the machine's or container's memory.
+        /// that are read most often. The others are read when they are needed. sled keeps no more than that first half. 0 means a part of the machine's or container's memory.
         "value-cache-bytes" value_cache_bytes: u64 = 0, Same, Works;
         /// Write the URLs that the server listens on to this file, as JSON, when it is ready. Port 0
         /// is replaced by the actual port. The file is removed when the server stops.

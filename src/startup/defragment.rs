@@ -14,7 +14,6 @@ use crate::state::StateMachine;
 use crate::storage::{
     DiskGenerations, Generations as _, Layout, SledLimit, Storage as _, StorageError, Usage,
 };
-use crate::values::RUN_BYTES;
 
 /// `data_dir` must have a member of kvorum. Blocks.
 ///
@@ -43,20 +42,15 @@ fn rewrite(member_dir: &Path) -> Result<(), OpenError> {
     };
     let installed = restored.head.installed;
     let state = Arc::new(StateLock::new(StateMachine::restore(restored)));
-    let (mut rest, mut records) = records::snapshot(&state, &Arc::default());
-    rest.head.installed = installed;
-    let written = generations.begin(layout).and_then(|mut next| {
-        while records.append_run(next.as_mut(), RUN_BYTES, &mut |_, _| {})? {}
-        records::append(next.as_mut(), &mut records)?;
-        records.error.take().map_or(Ok(()), Err)?;
-        records::fill(next.as_mut(), &rest).map(|()| next)
-    });
+    let written = generations
+        .begin(layout)
+        .and_then(|mut next| records::fill_sorted(next.as_mut(), &state, installed).map(|()| next));
     if written.is_ok() {
         // After an error it is unknown which checkpoint `CURRENT` names on disk, so both stay.
         generations.switch()?;
     }
     let written = written.map(drop);
-    drop((records, state, old));
+    drop((state, old));
     generations.discard();
     Ok(written?)
 }

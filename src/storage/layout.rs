@@ -7,8 +7,8 @@
 //!      └──────── a start or a rewrite finds less than half of it ──────┘
 //! ```
 //!
-//! Versions in sled stay in memory, and take several times their size on disk. So sled never gets more than the
-//! limit: later versions go to the version file at once, also if there is no space for a rewrite.
+//! Versions in sled stay in memory, and take several times their size on disk. So versions that would exceed the
+//! limit go to the version file at once, also if there is no space for a rewrite.
 
 use std::path::Path;
 

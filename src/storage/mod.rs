@@ -312,7 +312,7 @@ pub trait Storage: Send {
     /// shows as intact, and only a new copy can be trusted.
     fn may_be_reopened(&mut self) -> bool;
 
-    /// About the disk space that the checkpoint would take with [`Layout::File`], in bytes.
+    /// About the disk space that its versions take, or would take, in the version file, in bytes.
     fn size_compressed(&self) -> Result<u64, StorageError>;
 
     /// The size that the checkpoint would have without compression, the index and sled's copies of versions. It can be

@@ -43,7 +43,7 @@ pub(super) struct LogEnd {
 }
 
 impl Synced {
-    /// Reads the file without a right to write it. Returns `None` if that fails.
+    /// Opens the file read-only, and reads it. Returns `None` if that fails.
     pub(super) fn read(path: &Path) -> Option<Synced> {
         Some(SyncCount::of(File::open(path).ok()?).ok()?.synced)
     }

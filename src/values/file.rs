@@ -31,10 +31,6 @@ pub struct KvFile {
 pub struct ReadError(Arc<str>);
 
 impl ReadError {
-    pub(crate) fn new(detail: &str) -> ReadError {
-        ReadError(detail.into())
-    }
-
     /// The file, the offset and the cause, without advice.
     pub(crate) fn detail(&self) -> &str {
         &self.0

@@ -37,7 +37,7 @@ use crate::state::{AuthRow, AuthStore, AuthTable, Delta, Restored};
 use crate::storage::{
     Batch, Order, SledStorage, Storage, StorageError, Table, Tables, counted_bytes,
 };
-use crate::values::{Kv, Place, ReadError, block, bytes_in_run};
+use crate::values::{Kv, Place, RUN_BYTES, ReadError, block, bytes_in_run};
 
 /// Maximum keys or changes that [`Records`] looks up per hold of the state's lock.
 const LOOKUPS_PER_STEP: usize = 256;
@@ -292,6 +292,24 @@ pub fn snapshot(state: &Arc<StateLock>, pins: &Arc<Pins>) -> (Delta, Records) {
     )
 }
 
+/// Writes the whole state of a member that does not run to an empty checkpoint. `installed` is the flag of the head
+/// from which the state was read.
+///
+/// # Errors
+/// The store fails, or a version cannot be read.
+pub(crate) fn fill_sorted(
+    storage: &mut dyn Storage,
+    state: &Arc<StateLock>,
+    installed: bool,
+) -> Result<(), StorageError> {
+    let (mut rest, mut records) = snapshot(state, &Arc::default());
+    rest.head.installed = installed;
+    while records.append_run(storage, RUN_BYTES, &mut |_, _| {})? {}
+    append(storage, &mut records)?;
+    records.error.take().map_or(Ok(()), Err)?;
+    fill(storage, &rest)
+}
+
 /// The records of a state as of one revision, in revision order. They are read in steps. The state
 /// may change between steps, but it must not be replaced. Check `error` at the end.
 pub struct Records {
@@ -319,7 +337,7 @@ impl Records {
     }
 
     /// Adds the next records before the compact revision to a checkpoint that is not in use yet, as one run
-    /// in the order of the users' keys. `bytes_max` is at most [`RUN_BYTES`](crate::values::RUN_BYTES).
+    /// in the order of the users' keys. `bytes_max` is at most [`RUN_BYTES`].
     /// Calls `each` with the length of each `KeyValue`, and [`Records::yielded`]. Returns whether more such
     /// records are left.
     ///

@@ -334,7 +334,7 @@ impl Damage {
         self.put_in_place()
     }
 
-    /// Creates the checkpoint for records that count so much.
+    /// Creates the checkpoint for records of this size.
     fn begin(&self, counted_bytes: u64) -> Result<SledStorage, StorageError> {
         let limit = self.sled_limit.on_disk(Some(&self.member_dir));
         self.generations.begin_beside(limit.layout_for(counted_bytes))

@@ -12,11 +12,9 @@ use super::replay::{self, lost_key};
 use crate::snapshot::records::{self, RecoverError};
 use crate::snapshot::state_lock::StateLock;
 use crate::startup::error::OpenError;
-use crate::storage::{
-    DiskGenerations, Generations as _, SledLimit, StorageError, Table, Tables, counted_bytes,
-};
+use crate::storage::{DiskGenerations, SledLimit, StorageError, Table, Tables, counted_bytes};
 
-/// Returns whether it has removed the cause of `error`. Otherwise nothing was changed. The old checkpoint stays
+/// Returns whether it has removed the cause of `error`. The old checkpoint is not changed, and stays
 /// until the caller has opened the new one. Blocks.
 ///
 /// # Errors
@@ -47,9 +45,8 @@ pub(in crate::startup) fn rewrite(
     let (installed, candidate) = (head.installed, checkpoint.load(head, &lost_value)?);
     drop(checkpoint);
     let state = Arc::new(StateLock::new(candidate.state));
-    let needed = || records::snapshot(&state, &Arc::default());
 
-    let (mut kept, mut kept_bytes) = (needed().1, 0);
+    let (mut kept, mut kept_bytes) = (records::snapshot(&state, &Arc::default()).1, 0);
     let lacks_value = kept.any(|(.., kv)| {
         kept_bytes += counted_bytes(1, kv.len() as u64);
         lost_key(&kv, &lost_value).is_some()
@@ -58,14 +55,9 @@ pub(in crate::startup) fn rewrite(
         return Ok(false);
     }
 
-    let (mut rest, mut records) = needed();
-    rest.head.installed = installed;
     let layout = limit.on_disk(Some(member_dir)).layout_for(kept_bytes);
-    let mut next = generations.begin_next(layout)?;
-    records::append(&mut next, &mut records)?;
-    records.error.take().map_or(Ok(()), Err)?;
-    records::fill(&mut next, &rest)?;
-    generations.switch()?;
+    records::fill_sorted(&mut generations.begin_beside(layout)?, &state, installed)?;
+    generations.switch_to_beside()?;
     tracing::warn!(
         error = detail,
         "a part of the checkpoint could not be read, so it was rewritten. No data is lost. Check the disk, unless \

@@ -136,13 +136,12 @@ impl DiskGenerations {
         layout: Layout,
     ) -> Result<(DiskGenerations, SledStorage), StorageError> {
         let mut generations = DiskGenerations::locked(member_dir)?;
-        generations.discard();
         let storage = generations.begin_next(layout)?;
         Ok((generations, storage))
     }
 
-    /// Like [`Generations::begin`], but removes nothing.
-    pub(crate) fn begin_next(&mut self, layout: Layout) -> Result<SledStorage, StorageError> {
+    fn begin_next(&mut self, layout: Layout) -> Result<SledStorage, StorageError> {
+        self.discard();
         self.next = self.number.max(self.highest()?).saturating_add(1);
         SledStorage::create(&self.dir(self.next), layout)
     }
@@ -295,12 +294,18 @@ impl DiskGenerations {
     /// Only a restart can tell which checkpoint is current: see the module documentation.
     pub fn replace_damaged(&mut self) -> Result<Vec<PathBuf>, StorageError> {
         let aside = self.set_aside().map_err(|error| self.io("move damaged checkpoints", error))?;
-        self.next = self.number.saturating_add(1);
+        self.switch_to_beside()?;
+        Ok(aside)
+    }
+
+    /// Like [`DiskGenerations::replace_damaged`], but atomically. The previous checkpoint stays until
+    /// [`Generations::discard`].
+    pub(crate) fn switch_to_beside(&mut self) -> Result<(), StorageError> {
+        self.next = self.number.max(self.highest()?).saturating_add(1);
         fs::rename(self.member_dir.join(HEALING), self.dir(self.next))
             .and_then(|()| files::sync_directory(&self.member_dir))
             .map_err(|error| self.io("replace the damaged checkpoint", error))?;
-        self.switch()?;
-        Ok(aside)
+        self.switch()
     }
 
     fn set_aside(&self) -> io::Result<Vec<PathBuf>> {
@@ -359,7 +364,6 @@ fn checkpoints(member_dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 impl Generations for DiskGenerations {
     fn begin(&mut self, layout: Layout) -> Result<Box<dyn Storage>, StorageError> {
-        self.discard();
         Ok(Box::new(self.begin_next(layout)?))
     }
 

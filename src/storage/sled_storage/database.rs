@@ -35,7 +35,7 @@ use crate::storage::{Layout, StorageError};
 
 /// The size of sled's cache in bytes. A larger or smaller cache makes little difference.
 const CACHE_BYTES: u64 = 16 << 20;
-/// How often sled's thread reclaims space, in milliseconds.
+/// How often sled's thread reclaims space beside a version file, in milliseconds.
 const CLEAN_EVERY_MS: u64 = 500;
 /// How the name of sled's snapshot file ends until the file is complete.
 const UNFINISHED_EXTENSION: &str = "generating";
@@ -59,7 +59,7 @@ pub(super) struct Database {
 impl Database {
     /// Opens the database, or creates it. Also returns whether it is empty. Waits up to two seconds
     /// if another process has it open.
-    pub(super) fn open(dir: &Path) -> Result<(Database, bool), StorageError> {
+    pub(super) fn open(dir: &Path, layout: Layout) -> Result<(Database, bool), StorageError> {
         let begun = Instant::now();
         loop {
             let open = || {
@@ -70,7 +70,7 @@ impl Database {
                     .path(dir)
                     .segment_size(SEGMENT_BYTES)
                     .cache_capacity(CACHE_BYTES)
-                    .flush_every_ms(Some(CLEAN_EVERY_MS))
+                    .flush_every_ms((layout == Layout::File).then_some(CLEAN_EVERY_MS))
                     .use_compression(false)
                     .open()
                     .and_then(|db| db.first().map(|first| (db.clone(), first.is_none())))

@@ -11,8 +11,9 @@
 //!   it is opened again. So each start tests whether a write is kept ([`SledStorage::probe`]).
 //! - sled would write values that are too large for its pages to files that it never syncs. Such
 //!   values are stored in pieces, and each sync checks that no such file exists.
-//! - Only sled's own thread reclaims free space, therefore `flush_every_ms` is set. The file never
-//!   shrinks, but free space in it is reused.
+//! - sled reuses a segment of its file without syncing the pages that it has moved out of it. With the versions in
+//!   sled, its thread for that work is therefore off. Pages then move only during a batch, which is synced before
+//!   the next one, and a rewrite of the checkpoint frees the remaining space.
 //! - sled overwrites the data that follows damage when it opens its file. If it has the versions, the file is
 //!   therefore checked first ([`segments`]), and each record can be found without sled ([`envelope`]).
 //!
@@ -63,6 +64,10 @@ const FORMAT_FILE: u32 = 4;
 const FORMAT_PLAIN: u32 = 2;
 const FORMAT_KEY: &[u8] = b"format";
 const FORMAT_MAGIC: &[u8] = b"kvorum checkpoint ";
+/// With the versions, sled's file usually has less than this multiple of the records, and these bytes. What it has
+/// beyond that counts like compacted data, so that a rewrite frees it.
+const FILE_TIMES_RECORDS: u64 = 5;
+const FILE_SPARE_BYTES: u64 = 16 << 20;
 /// The file with the number of synced writes.
 const SYNC_COUNT_FILE: &str = "synced";
 
@@ -73,8 +78,6 @@ pub struct SledStorage {
     format: u32,
     /// sled's file, for syncing.
     file: File,
-    /// Its length at the last [`Storage::verify_some`].
-    file_bytes: u64,
     /// Whether a sync failed. The kernel reports lost pages only once.
     sync_failed: bool,
     /// Whether the directory and its entry in the parent directory have been synced.
@@ -107,7 +110,9 @@ impl SledStorage {
 
     /// Like [`SledStorage::open`], for a checkpoint that this process has checked or written.
     pub(super) fn reopen(dir: &Path) -> Result<SledStorage, StorageError> {
-        SledStorage::open_or_create(dir, Layout::Sled)
+        let synced = Synced::read(&dir.join(SYNC_COUNT_FILE));
+        let has_no_envelopes = synced.is_some_and(|it| it.writes > 0 && it.log.is_none());
+        SledStorage::open_or_create(dir, if has_no_envelopes { Layout::File } else { Layout::Sled })
     }
 
     /// Creates a checkpoint in `dir`, which must not have one.
@@ -121,7 +126,7 @@ impl SledStorage {
     fn open_or_create(dir: &Path, layout: Layout) -> Result<SledStorage, StorageError> {
         files::create_directory(dir)
             .map_err(|error| StorageError::io(dir, "create the directory", error))?;
-        let (db, is_empty) = Database::open(dir)?;
+        let (db, is_empty) = Database::open(dir, layout)?;
         // On a full disk, sled has not noticed the error yet and would retry its writes forever.
         // `db.io` and `db.fail` prevent that.
         let file =
@@ -139,11 +144,8 @@ impl SledStorage {
                 return Err(StorageError::Foreign { dir: dir.to_path_buf(), detail });
             }
         };
-        let file_bytes =
-            file.metadata().map_err(|error| db.io("measure sled's file", error))?.len();
         let mut storage = SledStorage {
             db,
-            file_bytes,
             format: FORMAT_FILE,
             file,
             sync_failed: false,
@@ -172,6 +174,14 @@ impl SledStorage {
             return Err(storage.db.damaged(format!("found only {writes} of {synced} writes")));
         }
         Ok(storage)
+    }
+
+    /// Whether the checkpoint in `dir`, which may be open, has lost synced versions from sled's file.
+    pub(crate) fn has_lost_data(dir: &Path) -> bool {
+        let problem =
+            || check_file(dir).err().filter(StorageError::is_damage).map(|it| it.to_string());
+        // A write during the check can look like damage, but not twice in the same place.
+        problem().is_some_and(|first| problem() == Some(first))
     }
 
     /// Makes a write that changes no record, and that the synced-write counter does not know. Returns
@@ -599,7 +609,9 @@ impl Storage for SledStorage {
 
     fn size_uncompressed(&self) -> Result<u64, StorageError> {
         if self.db.layout() == Layout::Sled {
-            return Ok(self.progress.bytes + self.in_file().1);
+            let usual_bytes = self.usage().counted_bytes * FILE_TIMES_RECORDS + FILE_SPARE_BYTES;
+            let excess_bytes = self.files_bytes()?.saturating_sub(usual_bytes);
+            return Ok(self.progress.bytes + self.in_file().1 + excess_bytes);
         }
         let bytes = self.files_bytes()?;
         Ok(self
@@ -622,13 +634,6 @@ impl Storage for SledStorage {
     }
 
     fn verify_some(&mut self) -> Result<bool, ReadError> {
-        // sled cuts off unused segments, but another program may have cut off versions.
-        if let Ok(bytes) = self.file.metadata().map(|file| file.len())
-            && bytes < std::mem::replace(&mut self.file_bytes, bytes)
-            && let Err(StorageError::Damaged { detail, .. }) = check_file(&self.db.dir)
-        {
-            return Err(ReadError::new(&detail));
-        }
         self.version_file.as_mut().map_or(Ok(false), VersionFile::verify_some)
     }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::changes::VERSION_FILE_KEYS;
 use super::database::Database;
-use super::envelope::Summary;
+use super::envelope::{Envelope, Summary};
 use super::progress::{PROGRESS_KEY, Progress};
 use super::search::Copies;
 use super::{FORMAT_KEY, FORMAT_MAGIC, FORMAT_SLED, SYNC_COUNT_FILE};
@@ -48,18 +48,22 @@ impl Tables {
         Tables::search(dir)?.map_or_else(|| Tables::read_copy(dir, copy), Ok)
     }
 
-    /// Reads the checkpoint in `dir` without sled. Returns `None` if it has no envelopes.
+    /// Reads the checkpoint in `dir` without sled. Returns `None` unless the file `synced` has the ID of its envelopes.
     ///
     /// # Errors
     /// sled's file cannot be read.
     pub(crate) fn search(dir: &Path) -> Result<Option<Tables>, StorageError> {
         let synced = Synced::read(&dir.join(SYNC_COUNT_FILE));
-        let copies = Copies::find(dir, synced.and_then(|synced| Some(synced.log?.id)));
+        let id = synced.and_then(|synced| synced.log).map(|log| log.id);
+        id.map(|id| Tables::search_for(dir, id, synced)).transpose()
+    }
+
+    fn search_for(dir: &Path, id: u64, synced: Option<Synced>) -> Result<Tables, StorageError> {
+        let copies = Copies::find(dir, id);
         let copies = copies.map_err(|error| StorageError::io(dir, "read sled's file", error))?;
-        let Some(copies) = copies else { return Ok(None) };
         let mut tables = Tables::default();
         let found_count = tables.add_versions(&copies);
-        let Some(progress) = copies.best_batch() else { return Ok(Some(tables)) };
+        let Some(progress) = copies.best_batch() else { return Ok(tables) };
         for table in Table::ALL {
             let is_complete = copies.is_complete(table, &progress);
             tables.complete.extend(is_complete.then_some(table));
@@ -78,7 +82,7 @@ impl Tables {
         tables.last_version = progress.last_version.unwrap_or_default();
         tables.count_version_file(progress.version_file.first().map(Vec::as_slice));
         tables.is_latest = synced.is_some_and(|synced| progress.writes >= synced.writes);
-        Ok(Some(tables))
+        Ok(tables)
     }
 
     /// Returns how many versions were written up to the last one that it has found.
@@ -109,7 +113,7 @@ impl Tables {
     fn read_copy(dir: &Path, copy: &Path) -> Result<Tables, StorageError> {
         copy_files(dir, copy).map_err(|error| StorageError::io(dir, "copy sled's files", error))?;
         let mut tables = Tables::default();
-        let db = match Database::open(copy) {
+        let db = match Database::open(copy, Layout::Sled) {
             Ok((db, _)) => db,
             Err(error) if error.is_full() => return Err(error),
             Err(_) => return Ok(tables),
@@ -122,6 +126,12 @@ impl Tables {
                 found,
                 known: FORMAT_SLED,
             });
+        }
+        let synced = Synced::read(&dir.join(SYNC_COUNT_FILE));
+        if let Ok(Some(stored)) = db.call("read", |db| db.get(stored_key(OWN_TABLE, PROGRESS_KEY)))
+            && let Some(envelope) = Envelope::decode(&stored)
+        {
+            return Tables::search_for(dir, envelope.stamp.id, synced);
         }
         let progress = own(PROGRESS_KEY).and_then(|it| Progress::decode_for(Layout::File, &it));
         let [version_file_key, _] = VERSION_FILE_KEYS;
@@ -140,7 +150,6 @@ impl Tables {
             let has_all =
                 |table: &Table| tables.rows(*table).count() as u64 == progress.total(*table).count;
             tables.complete = Table::ALL.into_iter().filter(has_all).collect();
-            let synced = Synced::read(&dir.join(SYNC_COUNT_FILE));
             tables.is_latest = synced.is_some_and(|synced| progress.writes >= synced.writes);
         }
         Ok(tables)
@@ -170,7 +179,7 @@ impl Tables {
         self.versions.iter().cloned().for_each(&mut *visit);
         let (last, mut follows_gap) = (self.versions.last(), self.lacks_last_versions);
         salvage::versions(dir, &self.last_version, runs_end, &mut |found| {
-            // A crash during an overflow can leave versions in the file that sled has got afterwards.
+            // A crash during an overflow can leave versions in the file that were added to sled later.
             if last.is_none_or(|last| found.key > last.key) {
                 let follows_gap = std::mem::take(&mut follows_gap) || found.follows_gap;
                 visit(Found { follows_gap, ..found });

@@ -15,11 +15,11 @@ use super::segments;
 use crate::storage::record::{Head, OWN_TABLE, decode_head, piece_key, stored_key, unseal};
 use crate::storage::{Layout, Table};
 
-/// So many of the last batches are tried. The last ones can be incomplete after a crash, or damaged.
+/// The number of batches to try, from the last one backwards. These can be incomplete after a crash, or damaged.
 const BATCHES_TRIED_MAX: usize = 8;
 
 /// A record as one batch has written it.
-pub(super) struct Copy {
+pub(super) struct Record {
     checksum: u32,
     pub(super) summary: Bytes,
     /// `None` if it is damaged wherever it was found, and empty if the record was deleted.
@@ -28,32 +28,29 @@ pub(super) struct Copy {
 
 /// All copies in a file, by stored key and number of the batch.
 #[derive(Default)]
-pub(super) struct Copies(BTreeMap<Bytes, BTreeMap<u64, Copy>>);
+pub(super) struct Copies(BTreeMap<Bytes, BTreeMap<u64, Record>>);
 
 impl Copies {
-    /// Reads the checkpoint in `dir`. Without its `id`, that of the first envelope counts. Returns `None` if there
-    /// is neither.
-    pub(super) fn find(dir: &Path, mut id: Option<u64>) -> io::Result<Option<Copies>> {
+    /// Reads the envelopes with this ID from the checkpoint in `dir`.
+    pub(super) fn find(dir: &Path, id: u64) -> io::Result<Copies> {
         let mut copies = Copies::default();
         segments::for_each(dir, &mut |_, segment| {
             let (mut rest, [first, ..]) = (segment, MAGIC);
             while rest.skip_until(first).is_ok_and(|skipped| skipped > 0) {
                 let found =
                     segment.get(segment.len() - rest.len() - 1..).and_then(Envelope::decode);
-                if let Some(envelope) =
-                    found.filter(|it| *id.get_or_insert(it.stamp.id) == it.stamp.id)
-                {
+                if let Some(envelope) = found.filter(|it| it.stamp.id == id) {
                     copies.add(&envelope);
                 }
             }
         })?;
-        Ok(id.map(|_| copies))
+        Ok(copies)
     }
 
     fn add(&mut self, envelope: &Envelope<'_>) {
         let &Envelope { checksum, stamp, key, summary, body } = envelope;
         let copies = self.0.entry(Bytes::copy_from_slice(key)).or_default();
-        let copy = copies.entry(stamp.write).or_insert_with(|| Copy {
+        let copy = copies.entry(stamp.write).or_insert_with(|| Record {
             checksum,
             summary: Bytes::copy_from_slice(summary),
             body: None,
@@ -94,7 +91,7 @@ impl Copies {
         &self,
         table: Table,
         write: u64,
-    ) -> impl Iterator<Item = (&Bytes, &Copy)> {
+    ) -> impl Iterator<Item = (&Bytes, &Record)> {
         let [from, to] = [table as u8, table as u8 + 1].map(|number| Bytes::from(vec![number]));
         let last =
             self.0.range(from..to).filter_map(move |(key, _)| Some((key, self.last(key, write)?)));
@@ -102,7 +99,7 @@ impl Copies {
     }
 
     /// The value of a record after a batch, if it is intact.
-    pub(super) fn value(&self, key: &[u8], copy: &Copy, write: u64) -> Option<Bytes> {
+    pub(super) fn value(&self, key: &[u8], copy: &Record, write: u64) -> Option<Bytes> {
         let body = copy.body.as_ref()?;
         let pieces = match decode_head(key, body)? {
             Head::Whole(value) => return Some(body.slice_ref(value)),
@@ -116,7 +113,7 @@ impl Copies {
         pieces.describes(&value).then(|| value.into())
     }
 
-    fn last(&self, key: &[u8], write: u64) -> Option<&Copy> {
+    fn last(&self, key: &[u8], write: u64) -> Option<&Record> {
         Some(self.0.get(key)?.range(..=write).next_back()?.1)
     }
 }

@@ -61,7 +61,7 @@ fn read(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<bool> {
 }
 
 /// Checks sled's log up to the byte at `synced`, and as far as sled itself has noted it as written. Returns what is
-/// wrong. A crash can cause that too, if it interrupts the reuse of a segment.
+/// wrong. An intact disk fails this check too if a crash has interrupted the overwriting of an unused segment.
 pub(super) fn check(dir: &Path, synced: i64) -> io::Result<Option<String>> {
     let (mut segments, mut without_header) = (Vec::new(), None);
     for_each(dir, &mut |offset, bytes| match Segment::read(offset, bytes) {

@@ -87,7 +87,7 @@ fn a_search_finds_the_last_state_and_no_deleted_record() {
     }
     drop(storage);
     for is_latest in [true, false] {
-        let tables = Tables::search(dir.path()).unwrap().unwrap();
+        let tables = Tables::read(dir.path(), TempDir::new().unwrap().path()).unwrap();
         assert!(users(&tables) == [(&b"a"[..], &forged[..]), (b"b", &long)]);
         assert!(tables.is_complete(Table::User) && tables.is_latest == is_latest);
         files::if_there(fs::remove_file(dir.path().join(SYNC_COUNT_FILE))).unwrap();

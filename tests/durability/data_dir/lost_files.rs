@@ -192,16 +192,20 @@ async fn a_member_whose_values_are_lost_says_that_it_cannot_save_them() {
     assert_eq!(fs::read_dir(&data_dir).unwrap().count(), 1, "an incomplete file is left");
 }
 
-/// sled shortens its file too, so this is no reason to stop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_writes_its_values_again_if_sleds_file_loses_its_end() {
+async fn a_member_saves_its_values_if_sleds_file_loses_its_end() {
     let dir = used(config).await;
     let server = soon("a start", Server::start(config(dir.path()))).await.unwrap();
-    let file = checkpoint(dir.path()).join("db");
-    OpenOptions::new().write(true).open(&file).unwrap().set_len((1 << 20) + 1).unwrap();
-    until("a rewrite", async || (!file.exists()).then_some(())).await;
-    soon("a shutdown", server.shutdown()).await.unwrap();
-    assert_eq!(keys_of(config(dir.path())).await, Ok(2));
+    let file = OpenOptions::new().write(true).open(checkpoint(dir.path()).join("db")).unwrap();
+    // As if sled had written to its end afterwards.
+    let bytes = file.metadata().unwrap().len();
+    file.set_len((1 << 20) + 1).and_then(|()| file.set_len(bytes)).unwrap();
+    let error = soon("the error", server.wait_for_failure()).await.to_string();
+    assert!(
+        error.contains("db was truncated") && error.contains("are in the snapshot file"),
+        "{error}"
+    );
+    soon("a shutdown", server.shutdown()).await.unwrap_err();
 }
 
 fn disposable(data_dir: &Path) -> Config {

@@ -261,15 +261,18 @@ fn builder(arguments: &Arguments, members: usize, mode: Mode) -> Result<Builder,
             flag.contains("-heartbeat-interval") || flag.contains("-election-timeout")
         };
         let (has_processes, has_timing) = (!program.is_empty(), flags.iter().any(is_timing));
-        let has_secrets = !has_processes && runs::starts_kubernetes(&arguments.positional);
+        let has_kubernetes = !has_processes && runs::starts_kubernetes(&arguments.positional);
         builder = builder.config(move |config| {
-            if has_secrets {
+            if has_kubernetes {
                 refuse_web_pages(config);
             }
             config.snapshot_count = RUN_LOG_ENTRIES;
             if !has_processes {
-                (config.snapshot_catchup_entries, config.value_cache_bytes) =
-                    (RUN_LOG_ENTRIES / 2, RUN_CACHE_BYTES);
+                config.snapshot_catchup_entries = RUN_LOG_ENTRIES / 2;
+            }
+            // The small cache would keep the data of a control plane out of sled.
+            if !has_processes && !has_kubernetes {
+                config.value_cache_bytes = RUN_CACHE_BYTES;
             }
             if (has_processes || mode == Mode::Failover) && !has_timing {
                 // With less than etcd's defaults, a busy machine causes elections between processes.

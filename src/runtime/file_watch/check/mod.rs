@@ -6,7 +6,7 @@
 //! | segments of the log | they grow, and leave the [list](OpenSegments) before they are recycled |
 //! | `CURRENT` | it names a later checkpoint before the old one is removed |
 //! | the checkpoint's `conf` and `synced` | they do not get shorter |
-//! | the checkpoint's `db` | sled cuts off free segments, but never the first one |
+//! | the checkpoint's `db` | sled cuts off free segments, but never the first one. If it has the versions, they are checked then |
 //! | the checkpoint's version file | it grows. What a crash or a full disk left at its end is cut off |
 //!
 //! A start needs no other file, so none is checked.
@@ -25,7 +25,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use crate::log::{OpenSegment, OpenSegments};
-use crate::storage::DiskGenerations;
+use crate::storage::{DiskGenerations, SledStorage};
 
 /// The number of bytes that a check reads from a file.
 const PROBE_BYTES: u64 = 64;
@@ -62,9 +62,11 @@ pub(super) struct Files {
     /// The content of `CURRENT`; empty before the first check.
     current: String,
     expected: BTreeMap<PathBuf, Expected>,
-    /// The revision and the size of the version file at the start, until the member writes to that file.
-    /// Its first write cuts off what a crash has left.
+    /// The revision and the size of the version file at the start or on a full disk, until the member writes to that
+    /// file. Its first write cuts off what a crash or a failed write has left.
     at_start: Option<(i64, u64)>,
+    /// The length of sled's file, and its number of blocks.
+    sled_size: (u64, u64),
 }
 
 impl Files {
@@ -76,6 +78,7 @@ impl Files {
             current: String::new(),
             expected: BTreeMap::new(),
             at_start: None,
+            sled_size: (0, 0),
         }
     }
 
@@ -92,7 +95,7 @@ impl Files {
         let is_first = self.current.is_empty();
         let current = self.check_current();
         let log_dir = self.log_dir();
-        let Files { member_dir, segments, expected, at_start, .. } = self;
+        let Files { member_dir, segments, expected, at_start, sled_size, .. } = self;
         let mut check = |path: &Path, check: &mut dyn FnMut(&mut Expected) -> Outcome| {
             let mut of_file = before.remove(path).unwrap_or_default();
             losses.extend(loss_of(path, check(&mut of_file)));
@@ -112,8 +115,15 @@ impl Files {
             check(&path, &mut |expected| {
                 let (file, metadata) = open(&path)?;
                 expected.id.take_if(|_| is_full || name == "conf");
+                // sled fills its free segments with zeros when it is opened again.
+                expected.probe.take_if(|_| is_full && name == "db");
                 expected.check_id(&metadata)?;
-                expected.check_content(&file, metadata.len().min(bytes_max), 0)
+                expected.check_content(&file, metadata.len().min(bytes_max), 0)?;
+                if name == "db" && !is_full {
+                    check_sled_size(&dir, &metadata, sled_size)
+                } else {
+                    Ok(())
+                }
             });
         }
         let path = dir.join("frozen");
@@ -127,7 +137,7 @@ impl Files {
             let (file, metadata) = open(&path)?;
             expected.check_id(&metadata)?;
             let bytes = metadata.len();
-            if is_first {
+            if is_first || is_full {
                 *at_start = Some((revision(), bytes));
             }
             if is_full || at_start.is_some_and(|(at, _)| revision() > at) {
@@ -149,7 +159,7 @@ impl Files {
         let number = |text: &str| text.lines().next()?.strip_prefix("ckpt-")?.parse::<u64>().ok();
         if number(&text) > number(&self.current) {
             self.current = text.into_owned();
-            self.at_start = None;
+            (self.at_start, self.sled_size) = (None, (0, 0));
         } else if text != self.current {
             return Err(Failure::Lost(Loss::Replaced));
         }
@@ -172,6 +182,16 @@ impl From<io::Error> for Failure {
             _ => Failure::Unknown,
         }
     }
+}
+
+/// Checks the content of sled's file if that has become smaller. A write after a truncation restores its length, but
+/// not its blocks.
+fn check_sled_size(dir: &Path, file: &Metadata, (bytes, blocks): &mut (u64, u64)) -> Outcome {
+    if (file.len() < *bytes || file.blocks() < *blocks) && SledStorage::has_lost_data(dir) {
+        return Err(Failure::Lost(Loss::Truncated));
+    }
+    (*bytes, *blocks) = (file.len(), file.blocks());
+    Ok(())
 }
 
 fn loss_of(path: &Path, outcome: Outcome) -> Option<Loss> {
