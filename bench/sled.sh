@@ -14,6 +14,9 @@ dir=$(mktemp -d "$PWD/target/sled.XXXXXX") server=
 trap '[ -z "$server" ] || kill -9 "$server"; rm -rf "$dir"' EXIT
 client=127.0.0.1:$((20000 + RANDOM % 5000)) peer=http://127.0.0.1:$((25000 + RANDOM % 5000))
 
+# kvorum returns freed memory every 5 s.
+SETTLING_SECONDS=6
+
 now_ms() { echo $((${EPOCHREALTIME/./} / 1000)); }
 memory_mib() { awk '/^VmRSS/ { print int($2 / 1024) }' "/proc/$server/status"; }
 
@@ -44,14 +47,16 @@ for size in ${SIZES:-10000x1024 50000x1024 250000x16 500000x1024}; do
         "$bench" load --endpoint "$client" --keys "${size%x*}" --val-size "${size#*x}" >/dev/null
         rate=$((${size%x*} * 1000 / ($(now_ms) - began)))
         # The processor time includes the work that follows in the background.
-        sleep 3
+        sleep "$SETTLING_SECONDS"
         micros=$(awk -v keys="${size%x*}" -v tick="$(getconf CLK_TCK)" '{ print int(($14 + $15) * 1e6 / tick / keys) }' "/proc/$server/stat")
         memory=$(memory_mib)
         stop
         disk=$(du -sm --exclude wal "$dir/data" | cut -f1)
         began=$(now_ms)
         start "$program"
-        row "${size/x/ of } B" "${program##*/}" "$rate" "$micros" "$memory" "$disk" $(($(now_ms) - began)) "$(memory_mib)"
+        start_ms=$(($(now_ms) - began))
+        sleep "$SETTLING_SECONDS"
+        row "${size/x/ of } B" "${program##*/}" "$rate" "$micros" "$memory" "$disk" "$start_ms" "$(memory_mib)"
         stop
         rm -rf "$dir/data"
     done

@@ -16,6 +16,10 @@ use crate::values::block;
 /// The keys of the two values of [`VersionFile::encode`] in a checkpoint without envelopes.
 pub(super) const VERSION_FILE_KEYS: [&[u8]; 2] = [b"frozen", b"index"];
 
+/// Consecutive versions of a batch share one value in sled, under the key of the first, up to this size. Each of
+/// sled's inserts copies a page, and the copies are freed only after the batch.
+const GROUP_BYTES: usize = 8 << 10;
+
 /// A batch that is not applied yet.
 pub(super) struct Changes<'a> {
     db: &'a Database,
@@ -39,11 +43,18 @@ impl<'a> Changes<'a> {
     pub(super) fn append_versions(&mut self, versions: Vec<(Bytes, Vec<u8>)>) {
         let records = versions.iter().map(|(key, value)| (key, &value[..]));
         self.progress.compressed_bytes += block::stored_bytes(records);
-        for (key, value) in versions {
+        let mut groups: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
+        for (name, value) in versions {
             let summary = Summary::encode(self.progress.total(Table::Mvcc).count, &value);
-            self.put(Table::Mvcc, &stored_key(Table::Mvcc as u8, &key), &summary, &value);
-            self.progress.last_version = Some(key);
+            let key = stored_key(Table::Mvcc as u8, &name);
+            let (stored, _) = self.add(Table::Mvcc, &key, &summary, &value);
+            match groups.last_mut().filter(|(_, group)| group.len() + stored.len() <= GROUP_BYTES) {
+                Some((_, group)) => group.extend(stored),
+                None => groups.push((key, stored)),
+            }
+            self.progress.last_version = Some(name);
         }
+        groups.into_iter().for_each(|(key, group)| self.batch.insert(key, group));
     }
 
     /// Replaces or deletes a record.
@@ -55,15 +66,17 @@ impl<'a> Changes<'a> {
     ) -> Result<(), StorageError> {
         let key = stored_key(table as u8, key);
         let pieces_before = self.forget(table, &key)?;
-        let pieces = value.map_or(0, |value| self.put(table, &key, &[], value));
-        for number in pieces..pieces_before {
+        let added = value.map(|value| self.add(table, &key, &[], value));
+        for number in added.as_ref().map_or(0, |(_, pieces)| *pieces)..pieces_before {
             self.batch.remove(piece_key(&key, number));
         }
-        if value.is_none() && self.db.id.is_some() {
+        if let Some((stored, _)) = added {
+            self.batch.insert(key, stored);
+        } else if self.db.id.is_some() {
             // Without this envelope, a search would take an earlier copy for the record. A rewrite removes it.
-            self.insert(&key, &[], Vec::new());
+            self.insert(&key, Vec::new());
             self.progress.bytes += RECORD_BYTES;
-        } else if value.is_none() {
+        } else {
             self.batch.remove(key);
         }
         Ok(())
@@ -103,35 +116,35 @@ impl<'a> Changes<'a> {
         Ok(pieces)
     }
 
-    /// Adds a record that the progress does not count yet. Returns the number of its pieces.
-    fn put(&mut self, table: Table, key: &[u8], summary: &[u8], value: &[u8]) -> u64 {
+    /// Counts a new record, and adds its pieces. Returns what to store for its key, and the number of the pieces.
+    fn add(&mut self, table: Table, key: &[u8], summary: &[u8], value: &[u8]) -> (Vec<u8>, u64) {
         let pieces = pieces_of(value);
         let head = pieces.map_or(Head::Whole(value), Head::InPieces);
+        let (stored, checksum) = self.wrap(key, summary, encode_head(key, &head));
         let mut total = self.progress.total(table);
-        total.add(self.insert(key, summary, encode_head(key, &head)));
+        total.add(checksum);
         self.progress.set_total(table, total);
         self.progress.bytes += (key.len() + value.len()) as u64;
-        let Some(pieces) = pieces else { return 0 };
+        let Some(pieces) = pieces else { return (stored, 0) };
         for (number, piece) in (0..).zip(value.chunks(PIECE_BYTES)) {
             let key = piece_key(key, number);
-            self.insert(&key, &[], seal(&key, &[piece]));
+            self.insert(&key, seal(&key, &[piece]));
         }
-        pieces.count()
+        (stored, pieces.count())
     }
 
     fn put_own(&mut self, key: &[u8], value: &[u8]) {
         let key = stored_key(OWN_TABLE, key);
-        self.insert(&key, &[], encode_head(&key, &Head::Whole(value)));
+        self.insert(&key, encode_head(&key, &Head::Whole(value)));
     }
 
-    /// Returns the checksum of the envelope, or 0 without one.
-    fn insert(&mut self, key: &[u8], summary: &[u8], body: Vec<u8>) -> u32 {
-        let write = self.progress.writes;
-        let (stored, checksum) = match self.db.id {
-            Some(id) => Envelope::encode(Stamp { id, write }, key, summary, &body),
-            None => (body, 0),
-        };
-        self.batch.insert(key, stored);
-        checksum
+    fn insert(&mut self, key: &[u8], body: Vec<u8>) {
+        self.batch.insert(key, self.wrap(key, &[], body).0);
+    }
+
+    /// Returns the body in its envelope, and the checksum of that. Without envelopes, the checksum is 0.
+    fn wrap(&self, key: &[u8], summary: &[u8], body: Vec<u8>) -> (Vec<u8>, u32) {
+        let Some(id) = self.db.id else { return (body, 0) };
+        Envelope::encode(Stamp { id, write: self.progress.writes }, key, summary, &body)
     }
 }

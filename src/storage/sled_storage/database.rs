@@ -44,6 +44,9 @@ const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 /// How often a flush in progress is checked for a failed write.
 const FLUSH_POLL: Duration = Duration::from_millis(100);
 
+/// A round of [`free_garbage`] frees up to 512 objects.
+const FREEING_ROUNDS: usize = 256;
+
 /// The open database.
 #[derive(Debug)]
 pub(super) struct Database {
@@ -254,7 +257,14 @@ impl Drop for Database {
                 "sled panicked while closing the checkpoint; synced data is safe"
             );
         }
+        free_garbage();
     }
+}
+
+/// Frees the pages and buffers that sled has replaced. By itself, it frees a few for each 128 calls, and a batch
+/// is one call.
+pub(super) fn free_garbage() {
+    (0..FREEING_ROUNDS).for_each(|_| sled::crossbeam_pin().flush());
 }
 
 /// Closes sled after it reported an error. It writes no more data, but may have to wait for its

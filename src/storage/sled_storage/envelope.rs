@@ -13,11 +13,12 @@
 //! - The checksum covers the rest of the envelope, and the checksum of the body. So the key and the summary can be
 //!   trusted if only the body is damaged.
 //!
-//! Numbers are little-endian.
+//! Numbers are little-endian. One value in sled can have the envelopes of several versions.
 
 use bytes::{Buf as _, BufMut as _};
 
 use crate::invariant::Must as _;
+use crate::storage::Table;
 use crate::storage::record::CHECKSUM_BYTES;
 use crate::storage::version_file::around_value;
 
@@ -90,6 +91,27 @@ impl<'a> Envelope<'a> {
     pub(super) fn is_deleted(&self) -> bool {
         self.body.is_empty()
     }
+}
+
+/// Divides what sled has stored under a key into the stored key and the bytes of each record. Only versions share
+/// a value. Bytes that are no envelope count as one record.
+pub(super) fn split<'a>(
+    key: &'a [u8],
+    stored: &'a [u8],
+) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+    let is_group = key.first() == Some(&(Table::Mvcc as u8));
+    let mut left = Some(stored);
+    std::iter::from_fn(move || {
+        let stored = left.take()?;
+        let Some(Envelope { key, summary, body, .. }) =
+            is_group.then(|| Envelope::decode(stored)).flatten()
+        else {
+            return Some((key, stored));
+        };
+        let (first, rest) = stored.split_at(FIXED_BYTES + key.len() + summary.len() + body.len());
+        left = Some(rest).filter(|rest| !rest.is_empty());
+        Some((key, first))
+    })
 }
 
 /// The summary of a version. Other records have none.

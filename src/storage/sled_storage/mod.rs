@@ -30,7 +30,6 @@ mod segments;
 
 use std::fs::{self, File};
 use std::io;
-use std::ops::Bound::{Excluded, Included};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -313,6 +312,7 @@ impl SledStorage {
             failpoint::reach(Operation::Write)?;
             db.apply_batch(batch)
         })?;
+        database::free_garbage();
         self.progress = progress;
         self.version_file_grew = false;
         Ok(())
@@ -326,23 +326,26 @@ impl SledStorage {
         to: &[u8],
         visit: &mut Visit<'_>,
     ) -> Result<ControlFlow<()>, StorageError> {
-        let start = stored_key(table as u8, from);
-        let end = match to {
-            b"" => vec![(table as u8).saturating_add(1)],
-            _ => stored_key(table as u8, to),
-        };
-        let mut records =
-            self.db.call("read", |db| Ok(db.range((Included(start), Excluded(end)))))?;
+        // The key of a version can be inside an earlier value.
+        let start = stored_key(table as u8, if table == Table::Mvcc { b"" } else { from });
+        let end = vec![(table as u8).saturating_add(1)];
+        let mut records = self.db.call("read", |db| Ok(db.range(start..end)))?;
         let mut seen = Total::default();
         while let Some((key, stored)) = self.db.call("read", |_| records.next().transpose())? {
-            let Some((value, checksum)) = self.db.value_of(&key, &stored)? else { continue };
-            seen.add(checksum);
-            if visit(key.get(1..).unwrap_or_default(), value).is_break() {
-                return Ok(ControlFlow::Break(()));
+            for (key, stored) in envelope::split(&key, &stored) {
+                let name = key.get(1..).unwrap_or_default();
+                if !to.is_empty() && name >= to {
+                    return Ok(ControlFlow::Break(()));
+                }
+                let Some((value, checksum)) = self.db.value_of(key, stored)? else { continue };
+                seen.add(checksum);
+                if name >= from && visit(name, value).is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
             }
         }
         let written = self.progress.total(table);
-        if !from.is_empty() || !to.is_empty() || seen == written {
+        if !from.is_empty() || seen == written {
             return Ok(ControlFlow::Continue(()));
         }
         Err(self.db.damaged(if seen.count == written.count {
@@ -545,14 +548,14 @@ impl Storage for SledStorage {
     }
 
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let mut found = self.db.get(&stored_key(table as u8, key))?;
-        if let Some(version_file) = self.version_file_of(table).filter(|_| found.is_none()) {
-            let scanned = version_file.scan(key, b"", &mut |at, value| {
-                found = (at == key).then_some(value);
-                ControlFlow::Break(())
-            });
-            let _ = scanned.map_err(|error| self.unreadable(error))?;
+        if table != Table::Mvcc {
+            return self.db.get(&stored_key(table as u8, key));
         }
+        let mut found = None;
+        self.scan(table, key, b"", &mut |at, value| {
+            found = (at == key).then_some(value);
+            ControlFlow::Break(())
+        })?;
         Ok(found)
     }
 

@@ -116,7 +116,7 @@ fn an_earlier_copy_of_a_record_is_not_taken_for_the_last_one() {
 fn versions_keep_their_order_over_an_overflow_and_gaps_are_found() {
     let dir = TempDir::new().unwrap();
     let mut storage = SledStorage::open(dir.path()).unwrap();
-    append(&mut storage, 0..4);
+    (0..4).for_each(|number| append(&mut storage, number..number + 1));
     let stored = |number| storage.db.call("read", |db| db.get([2, number])).unwrap().unwrap();
     let lost = [stored(1), stored(3)];
     storage.overflow();

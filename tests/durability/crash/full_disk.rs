@@ -365,6 +365,9 @@ async fn a_compaction_frees_space_on_an_almost_full_disk() {
     let began = Instant::now();
     while size().await > 10 * VALUE_BYTES as i64 {
         assert!(began.elapsed() < PATIENCE, "the space is not freed:\n{}", node.log_tail());
+        // The log's truncation frees space too, which would end the shortage.
+        let other = File::options().append(true).open(disk.path().join(OTHER)).unwrap();
+        grow(&disk.path(), other, 6 << 20);
         tokio::time::sleep(POLL).await;
     }
 }

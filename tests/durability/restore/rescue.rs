@@ -265,7 +265,8 @@ async fn damage_each_file(cache: &str, values: &str) {
                 );
             }
             assert!(found_leases == leases || missing.contains(&Missing::Leases), "{what}");
-            assert!(found_compacted >= compact_revision, "{what}");
+            // Without the file that has the values and the head, no revision is left.
+            assert!(found_compacted >= compact_revision || found.is_empty(), "{what}");
             // One damaged place costs less than the file, except in the file with the values.
             assert!(path.ends_with(values) || found.values().any(|(gone, _)| !gone), "{what}");
             incomplete += usize::from(!missing.is_empty());
