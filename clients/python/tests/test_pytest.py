@@ -129,6 +129,16 @@ def test_pytest_does_not_pass_without_a_fault(tmp_path: Path) -> None:
         assert result in printed and "0 of 1 tests explored" in printed, printed
 
 
+def test_explored_runs_import_the_same_modules(tmp_path: Path) -> None:
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "local.py").touch()
+    check = "import importlib.util\nassert not importlib.util.find_spec('local')"
+    (tmp_path / "tests" / "test_it.py").write_text(check + SHOP)
+    command = [str(Path(sys.executable).with_name("pytest")), *FAIL_REQUESTS, "-k", "passes"]
+    printed = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stdout
+    assert "1 passed" in printed and "Plans: 1 tried" in printed, printed
+
+
 def test_a_time_limit_counts_neither_the_exploration_nor_a_fault(tmp_path: Path) -> None:
     # The response is held for 7 seconds.
     flags = ["--kvorum-explore", "--kvorum-explore-flags=--faults=hold-response", "--timeout=6"]

@@ -215,7 +215,10 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         }
         let ttl = plans.iter().map(Plan::ttl).max().unwrap_or_default();
         if !kinds.is_empty() && ttl.saturating_mul(TTLS_IN_BUDGET) > self.explorer.budget {
-            self.warn(format!("a lease with a TTL of {ttl:?} expires only if the budget is {TTLS_IN_BUDGET} times as long"));
+            let least = ttl.saturating_mul(TTLS_IN_BUDGET);
+            self.warn(format!(
+                "a lease with a TTL of {ttl:?} expires only with a budget of at least {least:?}"
+            ));
         }
         let mut results = self.results.borrow_mut();
         for (index, plan) in plans.iter().enumerate() {

@@ -66,6 +66,12 @@ class Started:
         return self.cluster._process is not None
 
 
+def _pytest_command() -> list[str]:
+    """Starts pytest as the user has. `python -m pytest` also imports from the working directory."""
+    script = sys.argv[0] if sys.argv else ""
+    return [sys.executable, *([script] if Path(script).name in ("pytest", "py.test") else ["-m", "pytest"])]
+
+
 class Explorer:
     """The hooks in the user's pytest. It must exist before a conftest.py starts a cluster."""
 
@@ -171,7 +177,7 @@ class Explorer:
             flags = [*(flag for flag in flags if not flag.startswith("--faults")), f"--schedule={plan}"]
         # The options stay, because fixtures can depend on them.
         invocation = item.config.invocation_params
-        command = [sys.executable, "-m", "pytest", *invocation.args, "--capture=no", "--tb=short"]
+        command = [*_pytest_command(), *invocation.args, "--capture=no", "--tb=short"]
         with tempfile.TemporaryDirectory() as directory:
             file = Path(directory, "report.json")
             done = subprocess.run(

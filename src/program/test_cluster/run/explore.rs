@@ -83,8 +83,11 @@ pub(super) async fn run(
         _ if exploration.tried() > 0 => Err(trouble(
             "some plans could not run; read the notes above, or try a smaller --parallel",
         )),
+        _ if exploration.enough_budget.is_some() => {
+            Err(trouble("the budget ended before a fault had affected the command; raise --budget"))
+        }
         _ => Err(Failure::with_code(
-            "no fault affected the command; check --faults, --schedule and --budget",
+            "no fault affected the command; check --faults and --schedule",
             EXIT_TROUBLE,
         )),
     }
