@@ -40,7 +40,7 @@ stop() {
 
 row() { printf '| %s | %s | %s | %s | %s | %s | %s | %s |\n' "$@"; }
 row store program 'puts /s' 'CPU µs' 'memory MiB' 'disk MiB' 'start ms' 'then memory MiB'
-for size in ${SIZES:-10000x1024 50000x1024 250000x16 500000x1024}; do
+for size in ${SIZES:-5000x1024 25000x1024 150000x16 500000x1024}; do
     for program; do
         start "$program"
         began=$(now_ms)

@@ -15,8 +15,9 @@ use std::path::Path;
 use crate::os::disk_space::DiskSpace;
 use crate::os::memory;
 
-/// The limit for the records in sled, in [counted bytes](counted_bytes). docs/performance.md has their cost.
-const SLED_BYTES_MAX: u64 = 64 << 20;
+/// The limit for the records in sled, in [counted bytes](counted_bytes). A control plane with kube-prometheus-stack
+/// and 1,000 pods takes half of it. With twice as much, a start takes about as long as one of etcd.
+const SLED_BYTES_MAX: u64 = 32 << 20;
 /// What a record counts beside its key and value. sled's cost for a small record is mostly fixed.
 pub(super) const RECORD_BYTES: u64 = 128;
 /// The limit is at most this fraction of the memory.

@@ -63,6 +63,8 @@ impl Tables {
         let copies = copies.map_err(|error| StorageError::io(dir, "read sled's file", error))?;
         let mut tables = Tables::default();
         let found_count = tables.add_versions(&copies);
+        tables.lacks_last_versions =
+            copies.batches().next().is_none_or(|last| found_count < last.total(Table::Mvcc).count);
         let Some(progress) = copies.best_batch() else { return Ok(tables) };
         for table in Table::ALL {
             let is_complete = copies.is_complete(table, &progress);
@@ -76,9 +78,7 @@ impl Tables {
                 tables.rows.extend(value.map(|value| (table, key.slice(1..), value)));
             }
         }
-        let count = progress.total(Table::Mvcc).count;
-        tables.lacks_last_versions = found_count < count;
-        tables.version_count = Some(count);
+        tables.version_count = Some(progress.total(Table::Mvcc).count);
         tables.last_version = progress.last_version.unwrap_or_default();
         tables.count_version_file(progress.version_file.first().map(Vec::as_slice));
         tables.is_latest = synced.is_some_and(|synced| progress.writes >= synced.writes);

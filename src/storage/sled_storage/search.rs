@@ -61,13 +61,18 @@ impl Copies {
         }
     }
 
+    /// The progress of each intact batch, from the last one backwards.
+    pub(super) fn batches(&self) -> impl Iterator<Item = Progress> {
+        let key = stored_key(OWN_TABLE, PROGRESS_KEY);
+        let copies = self.0.get(&key[..]).into_iter().flatten().rev();
+        copies.filter_map(move |(write, copy)| {
+            Progress::decode_for(Layout::Sled, &self.value(&key, copy, *write)?)
+        })
+    }
+
     /// The progress of the batch whose state is the most complete. Of equal ones, the last is chosen.
     pub(super) fn best_batch(&self) -> Option<Progress> {
-        let key = stored_key(OWN_TABLE, PROGRESS_KEY);
-        let batches = self.0.get(&key[..])?.iter().rev().filter_map(|(write, copy)| {
-            Progress::decode_for(Layout::Sled, &self.value(&key, copy, *write)?)
-        });
-        batches.take(BATCHES_TRIED_MAX).max_by_key(|progress| {
+        self.batches().take(BATCHES_TRIED_MAX).max_by_key(|progress| {
             let has = |table| self.is_complete(table, progress);
             let has_head = progress.total(Table::Head).count > 0 && has(Table::Head);
             let others = Table::ALL.into_iter().filter(|table| *table != Table::Mvcc).all(has);
