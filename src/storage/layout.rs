@@ -16,7 +16,7 @@ use crate::os::disk_space::DiskSpace;
 use crate::os::memory;
 
 /// The limit for the records in sled, in [counted bytes](counted_bytes). A control plane with kube-prometheus-stack
-/// and 1,000 pods takes half of it. With twice as much, a start takes about as long as one of etcd.
+/// and 1,000 pods takes half of it. A higher limit costs memory, and makes starts slower.
 const SLED_BYTES_MAX: u64 = 32 << 20;
 /// What a record counts beside its key and value. sled's cost for a small record is mostly fixed.
 pub(super) const RECORD_BYTES: u64 = 128;

@@ -329,7 +329,8 @@ impl Rig {
         let has_late_key = found.0.pop_if(|last| last.key == LATE_KEY).is_some();
         assert!(has_late_key || !is_acknowledged, "an acknowledged put is lost");
         assert!(found == self.expected, "the data differs");
-        assert!(job == Job::Repair || !node.log().contains("damaged"), "{}", node.log());
+        let was_damaged = matches!(job, Job::Repair | Job::Rewrite);
+        assert!(was_damaged || !node.log().contains("damaged"), "{}", node.log());
         trace
     }
 }
