@@ -23,14 +23,14 @@ fn checkpoint(data_dir: &Path) -> Option<PathBuf> {
     dir.is_dir().then_some(dir)
 }
 
-/// Zeros in the middle of what the checkpoint has.
+/// Zeros in place of what sled has. After less damage, a start can find a copy of each record, and needs no peer.
 fn damage(data_dir: &Path) {
     // Killed just before the new one counted: it is damaged enough.
     let Some(dir) = checkpoint(data_dir) else { return };
     let db = dir.join("db");
     let mut bytes = fs::read(&db).unwrap();
     let used = last_used(&bytes).map_or(0, |last| last + 1);
-    bytes[..used / 2].fill(0);
+    bytes[..used].fill(0);
     fs::write(&db, bytes).unwrap();
 }
 

@@ -79,11 +79,12 @@ const HARMS: &[Harm] = &[
         fs::create_dir(checkpoint(dir)).unwrap();
         fs::write(checkpoint(dir).join("db"), "SQLite format 3").unwrap();
     }),
-    ("half of it is zeros", |dir| {
+    // The second half can have a copy of each record of the first.
+    ("its second half is zeros", |dir| {
         let db = checkpoint(dir).join("db");
         let mut bytes = fs::read(&db).unwrap();
         let used = last_used(&bytes).unwrap();
-        bytes[..used / 2].fill(0);
+        bytes[used / 2..=used].fill(0);
         fs::write(&db, bytes).unwrap();
     }),
 ];

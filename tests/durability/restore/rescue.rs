@@ -277,5 +277,7 @@ async fn damage_each_file(cache: &str, values: &str) {
             file.set_len(intact.len() as u64).unwrap();
         }
     }
-    assert!(incomplete >= PLACES_PER_FILE, "only {incomplete} kinds of damage lost anything");
+    // sled has copies of most records, so only the loss of its file or of the log is certain to cost data.
+    let least = if values == "db" { 2 } else { PLACES_PER_FILE };
+    assert!(incomplete >= least, "only {incomplete} kinds of damage lost anything");
 }
