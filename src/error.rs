@@ -3,6 +3,13 @@
 //! etcd's clients match on the error texts, so each text is exactly etcd's. `api/status.rs` maps
 //! each error to its gRPC code.
 
+/// The causes of an error. The last one is the origin.
+pub(crate) fn causes(
+    error: &dyn std::error::Error,
+) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(error.source(), |cause| (*cause).source())
+}
+
 /// Defines the enum, and lists its variants without fields.
 macro_rules! errors {
     ($(#[$outer:meta])* pub enum Error {

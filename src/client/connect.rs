@@ -97,7 +97,7 @@ impl Connect {
             .split(|char: char| char.is_whitespace() || ",\"'\u{feff}".contains(char));
         let url = |word| match endpoint_url(word, is_secure) {
             url if url.starts_with("http") && url.contains('@') => {
-                Err("an endpoint contains a user; use Connect::user".to_owned())
+                Err("an endpoint contains a user name or password; use Connect::user".to_owned())
             }
             url if is_secure && !has_tls(&url) => {
                 Err(format!("{url} would not use the TLS files; write https://"))

@@ -18,7 +18,7 @@ use super::connection::Connection;
 use super::remote::error_of;
 use crate::error::Error;
 use crate::etcd_files::Digest;
-use crate::os::task;
+use crate::os::{files, task};
 
 impl Client {
     /// Writes a backup, from which [kvorum](crate::Config::restore) and etcd can be restored. It replaces `file` only
@@ -148,10 +148,8 @@ impl Part {
         })?;
         self.file = None;
         // The rename is durable only after the directory is synced.
-        let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let parent = parent.unwrap_or(Path::new("."));
-        let synced = File::open(parent).and_then(|directory| directory.sync_all());
-        synced.map_err(|error| format!("cannot sync {}: {error}", parent.display()))
+        files::sync_parent(target)
+            .map_err(|error| format!("cannot sync the directory of {}: {error}", target.display()))
     }
 }
 

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::{ACCEPT_TIMEOUT, Peers};
+use crate::error::causes;
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::{MembersRequest, ProbeRequest, RollingHashesRequest};
 
@@ -65,8 +66,7 @@ impl Peers {
 
 /// Whether a server has answered, and a certificate was refused.
 fn is_tls_error(status: &Status) -> bool {
-    let causes = std::iter::successors(status.source(), |cause| (*cause).source());
-    causes
+    causes(status)
         .filter_map(|cause| cause.downcast_ref::<io::Error>())
         .any(|error| error.kind() == io::ErrorKind::InvalidData)
 }

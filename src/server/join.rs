@@ -113,7 +113,7 @@ impl Join<'_> {
                         Outcome::Refused(reason) => return Err(failed(&reason)),
                         Outcome::Removed(id) => tracing::warn!(
                             member = format!("{id:x}"),
-                            "removed a member that is gone, to join in its place"
+                            "removed an unreachable member, to join in its place"
                         ),
                         Outcome::WaitsFor(obstacle) if Some(obstacle) == awaited => {}
                         Outcome::WaitsFor(obstacle @ Obstacle { id, .. }) => {

@@ -287,7 +287,7 @@ fn finds_promises_that_are_sent_before_they_are_on_disk() {
 // etcd #21378, etcd #21399: a ReadIndex answer from before a leader change is accepted.
 #[test]
 fn finds_read_indexes_that_are_accepted_across_a_change_of_term() {
-    finds(Planted::ReusesReadContexts, 150);
+    finds(Planted::ReusesReadContexts, 348);
 }
 
 // etcd #15220: a progress notification overtakes events on the same stream.

@@ -378,7 +378,7 @@ mod tests {
             // The first attempt is given up, as on a full disk.
             let [first, second] = ["ckpt-1", "ckpt-2"].map(|name| dir.path().join(name));
             for path in [&first, &second] {
-                let mut storage = SledStorage::create(path, Layout::File).unwrap();
+                let mut storage = SledStorage::open_or_create(path, Layout::File).unwrap();
                 let mut refusal = (!has_links).then_some(io::ErrorKind::CrossesDevices);
                 PLAN.set(Some(Box::new(move |it| refusal.take_if(|_| it == Operation::Open))));
                 assert!(received.add_versions_to(&mut storage, &|| false).unwrap());

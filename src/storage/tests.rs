@@ -49,7 +49,7 @@ fn on_each(test: fn(&mut dyn Storage)) {
     for layout in LAYOUTS {
         test(&mut FaultyDisk::with(layout).open());
         let dir = TempDir::new().unwrap();
-        test(&mut SledStorage::create(&checkpoint(&dir), layout).unwrap());
+        test(&mut SledStorage::open_or_create(&checkpoint(&dir), layout).unwrap());
     }
 }
 
@@ -59,7 +59,7 @@ fn on_each_disk(layouts: &[Layout], test: fn(open: &dyn Fn() -> Box<dyn Storage>
         let disk = FaultyDisk::with(layout);
         test(&|| Box::new(disk.open()));
         let dir = TempDir::new().unwrap();
-        drop(SledStorage::create(&checkpoint(&dir), layout).unwrap());
+        drop(SledStorage::open_or_create(&checkpoint(&dir), layout).unwrap());
         test(&|| Box::new(SledStorage::open(&checkpoint(&dir)).unwrap()));
     }
 }
@@ -240,7 +240,7 @@ fn version_records_count_with_the_next_batch() {
 #[test]
 fn damage_to_version_records_is_named() {
     let dir = TempDir::new().unwrap();
-    let mut storage = SledStorage::create(&checkpoint(&dir), Layout::File).unwrap();
+    let mut storage = SledStorage::open_or_create(&checkpoint(&dir), Layout::File).unwrap();
     storage.append_versions(&mut version_records(20)).unwrap();
     put_head(&mut storage);
     storage.sync().unwrap();
@@ -440,7 +440,7 @@ fn versions_are_compressed_and_a_start_reads_the_index() {
 #[test]
 fn only_the_owner_can_read_a_new_checkpoint() {
     let dir = TempDir::new().unwrap();
-    let storage = SledStorage::create(&checkpoint(&dir), Layout::File).unwrap();
+    let storage = SledStorage::open_or_create(&checkpoint(&dir), Layout::File).unwrap();
     let mode = fs::metadata(checkpoint(&dir)).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o700);
     let size_bytes = storage.size_compressed().unwrap();
@@ -540,7 +540,7 @@ fn a_damaged_record_is_found_and_named() {
         table.into_iter().flat_map(|row| LAYOUTS.map(|it| (row, it)))
     {
         let dir = TempDir::new().unwrap();
-        let mut storage = SledStorage::create(&checkpoint(&dir), layout).unwrap();
+        let mut storage = SledStorage::open_or_create(&checkpoint(&dir), layout).unwrap();
         put(&mut storage, b"short", "value");
         put(&mut storage, b"other", "thing");
         put(&mut storage, b"long", long_value(3 * PIECE_BYTES, 0));
@@ -593,7 +593,7 @@ fn a_lost_record_is_missed() {
 fn an_unfinished_snapshot_file_of_sled_is_no_damage_and_a_finished_one_can_be() {
     let dir = TempDir::new().unwrap();
     let path = checkpoint(&dir);
-    let mut storage = SledStorage::create(&path, Layout::File).unwrap();
+    let mut storage = SledStorage::open_or_create(&path, Layout::File).unwrap();
     put(&mut storage, b"key", "value");
     storage.sync().unwrap();
     drop(storage);
@@ -614,7 +614,7 @@ fn an_unfinished_snapshot_file_of_sled_is_no_damage_and_a_finished_one_can_be() 
 #[test]
 fn an_older_state_is_not_taken_for_the_newest() {
     let dir = TempDir::new().unwrap();
-    let mut storage = SledStorage::create(&checkpoint(&dir), Layout::File).unwrap();
+    let mut storage = SledStorage::open_or_create(&checkpoint(&dir), Layout::File).unwrap();
     put(&mut storage, b"a", "value");
     storage.sync().unwrap();
     drop(storage);
@@ -732,7 +732,7 @@ proptest! {
     #[test]
     fn batches_do_what_they_do_to_a_map(steps in any_steps(), layout in prop::sample::select(&LAYOUTS)) {
         let dir = TempDir::new().unwrap();
-        drop(SledStorage::create(&checkpoint(&dir), layout).unwrap());
+        drop(SledStorage::open_or_create(&checkpoint(&dir), layout).unwrap());
         let disk = FaultyDisk::new();
         let open = || -> Vec<Box<dyn Storage>> {
             let sled = SledStorage::open(&checkpoint(&dir)).unwrap();

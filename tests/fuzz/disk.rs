@@ -196,7 +196,7 @@ fn checkpoint_records() {
 fn version_file() {
     let dir = scratch();
     let path = dir.path().join("ckpt-1");
-    let mut storage = SledStorage::create(&path, Layout::File).unwrap();
+    let mut storage = SledStorage::open_or_create(&path, Layout::File).unwrap();
     // Each call writes a block.
     for block in 0..5u8 {
         let record = |number: u8| (Bytes::from(vec![block, number]), vec![number; number.into()]);

@@ -1,9 +1,10 @@
 //! Why a server cannot be used, and what the user should check.
 
-use std::error::Error as _;
 use std::fmt;
 
 use tonic::{ConnectError, Status};
+
+use crate::error::causes;
 
 /// Its text names the flags of etcdctl.
 #[derive(Debug)]
@@ -60,8 +61,7 @@ impl Unusable {
 
     /// Explains a failed connection. Returns `None` if the server itself returned the error.
     pub(super) fn of_connection(url: &str, status: &Status) -> Option<Unusable> {
-        let cause =
-            std::iter::successors(status.source(), |cause| (*cause).source()).last()?.to_string();
+        let cause = causes(status).last()?.to_string();
         // The words are those of the TLS library. An alert means that the server refused the client.
         let checks = [("alert", Check::Certificate), ("certificate", Check::Authority)];
         let check = checks.into_iter().find(|(word, _)| cause.contains(word));
@@ -87,6 +87,5 @@ impl fmt::Display for Unusable {
 
 /// Returns whether a request was not sent, because there was no connection.
 pub(super) fn is_unsent(status: &Status) -> bool {
-    std::iter::successors(status.source(), |cause| (*cause).source())
-        .any(|cause| cause.is::<ConnectError>())
+    causes(status).any(|cause| cause.is::<ConnectError>())
 }

@@ -133,9 +133,9 @@ fn invalid_response(error: prost::DecodeError) -> Error {
 fn error(failed: Failed<'_>) -> Error {
     match failed {
         Failed::Unsent(Some(why)) => Error::Unreachable(why.for_library()),
-        Failed::Unsent(None) => {
-            Error::Unreachable("no answer in time; raise Connect::timeout".to_owned())
-        }
+        Failed::Unsent(None) => Error::Unreachable(
+            "no answer in time; check that the servers run, or raise Connect::timeout".to_owned(),
+        ),
         Failed::Unanswered => Error::Timeout,
         Failed::Lost(_) => Error::TimeoutConnectionLost,
         Failed::Login(url, status) | Failed::Refused(url, status) => match error_of(&status) {

@@ -318,7 +318,8 @@ fn after_a_rewrite_neighbours_share_blocks_and_a_walk_reads_each_block_once() {
     let expected: Vec<Record> = state.store().records().collect();
     let dir = tempfile::TempDir::new().unwrap();
     let mut storage =
-        SledStorage::create(&dir.path().join("ckpt-1"), crate::storage::Layout::File).unwrap();
+        SledStorage::open_or_create(&dir.path().join("ckpt-1"), crate::storage::Layout::File)
+            .unwrap();
     let (rest, mut records) = snapshot(&Arc::new(StateLock::new(state)), &Arc::default());
     while records.append_run(&mut storage, crate::values::RUN_BYTES, &mut |_, _| {}).unwrap() {}
     fill_with(&mut storage, &rest, &mut records).unwrap();

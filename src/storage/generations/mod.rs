@@ -143,7 +143,7 @@ impl DiskGenerations {
     fn begin_next(&mut self, layout: Layout) -> Result<SledStorage, StorageError> {
         self.discard();
         self.next = self.number.max(self.highest()?).saturating_add(1);
-        SledStorage::create(&self.dir(self.next), layout)
+        SledStorage::open_or_create(&self.dir(self.next), layout)
     }
 
     /// The highest number of any checkpoint; 0 if there is none.
@@ -284,7 +284,7 @@ impl DiskGenerations {
     pub fn begin_beside(&self, layout: Layout) -> Result<SledStorage, StorageError> {
         let healing = self.member_dir.join(HEALING);
         remove(&healing).map_err(|error| self.io("remove an incomplete repair", error))?;
-        SledStorage::create(&healing, layout)
+        SledStorage::open_or_create(&healing, layout)
     }
 
     /// Durably makes the checkpoint from [`DiskGenerations::begin_beside`] the current one. It must

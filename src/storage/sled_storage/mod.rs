@@ -114,15 +114,11 @@ impl SledStorage {
         SledStorage::open_or_create(dir, if has_no_envelopes { Layout::File } else { Layout::Sled })
     }
 
-    /// Creates a checkpoint in `dir`, which must not have one.
+    /// Creates a checkpoint with this layout in `dir`, or opens the one that is there without a check of its file.
     ///
     /// # Errors
     /// See [`StorageError`].
-    pub fn create(dir: &Path, layout: Layout) -> Result<SledStorage, StorageError> {
-        SledStorage::open_or_create(dir, layout)
-    }
-
-    fn open_or_create(dir: &Path, layout: Layout) -> Result<SledStorage, StorageError> {
+    pub fn open_or_create(dir: &Path, layout: Layout) -> Result<SledStorage, StorageError> {
         files::create_directory(dir)
             .map_err(|error| StorageError::io(dir, "create the directory", error))?;
         let (db, is_empty) = Database::open(dir, layout)?;
@@ -349,7 +345,7 @@ impl SledStorage {
             return Ok(ControlFlow::Continue(()));
         }
         Err(self.db.damaged(if seen.count == written.count {
-            format!("table {table:?} has an outdated record")
+            format!("the checksum of table {table:?} does not match its records")
         } else {
             format!("table {table:?} has {} records instead of {}", seen.count, written.count)
         }))

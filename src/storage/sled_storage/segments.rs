@@ -75,10 +75,10 @@ pub(super) fn check(dir: &Path, synced: i64) -> io::Result<Option<String>> {
     let cut =
         segments.iter().find(is_cut).map(|segment| segment.offset + segment.intact_bytes as u64);
     if let Some(offset) = without_header.or(cut) {
-        return Ok(Some(format!("sled's file db is invalid at byte {offset}")));
+        return Ok(Some(format!("the database file `db` is invalid at byte {offset}")));
     }
     let has_end = segments.iter().any(|segment| segment.end() > written);
-    Ok((!has_end).then(|| "sled's file db is missing or incomplete".to_owned()))
+    Ok((!has_end).then(|| "the database file `db` is missing or incomplete".to_owned()))
 }
 
 fn is_unused(segment: &[u8]) -> bool {

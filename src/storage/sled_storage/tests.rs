@@ -104,7 +104,7 @@ fn an_earlier_copy_of_a_record_is_not_taken_for_the_last_one() {
     write(&mut storage, "user", Some(b"new password"));
     let new = storage.db.call("write", |db| db.insert(&key, old)).unwrap().unwrap();
     let error = storage.scan(Table::User, b"", b"", &mut |_, _| ControlFlow::Continue(()));
-    assert!(error.unwrap_err().to_string().contains("an outdated record"));
+    assert!(error.unwrap_err().to_string().contains("does not match its records"));
     drop(storage);
     damage(dir.path(), &new);
     let tables = Tables::search(dir.path()).unwrap().unwrap();
