@@ -21,8 +21,8 @@ lint:
 
 # Compile the library without its features, and with each one alone.
 features:
-    cargo clippy --lib --no-default-features -- -D warnings
-    for feature in discovery distributed-tracing gateway tls; do cargo check --lib --no-default-features --features $feature || exit 1; done
+    cargo clippy --package kvorum --lib --no-default-features -- -D warnings
+    for feature in discovery distributed-tracing gateway tls; do cargo check --package kvorum --lib --no-default-features --features $feature || exit 1; done
 
 # Build the documentation and check its links.
 doc:
@@ -106,7 +106,7 @@ fix:
 readme:
     tests/readme.sh
 
-# Run the commands of the guides. --update writes their outputs and pictures. Needs root, Go, Python, helm and Kubernetes.
+# Run the commands of the guides. --update writes their outputs and pictures. Needs root, Go, Python, Node.js, helm and Kubernetes.
 manual *arguments: build-tests
     {{go_settings}} tests/manual.py {{kvorum}} "$@"
 

@@ -117,7 +117,7 @@ fi
 
 # aws-lc and mimalloc are built again when SOURCE_DATE_EPOCH changes, so do not use the date of the commit.
 SOURCE_DATE_EPOCH=0 KVORUM_GIT_SHA=${commit:0:9} \
-    cargo $build --locked --profile dist --bin kvorum --target "$target"
+    cargo $build --locked --profile dist --package kvorum --bin kvorum --target "$target"
 
 install -m 755 "$binary" "$staging/kvorum"
 ln -s kvorum "$staging/etcd"
