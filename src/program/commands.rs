@@ -120,7 +120,7 @@ const COMMANDS: &[Command] = &[
         path: "state save",
         example: "clean.state",
         help: "Saves the keys of a running kvorum or etcd to a file",
-        flags: &[(state::FLAGS, ""), CONNECTION],
+        flags: &[(state::FLAGS, ""), (state::SAVE_FLAGS, ""), CONNECTION],
         run: state::save,
         explain: state::with_code_of_diff,
         ..PLAIN

@@ -31,6 +31,7 @@ mod kubernetes;
 mod marks;
 mod reset;
 mod selection;
+mod settle;
 mod store;
 
 use std::collections::BTreeSet;
@@ -82,6 +83,9 @@ pub enum StateError {
     /// A request failed. A reset may be incomplete; the next one completes it.
     #[error(transparent)]
     Store(#[from] crate::Error),
+    /// Another client has changed keys for as long as a save has waited. These were the last ones.
+    #[error("another client keeps changing {}; stop it before the save, or exclude these keys", reset::first_of(.0))]
+    Unsettled(Vec<bytes::Bytes>),
     /// The selection cannot match any key.
     #[error("no key can be selected: check --prefix and --exclude, also those of `state save`")]
     NothingSelected,

@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -24,10 +23,8 @@ use crate::pb::etcdserverpb::{
 };
 use crate::pb::mvccpb::KeyValue;
 
-/// The time between two looks at a store that should stay as it is.
-const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
 /// Passes that write. The controllers of Kubernetes usually cause a second one.
-const PASSES_MAX: usize = 20;
+pub(super) const PASSES_MAX: usize = 20;
 /// An error names so many keys.
 const NAMED_MAX: usize = 10;
 
@@ -89,35 +86,6 @@ impl SavedState {
                 return Ok(reset);
             }
         }
-    }
-
-    /// Repeats [`reset`](SavedState::reset) until nothing has differed for this time. Controllers can write seconds
-    /// after what has caused it.
-    ///
-    /// # Errors
-    /// Those of [`reset`](SavedState::reset).
-    pub async fn reset_until_settled(
-        &self,
-        store: &impl Store,
-        time: Duration,
-    ) -> Result<Reset, StateError> {
-        let (mut all, mut since, mut repeated) = (self.reset(store).await?, Instant::now(), 0);
-        while since.elapsed() < time {
-            tokio::time::sleep(SETTLE_INTERVAL.min(time)).await;
-            let Reset { deleted, restored, passes } = self.reset(store).await?;
-            if passes > 0 {
-                (since, repeated) = (Instant::now(), repeated + 1);
-            }
-            if repeated > PASSES_MAX {
-                return Err(StateError::KeepsChanging(
-                    deleted.into_iter().chain(restored).collect(),
-                ));
-            }
-            all.deleted.extend(deleted);
-            all.restored.extend(restored);
-            all.passes += passes;
-        }
-        Ok(all)
     }
 
     fn leases_of(&self, pairs: &[Write]) -> Vec<LeaseGrantRequest> {

@@ -91,6 +91,8 @@ pub use self::error::Error;
 #[doc(hidden)]
 pub use self::error::GIVE_ENDPOINTS;
 pub use self::explore::{Exploration, Explorer};
+#[doc(hidden)]
+pub use self::members::directory::Directory;
 pub use self::schedule::Schedule;
 pub use self::schedule::run::{HeldRequests, Run};
 pub use self::state::State;

@@ -1,7 +1,7 @@
 //! Reads the flags of `kvorum kubernetes`.
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kvorum::config::parse_int;
 
@@ -9,6 +9,7 @@ use super::Failure;
 use super::arguments::{Arguments, Flag, items, list, string, switch, uint};
 use super::test_cluster::{flag_words, members};
 use crate::program::failure::EXIT_ERROR;
+use crate::program::terminal::warn;
 use crate::program::test_cluster::kubernetes::{self, Kubernetes, NODES_MAX, Name};
 
 /// The port on which controller-runtime serves webhooks.
@@ -22,7 +23,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     uint(
         "nodes",
         "0",
-        "number of imitated nodes, on which pods become ready; implies --controllers",
+        "number of imitated nodes, on which kube-scheduler places pods and they become ready; implies --controllers",
     ),
     uint("members", "1", "number of members of the store; 3 can lose their leader"),
     list("apply", "", "files or directories with manifests to apply first, in this order"),
@@ -45,6 +46,12 @@ pub(crate) const FLAGS: &[Flag] = &[
         "",
         "more flags for kube-apiserver, such as \"--feature-gates=AllBeta=true\"",
     ),
+    string(
+        "log-dir",
+        "",
+        "directory that keeps the logs of kube-apiserver, the controller manager and the scheduler",
+    ),
+    string("write-out", "simple", "without a command, print the variables as simple or json"),
 ];
 
 pub(crate) fn more_help() -> String {
@@ -96,6 +103,20 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let account = arguments
         .given("service-account")
         .map(|text| name("service-account", text, "shop/operator"));
+    let is_json = arguments.wants_json()?;
+    if is_json && !arguments.positional.is_empty() {
+        return Err(Failure::usage(
+            "--write-out=json prints the variables instead of running a command; leave one of them out",
+        ));
+    }
+    let log_directory =
+        arguments.given("log-dir").filter(|path| !path.is_empty()).map(PathBuf::from);
+    let api_server_flags = flag_words(arguments.get("api-server-flags"));
+    let is_verbosity =
+        |word: &String| matches!(word.split('=').next(), Some("-v" | "--v" | "--vmodule"));
+    if log_directory.is_none() && api_server_flags.iter().any(is_verbosity) {
+        warn("the log of the API server is not shown; add --log-dir=logs to keep it");
+    }
     kubernetes::run(&Kubernetes {
         members: members(arguments.get("members"))?,
         has_tls: arguments.is_set("tls"),
@@ -104,7 +125,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         webhooks: items(arguments.get("webhook")).map(webhook).collect::<Result<_, _>>()?,
         service_account: account.transpose()?,
         manifests,
-        api_server_flags: flag_words(arguments.get("api-server-flags")),
+        api_server_flags,
+        log_directory,
+        is_json,
         command: arguments.positional.clone(),
     })?;
     Ok(String::new())

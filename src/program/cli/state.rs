@@ -26,6 +26,13 @@ pub(crate) const FLAGS: &[Flag] = &[
     TEXT_OR_JSON,
 ];
 
+/// The further flags of `save`.
+pub(crate) const SAVE_FLAGS: &[Flag] = &[duration(
+    "settle",
+    "0s",
+    "Wait until no key has changed for this time, because controllers write late",
+)];
+
 /// The further flags of `reset`.
 pub(crate) const RESET_FLAGS: &[Flag] = &[switch(
     "allow-other-cluster",
@@ -174,8 +181,9 @@ fn spellings(prefix: &str) -> BTreeSet<String> {
 pub(crate) fn save(arguments: &Arguments) -> Result<String, Failure> {
     let call = Call::new(arguments)?;
     call.check_excluded(None)?;
-    let saved = call.client.block_on(SavedState::save(&call.client, call.selection.clone()));
-    let saved = saved.map_err(Failure::new)?;
+    let time = arguments.duration("settle")?;
+    let saved = SavedState::save_when_settled(&call.client, call.selection.clone(), time);
+    let saved = call.client.block_on(saved).map_err(Failure::new)?;
     saved.write(call.file).map_err(Failure::new)?;
     let (keys, revision) = (saved.key_count(), saved.revision());
     call.warn_if(keys == 0);

@@ -14,6 +14,7 @@
 
 mod api;
 mod balanced;
+mod certificate_link;
 mod json;
 pub(crate) mod kubernetes;
 mod process;

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
+use std::fs::File;
 use std::io::{self, IsTerminal as _, Read, Write};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command, Stdio};
@@ -15,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
 use super::supervisor::{self, EXIT_SIGNAL, EXIT_TROUBLE};
-use crate::program::terminal::without_escapes;
+use crate::program::terminal::{warn, without_escapes};
 
 /// How much of the output is kept, and how much of it is shown.
 const KEPT_BYTES_MAX: usize = 1 << 20;
@@ -36,6 +37,8 @@ pub(super) struct Output {
     kept: Option<Arc<Mutex<VecDeque<u8>>>>,
     /// Gets what is kept.
     journal: Journal,
+    /// Gets all that is kept, and not only its end.
+    file: Option<Arc<File>>,
 }
 
 impl Output {
@@ -44,12 +47,18 @@ impl Output {
             is_shown,
             kept: (is_kept || !is_shown).then(Arc::default),
             journal: Journal::default(),
+            file: None,
         }
     }
 
     /// The same output, which also goes to the trace of this cluster.
     pub(super) fn traced(&self, cluster: &Cluster) -> Output {
         Output { journal: cluster.journal().clone(), ..self.clone() }
+    }
+
+    /// The same output, which also goes to this file.
+    pub(super) fn copied_to(self, file: Option<File>) -> Output {
+        Output { file: file.map(Arc::new), ..self }
     }
 
     /// The last lines. Call this after the end of the processes.
@@ -79,7 +88,7 @@ impl Output {
         mut to: impl Write + Send + 'static,
         is_answer: bool,
     ) -> io::Result<()> {
-        let (Output { is_shown, kept, journal }, mut buffer) =
+        let (Output { is_shown, kept, journal, mut file }, mut buffer) =
             (self.clone(), vec![0; SHOWN_BYTES_MAX]);
         let reader = move || {
             while let (Ok(len @ 1..), Some(kept)) = (from.read(&mut buffer), &kept) {
@@ -87,6 +96,10 @@ impl Output {
                 // The output may be a closed pipe. Then nobody waits for the text.
                 let _ = is_shown.then(|| to.write_all(data).and_then(|()| to.flush()));
                 journal.printed(data, is_answer);
+                if let Some(Err(error)) = file.as_mut().map(|file| file.write_all(data)) {
+                    warn(&format!("cannot write a log file: {error}; check the free space"));
+                    file = None;
+                }
                 let mut kept = kept.lock();
                 let excess = (kept.len() + len).saturating_sub(KEPT_BYTES_MAX);
                 kept.drain(..excess);
@@ -97,8 +110,8 @@ impl Output {
     }
 }
 
-/// Dropping it sends the signal, which kills the process. Its supervisor also kills all that it has started.
-pub(super) struct Process(Child, Signal);
+/// Dropping it lets the supervisor kill the process, and all that it has started.
+pub(super) struct Process(Child);
 
 /// Variables to set, and without a value to remove.
 pub(super) type Variables = Vec<(String, Option<OsString>)>;
@@ -111,21 +124,7 @@ impl Process {
         output: &Output,
         has_input: bool,
     ) -> io::Result<Process> {
-        // On Linux, this also works after a build has replaced the file.
-        let own = if cfg!(target_os = "linux") {
-            "/proc/self/exe".into()
-        } else {
-            std::env::current_exe()?
-        };
-        let mut command = Command::new(own);
-        command.arg0("kvorum").args([
-            "test-cluster",
-            supervisor::WORD,
-            &std::process::id().to_string(),
-            "--",
-        ]);
-        set(&mut command, variables);
-
+        let mut command = supervised(words, variables)?;
         // The command has no controlling terminal, so it could take the input of the shell.
         if !has_input || io::stdin().is_terminal() {
             command.stdin(Stdio::null());
@@ -133,7 +132,7 @@ impl Process {
         if output.kept.is_some() {
             command.stdout(Stdio::piped()).stderr(Stdio::piped());
         }
-        let mut process = Process(command.args(words).process_group(0).spawn()?, supervisor::KILL);
+        let mut process = Process(command.process_group(0).spawn()?);
         process.0.stdout.take().map(|from| output.read(from, io::stdout(), true)).transpose()?;
         process.0.stderr.take().map(|from| output.read(from, io::stderr(), false)).transpose()?;
         Ok(process)
@@ -161,15 +160,12 @@ impl Process {
         Err(Exit { code: Some(code), output: output.unwrap_or(format!("exit code {code}")) })
     }
 
-    /// Starts a process without a supervisor, so that it can use the terminal.
+    /// Starts a process that can use the terminal, which must be the standard input.
     pub(super) fn start_on_terminal(
         words: &[OsString],
         variables: &Variables,
     ) -> io::Result<Process> {
-        let (program, arguments) = words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-        let mut command = Command::new(program);
-        set(&mut command, variables);
-        Ok(Process(command.args(arguments).spawn()?, Signal::KILL))
+        supervised(words, variables)?.spawn().map(Process)
     }
 
     /// Its exit code, if it has ended.
@@ -200,18 +196,31 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.signal(self.1);
+        self.signal(supervisor::KILL);
         let _ = self.0.wait();
     }
 }
 
-fn set(command: &mut Command, variables: &Variables) {
+/// The command that starts a supervisor for these words.
+fn supervised(words: &[OsString], variables: &Variables) -> io::Result<Command> {
+    // On Linux, this also works after a build has replaced the file.
+    let own =
+        if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
+    let mut command = Command::new(own);
+    command.arg0("kvorum").args([
+        "test-cluster",
+        supervisor::WORD,
+        &std::process::id().to_string(),
+        "--",
+    ]);
+    command.args(words);
     for (name, value) in variables {
         match value {
             Some(value) => command.env(name, value),
             None => command.env_remove(name),
         };
     }
+    Ok(command)
 }
 
 /// The words as a shell reads them.

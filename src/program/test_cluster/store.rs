@@ -1,7 +1,7 @@
 //! The store of a control plane: a new test cluster, or that of the `run` which has started this process.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use kvorum::config::{Config, SAME_ORIGIN};
@@ -23,18 +23,6 @@ pub(super) const CERTIFICATES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "E
 pub(super) const SUPERVISED: &str = "KVORUM_TEST_SUPERVISED";
 /// A file in the directory of `run`. It sets the variables that lead `--ready`, `--probe` and `--check` to the control plane.
 pub(super) const FOR_SCRIPTS: &str = "kubernetes.env";
-
-/// controller-runtime reads its certificate below this entry of the temporary directory, so `--webhook` puts a link there.
-pub(super) const WEBHOOK_FILES: &str = "k8s-webhook-server";
-
-/// Removes the link [`WEBHOOK_FILES`] if it leads into this directory.
-pub(super) fn remove_link_into(directory: &Path) {
-    let link = std::env::temp_dir().join(WEBHOOK_FILES);
-    if link.read_link().is_ok_and(|target| target.starts_with(directory)) {
-        // Otherwise the next `--webhook` removes it.
-        let _ = std::fs::remove_file(link);
-    }
-}
 
 /// Without this, any web page in a browser on this machine could read and change the Secrets in the store.
 pub(crate) fn refuse_web_pages(member: &mut Config) {
@@ -71,6 +59,11 @@ impl Store {
                 own: None,
             });
         }
+        Store::start_own(builder, port).await
+    }
+
+    /// Starts a new cluster, also inside `run`.
+    pub(super) async fn start_own(builder: Builder, port: u16) -> Result<Store, String> {
         let text = |error: kvorum::testing::Error| error.to_string();
         let cluster =
             Arc::new(builder.etcd_errors().fail_without_majority().start().await.map_err(text)?);

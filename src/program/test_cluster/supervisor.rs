@@ -3,9 +3,12 @@
 //!
 //! On Linux, a process whose parent ends becomes a child of this one. So it also finds daemons that have left the
 //! command's process group. Elsewhere it ends only that group.
+//!
+//! A command whose input is a terminal stays in the process group that may use the terminal. The processes that have
+//! left this group then keep running, such as an editor that the user has started from an interactive shell.
 
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::Command;
 use std::time::Duration;
@@ -13,7 +16,8 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use rustix::process::{
-    Pid, Signal, WaitOptions, getpid, getppid, kill_process, kill_process_group, wait,
+    Pid, Signal, WaitOptions, getpgid, getpgrp, getpid, getppid, kill_process, kill_process_group,
+    wait,
 };
 use tokio::signal::unix::{self, SignalKind};
 
@@ -65,11 +69,12 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
     // An old or restricted system lacks this. The group ends nevertheless.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(Some(getpid()));
+    let has_terminal = io::stdin().is_terminal();
     let code = runtime.block_on(async {
         let mut signals = Signals::listen(&[KILL, Signal::CHILD]).map_err(trouble)?;
 
         let mut child = Command::new(program);
-        detach(&mut child);
+        detach(&mut child, has_terminal);
         let child = child.args(arguments).spawn().map_err(|error| {
             Failure::with_code(
                 format!("cannot start {program:?}: {error}; check the command after --"),
@@ -88,6 +93,9 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
                 Ok(Signal::CHILD) => Ok(()),
                 Err(_) if getppid() == parent => Ok(()),
                 Ok(KILL) | Err(_) => kill_process(command, Signal::KILL),
+                // The terminal sends these to the command too.
+                Ok(Signal::INT | Signal::QUIT) if has_terminal => Ok(()),
+                Ok(signal) if has_terminal => kill_process(command, signal),
                 Ok(signal) => kill_process_group(command, signal),
             };
         };
@@ -95,8 +103,10 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
         let status = std::process::ExitStatus::from_raw(status.as_raw());
         Ok::<_, Failure>(status.code().or(status.signal().map(|signal| EXIT_SIGNAL + signal)))
     })?;
+    let must_end = |child: Pid| !has_terminal || getpgid(Some(child)) == Ok(getpgrp());
+    let is_killed = |child: &Pid| must_end(*child) && kill_process(*child, Signal::KILL).is_ok();
     // Their children become children of this process in turn. One that cannot be killed must not block the end.
-    while children().filter(|child| kill_process(*child, Signal::KILL).is_ok()).count() > 0 {
+    while children().filter(is_killed).count() > 0 {
         let _ = wait(WaitOptions::empty());
         while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
     }
@@ -108,18 +118,21 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
     }
 }
 
-/// Gives the command a session and a process group of its own. A terminal would stop a mere background group that
+/// Gives a command without a terminal a session and a process group of its own. A terminal would stop a mere background group that
 /// changes its settings. The command ends with this process, which envtest kills if its API server does not stop in time.
 #[allow(
     unsafe_code,
     reason = "the standard library cannot create a session, or set the parent-death signal"
 )]
-fn detach(command: &mut Command) {
-    let set = || {
+fn detach(command: &mut Command, has_terminal: bool) {
+    let set = move || {
         // A restricted system lacks this.
         #[cfg(target_os = "linux")]
         let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
-        Ok(rustix::process::setsid().map(drop)?)
+        if !has_terminal {
+            rustix::process::setsid()?;
+        }
+        Ok(())
     };
     // SAFETY: these are system calls. They allocate nothing, and take no lock.
     unsafe { command.pre_exec(set) };

@@ -39,7 +39,8 @@ while IFS= read -r part; do
 '
 done
 file=$file$part
-if [ -f "$file" ] && IFS= read -r now <"$file" && [ "$now" = "$line" ]; then
+if [ -f "$file" ] && IFS= read -r now <"$file" && [ "$now" = "$line" ] ||
+    { [ -L "$file" ] && [ "$(readlink "$file")" = "$line" ]; }; then
     rm -f -- "$file"
 fi
 for attempt in 1 2 3 4 5 6 7 8 9; do
@@ -76,7 +77,8 @@ impl Cleaner {
         Ok(Cleaner { shell, _lock: lock })
     }
 
-    /// Lets the shell also remove this file, whose path is absolute, if it begins with this line then.
+    /// Lets the shell also remove this file, whose path is absolute, if it begins with this line then. For a
+    /// symbolic link, the line is its target.
     pub(crate) fn add_file(&self, file: &Path, line: &str) {
         if let Some(mut input) = self.shell.as_ref().and_then(|shell| shell.stdin.as_ref()) {
             let content = [line.as_bytes(), b"\n", file.as_os_str().as_bytes()].concat();

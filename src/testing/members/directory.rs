@@ -24,7 +24,7 @@ const MEMORY_BYTES_MIN: u64 = 1 << 30;
 const PORTS_FILE: &str = "ports";
 
 /// The directory of a cluster.
-pub(crate) struct Directory {
+pub struct Directory {
     path: PathBuf,
     /// Only for a directory that is removed with the cluster.
     cleaner: Option<Cleaner>,
@@ -33,22 +33,32 @@ pub(crate) struct Directory {
 impl Directory {
     /// A new directory that is removed when this value is dropped, or when the process ends.
     pub(crate) fn temporary() -> io::Result<Directory> {
-        let name = format!("{PREFIX}{}-{:x}", std::process::id(), getrandom::u64()?);
         let in_memory = Path::new(MEMORY);
         let is_large = |space: DiskSpace| space.free_bytes >= MEMORY_BYTES_MIN;
         remove_abandoned(in_memory);
         if DiskSpace::of(in_memory).is_some_and(is_large)
-            && let Ok(directory) = Directory::create(in_memory.join(&name))
+            && let Ok(directory) = Directory::create(in_memory)
         {
             return Ok(directory);
         }
-        // The program may change its working directory.
-        let path = std::path::absolute(std::env::temp_dir().join(name))?;
-        path.parent().into_iter().for_each(remove_abandoned);
-        Directory::create(path)
+        Directory::temporary_in(&std::env::temp_dir())
     }
 
-    fn create(path: PathBuf) -> io::Result<Directory> {
+    /// A temporary directory in this one.
+    pub fn temporary_in(parent: &Path) -> io::Result<Directory> {
+        remove_abandoned(parent);
+        Directory::create(parent)
+    }
+
+    /// Its path.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn create(parent: &Path) -> io::Result<Directory> {
+        let name = format!("{PREFIX}{}-{:x}", std::process::id(), getrandom::u64()?);
+        // The program may change its working directory.
+        let path = std::path::absolute(parent.join(name))?;
         DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
         match Cleaner::start(&path) {
             Ok(cleaner) => Ok(Directory { path, cleaner: Some(cleaner) }),

@@ -91,18 +91,52 @@ fn the_script_starts_a_control_plane_that_can_be_reset() {
 fn a_control_plane_runs_workloads_and_webhooks_and_loses_its_leader() {
     let (assets, port) = (assets(), common::ports::free_port().to_string());
     let script = r#"timeout 10m "$KVORUM" kubernetes --nodes=2 --members=3 --tls --apply=manifests,/dev/stdin \
-        --webhook="shop/hooks=$0" --service-account=shop/operator -- sh test.sh "$0"; echo "exit code $?""#;
+        --webhook="shop/hooks=$0" --service-account=shop/operator --log-dir="$LOGS" --api-server-flags=--v=2 \
+        -- sh test.sh "$0" >>"$LOGS/kvorum" 2>&1; echo "exit code $?"; cat "$LOGS/kvorum""#;
+    let logs = tempfile::tempdir().unwrap();
     let (_, output) = run_in("../tests/compat/examples/kubernetes", || {
         let mut command = Command::new("sh");
         command.args(["-c", &format!("cat operator.yaml | {{ {script}; }}"), &port]);
-        command.env("KUBEBUILDER_ASSETS", &assets).env_remove("NO_PROXY").envs([
-            ("KUBERNETES_SERVICE_HOST", "127.0.0.1"),
-            ("HELM_KUBEAPISERVER", "https://127.0.0.1:1"),
-            ("HTTPS_PROXY", "http://127.0.0.1:1"),
-            ("no_proxy", "example.com"),
-        ]);
+        command
+            .env("KUBEBUILDER_ASSETS", &assets)
+            .env("LOGS", logs.path())
+            .env_remove("NO_PROXY")
+            .envs([
+                ("KUBERC", "kuberc"),
+                ("KUBERNETES_SERVICE_HOST", "127.0.0.1"),
+                ("HELM_KUBEAPISERVER", "https://127.0.0.1:1"),
+                ("HTTPS_PROXY", "http://127.0.0.1:1"),
+                ("no_proxy", "example.com"),
+            ]);
         command
     });
-    let warning = "warning: a part of manifests/values is not applied: ";
-    assert!(output.contains(warning) && output.contains("exit code 7"), "{output}");
+    for part in [
+        "--apply skips manifests/values/values.yaml",
+        "--apply skips an incomplete definition in manifests/patches/web.yaml",
+        "skips its other definition in manifests/patches/hooks.yaml",
+        "without the Secret \"forgotten\";",
+        "exit code 7",
+    ] {
+        assert_eq!(output.matches(part).count(), 1, "{part}: {output}");
+    }
+}
+
+#[test]
+#[ignore = "needs a kube-apiserver: just test-envtest"]
+fn a_typing_error_in_a_subdirectory_fails_the_start_and_a_large_object_does_not() {
+    let directory = tempfile::tempdir().unwrap();
+    let map = |name, rest: &str| {
+        format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}}}\n{rest}")
+    };
+    let large = format!("data: {{page: '{}'}}", "<>".repeat(30_000));
+    fs::create_dir(directory.path().join("more")).unwrap();
+    fs::write(directory.path().join("a, \"b\".yaml"), map("large", &large)).unwrap();
+    fs::write(directory.path().join("more/wrong.yaml"), map("wrong", "daat: {}")).unwrap();
+    let (passed, output) = run(directory.path(), |_| {
+        let mut command = Command::new(common::server::kvorum());
+        command.args(["kubernetes", "--apply=.", "--", "true"]).env("KUBEBUILDER_ASSETS", assets());
+        command
+    });
+    assert!(!passed && output.contains("more/wrong.yaml") && output.contains("daat"), "{output}");
+    assert!(!output.contains("large"), "{output}");
 }

@@ -9,6 +9,7 @@ use super::run::text;
 
 /// An API server that writes a key while it starts, and notes each write that fails. Another kvorum takes its port.
 const API_SERVER: &str = r#"#!/bin/sh
+printf '%s\n' "$@" >flags
 for flag; do
     case $flag in --etcd-servers=*) store=${flag#*=} ;; --secure-port=*) port=${flag#*=} ;; esac
 done
@@ -90,6 +91,31 @@ fn a_probe_reaches_only_the_control_plane_and_only_the_command_is_restarted() {
 }
 
 #[test]
+fn the_api_server_gets_its_proxy_below_a_long_directory() {
+    let output = script(
+        r#""$KVORUM" test-cluster run --schedule='at 0s: compact' -- sh -c '
+            KVORUM_TEST_DIRECTORY=$PWD/$(printf %0100d 0) "$KVORUM" kubernetes -- sh -c "$0"' '
+            grep -o "/[^\"]*/egress" "$(sed -n s/--egress-selector-config-file=//p flags)" >socket
+            [ -S "$(cat socket)" ] && echo "it listens" >>result'
+            [ -e "$(dirname "$(cat socket)")" ] || echo "it is removed" >>result; cat result"#,
+    );
+    assert!(output.contains("it listens\nit is removed\n"), "{output}");
+}
+
+#[test]
+fn the_link_of_a_killed_run_is_removed_and_that_of_a_running_one_is_not() {
+    let output = script(
+        r#"export TMPDIR=$PWD; link=k8s-webhook-server
+            mkdir old && touch old/kvorum.lock && ln -s "$PWD/old" $link
+            "$KVORUM" kubernetes --webhook=shop/hooks -w json >ready &
+            until [ -s ready ] || ! kill -0 $!; do sleep 0.05; done
+            "$KVORUM" kubernetes -- ls $link/serving-certs; kill -9 $!
+            timeout 60 sh -c "while [ -L $link ]; do sleep 0.05; done""#,
+    );
+    assert!(output.contains("tls.crt") && output.contains("exit code 0"), "{output}");
+}
+
+#[test]
 fn faults_wait_until_envtest_has_installed_its_crds() {
     let output = script(
         r#""$KVORUM" test-cluster run --schedule='at 0s: fail-request too-many-requests --prefix /registry/ --count 100' -- sh -c '
@@ -111,6 +137,9 @@ fn kubernetes_says_what_is_missing() {
         (&[], "/nowhere", 125, "$TEST_ASSET_KUBE_APISERVER is /nowhere"),
         (&["--apply=crds"], "", 2, "no file \"crds\""),
         (&["kubectl"], "", 2, "write -- before"),
+        (&["-w", "json", "--", "true"], "", 2, "leave one of them out"),
+        (&["--api-server-flags=--v=2"], "", 125, "add --log-dir"),
+        (&["--log-dir=/dev/null/logs"], "/bin/false", 125, "check --log-dir"),
         (&["--node=1"], "", 2, "--node"),
         (&["--tls=perhaps"], "", 2, "give true or false"),
         (&["--nodes=101"], "", 2, "from 0 to 100"),

@@ -1,5 +1,6 @@
 //! Requests and watches of the administrator to the API server.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -16,12 +17,14 @@ use kvorum::transport::connector::{Dial, send_http1};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::super::json::text;
+use super::super::json::{items, text};
 use super::super::warn;
 
 /// After an error, a watch begins again so much later. Otherwise it does so after the second time.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const WATCH_MAX: Duration = Duration::from_secs(600);
+/// An object that was postponed is handled again so much later.
+const POSTPONE_PAUSE: Duration = Duration::from_millis(250);
 /// An API server on a busy machine can take long to accept a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(60);
 
@@ -33,8 +36,14 @@ pub(super) enum Error {
     /// A repetition would get the same answer.
     #[error("{0}")]
     Refused(String),
+    /// The object lacks a required field.
+    #[error("{0}")]
+    Incomplete(String),
     #[error("{0}")]
     Unavailable(String),
+    /// The handler of a watch wants to get the object again.
+    #[error("the object waits for another one")]
+    Postponed,
 }
 
 pub(super) struct Client {
@@ -68,33 +77,39 @@ impl Client {
         json(self.open(method, path, body).await?).await.map(drop)
     }
 
-    /// Passes each object of a resource to `handle`: at first, after each change, and after any error.
+    /// Passes each object of a resource to `handle`: at first, after each change, and after any error. The second
+    /// argument is the time for which it has been [postponed](Error::Postponed).
     pub(super) async fn follow(
         &self,
         path: &str,
-        mut handle: impl AsyncFnMut(Value) -> Result<(), Error>,
+        mut handle: impl AsyncFnMut(Value, Duration) -> Result<(), Error>,
     ) -> Infallible {
-        let (watch, mut has_warned) = (format!("{path}?watch=true&resourceVersion=0"), false);
+        let (url, mut has_warned) = (format!("{path}?watch=true&resourceVersion=0"), false);
+        let mut postponed = Postponed::new();
         loop {
-            if let Ok(mut events) = self.open(Method::GET, &watch, &Value::Null).await {
-                let (mut end, mut buffer) = (Instant::now() + WATCH_MAX, Vec::new());
-                while let Ok(Some(Ok(frame))) = timeout_at(end, events.frame()).await {
-                    buffer.extend(frame.into_data().unwrap_or_default());
-                    while let Some(len) = buffer.iter().position(|byte| *byte == b'\n') {
-                        let object = changed(&Vec::from_iter(buffer.drain(..=len)));
-                        let Some(object) = object else { continue };
-                        match handle(object).await {
-                            // Another event follows.
-                            Ok(()) | Err(Error::Outdated) => continue,
-                            Err(Error::Refused(reason)) if !has_warned => {
-                                warn(&format!(
-                                    "the API server refuses kvorum's write to {path}, so kvorum repeats it: {reason}"
-                                ));
-                                has_warned = true;
-                            }
-                            Err(_) => {}
+            if let Ok(events) = self.open(Method::GET, &url, &Value::Null).await {
+                // A new watch sends the objects again, except those that were deleted meanwhile.
+                let mut earlier = std::mem::take(&mut postponed);
+                let mut watch = Watch::new(events);
+                while let Some((object, exists)) = watch.next(&postponed).await {
+                    let uid = text(&object, "/metadata/uid").to_owned();
+                    let known = postponed.remove(&uid).or_else(|| earlier.remove(&uid));
+                    let since = known.map_or_else(Instant::now, |(since, _)| since);
+                    if !exists {
+                        continue;
+                    }
+                    match handle(object.clone(), since.elapsed()).await {
+                        // Another event follows.
+                        Ok(()) | Err(Error::Outdated) => {}
+                        Err(Error::Postponed) => drop(postponed.insert(uid, (since, object))),
+                        Err(Error::Refused(reason) | Error::Incomplete(reason)) if !has_warned => {
+                            warn(&format!(
+                                "the API server refuses kvorum's write to {path}, so kvorum repeats it: {reason}"
+                            ));
+                            has_warned = true;
+                            watch.end_soon();
                         }
-                        end = end.min(Instant::now() + RETRY_PAUSE);
+                        Err(_) => watch.end_soon(),
                     }
                 }
             }
@@ -129,8 +144,18 @@ impl Client {
             }
             _ => Error::Refused,
         };
-        Err(error(text(&json(body).await?, "/message").to_owned()))
+        let status = json(body).await?;
+        let is_missing = |cause: &Value| text(cause, "/reason") == "FieldValueRequired";
+        let is_incomplete = items(&status, "/details/causes").any(is_missing);
+        let message = text(&status, "/message").to_owned();
+        Err(if is_incomplete { Error::Incomplete(message) } else { error(message) })
     }
+}
+
+/// The condition of this type in the status of an object, if it is false.
+pub(super) fn failed_condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
+    items(object, "/status/conditions")
+        .find(|one| text(one, "/type") == kind && text(one, "/status") == "False")
 }
 
 fn unavailable(error: impl ToString) -> Error {
@@ -142,9 +167,48 @@ async fn json(body: Body) -> Result<Value, Error> {
         .map_err(unavailable)
 }
 
-/// The object of an event of a watch, if it was added or changed.
-fn changed(line: &[u8]) -> Option<Value> {
-    let mut event: Value = serde_json::from_slice(line).ok()?;
-    let exists = ["ADDED", "MODIFIED"].contains(&text(&event, "/type"));
-    event.get_mut("object").filter(|_| exists).map(Value::take)
+/// By UID, objects with the time of their first postponement. It has at most the objects that the store has.
+type Postponed = BTreeMap<String, (Instant, Value)>;
+
+/// The events of one watch, and between them the postponed objects.
+struct Watch {
+    events: Body,
+    buffer: Vec<u8>,
+    end: Instant,
+    /// When the next round of the postponed objects begins, and those that are left of this round.
+    round: Instant,
+    due: Vec<Value>,
+}
+
+impl Watch {
+    fn new(events: Body) -> Watch {
+        let now = Instant::now();
+        Watch { events, buffer: Vec::new(), end: now + WATCH_MAX, round: now, due: Vec::new() }
+    }
+
+    fn end_soon(&mut self) {
+        self.end = self.end.min(Instant::now() + RETRY_PAUSE);
+    }
+
+    /// Returns an object, and whether it still exists.
+    async fn next(&mut self, postponed: &Postponed) -> Option<(Value, bool)> {
+        loop {
+            if let Some(object) = self.due.pop() {
+                self.round = Instant::now() + POSTPONE_PAUSE;
+                return Some((object, true));
+            }
+            if let Some(len) = self.buffer.iter().position(|byte| *byte == b'\n') {
+                let mut event: Value =
+                    serde_json::from_slice(self.buffer.drain(..=len).as_slice()).ok()?;
+                let exists = ["ADDED", "MODIFIED"].contains(&text(&event, "/type"));
+                return Some((event.get_mut("object")?.take(), exists));
+            }
+            let until = if postponed.is_empty() { self.end } else { self.round.min(self.end) };
+            match timeout_at(until, self.events.frame()).await {
+                Ok(frame) => self.buffer.extend(frame?.ok()?.into_data().unwrap_or_default()),
+                Err(_) if until == self.end => return None,
+                Err(_) => self.due.extend(postponed.values().map(|(_, object)| object.clone())),
+            }
+        }
+    }
 }

@@ -43,7 +43,8 @@ impl Kubectl {
         ];
         let words =
             shell.map(OsString::from).into_iter().chain(arguments.iter().map(OsString::from));
-        let process = Process::start(&Vec::from_iter(words), &self.variables, &errors, true);
+        let variables = super::variables::of_kubectl(self.variables.clone());
+        let process = Process::start(&Vec::from_iter(words), &variables, &errors, true);
         let code = process.map_err(|error| format!("cannot start kubectl: {error}"))?.ended().await;
         let answer = fs::read_to_string(file)
             .map_err(|error| format!("cannot read the output of kubectl: {error}"))?;

@@ -1,24 +1,29 @@
-//! `kvorum kubernetes`: a store, the user's API server and perhaps a controller manager, for the time of one command.
+//! `kvorum kubernetes`: a store, the user's API server and perhaps its controllers, for the time of one command.
 //!
 //! | Module | Job |
 //! |---|---|
 //! | `programs`, `plane` | find the programs of Kubernetes, and run them |
-//! | `manifests`, `nodes`, `webhooks` | `--apply`, `--nodes` and `--webhook` |
+//! | `manifests`, `nodes`, `volumes`, `webhooks`, `egress` | `--apply`, `--nodes` and `--webhook` |
+//! | `warnings`, `references` | name what would not work in a real cluster, or does not work here |
 //! | `client`, `kubectl` | their requests |
 //! | `variables` | what the command gets |
 
 mod client;
+mod egress;
 mod kubectl;
 mod manifests;
 mod nodes;
 mod plane;
 mod programs;
+mod references;
 mod variables;
+mod volumes;
+mod warnings;
 mod webhooks;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs};
@@ -27,17 +32,19 @@ use kvorum::config::{Config, LogLevel};
 use kvorum::testing::Cluster;
 use kvorum::testing::failover::RESTART_PAUSE;
 use rustix::process::Signal;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use self::client::{Client, Error};
 pub(crate) use self::nodes::NODES_MAX;
 use self::plane::{OF_SERVICE_ACCOUNT, Plane};
 use self::programs::Programs;
+use self::variables::KUBECONFIGS;
 use self::webhooks::{Ports, Webhooks};
 use super::process::{Output, Process, Variables};
 use super::store::{FOR_SCRIPTS, SUPERVISED, Store, refuse_web_pages};
 use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
-use super::{block_on, request, write_line};
+use super::{api, block_on, request, write_line};
 use crate::program::failure::Failure;
 use crate::program::terminal::{say, warn};
 
@@ -45,6 +52,9 @@ use crate::program::terminal::{say, warn};
 const STOP_MAX: Duration = Duration::from_secs(10);
 /// How long a reset waits for the controllers: see `--settle` of `kvorum state reset`.
 const SETTLE: &str = "2s";
+/// How long a save waits for the API server, and for the controllers and a pod that lacks an object.
+const SAVE_SETTLE: Duration = Duration::from_secs(1);
+const SAVE_SETTLE_OF_CONTROLLERS: Duration = SAVE_SETTLE.saturating_add(warnings::GRACE);
 /// With this file, a pod can use the cluster that it runs in.
 const TOKEN_OF_POD: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
@@ -58,6 +68,9 @@ pub(crate) struct Kubernetes {
     pub(crate) webhooks: Ports,
     pub(crate) service_account: Option<Name>,
     pub(crate) api_server_flags: Vec<String>,
+    pub(crate) log_directory: Option<PathBuf>,
+    /// Whether a program reads the variables. There is no command then.
+    pub(crate) is_json: bool,
     /// It may be empty.
     pub(crate) command: Vec<OsString>,
 }
@@ -70,36 +83,55 @@ pub(crate) struct Name {
 
 /// The failure has the exit code of the command.
 pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
-    let programs = Programs::find(options.has_controllers).map_err(trouble)?;
+    let has_nodes = options.nodes > 0;
+    let programs = Programs::find(options.has_controllers, has_nodes).map_err(trouble)?;
+    let has_scheduler = programs.scheduler.is_some();
+    if has_nodes && !has_scheduler {
+        warn(
+            "kube-scheduler is missing, so pods ignore node selectors, taints, affinity and resources; install it beside kube-apiserver",
+        );
+    }
     block_on(LogLevel::Error, async |_| {
         let mut signals = Signals::listen(&[])
             .map_err(|error| trouble(format!("cannot get signals: {error}")))?;
         let builder = Cluster::builder().members(options.members).config(protect);
         let builder = if options.has_tls { builder.tls() } else { builder };
-        let store = Store::start(builder, 0).await.map_err(trouble)?;
+        let store = match options.is_json {
+            // The packages reset the store, so they must not share it.
+            true => Store::start_own(builder, 0).await,
+            false => Store::start(builder, 0).await,
+        };
+        let store = store.map_err(trouble)?;
         if options.has_tls && store.certificates().is_none() {
             return Err(Failure::usage(
                 "the store is that of `kvorum test-cluster`; give --tls to that command",
             ));
         }
         let faults = if store.own.is_none() { "; faults begin when it is ready" } else { "" };
-        say(&format!("starting Kubernetes{faults}"));
+        if !options.is_json {
+            say(&format!("starting Kubernetes{faults}"));
+        }
         if Path::new(TOKEN_OF_POD).exists() {
             warn(&format!(
                 "a client that prefers {TOKEN_OF_POD} to KUBECONFIG reaches the cluster of this pod; set \
                  automountServiceAccountToken: false in the pod"
             ));
         }
-        let (mut plane, client, webhooks) = tokio::select! {
+        let (mut plane, client, egress) = tokio::select! {
             started = Plane::start(options, programs, &store) => started.map_err(trouble)?,
             signal = signals.next() => return interrupted(signal),
         };
-        let client = Arc::new(client);
+        let (client, directory) = (Arc::new(client), &plane.kubectl.directory);
+        let webhooks = Webhooks::prepare(&options.webhooks, directory, &store)
+            .map_err(|error| trouble(unwritable(directory, &error)))?;
         let work = async {
             let variables = tokio::select! {
-                variables = set_up(options, &plane, &client, &webhooks, &store) => variables.map_err(trouble)?,
+                variables = set_up(options, &mut plane, &client, &webhooks, &store) => variables.map_err(trouble)?,
                 signal = signals.next() => return interrupted(signal),
             };
+            if options.command.is_empty() {
+                write_line(&announcement(options, &variables, &store));
+            }
             tokio::select! {
                 ended = run_command(&options.command, &variables, &store.control, &mut signals) => ended,
                 error = plane.failure() => Err(trouble(error)),
@@ -107,8 +139,11 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
         };
         tokio::select! {
             ended = Box::pin(work) => ended,
-            never = Box::pin(webhooks.serve(&client)) => match never {},
-            never = Box::pin(nodes::imitate(&client, options.nodes)), if options.nodes > 0 => match never {},
+            never = Box::pin(egress.serve(&client, &options.webhooks)) => match never {},
+            never = Box::pin(webhooks.maintain(&client)), if !options.webhooks.is_empty() => match never {},
+            never = Box::pin(warnings::check_api_services(&client, &options.webhooks)) => match never {},
+            never = Box::pin(nodes::imitate(&client, options.nodes, has_scheduler)), if has_nodes => match never {},
+            never = Box::pin(volumes::provision(&client)), if has_nodes => match never {},
         }
     })
 }
@@ -122,10 +157,10 @@ fn protect(member: &mut Config) {
     member.peer_client_cert_auth = member.client_cert_auth;
 }
 
-/// Creates the first objects, and lets faults begin. Returns the variables of the command.
+/// Creates the first objects, starts the controllers, and lets faults begin. Returns the variables of the command.
 async fn set_up(
     options: &Kubernetes,
-    Plane { kubectl, .. }: &Plane,
+    plane: &mut Plane,
     client: &Client,
     webhooks: &Webhooks,
     store: &Store,
@@ -133,18 +168,18 @@ async fn set_up(
     nodes::create(client, options.nodes)
         .await
         .map_err(|error| format!("cannot create the nodes: {error}"))?;
-    for manifest in &options.manifests {
-        manifests::apply(manifest, options.has_controllers, kubectl, client).await?;
-    }
-    let (directory, mut variables) = (&kubectl.directory, kubectl.variables.clone());
+    let [first, rest] =
+        manifests::read(&options.manifests, options.has_controllers, &plane.kubectl).await?;
+    manifests::apply(&first, &plane.kubectl, client).await?;
+    plane.start_controllers(options.nodes > 0).await?;
+    manifests::apply(&rest, &plane.kubectl, client).await?;
+    let (directory, mut variables) = (&plane.kubectl.directory, plane.kubectl.variables.clone());
     let set = |name: &str, value: OsString| (name.to_owned(), Some(value));
     variables.extend(options.has_controllers.then(|| set("KVORUM_STATE_SETTLE", SETTLE.into())));
     // It appears as a whole, because a script may read it at any time.
     fs::write(directory.join(FOR_SCRIPTS), variables::script(&variables))
         .and_then(|()| fs::rename(directory.join(FOR_SCRIPTS), store.directory.join(FOR_SCRIPTS)))
-        .map_err(|error| {
-            format!("cannot write to {}: {error}; check the free space", directory.display())
-        })?;
+        .map_err(|error| unwritable(directory, &error))?;
     variables.push(set("ETCDCTL_ENDPOINTS", store.own_endpoints.join(",").into()));
     if !options.webhooks.is_empty() {
         variables.push(set("KVORUM_WEBHOOK_CERT_DIR", webhooks.directory.clone().into()));
@@ -157,11 +192,31 @@ async fn set_up(
                 "there is no service account {namespace}/{name}; check --service-account, unless the command creates it"
             ));
         }
-        variables.retain(|(name, _)| name != "KUBECONFIG");
-        variables.push(set("KUBECONFIG", directory.join(OF_SERVICE_ACCOUNT).into()));
+        variables.retain(|(name, _)| !KUBECONFIGS.contains(&&**name));
+        variables
+            .extend(KUBECONFIGS.map(|name| set(name, directory.join(OF_SERVICE_ACCOUNT).into())));
         variables.push(set("KVORUM_ADMIN_KUBECONFIG", directory.join("kubeconfig").into()));
     }
     store.ready().map(|()| variables)
+}
+
+/// What is printed if there is no command.
+fn announcement(options: &Kubernetes, variables: &Variables, store: &Store) -> String {
+    let Some((_, cluster)) = store.own.as_ref().filter(|_| options.is_json) else {
+        return format!("{}# Kubernetes is ready. Ctrl-C ends it.", variables::script(variables));
+    };
+    let variables =
+        variables.iter().map(|(name, value)| (name, value.as_ref().map(|it| it.to_string_lossy())));
+    let (save, reset) = match options.has_controllers {
+        true => (SAVE_SETTLE_OF_CONTROLLERS, SETTLE),
+        false => (SAVE_SETTLE, "0s"),
+    };
+    let ready = json!({
+        "variables": variables.collect::<Value>(),
+        "store": api::overview(cluster, &store.control),
+        "settle": { "save": format!("{save:?}"), "reset": reset },
+    });
+    ready.to_string()
 }
 
 async fn run_command(
@@ -171,10 +226,6 @@ async fn run_command(
     signals: &mut Signals,
 ) -> Result<(), Failure> {
     if words.is_empty() {
-        write_line(&format!(
-            "{}# Kubernetes is ready. Ctrl-C ends it.",
-            variables::script(variables)
-        ));
         signals.next().await;
         return Ok(());
     }
@@ -214,6 +265,10 @@ async fn run_command(
             }
         }
     }
+}
+
+fn unwritable(directory: &Path, error: &io::Error) -> String {
+    format!("cannot write to {}: {error}; check the free space, or set TMPDIR", directory.display())
 }
 
 fn trouble(message: String) -> Failure {

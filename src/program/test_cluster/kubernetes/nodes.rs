@@ -1,4 +1,4 @@
-//! `--nodes`: writes what a scheduler, kubelets, a volume provisioner and a load balancer would. No container runs.
+//! `--nodes`: writes what kubelets and a load balancer would. No container runs.
 //!
 //! Only objects that still wait are changed, so a test can set any other status itself.
 
@@ -11,6 +11,7 @@ use time::OffsetDateTime;
 
 use super::super::json::{field, items, text};
 use super::client::{Client, Error};
+use super::warnings::Warnings;
 
 pub(crate) const NODES_MAX: usize = 100;
 
@@ -18,8 +19,8 @@ pub(crate) const NODES_MAX: usize = 100;
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 const ADDRESSES: usize = (1 << 17) - 2;
 
-/// The names of the volumes for claims begin so.
-const VOLUME: &str = "kvorum-";
+/// Nodes are in so many zones, in turn.
+const ZONES: usize = 3;
 
 pub(super) fn is_imitated(address: Ipv4Addr) -> bool {
     (address.to_bits().wrapping_sub(FIRST_ADDRESS.to_bits()) as usize) < ADDRESSES
@@ -39,9 +40,14 @@ pub(super) async fn create(client: &Client, count: usize) -> Result<(), Error> {
     let version = if count > 0 { client.get("/version").await? } else { Value::Null };
     let info = json!({ "kubeletVersion": field(&version, "/gitVersion"), "operatingSystem": "linux", "architecture": architecture });
     for index in 0..count {
-        let (name, resources) =
-            (name(index), json!({ "cpu": "64", "memory": "256Gi", "pods": "1000" }));
-        let labels = json!({ "kubernetes.io/hostname": name, "kubernetes.io/os": "linux", "kubernetes.io/arch": architecture });
+        let (name, zone) = (name(index), format!("zone-{}", index % ZONES + 1));
+        let resources = json!({ "cpu": "1000", "memory": "8Ti", "ephemeral-storage": "100Ti", "pods": "10000" });
+        let labels = json!({
+            "kubernetes.io/hostname": name, "node.kubernetes.io/instance-type": "kvorum",
+            "kubernetes.io/os": "linux", "kubernetes.io/arch": architecture,
+            "beta.kubernetes.io/os": "linux", "beta.kubernetes.io/arch": architecture,
+            "topology.kubernetes.io/region": "region-1", "topology.kubernetes.io/zone": zone,
+        });
         let status = json!({
             "capacity": resources, "allocatable": resources, "conditions": conditions(&["Ready"], true),
             "nodeInfo": info, "addresses": [{ "type": "InternalIP", "address": address(index) }],
@@ -60,9 +66,9 @@ pub(super) async fn create(client: &Client, count: usize) -> Result<(), Error> {
 }
 
 /// Does the work of so many nodes, at least one.
-pub(super) async fn imitate(client: &Client, count: usize) -> Infallible {
-    let (mut bound, mut started) = (0, 0);
-    let pods = client.follow("/api/v1/pods", async |pod| {
+pub(super) async fn imitate(client: &Client, count: usize, has_scheduler: bool) -> Infallible {
+    let (mut bound, mut started, mut warnings) = (0, 0, Warnings::default());
+    let pods = client.follow("/api/v1/pods", async |pod, waited| {
         let (path, node) = (path(&pod, "pods"), text(&pod, "/spec/nodeName"));
         let index = (0..count).find(|index| name(*index) == node);
         match index {
@@ -71,37 +77,28 @@ pub(super) async fn imitate(client: &Client, count: usize) -> Infallible {
                 client.send(Method::DELETE, &path, &options).await
             }
             Some(index) if is_unstarted(&pod) => {
+                warnings.check_references(client, &pod, waited).await?;
                 started += 1;
                 let own = address(NODES_MAX + started % (ADDRESSES - NODES_MAX));
                 set_status(client, &pod, &path, pod_status(&pod, &address(index), &own)).await
             }
             None if node.is_empty() && is_unstarted(&pod) => {
+                if has_scheduler {
+                    return warnings.check_unscheduled(client, &pod, waited).await;
+                }
                 bound += 1;
-                // A DaemonSet names the node of its pod.
-                let rule = field(&pod, "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchFields/0");
-                let node = if text(rule, "/operator") == "In" { text(rule, "/values/0").to_owned() } else { name(bound % count) };
-                let metadata = json!({ "name": field(&pod, "/metadata/name"), "uid": field(&pod, "/metadata/uid") });
-                let binding = json!({ "metadata": metadata, "target": { "name": node } });
-                client.send(Method::POST, &format!("{path}/binding"), &binding).await
+                client
+                    .send(
+                        Method::POST,
+                        &format!("{path}/binding"),
+                        &binding(&pod, &name(bound % count)),
+                    )
+                    .await
             }
             _ => Ok(()),
         }
     });
-    let claims =
-        client.follow("/api/v1/persistentvolumeclaims", async |claim| match volume(&claim) {
-            Some(volume) => client.send(Method::POST, "/api/v1/persistentvolumes", &volume).await,
-            None => Ok(()),
-        });
-    let volumes = client.follow("/api/v1/persistentvolumes", async |volume| {
-        let name = text(&volume, "/metadata/name");
-        if !name.starts_with(VOLUME) || text(&volume, "/status/phase") != "Released" {
-            return Ok(());
-        }
-        client
-            .send(Method::DELETE, &format!("/api/v1/persistentvolumes/{name}"), &Value::Null)
-            .await
-    });
-    let services = client.follow("/api/v1/services", async |service| {
+    let services = client.follow("/api/v1/services", async |service, _| {
         if text(&service, "/spec/type") != "LoadBalancer"
             || items(&service, "/status/loadBalancer/ingress").next().is_some()
         {
@@ -110,7 +107,18 @@ pub(super) async fn imitate(client: &Client, count: usize) -> Infallible {
         let status = json!({ "loadBalancer": { "ingress": [{ "ip": address(0) }] } });
         set_status(client, &service, &path(&service, "services"), status).await
     });
-    tokio::join!(pods, claims, volumes, services).0
+    tokio::join!(pods, services).0
+}
+
+/// Where kube-scheduler is missing, this places a pod on the next node, or on the one that its DaemonSet names.
+fn binding(pod: &Value, next: &str) -> Value {
+    let required =
+        field(pod, "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution");
+    let rule = field(required, "/nodeSelectorTerms/0/matchFields/0");
+    let node = if text(rule, "/operator") == "In" { text(rule, "/values/0") } else { next };
+    let metadata =
+        json!({ "name": field(pod, "/metadata/name"), "uid": field(pod, "/metadata/uid") });
+    json!({ "metadata": metadata, "target": { "name": node } })
 }
 
 fn path(object: &Value, resource: &str) -> String {
@@ -174,23 +182,6 @@ fn conditions(kinds: &[&str], hold: bool) -> Vec<Value> {
         .iter()
         .map(|kind| json!({ "type": kind, "status": status, "lastTransitionTime": now() }))
         .collect()
-}
-
-/// A volume for a claim, unless that asks for one that exists.
-fn volume(claim: &Value) -> Option<Value> {
-    let of = |pointer| field(claim, pointer);
-    let wants_new = of("/spec/volumeName").is_null()
-        && of("/spec/selector").is_null()
-        && of("/spec/storageClassName") != "";
-    wants_new.then(|| {
-        let spec = json!({
-            "claimRef": { "namespace": of("/metadata/namespace"), "name": of("/metadata/name"), "uid": of("/metadata/uid") },
-            "capacity": of("/spec/resources/requests"), "accessModes": of("/spec/accessModes"), "volumeMode": of("/spec/volumeMode"),
-            "storageClassName": of("/spec/storageClassName"), "volumeAttributesClassName": of("/spec/volumeAttributesClassName"),
-            "csi": { "driver": "kvorum", "volumeHandle": of("/metadata/uid") },
-        });
-        json!({ "metadata": { "name": format!("{VOLUME}{}", text(claim, "/metadata/uid")) }, "spec": spec })
-    })
 }
 
 fn now() -> String {

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::os::unix::fs::{DirBuilderExt as _, symlink};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 use std::{env, fs, io};
@@ -14,10 +14,10 @@ use tokio::time::sleep;
 use super::super::process::{Output, Process};
 use super::super::store::Store;
 use super::client::Client;
+use super::egress::Egress;
 use super::kubectl::{INTERVAL, Kubectl, START_MAX};
 use super::programs::Programs;
-use super::webhooks::Webhooks;
-use super::{Kubernetes, Name, variables};
+use super::{Kubernetes, Name, unwritable, variables};
 
 /// The API server cannot choose a free port itself, and another program may take the one that it gets.
 const PORTS_MAX: usize = 3;
@@ -31,73 +31,80 @@ pub(super) const OF_SERVICE_ACCOUNT: &str = "kubeconfig-service-account";
 pub(super) struct Plane {
     programs: Programs,
     pub(super) kubectl: Kubectl,
+    files: Certificates,
+    log_directory: Option<PathBuf>,
     servers: Vec<(&'static str, Process, Output)>,
 }
 
 impl Plane {
+    /// Starts the API server.
     pub(super) async fn start(
         options: &Kubernetes,
         programs: Programs,
         store: &Store,
-    ) -> Result<(Plane, Client, Webhooks), String> {
+    ) -> Result<(Plane, Client, Egress), String> {
         let directory = store.directory.join(format!("kubernetes-{}", std::process::id()));
-        let unwritable = |error| {
-            format!(
-                "cannot write to {}: {error}; check the free space, or set TMPDIR",
-                directory.display()
-            )
-        };
+        let unwritable = |error| unwritable(&directory, &error);
         prepare(&directory, &programs).map_err(unwritable)?;
-        let webhooks = Webhooks::prepare(&options.webhooks, &directory).map_err(unwritable)?;
+        let egress = Egress::open(&directory)?;
         let variables =
             variables::of_plane(&directory, store).map_err(io::Error::other).map_err(unwritable)?;
         let files = Certificates::generate(&directory).map_err(|error| error.to_string())?;
         let kubectl =
             Kubectl { program: programs.kubectl.clone(), directory: directory.clone(), variables };
-        let (mut plane, mut attempts) = (Plane { programs, kubectl, servers: Vec::new() }, 0);
+        let log_directory = options.log_directory.clone();
+        let (mut plane, mut attempts) =
+            (Plane { programs, kubectl, files, log_directory, servers: Vec::new() }, 0);
         let client = loop {
             attempts += 1;
             plane.servers.clear();
-            match plane.start_api_server(options, store, &files, &webhooks).await {
+            match plane.start_api_server(options, store, &egress).await {
                 Err(error) if attempts < PORTS_MAX && error.contains("address already in use") => {}
                 started => break started?,
             }
         };
-        if let Some(program) = plane.programs.controller_manager.clone() {
-            let flags = [
-                flag("kubeconfig", directory.join("kubeconfig")),
-                flag("service-account-private-key-file", &files.key),
-                flag("root-ca-file", &files.ca),
-                // It is the only one, and would exit when the store has no leader for a while.
-                flag("leader-elect", "false"),
-                flag("secure-port", "0"),
-                flag("flex-volume-plugin-dir", directory.join("plugins")),
-            ];
-            // These controllers would wait for the heartbeats of nodes, and for the driver of their volumes.
-            let of_nodes =
-                (options.nodes > 0).then(|| flag("controllers", "*,-nodelifecycle,-attachdetach"));
-            plane.spawn("kube-controller-manager", program, flags.into_iter().chain(of_nodes))?;
-            plane
-                .wait_for(&[
-                    "get",
-                    "--namespace=default",
-                    "serviceaccount/default",
-                    "configmap/kube-root-ca.crt",
-                ])
-                .await?;
+        Ok((plane, client, egress))
+    }
+
+    /// Starts the controller manager and the scheduler, if they are wanted. The garbage collector looks for new kinds
+    /// only every 30 seconds, so create the CRDs first.
+    pub(super) async fn start_controllers(&mut self, has_nodes: bool) -> Result<(), String> {
+        let Some(manager) = self.programs.controller_manager.clone() else { return Ok(()) };
+        let mut flags = vec![
+            flag("kubeconfig", self.kubectl.directory.join("kubeconfig")),
+            // Each is the only one, and would exit when the store has no leader for a while.
+            flag("leader-elect", "false"),
+            flag("secure-port", "0"),
+        ];
+        if let Some(scheduler) = self.programs.scheduler.clone() {
+            self.spawn("kube-scheduler", scheduler, flags.clone())?;
         }
-        Ok((plane, client, webhooks))
+        flags.extend([
+            flag("service-account-private-key-file", &self.files.key),
+            flag("root-ca-file", &self.files.ca),
+            flag("flex-volume-plugin-dir", self.kubectl.directory.join("plugins")),
+        ]);
+        // These controllers would wait for the heartbeats of nodes, and for the driver of their volumes.
+        flags.extend(has_nodes.then(|| flag("controllers", "*,-nodelifecycle,-attachdetach")));
+        self.spawn("kube-controller-manager", manager, flags)?;
+        self.wait_for(&[
+            "get",
+            "--namespace=default",
+            "serviceaccount/default",
+            "configmap/kube-root-ca.crt",
+        ])
+        .await
     }
 
     async fn start_api_server(
         &mut self,
         options: &Kubernetes,
         store: &Store,
-        files: &Certificates,
-        webhooks: &Webhooks,
+        egress: &Egress,
     ) -> Result<Client, String> {
+        let files = &self.files;
         let (address, client) = self
-            .write_kubeconfigs(files, options.service_account.as_ref())
+            .write_kubeconfigs(options.service_account.as_ref())
             .map_err(|error| format!("cannot prepare the API server: {error}"))?;
         let mut flags = vec![
             flag("etcd-servers", store.endpoints.join(",")),
@@ -110,14 +117,16 @@ impl Plane {
             flag("tls-private-key-file", &files.key),
             flag("token-auth-file", self.kubectl.directory.join("tokens.csv")),
             flag("authorization-mode", "RBAC"),
-            // As in envtest. A pod would need a service account that a controller creates later, or never.
-            flag("disable-admission-plugins", "ServiceAccount"),
+            flag("egress-selector-config-file", &egress.config),
             flag("allow-privileged", "true"),
             flag("service-account-issuer", "https://kubernetes.default.svc"),
             flag("service-account-key-file", &files.cert),
             flag("service-account-signing-key-file", &files.key),
         ];
-        flags.extend(webhooks.egress.iter().map(|file| flag("egress-selector-config-file", file)));
+        if !options.has_controllers {
+            // As in envtest. Each pod would need a service account that only a controller creates.
+            flags.push(flag("disable-admission-plugins", "ServiceAccount"));
+        }
         let of_store = store.certificates().into_iter().flatten();
         let names = ["etcd-cafile", "etcd-certfile", "etcd-keyfile"];
         flags.extend(names.into_iter().zip(of_store).map(|(name, file)| flag(name, file)));
@@ -138,11 +147,8 @@ impl Plane {
     }
 
     /// Chooses a port and the tokens. That of a service account works before the account exists, and does not expire.
-    fn write_kubeconfigs(
-        &self,
-        files: &Certificates,
-        account: Option<&Name>,
-    ) -> io::Result<(SocketAddr, Client)> {
+    fn write_kubeconfigs(&self, account: Option<&Name>) -> io::Result<(SocketAddr, Client)> {
+        let files = &self.files;
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
         let (directory, mut tokens) = (&self.kubectl.directory, String::new());
         let mut write = |file: &str, user: &str, groups: &str, namespace: &str| {
@@ -177,10 +183,9 @@ impl Plane {
         program: PathBuf,
         flags: impl IntoIterator<Item = OsString>,
     ) -> Result<(), String> {
-        let (words, output) = (
-            [program.into()].into_iter().chain(flags).collect::<Vec<_>>(),
-            Output::new(false, true),
-        );
+        let words: Vec<OsString> = [program.into()].into_iter().chain(flags).collect();
+        let log = self.log_directory.as_deref().map(|directory| open_log(directory, name));
+        let output = Output::new(false, true).copied_to(log.transpose()?);
         let variables = variables::of_servers(self.kubectl.variables.clone());
         let process = Process::start(&words, &variables, &output, false);
         self.servers.push((
@@ -233,10 +238,22 @@ impl Plane {
 
 /// Creates the directory, with the programs for the command.
 fn prepare(directory: &Path, programs: &Programs) -> io::Result<()> {
+    // In a container, a killed run can have had the same process ID.
+    if directory.exists() {
+        fs::remove_dir_all(directory)?;
+    }
     let bin = directory.join("bin");
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&bin)?;
     symlink(env::current_exe()?, bin.join("kvorum"))?;
     symlink(&programs.kubectl, bin.join("kubectl"))
+}
+
+/// Appends to the file, because `failover` starts several control planes. A verbose log can contain Secrets.
+fn open_log(directory: &Path, server: &str) -> Result<fs::File, String> {
+    let path = directory.join(format!("{server}.log"));
+    fs::create_dir_all(directory)
+        .and_then(|()| fs::File::options().append(true).create(true).mode(0o600).open(&path))
+        .map_err(|error| format!("cannot write {}: {error}; check --log-dir", path.display()))
 }
 
 fn flag(name: &str, value: impl Into<OsString>) -> OsString {

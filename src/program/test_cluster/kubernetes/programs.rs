@@ -12,23 +12,30 @@ pub(super) struct Programs {
     pub(super) api_server: PathBuf,
     pub(super) kubectl: PathBuf,
     pub(super) controller_manager: Option<PathBuf>,
+    /// Nodes also work without it.
+    pub(super) scheduler: Option<PathBuf>,
 }
 
 impl Programs {
     /// The error says how to install what is missing.
-    pub(super) fn find(has_controllers: bool) -> Result<Programs, String> {
+    pub(super) fn find(has_controllers: bool, has_nodes: bool) -> Result<Programs, String> {
         let api_server = find("kube-apiserver", None)?;
         Ok(Programs {
             kubectl: find("kubectl", api_server.parent())?,
             controller_manager: has_controllers
                 .then(|| find("kube-controller-manager", api_server.parent()))
                 .transpose()?,
+            scheduler: if has_nodes {
+                search("kube-scheduler", api_server.parent())?
+            } else {
+                None
+            },
             api_server,
         })
     }
 }
 
-fn find(name: &str, beside: Option<&Path>) -> Result<PathBuf, String> {
+fn search(name: &str, beside: Option<&Path>) -> Result<Option<PathBuf>, String> {
     let given = |variable: &str| var_os(variable).filter(|value| !value.is_empty());
     let runs = |path: &PathBuf| path.is_file() && access(path, Access::EXEC_OK).is_ok();
     let variable = format!("TEST_ASSET_{}", name.to_uppercase().replace('-', "_"));
@@ -50,11 +57,15 @@ fn find(name: &str, beside: Option<&Path>) -> Result<PathBuf, String> {
             directories.map(|directory| directory.join(name)).find(runs)
         }
     };
-    found.and_then(|path| std::path::absolute(path).ok()).ok_or_else(|| {
+    Ok(found.and_then(|path| std::path::absolute(path).ok()))
+}
+
+fn find(name: &str, beside: Option<&Path>) -> Result<PathBuf, String> {
+    search(name, beside)?.ok_or_else(|| {
         format!(
             "{name} is neither in $KUBEBUILDER_ASSETS nor in $PATH. Install it in one of these ways:\n  \
              micromamba create -y -p ~/kubernetes -c conda-forge kubernetes-server kubernetes-client && export KUBEBUILDER_ASSETS=~/kubernetes/bin\n  \
-             export KUBEBUILDER_ASSETS=$(setup-envtest use -p path)  # lacks kube-controller-manager"
+             export KUBEBUILDER_ASSETS=$(setup-envtest use -p path)  # lacks kube-controller-manager and kube-scheduler"
         )
     })
 }

@@ -2,6 +2,7 @@
 
 use std::env;
 use std::ffi::OsString;
+use std::net::Ipv4Addr;
 use std::path::Path;
 
 use super::super::process::{Variables, command_line};
@@ -10,9 +11,17 @@ use super::super::store::{CERTIFICATES, Store};
 
 pub(super) const SERVICE_ADDRESSES: &str = "10.0.0.0/16";
 
+/// Whether an address is one of [`SERVICE_ADDRESSES`].
+pub(super) fn is_of_service(address: Ipv4Addr) -> bool {
+    matches!(address.octets(), [10, 0, ..])
+}
+
+/// The variables with the path of the kubeconfig. Terraform and OpenTofu read only the second.
+pub(super) const KUBECONFIGS: [&str; 2] = ["KUBECONFIG", "KUBE_CONFIG_PATH"];
+
 /// The beginnings of the variables that some clients prefer to `KUBECONFIG`: those of a pod, and those of fabric8,
 /// helm, Ansible and Terraform.
-const OF_OTHER_CLUSTERS: [&str; 11] = [
+const OF_OTHER_CLUSTERS: &[&str] = &[
     "KUBERNETES_SERVICE_HOST",
     "KUBERNETES_SERVICE_PORT",
     "KUBERNETES_PORT",
@@ -23,19 +32,29 @@ const OF_OTHER_CLUSTERS: [&str; 11] = [
     "K8S_AUTH_",
     "KUBE_HOST",
     "KUBE_CTX",
-    "KUBE_CONFIG_PATH",
+    "KUBE_CONFIG",
+    "KUBE_CLIENT_",
+    "KUBE_CLUSTER_CA_",
+    "KUBE_INSECURE",
+    "KUBE_IN_CLUSTER_CONFIG",
+    "KUBE_LOAD_CONFIG_FILE",
+    "KUBE_PASSWORD",
+    "KUBE_PROXY_URL",
+    "KUBE_TLS_SERVER_NAME",
+    "KUBE_TOKEN",
+    "KUBE_USER",
 ];
 
 /// Those of the administrator. `directory` has the kubeconfig, and the programs in `bin`.
 pub(super) fn of_plane(directory: &Path, store: &Store) -> Result<Variables, env::JoinPathsError> {
     let path = env::var_os("PATH").unwrap_or_default();
     let path = env::join_paths([directory.join("bin")].into_iter().chain(env::split_paths(&path)))?;
-    let mut set = vec![
-        ("KUBECONFIG", directory.join("kubeconfig").into()),
+    let mut set = Vec::from(KUBECONFIGS.map(|name| (name, directory.join("kubeconfig").into())));
+    set.extend([
         ("KUBECACHEDIR", directory.join("cache").into()),
         (request::VARIABLE, store.control.clone().into()),
         ("PATH", path),
-    ];
+    ]);
     set.extend(CERTIFICATES.into_iter().zip(store.certificates().into_iter().flatten()));
     let present: Vec<String> =
         env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
@@ -74,6 +93,15 @@ pub(super) fn of_servers(mut variables: Variables) -> Variables {
     for hosts in lists.filter_map(|(_, hosts)| hosts.as_mut()) {
         hosts.push(format!(",.svc,{SERVICE_ADDRESSES}"));
     }
+    variables
+}
+
+/// Those of kvorum's own calls of kubectl, which the user's preferences must not change.
+pub(super) fn of_kubectl(mut variables: Variables) -> Variables {
+    let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    variables.extend(names.filter(|name| name.starts_with("KUBECTL_")).map(|name| (name, None)));
+    variables.push(("KUBECTL_KUBERC".to_owned(), Some("false".into())));
+    variables.push(("KUBERC".to_owned(), Some("off".into())));
     variables
 }
 

@@ -10,10 +10,9 @@ use kvorum::testing::{Cluster, Error};
 use rustix::process::test_kill_process;
 
 use super::super::api::Control;
+use super::super::certificate_link::remove_link_into;
 use super::super::process::{INTERVAL, Variables};
-use super::super::store::{
-    CERTIFICATES, DIRECTORY, ENDPOINTS, FOR_SCRIPTS, SUPERVISED, remove_link_into,
-};
+use super::super::store::{CERTIFICATES, DIRECTORY, ENDPOINTS, FOR_SCRIPTS, SUPERVISED};
 use super::super::{Options, request};
 use super::Runs;
 

@@ -1,0 +1,128 @@
+//! Names the pods and APIServices with which a test hangs, or passes only because no container runs.
+//!
+//! Objects arrive in any order, so most problems are named only if they last. The object is postponed until then.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::super::json::{field, items, text};
+use super::super::warn;
+use super::client::{Client, Error, failed_condition};
+use super::references;
+use super::webhooks::{Ports, port_of};
+
+/// Time for an object that is created together with the pod that needs it.
+pub(super) const GRACE: Duration = Duration::from_secs(2);
+/// Time for a server that starts, or for the next attempt of the scheduler.
+const LONG_GRACE: Duration = Duration::from_secs(15);
+/// After so many warnings, the earlier ones can be repeated.
+const REMEMBERED_MAX: usize = 10_000;
+
+/// The problems that were named, each with the UID of the object or of its owner.
+#[derive(Default)]
+pub(super) struct Warnings(BTreeSet<(String, String)>);
+
+impl Warnings {
+    /// Postpones a pod until it has what it needs, or until it was named. It must start nevertheless, because many
+    /// charts let a container create a Secret.
+    pub(super) async fn check_references(
+        &mut self,
+        client: &Client,
+        pod: &Value,
+        waited: Duration,
+    ) -> Result<(), Error> {
+        let missing = references::missing(client, pod).await?.join(" and ");
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let warning = format!(
+            "a real node would not start the pod {} without {missing}; create what is missing, unless a container \
+             of your cluster does that",
+            name(pod)
+        );
+        self.give(pod, &missing, waited >= GRACE, &warning)
+    }
+
+    /// Names a pod that stays without a node.
+    pub(super) async fn check_unscheduled(
+        &mut self,
+        client: &Client,
+        pod: &Value,
+        waited: Duration,
+    ) -> Result<(), Error> {
+        let reason = match (failed_condition(pod, "PodScheduled"), text(pod, "/spec/schedulerName"))
+        {
+            (Some(condition), _) => text(condition, "/message").trim_end_matches('.').to_owned(),
+            (None, "default-scheduler") => return Ok(()),
+            (None, other) => format!("it waits for the scheduler {other:?}"),
+        };
+        // The scheduler often sees a pod before its claims are bound.
+        let is_claim = |volume: &Value| {
+            ["persistentVolumeClaim", "ephemeral"].iter().any(|name| volume.get(name).is_some())
+        };
+        let may_get_volumes = items(pod, "/spec/volumes").any(is_claim)
+            && references::missing(client, pod).await?.is_empty();
+        let grace = if may_get_volumes { LONG_GRACE } else { GRACE };
+        let warning = format!(
+            "the pod {} cannot be scheduled: {reason}; check the pod, --nodes, and the labels and taints of the nodes",
+            name(pod)
+        );
+        self.give(pod, &reason, waited >= grace, &warning)
+    }
+
+    /// Warns once for all objects of one owner.
+    fn give(
+        &mut self,
+        object: &Value,
+        problem: &str,
+        has_lasted: bool,
+        warning: &str,
+    ) -> Result<(), Error> {
+        let owner =
+            items(object, "/metadata/ownerReferences").next().unwrap_or(field(object, "/metadata"));
+        let key = (text(owner, "/uid").to_owned(), problem.to_owned());
+        if self.0.contains(&key) {
+            return Ok(());
+        }
+        if !has_lasted {
+            return Err(Error::Postponed);
+        }
+        if self.0.len() == REMEMBERED_MAX {
+            self.0.clear();
+        }
+        self.0.insert(key);
+        warn(warning);
+        Ok(())
+    }
+}
+
+/// Names each APIService that nothing answers.
+pub(super) async fn check_api_services(client: &Client, ports: &Ports) -> Infallible {
+    let mut warnings = Warnings::default();
+    let check = async |api: Value, waited: Duration| {
+        let Some(condition) = failed_condition(&api, "Available") else { return Ok(()) };
+        let (name, service) = (text(&api, "/metadata/name"), field(&api, "/spec/service"));
+        let (grace, next) = match port_of(ports, service) {
+            Some(port) => (
+                LONG_GRACE,
+                format!("check its server at port {port}: {}", text(condition, "/message")),
+            ),
+            None => (Duration::ZERO, "leave it out, because no container runs".to_owned()),
+        };
+        let warning = format!(
+            "nothing answers for the APIService {name} (Service {}/{}), so discovery fails and no namespace can be \
+             deleted; run `kubectl delete apiservice {name}`, or {next}",
+            text(service, "/namespace"),
+            text(service, "/name")
+        );
+        warnings.give(&api, name, waited >= grace, &warning)
+    };
+    client.follow("/apis/apiregistration.k8s.io/v1/apiservices", check).await
+}
+
+fn name(pod: &Value) -> String {
+    format!("{}/{}", text(pod, "/metadata/namespace"), text(pod, "/metadata/name"))
+}

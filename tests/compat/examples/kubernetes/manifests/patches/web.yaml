@@ -1,0 +1,5 @@
+# This patch is read before its object.
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web, namespace: shop}
+spec: {replicas: 1}
