@@ -37,6 +37,7 @@ ROOT = Path(__file__).resolve().parent.parent
 COLUMNS = 80
 PAGES_AT_A_TIME = 2
 COMMAND_SECS_MAX = 600
+PACKAGES = ["pytest==9.2.0", "pytest-xdist==3.9.0", "etcd3gw==2.8.0", "kopf==1.45.2", "kubernetes==37.0.3"]
 STEP = re.compile(
     r"^<!-- (?:(file|run|start)\b ?(.*?) ?-->\n```(\w*)\n((?s:.*?))^```|(picture|stop|hidden|update)\b ?(.*?) ?-->)$",
     re.MULTILINE,
@@ -156,7 +157,7 @@ def prepare(directory: Path, kvorum: Path) -> dict[str, str]:
     # The build writes beside the source.
     package = shutil.copytree(ROOT / "clients/python", directory / "package")
     pip = [sys.executable, "-m", "pip", "--python", str(venv / "bin/python"), "--disable-pip-version-check"]
-    subprocess.run([*pip, "install", "--quiet", package, "pytest==9.2.0", "etcd3gw==2.8.0"], check=True)
+    subprocess.run([*pip, "install", "--quiet", package, *PACKAGES], check=True)
     subprocess.run(["go", "mod", "download", "-C", ROOT / "examples/go"], check=True)
     (venv / "bin/kvorum").symlink_to(kvorum)
     path = f"{venv}/bin:{os.environ['PATH']}"

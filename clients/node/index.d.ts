@@ -68,6 +68,50 @@ export function startServer(options?: Omit<Options, 'members'>): Promise<Cluster
 /** Returns the cluster of the `kvorum test-cluster run` that has started this program. */
 export function attachCluster(options?: Pick<Options, 'rootPassword' | 'timeout'>): Promise<Cluster>;
 
+/** The flags of `kvorum kubernetes`, and a timeout. */
+export interface KubernetesOptions {
+  /** Files or directories with manifests. */
+  apply?: string | readonly string[];
+  /** Also runs kube-controller-manager. */
+  controllers?: boolean;
+  /** The number of imitated nodes. It implies `controllers`. */
+  nodes?: number;
+  /** The number of members of the store. The default is 1. */
+  members?: number;
+  /** "NAMESPACE/SERVICE=PORT": the API server reaches this Service at a local port. */
+  webhook?: string | readonly string[];
+  /** "NAMESPACE/NAME": `kubeconfig` has only the rights of this service account. */
+  serviceAccount?: string;
+  /** The store demands a client certificate. */
+  tls?: boolean;
+  apiServerFlags?: string | readonly string[];
+  /** Keeps the logs of the servers in this directory. */
+  logDir?: string;
+  /** Milliseconds for the start and for each call. The default is five minutes. */
+  timeout?: number;
+}
+
+/** Starts a Kubernetes control plane and saves its objects. It ends with `close`, or with this process. */
+export function startKubernetes(options?: KubernetesOptions): Promise<Kubernetes>;
+
+/** A running control plane. Each failure is a KvorumError. */
+export interface Kubernetes {
+  /** The path of a kubeconfig. It has all rights, or those of `serviceAccount`. */
+  readonly kubeconfig: string;
+  /** The path of one that always has all rights. */
+  readonly adminKubeconfig: string;
+  /** The environment for a process that must use this control plane, and no other cluster. */
+  readonly env: Record<string, string>;
+  /** Its store, for faults such as `store.kill('leader')`. */
+  readonly store: Cluster;
+  /** Waits until no object changes. `reset` then returns to these objects. */
+  save(): Promise<void>;
+  /** Ends all faults, and puts the saved objects and kubeconfigs back. */
+  reset(): Promise<void>;
+  /** Ends the control plane, and writes kvorum's warnings to standard error. */
+  close(): Promise<void>;
+}
+
 /**
  * A running cluster. An action resolves when it has taken effect. Each failure is a KvorumError.
  *

@@ -4,11 +4,14 @@
 const http = require('node:http');
 const querystring = require('node:querystring');
 const { text: readText } = require('node:stream/consumers');
+const { Kubernetes } = require('./kubernetes.js');
 const { KvorumError, Process, findBinary, run } = require('./process.js');
 
 // Longer than the cluster waits for a leader, so that its own error arrives first.
 const TIMEOUT_MS = 60_000;
 const SCHEDULE_TIMEOUT_MS = 600_000;
+// Longer than kvorum waits for a program of Kubernetes.
+const KUBERNETES_TIMEOUT_MS = 300_000;
 
 // Each of these is a method in camel case. It takes the words of the action, and then its options.
 const ACTIONS = [
@@ -63,7 +66,7 @@ async function startCluster({ timeout = TIMEOUT_MS, attach, ...options } = {}) {
   }
   const binary = findBinary();
   const flags = optionWords(options).map((option) => `--${option}`);
-  const child = new Process(binary, flags);
+  const child = new Process(binary, ['test-cluster', ...flags]);
   return new Cluster(await child.ready(timeout), binary, options.rootPassword, timeout, child);
 }
 
@@ -79,6 +82,24 @@ async function attachCluster({ rootPassword, timeout = TIMEOUT_MS } = {}) {
     throw new KvorumError('$KVORUM_TEST_CLUSTER has no URL; run this program with `kvorum test-cluster run`');
   }
   return new Cluster(JSON.parse(await request(control, 'GET', '/', timeout)), findBinary(), rootPassword, timeout);
+}
+
+/** @param {import('./index.js').KubernetesOptions} options */
+async function startKubernetes({ timeout = KUBERNETES_TIMEOUT_MS, apply, webhook, ...options } = {}) {
+  const binary = findBinary();
+  // These lists have commas between their items.
+  const lists = { apply: apply?.toString(), webhook: webhook?.toString() };
+  const flags = optionWords({ ...options, ...lists, writeOut: 'json' }).map((option) => `--${option}`);
+  const child = new Process(binary, ['kubernetes', ...flags]);
+  const ready = await child.ready(timeout);
+  const plane = new Kubernetes(ready, new Cluster(ready.store, binary, undefined, timeout, child));
+  try {
+    await plane.save();
+  } catch (error) {
+    await plane.close();
+    throw error;
+  }
+  return plane;
 }
 
 /**
@@ -260,4 +281,4 @@ for (const action of ACTIONS) {
   Object.assign(Cluster.prototype, { [name]: method });
 }
 
-module.exports = { KvorumError, attachCluster, findBinary, startCluster, startServer };
+module.exports = { KvorumError, attachCluster, findBinary, startCluster, startKubernetes, startServer };

@@ -92,21 +92,21 @@ function run(binary, args, variables, stdin, timeout) {
   });
 }
 
-// A `kvorum test-cluster`. It ends and removes its files when this process ends.
+// A cluster or a control plane. It ends and removes its files when this process ends.
 class Process {
   #binary;
   #child;
   #log;
   #ended;
 
-  /** @param {string} binary @param {string[]} flags */
-  constructor(binary, flags) {
+  /** @param {string} binary @param {string[]} args */
+  constructor(binary, args) {
     // Unlike a pipe, a file needs no reader. It has no name, so it cannot stay behind.
     const file = path.join(tmpdir(), `kvorum-${randomUUID()}.log`);
     this.#log = fs.openSync(file, 'ax+', 0o600);
     fs.unlinkSync(file);
     this.#binary = binary;
-    this.#child = spawn(binary, ['test-cluster', ...flags], { stdio: ['ignore', 'pipe', this.#log] });
+    this.#child = spawn(binary, args, { stdio: ['ignore', 'pipe', this.#log] });
     /** @type {Promise<NodeJS.ErrnoException | void>} */
     this.#ended = new Promise((resolve) => this.#child.on('error', resolve).on('exit', () => resolve()));
   }

@@ -74,7 +74,7 @@ def _start(options: Options) -> Cluster:
     if options.get("attach") and os.environ.get("KVORUM_TEST_ENDPOINTS"):
         return _attach_as_client(os.environ, timeout)
     binary = find_binary()
-    process = Process(binary, _flags(options), timeout)
+    process = Process(binary, ["test-cluster", *_flags(options)], timeout)
     return Cluster(process.ready, binary, options.get("root_password"), timeout, process)
 
 

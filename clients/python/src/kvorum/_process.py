@@ -85,9 +85,10 @@ def run(
 
 
 class Process:
-    """A `kvorum test-cluster` that is ready. It ends and removes its files when this process ends."""
+    """A cluster or a control plane that is ready. It ends and removes its files when this process ends."""
 
-    def __init__(self, binary: str, flags: Sequence[str], timeout: float) -> None:
+    def __init__(self, binary: str, arguments: Sequence[str], timeout: float) -> None:
+        self._taken_bytes = 0
         # Unlike a pipe, a file needs no reader. It has no name, so it cannot stay behind.
         self._log = tempfile.TemporaryFile()  # noqa: SIM115
         # Unlike a pipe, a socket has a timeout.
@@ -96,7 +97,7 @@ class Process:
             try:
                 with theirs:
                     self._child = subprocess.Popen(
-                        [binary, "test-cluster", *flags],
+                        [binary, *arguments],
                         stdin=subprocess.DEVNULL,
                         stdout=theirs.fileno(),
                         stderr=self._log,
@@ -121,12 +122,21 @@ class Process:
 
     def log(self) -> str:
         """Returns the end of the standard error."""
+        return self._read(0)[0]
+
+    def take_log(self) -> str:
+        """Like `log`, without what an earlier call has returned."""
+        text, self._taken_bytes = self._read(self._taken_bytes)
+        return text
+
+    def _read(self, start: int) -> tuple[str, int]:
         descriptor = self._log.fileno()
-        start = max(0, os.fstat(descriptor).st_size - LOG_BYTES_MAX)
-        return os.pread(descriptor, LOG_BYTES_MAX, start).decode(errors="replace")
+        start = max(start, os.fstat(descriptor).st_size - LOG_BYTES_MAX)
+        data = os.pread(descriptor, LOG_BYTES_MAX, start)
+        return data.decode(errors="replace"), start + len(data)
 
     def end(self, timeout: float) -> str:
-        """Sends a SIGTERM, and after the timeout a SIGKILL. Returns the log."""
+        """Sends a SIGTERM, and after the timeout a SIGKILL. Returns the rest of the log."""
         self._child.terminate()
         try:
             self._child.wait(timeout)
@@ -134,4 +144,4 @@ class Process:
             self._child.kill()
             self._child.wait()
         with self._log:
-            return self.log()
+            return self.take_log()

@@ -5,12 +5,14 @@
 
 import os
 import re
+import sys
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
-from . import Cluster, _explore, _explored, start_cluster, start_server
+from . import Cluster, Kubernetes, KubernetesOptions, _explore, _explored, start_cluster, start_server
+from ._worker import Worker, direct_clients
 
 # pytest would print the options, which can contain a password.
 __tracebackhide__ = True
@@ -37,6 +39,7 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "kvorum(**options): options for kvorum_cluster and kvorum_server")
+    config.addinivalue_line("markers", "kvorum_kubernetes(**options): options for kvorum_kubernetes")
     config.addinivalue_line("markers", "kvorum_explore(plan=None): always try this plan, or all, on the test")
     config.pluginmanager.register(_HOOKS)
     is_first = isinstance(_HOOKS, _explore.Explorer) and not hasattr(config, "workerinput")
@@ -66,9 +69,9 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
         )
 
 
-def _options(item: pytest.Item) -> dict[str, Any]:
+def _options(item: pytest.Item, marker: str = "kvorum") -> dict[str, Any]:
     """Returns the options of all marks. Those of a test replace those of its class and its module."""
-    marks = reversed(list(item.iter_markers("kvorum")))
+    marks = reversed(list(item.iter_markers(marker)))
     return {name: value for mark in marks for name, value in mark.kwargs.items()}
 
 
@@ -95,3 +98,31 @@ def kvorum_server(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """One server, with faults on demand. It ends with the test."""
     with start_server(**_fixture_options(request.node)) as server:
         yield server
+
+
+@pytest.fixture(scope="session")
+def kvorum_kubernetes_options() -> KubernetesOptions:
+    """Override this in conftest.py to give `kvorum_kubernetes` the options of `start_kubernetes`."""
+    return {}
+
+
+@pytest.fixture(scope="session")
+def _kvorum_worker() -> Iterator[Worker]:
+    worker = Worker()
+    yield worker
+    worker.close()
+
+
+@pytest.fixture
+def kvorum_kubernetes(
+    request: pytest.FixtureRequest,
+    monkeypatch: pytest.MonkeyPatch,
+    kvorum_kubernetes_options: KubernetesOptions,
+    _kvorum_worker: Worker,
+) -> Iterator[Kubernetes]:
+    """A control plane, to which KUBECONFIG leads. Each worker starts one, and resets it between tests."""
+    options = {**kvorum_kubernetes_options, **_options(request.node, "kvorum_kubernetes")}
+    plane = _kvorum_worker.clean_plane(cast(KubernetesOptions, options))
+    direct_clients(plane, monkeypatch)
+    yield plane
+    sys.stderr.write(plane._process.take_log())
