@@ -106,7 +106,7 @@ export interface Kubernetes {
   readonly store: Cluster;
   /** Waits until no object changes. `reset` then returns to these objects. */
   save(): Promise<void>;
-  /** Ends all faults, and puts the saved objects and kubeconfigs back. */
+  /** Ends all faults, and puts the saved objects, kubeconfigs and webhook certificates back. */
   reset(): Promise<void>;
   /** Ends the control plane, and writes kvorum's warnings to standard error. */
   close(): Promise<void>;

@@ -8,7 +8,7 @@ class Kubernetes {
   #settle;
   #state;
   /** @type {[string, Buffer][]} */
-  #kubeconfigs = [];
+  #files = [];
 
   /**
    * @param {{ variables: Record<string, string>, settle: { save: string, reset: string } }} ready
@@ -30,13 +30,16 @@ class Kubernetes {
 
   async save() {
     await this.store.saveState(this.#state, `--settle=${this.#settle.save}`);
-    this.#kubeconfigs = [this.kubeconfig, this.adminKubeconfig].map((file) => [file, fs.readFileSync(file)]);
+    const files = [this.kubeconfig, this.adminKubeconfig];
+    const certificates = this.#variables.KVORUM_WEBHOOK_CERT_DIR;
+    if (certificates) files.push(...fs.readdirSync(certificates).map((name) => path.join(certificates, name)));
+    this.#files = files.map((file) => [file, fs.readFileSync(file)]);
   }
 
   async reset() {
     await this.store.do('quiet');
     await this.store.resetState(this.#state, `--settle=${this.#settle.reset}`);
-    for (const [file, content] of this.#kubeconfigs) fs.writeFileSync(file, content);
+    for (const [file, content] of this.#files) fs.writeFileSync(file, content);
     // kubectl would remember the CRDs that are gone.
     fs.rmSync(this.#variables.KUBECACHEDIR, { recursive: true, force: true });
   }

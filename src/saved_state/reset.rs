@@ -24,7 +24,7 @@ use crate::pb::etcdserverpb::{
 use crate::pb::mvccpb::KeyValue;
 
 /// Passes that write. The controllers of Kubernetes usually cause a second one.
-pub(super) const PASSES_MAX: usize = 20;
+const PASSES_MAX: usize = 20;
 /// An error names so many keys.
 const NAMED_MAX: usize = 10;
 
@@ -50,10 +50,19 @@ impl SavedState {
     /// [`StateError::Store`].
     pub async fn reset(&self, store: &impl Store) -> Result<Reset, StateError> {
         let mut reset = Reset::default();
+        self.reset_into(store, &mut reset).await.map(|()| reset)
+    }
+
+    /// Notes what it writes in an empty `reset`, also if it fails.
+    pub(super) async fn reset_into(
+        &self,
+        store: &impl Store,
+        reset: &mut Reset,
+    ) -> Result<(), StateError> {
         loop {
             let (mut revision, pairs) = differences(self, store, Purpose::Reset, Write::of).await?;
             let Some(key) = pairs.first().map(|first| first.key.clone()) else {
-                return Ok(reset);
+                return Ok(());
             };
             if reset.passes == PASSES_MAX {
                 return Err(StateError::KeepsChanging(
@@ -83,7 +92,7 @@ impl SavedState {
             let now =
                 store.range(RangeRequest { key, count_only: true, ..Default::default() }).await?;
             if is_complete && now.header.is_some_and(|header| header.revision == revision) {
-                return Ok(reset);
+                return Ok(());
             }
         }
     }

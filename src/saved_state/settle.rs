@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use super::reset::PASSES_MAX;
 use super::store::Store;
 use super::{Reset, SavedState, Selection, StateError};
 
 /// The time between two looks at a store that should stay as it is.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
-/// A save fails if keys still change after this time.
+/// A save or a reset fails if keys still change after this time. The controller of a deleted ReplicaSet can go on
+/// to create 500 pods, 20 in a second.
 const UNSETTLED_MAX: Duration = Duration::from_secs(90);
 
 impl SavedState {
@@ -48,22 +48,32 @@ impl SavedState {
         store: &impl Store,
         time: Duration,
     ) -> Result<Reset, StateError> {
-        let (mut all, mut since, mut repeated) = (self.reset(store).await?, Instant::now(), 0);
-        while since.elapsed() < time {
-            tokio::time::sleep(SETTLE_INTERVAL.min(time)).await;
-            let Reset { deleted, restored, passes } = self.reset(store).await?;
-            if passes > 0 {
-                (since, repeated) = (Instant::now(), repeated + 1);
+        if time.is_zero() {
+            return self.reset(store).await;
+        }
+        let (mut all, began, mut since) = (Reset::default(), Instant::now(), Instant::now());
+        loop {
+            let mut last = Reset::default();
+            match self.reset_into(store, &mut last).await {
+                Ok(()) | Err(StateError::KeepsChanging(_)) => {}
+                Err(error) => return Err(error),
             }
-            if repeated > PASSES_MAX {
-                return Err(StateError::KeepsChanging(
-                    deleted.into_iter().chain(restored).collect(),
-                ));
+            let Reset { deleted, restored, passes } = last;
+            if passes == 0 && since.elapsed() >= time {
+                return Ok(all);
+            }
+            if passes > 0 {
+                if all.passes > 0 && began.elapsed() > UNSETTLED_MAX {
+                    return Err(StateError::KeepsChanging(
+                        deleted.into_iter().chain(restored).collect(),
+                    ));
+                }
+                since = Instant::now();
             }
             all.deleted.extend(deleted);
             all.restored.extend(restored);
             all.passes += passes;
+            tokio::time::sleep(SETTLE_INTERVAL.min(time)).await;
         }
-        Ok(all)
     }
 }

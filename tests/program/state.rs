@@ -247,15 +247,15 @@ fn a_saved_lease_object_stays_with_its_holder_unless_it_is_selected() {
     assert!(ok(&server, "state reset s").contains("1 restored"));
 }
 
-/// Counts the values that are read. It writes the key `late` once, after so many lists.
+/// Counts the values that are read. It writes the key `late` after each of so many lists, with the number of those that were left.
 struct Counting(Client, Cell<usize>, Cell<usize>);
 
 impl Store for Counting {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         let (is_list, response) = (request.keys_only, self.0.range(request).await?);
         self.1.set(self.1.get() + if is_list { 0 } else { response.kvs.len() });
-        if is_list && self.2.replace(self.2.get().saturating_sub(1)) == 1 {
-            self.0.put("late", "1").await?;
+        if is_list && self.2.get() > 0 {
+            self.0.put("late", self.2.replace(self.2.get() - 1).to_string()).await?;
         }
         Ok(response)
     }
@@ -306,6 +306,22 @@ async fn a_reset_reads_what_has_changed_since_the_last_one_and_can_wait_for_late
     let settled =
         saved.reset_until_settled(&store, std::time::Duration::from_millis(300)).await.unwrap();
     assert_eq!(Vec::from_iter(settled.deleted), ["late"]);
+
+    // A burst is longer than the passes of one reset.
+    let time = std::time::Duration::from_millis(300);
+    store.2.set(60);
+    assert!(saved.reset_until_settled(&store, time).await.unwrap().passes > 20);
+    assert!(store.2.get() == 0 && client.get("late").await.unwrap().is_none());
+
+    let write = async {
+        tokio::time::sleep(time).await;
+        client.put("late", "saved").await.unwrap();
+    };
+    let (saved, ()) = tokio::join!(
+        SavedState::save_when_settled(&client, Selection::default(), 10 * time),
+        write
+    );
+    assert!(saved.unwrap().has_prefix(b"late"));
 }
 
 #[test]

@@ -140,3 +140,17 @@ fn a_typing_error_in_a_subdirectory_fails_the_start_and_a_large_object_does_not(
     assert!(!passed && output.contains("more/wrong.yaml") && output.contains("daat"), "{output}");
     assert!(!output.contains("large"), "{output}");
 }
+
+#[test]
+#[ignore = "needs Python and a kube-apiserver: just test-envtest"]
+fn pytest_gets_a_control_plane() {
+    let directory = tempfile::tempdir().unwrap();
+    let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python/tests/test_kubernetes.py");
+    fs::copy(tests, directory.path().join("test_kubernetes.py")).unwrap();
+    let (passed, output) = run(directory.path(), |directory| {
+        let mut command = Command::new(super::python::environment().join("bin/pytest"));
+        command.arg("--strict-markers").env("TMPDIR", directory);
+        command
+    });
+    assert!(passed && output.contains("kvorum: warning: kube-scheduler is missing"), "{output}");
+}

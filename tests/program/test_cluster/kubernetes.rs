@@ -116,6 +116,16 @@ fn the_link_of_a_killed_run_is_removed_and_that_of_a_running_one_is_not() {
 }
 
 #[test]
+#[ignore = "needs script of util-linux: just test-tools"]
+fn a_command_on_a_terminal_can_use_it_and_leaves_no_child() {
+    let output = script(
+        r#"echo 'sleep 600 & echo $! >child; [ -t 0 ] && echo "has a terminal" >/dev/tty' >test.sh
+            script -qec '"$KVORUM" kubernetes -- sh test.sh && ! kill "$(cat child)"' /dev/null"#,
+    );
+    assert!(output.contains("has a terminal") && output.contains("exit code 0"), "{output}");
+}
+
+#[test]
 fn faults_wait_until_envtest_has_installed_its_crds() {
     let output = script(
         r#""$KVORUM" test-cluster run --schedule='at 0s: fail-request too-many-requests --prefix /registry/ --count 100' -- sh -c '

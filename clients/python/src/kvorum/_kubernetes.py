@@ -65,7 +65,7 @@ class Kubernetes:
         """Its store, for faults such as `store.kill("leader")`."""
         self._process, self._variables, self._settle = process, variables, process.ready["settle"]
         self._state = Path(self.kubeconfig).with_name("saved.state")
-        self._kubeconfigs: dict[Path, bytes] = {}
+        self._files: dict[Path, bytes] = {}
 
     def __enter__(self) -> Self:
         return self
@@ -82,13 +82,15 @@ class Kubernetes:
         """Waits until no object changes. `reset` then returns to these objects."""
         self.store.save_state(self._state, f"--settle={self._settle['save']}")
         paths = [Path(self.kubeconfig), Path(self.admin_kubeconfig)]
-        self._kubeconfigs = {path: path.read_bytes() for path in paths}
+        if certificates := self._variables.get("KVORUM_WEBHOOK_CERT_DIR"):
+            paths.extend(Path(certificates).iterdir())
+        self._files = {path: path.read_bytes() for path in paths}
 
     def reset(self) -> None:
-        """Ends all faults, and puts the saved objects and kubeconfigs back."""
+        """Ends all faults, and puts the saved objects, kubeconfigs and webhook certificates back."""
         self.store.quiet()
         self.store.reset_state(self._state, f"--settle={self._settle['reset']}")
-        for path, content in self._kubeconfigs.items():
+        for path, content in self._files.items():
             path.write_bytes(content)
         # kubectl would remember the CRDs that are gone.
         shutil.rmtree(self._variables["KUBECACHEDIR"], ignore_errors=True)

@@ -130,6 +130,8 @@ class Process:
         return text
 
     def _read(self, start: int) -> tuple[str, int]:
+        if self._log.closed:
+            return "", start
         descriptor = self._log.fileno()
         start = max(start, os.fstat(descriptor).st_size - LOG_BYTES_MAX)
         data = os.pread(descriptor, LOG_BYTES_MAX, start)

@@ -14,8 +14,8 @@ from ._process import KvorumError
 
 __tracebackhide__ = True
 
-# These modules read KUBECONFIG only when they are imported, so they would use the developer's real cluster.
-CLIENTS = ("kubernetes.config", "kubernetes.aio.config", "kubernetes_asyncio.config")
+# These packages read KUBECONFIG only when they are imported, so they would use the developer's real cluster.
+CLIENTS = ("kubernetes", "kubernetes.aio", "kubernetes_asyncio")
 LOCATION = "KUBE_CONFIG_DEFAULT_LOCATION"
 
 
@@ -26,11 +26,16 @@ class Worker:
 
     def clean_plane(self, options: KubernetesOptions) -> Kubernetes:
         """Resets the control plane of the last test, or starts one if that had other options."""
+        if paths := options.get("apply"):
+            # Each test can have another working directory.
+            paths = [paths] if isinstance(paths, (str, os.PathLike)) else paths
+            paths = [os.path.abspath(path) if os.path.exists(path) else path for path in paths]
+            options = {**options, "apply": paths}
         if self._plane and options == self._options:
             try:
                 self._plane.reset()
             except KvorumError as error:
-                sys.stderr.write(f"kvorum: warning: starting a new control plane, because {error}\n")
+                sys.stderr.write(f"kvorum: warning: Kubernetes restarts without saved objects: {error}\n")
             else:
                 return self._plane
         self.close()
@@ -56,6 +61,10 @@ def direct_clients(plane: Kubernetes, patch: pytest.MonkeyPatch) -> None:
             patch.setenv(name, value.split(os.pathsep)[0], prepend=os.pathsep)
         else:
             patch.setenv(name, value)
-    for name, module in list(sys.modules.items()):
-        if name.startswith(CLIENTS) and hasattr(module, LOCATION):
-            patch.setattr(module, LOCATION, plane.kubeconfig)
+    for client in CLIENTS:
+        for name in (f"{client}.config", f"{client}.config.kube_config"):
+            if module := sys.modules.get(name):
+                patch.setattr(module, LOCATION, plane.kubeconfig, raising=False)
+        # It has the address and the rights of the kubeconfig that was loaded last.
+        if module := sys.modules.get(f"{client}.client.configuration"):
+            patch.setattr(module.Configuration, "_default", None, raising=False)

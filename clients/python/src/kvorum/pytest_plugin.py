@@ -116,13 +116,14 @@ def _kvorum_worker() -> Iterator[Worker]:
 @pytest.fixture
 def kvorum_kubernetes(
     request: pytest.FixtureRequest,
-    monkeypatch: pytest.MonkeyPatch,
     kvorum_kubernetes_options: KubernetesOptions,
     _kvorum_worker: Worker,
 ) -> Iterator[Kubernetes]:
     """A control plane, to which KUBECONFIG leads. Each worker starts one, and resets it between tests."""
     options = {**kvorum_kubernetes_options, **_options(request.node, "kvorum_kubernetes")}
     plane = _kvorum_worker.clean_plane(cast(KubernetesOptions, options))
-    direct_clients(plane, monkeypatch)
-    yield plane
+    # With the fixture `monkeypatch`, its `undo` would lead a test to the developer's real cluster.
+    with pytest.MonkeyPatch.context() as patch:
+        direct_clients(plane, patch)
+        yield plane
     sys.stderr.write(plane._process.take_log())

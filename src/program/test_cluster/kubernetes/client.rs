@@ -145,7 +145,10 @@ impl Client {
             _ => Error::Refused,
         };
         let status = json(body).await?;
-        let is_missing = |cause: &Value| text(cause, "/reason") == "FieldValueRequired";
+        // An object that only lacks a field of a list item, such as the image of a container, is wrong and no patch.
+        let is_missing = |cause: &Value| {
+            text(cause, "/reason") == "FieldValueRequired" && !text(cause, "/field").contains('[')
+        };
         let is_incomplete = items(&status, "/details/causes").any(is_missing);
         let message = text(&status, "/message").to_owned();
         Err(if is_incomplete { Error::Incomplete(message) } else { error(message) })

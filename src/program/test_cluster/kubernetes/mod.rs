@@ -33,7 +33,7 @@ use kvorum::testing::Cluster;
 use kvorum::testing::failover::RESTART_PAUSE;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use self::client::{Client, Error};
 pub(crate) use self::nodes::NODES_MAX;
@@ -50,6 +50,8 @@ use crate::program::terminal::{say, warn};
 
 /// Time for the command to end after a signal. A second signal kills it at once.
 const STOP_MAX: Duration = Duration::from_secs(10);
+/// Time for a last look at the pods.
+const LAST_CHECK_MAX: Duration = Duration::from_secs(3);
 /// How long a reset waits for the controllers: see `--settle` of `kvorum state reset`.
 const SETTLE: &str = "2s";
 /// How long a save waits for the API server, and for the controllers and a pod that lacks an object.
@@ -124,6 +126,7 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
         let (client, directory) = (Arc::new(client), &plane.kubectl.directory);
         let webhooks = Webhooks::prepare(&options.webhooks, directory, &store)
             .map_err(|error| trouble(unwritable(directory, &error)))?;
+        let warnings = warnings::Warnings::default();
         let work = async {
             let variables = tokio::select! {
                 variables = set_up(options, &mut plane, &client, &webhooks, &store) => variables.map_err(trouble)?,
@@ -132,17 +135,21 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
             if options.command.is_empty() {
                 write_line(&announcement(options, &variables, &store));
             }
-            tokio::select! {
+            let ended = tokio::select! {
                 ended = run_command(&options.command, &variables, &store.control, &mut signals) => ended,
                 error = plane.failure() => Err(trouble(error)),
+            };
+            if has_nodes {
+                let _ = timeout(LAST_CHECK_MAX, nodes::check_waiting(&client, &warnings)).await;
             }
+            ended
         };
         tokio::select! {
             ended = Box::pin(work) => ended,
             never = Box::pin(egress.serve(&client, &options.webhooks)) => match never {},
             never = Box::pin(webhooks.maintain(&client)), if !options.webhooks.is_empty() => match never {},
             never = Box::pin(warnings::check_api_services(&client, &options.webhooks)) => match never {},
-            never = Box::pin(nodes::imitate(&client, options.nodes, has_scheduler)), if has_nodes => match never {},
+            never = Box::pin(nodes::imitate(&client, options.nodes, has_scheduler, &warnings)), if has_nodes => match never {},
             never = Box::pin(volumes::provision(&client)), if has_nodes => match never {},
         }
     })

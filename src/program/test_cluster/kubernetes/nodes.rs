@@ -11,7 +11,7 @@ use time::OffsetDateTime;
 
 use super::super::json::{field, items, text};
 use super::client::{Client, Error};
-use super::warnings::Warnings;
+use super::warnings::{GRACE, Warnings};
 
 pub(crate) const NODES_MAX: usize = 100;
 
@@ -66,8 +66,13 @@ pub(super) async fn create(client: &Client, count: usize) -> Result<(), Error> {
 }
 
 /// Does the work of so many nodes, at least one.
-pub(super) async fn imitate(client: &Client, count: usize, has_scheduler: bool) -> Infallible {
-    let (mut bound, mut started, mut warnings) = (0, 0, Warnings::default());
+pub(super) async fn imitate(
+    client: &Client,
+    count: usize,
+    has_scheduler: bool,
+    warnings: &Warnings,
+) -> Infallible {
+    let (mut bound, mut started) = (0, 0);
     let pods = client.follow("/api/v1/pods", async |pod, waited| {
         let (path, node) = (path(&pod, "pods"), text(&pod, "/spec/nodeName"));
         let index = (0..count).find(|index| name(*index) == node);
@@ -108,6 +113,18 @@ pub(super) async fn imitate(client: &Client, count: usize, has_scheduler: bool) 
         set_status(client, &service, &path(&service, "services"), status).await
     });
     tokio::join!(pods, services).0
+}
+
+/// Names the problems of the pods that still wait when the command ends.
+pub(super) async fn check_waiting(client: &Client, warnings: &Warnings) {
+    // The command may have left the control plane unusable, and its result counts nevertheless.
+    let Ok(pods) = client.cached("/api/v1/pods").await else { return };
+    for pod in items(&pods, "/items").filter(|pod| is_unstarted(pod)) {
+        let _ = warnings.check_references(client, pod, GRACE).await;
+        if text(pod, "/spec/nodeName").is_empty() {
+            let _ = warnings.check_unscheduled(client, pod, GRACE).await;
+        }
+    }
 }
 
 /// Where kube-scheduler is missing, this places a pod on the next node, or on the one that its DaemonSet names.

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
 
+use crate::program::terminal::warn;
+
 /// The default of `KUBEBUILDER_ASSETS`.
 const ASSETS: &str = "/usr/local/kubebuilder/bin";
 
@@ -20,6 +22,14 @@ impl Programs {
     /// The error says how to install what is missing.
     pub(super) fn find(has_controllers: bool, has_nodes: bool) -> Result<Programs, String> {
         let api_server = find("kube-apiserver", None)?;
+        let assets = var_os("KUBEBUILDER_ASSETS").and_then(|path| std::path::absolute(path).ok());
+        if let Some(assets) = assets.filter(|assets| !api_server.starts_with(assets)) {
+            warn(&format!(
+                "using {}, which is not in $KUBEBUILDER_ASSETS ({}); check that variable and $TEST_ASSET_KUBE_APISERVER",
+                api_server.display(),
+                assets.display()
+            ));
+        }
         Ok(Programs {
             kubectl: find("kubectl", api_server.parent())?,
             controller_manager: has_controllers

@@ -2,6 +2,7 @@
 //!
 //! Objects arrive in any order, so most problems are named only if they last. The object is postponed until then.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -23,13 +24,13 @@ const REMEMBERED_MAX: usize = 10_000;
 
 /// The problems that were named, each with the UID of the object or of its owner.
 #[derive(Default)]
-pub(super) struct Warnings(BTreeSet<(String, String)>);
+pub(super) struct Warnings(RefCell<BTreeSet<(String, String)>>);
 
 impl Warnings {
     /// Postpones a pod until it has what it needs, or until it was named. It must start nevertheless, because many
     /// charts let a container create a Secret.
     pub(super) async fn check_references(
-        &mut self,
+        &self,
         client: &Client,
         pod: &Value,
         waited: Duration,
@@ -48,7 +49,7 @@ impl Warnings {
 
     /// Names a pod that stays without a node.
     pub(super) async fn check_unscheduled(
-        &mut self,
+        &self,
         client: &Client,
         pod: &Value,
         waited: Duration,
@@ -56,7 +57,14 @@ impl Warnings {
         let reason = match (failed_condition(pod, "PodScheduled"), text(pod, "/spec/schedulerName"))
         {
             (Some(condition), _) => text(condition, "/message").trim_end_matches('.').to_owned(),
-            (None, "default-scheduler") => return Ok(()),
+            (None, "default-scheduler") => {
+                let warning = format!(
+                    "kube-scheduler has not handled the pod {} after {LONG_GRACE:?}; check that it has the version of \
+                     kube-apiserver, and read its log with --log-dir",
+                    name(pod)
+                );
+                return self.give(pod, "unhandled", waited >= LONG_GRACE, &warning);
+            }
             (None, other) => format!("it waits for the scheduler {other:?}"),
         };
         // The scheduler often sees a pod before its claims are bound.
@@ -75,7 +83,7 @@ impl Warnings {
 
     /// Warns once for all objects of one owner.
     fn give(
-        &mut self,
+        &self,
         object: &Value,
         problem: &str,
         has_lasted: bool,
@@ -84,16 +92,17 @@ impl Warnings {
         let owner =
             items(object, "/metadata/ownerReferences").next().unwrap_or(field(object, "/metadata"));
         let key = (text(owner, "/uid").to_owned(), problem.to_owned());
-        if self.0.contains(&key) {
+        let mut named = self.0.borrow_mut();
+        if named.contains(&key) {
             return Ok(());
         }
         if !has_lasted {
             return Err(Error::Postponed);
         }
-        if self.0.len() == REMEMBERED_MAX {
-            self.0.clear();
+        if named.len() == REMEMBERED_MAX {
+            named.clear();
         }
-        self.0.insert(key);
+        named.insert(key);
         warn(warning);
         Ok(())
     }
@@ -101,7 +110,7 @@ impl Warnings {
 
 /// Names each APIService that nothing answers.
 pub(super) async fn check_api_services(client: &Client, ports: &Ports) -> Infallible {
-    let mut warnings = Warnings::default();
+    let warnings = Warnings::default();
     let check = async |api: Value, waited: Duration| {
         let Some(condition) = failed_condition(&api, "Available") else { return Ok(()) };
         let (name, service) = (text(&api, "/metadata/name"), field(&api, "/spec/service"));

@@ -49,8 +49,8 @@ pub(super) async fn choose<'a>(
         let Some(first) = candidates.first() else { continue };
         let are_equal =
             candidates.iter().all(|one| one.definition.object == first.definition.object);
-        let complete = if are_equal { Vec::new() } else { complete(candidates, client).await };
-        // If none is complete, kubectl reports what is missing.
+        let complete =
+            if are_equal { Vec::new() } else { complete(candidates, root, client).await? };
         chosen.insert(first.position, decide(&complete, root)?.unwrap_or(first.definition));
     }
     Ok(chosen.into_values().collect())
@@ -86,26 +86,42 @@ fn check_unnamed(definition: &Definition, is_known: bool, root: &Path) -> Result
 }
 
 /// Leaves out the definitions in which the API server misses required fields, as it does in most patches.
-async fn complete<'a>(candidates: &[Candidate<'a>], client: &Client) -> Vec<&'a Definition> {
-    let mut complete = Vec::new();
-    for Candidate { definition, collection, .. } in candidates {
-        if let Some(collection) = collection {
-            let mut object = definition.object.clone();
-            if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
-                metadata.remove("namespace");
-            }
-            // With `Strict`, a field with a typing error does not count as a missing one.
-            let path = format!("{collection}?dryRun=All&fieldValidation=Strict");
-            if let Err(Error::Incomplete(reason)) = client.send(Method::POST, &path, &object).await
-            {
-                let source = definition.source.display();
-                warn(&format!("--apply skips an incomplete definition in {source}: {reason}"));
-                continue;
-            }
+async fn complete<'a>(
+    candidates: &[Candidate<'a>],
+    root: &Path,
+    client: &Client,
+) -> Result<Vec<&'a Definition>, String> {
+    let (mut complete, mut incomplete) = (Vec::new(), Vec::new());
+    for candidate in candidates {
+        match dry_run(candidate, client).await {
+            Err(Error::Incomplete(reason)) => incomplete.push((candidate.definition, reason)),
+            Err(Error::Unavailable(reason)) => return Err(reason),
+            // kubectl reports other errors, if this one is chosen.
+            _ => complete.push(candidate.definition),
         }
-        complete.push(*definition);
     }
-    complete
+    for (definition, reason) in incomplete {
+        let source = definition.source.display();
+        let can_replace =
+            |other: &&Definition| other.directory == root || definition.directory != root;
+        if !complete.iter().any(can_replace) {
+            return Err(format!("the definition in {source} is incomplete: {reason}"));
+        }
+        warn(&format!("--apply skips an incomplete definition in {source}: {reason}"));
+    }
+    Ok(complete)
+}
+
+async fn dry_run(candidate: &Candidate<'_>, client: &Client) -> Result<(), Error> {
+    let Some(collection) = &candidate.collection else { return Ok(()) };
+    let mut object = candidate.definition.object.clone();
+    if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
+        metadata.remove("namespace");
+    }
+    // With `Strict`, a field with a typing error does not count as a missing one.
+    client
+        .send(Method::POST, &format!("{collection}?dryRun=All&fieldValidation=Strict"), &object)
+        .await
 }
 
 fn decide<'a>(
@@ -143,6 +159,7 @@ mod tests {
         let definition = |(file, number): &(&str, u8)| Definition {
             object: (*number).into(),
             source: file.into(),
+            is_server_side: false,
             directory: Path::new(file).parent().unwrap().into(),
         };
         let all: Vec<_> = files.iter().map(definition).collect();

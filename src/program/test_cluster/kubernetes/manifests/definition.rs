@@ -19,6 +19,8 @@ pub(super) struct Definition {
     pub(super) source: PathBuf,
     /// Its kustomization, or the directory of its file.
     pub(super) directory: PathBuf,
+    /// Whether it gets a server-side apply, which refuses some objects that a plain apply accepts.
+    pub(super) is_server_side: bool,
 }
 
 impl Definition {
@@ -55,6 +57,7 @@ pub(super) async fn read(sources: &Sources, kubectl: &Kubectl) -> Result<Vec<Def
             object: object.clone(),
             source: source.to_owned(),
             directory: directory.to_owned(),
+            is_server_side: false,
         }));
     };
     // A kubectl for each file would be slow. So it reads this object after each file.

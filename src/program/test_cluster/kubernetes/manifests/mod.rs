@@ -39,9 +39,13 @@ pub(super) async fn read(
     kubectl: &Kubectl,
 ) -> Result<[Vec<Manifest>; 2], String> {
     let (mut first, mut rest, mut known) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut large = BTreeSet::new();
     for path in paths {
         let all = read_path(Path::new(path), has_controllers, kubectl).await;
-        let all = all.map_err(|error| format!("cannot apply {path}: {error}"))?;
+        let mut all = all.map_err(|error| failure(Path::new(path), &error))?;
+        // A plain apply would keep the fields that an earlier server-side apply has set.
+        large.extend(all.iter().filter(|one| is_large(&one.object)).map(Definition::title));
+        all.iter_mut().for_each(|one| one.is_server_side = large.contains(&one.title()));
         let is_first = |one: &Definition| {
             (one.is_crd() || one.is_namespace()) && !known.contains(&one.title())
         };
@@ -85,10 +89,10 @@ pub(super) async fn apply(
     client: &Client,
 ) -> Result<(), String> {
     for Manifest { path, definitions } in manifests {
-        let failed = |error: String| format!("cannot apply {}: {error}", path.display());
+        let failed = |error: String| failure(path, &error);
         let chosen = choice::choose(definitions, path, client).await.map_err(failed)?;
         let mut refused = Vec::new();
-        for batch in chosen.chunk_by(|one, next| is_large(&one.object) == is_large(&next.object)) {
+        for batch in chosen.chunk_by(|one, next| one.is_server_side == next.is_server_side) {
             refused.extend(apply_batch(batch, kubectl).await.is_err().then_some(batch));
         }
         let names: BTreeSet<String> =
@@ -104,7 +108,14 @@ pub(super) async fn apply(
     Ok(())
 }
 
-/// Whether it needs a server-side apply. That refuses some objects that a plain apply accepts.
+fn failure(path: &Path, error: &str) -> String {
+    let error = error.trim_start_matches("error: ");
+    let hint =
+        "\nIf the directory has files that are not meant to be applied, name only the others.";
+    format!("cannot apply {}: {error}{}", path.display(), if path.is_dir() { hint } else { "" })
+}
+
+/// Whether it is too large for a plain apply.
 fn is_large(object: &Value) -> bool {
     // Go escapes these characters.
     let length = |byte: u8| if b"<>&".contains(&byte) { r"\u003c".len() } else { 1 };
@@ -112,7 +123,7 @@ fn is_large(object: &Value) -> bool {
     copy_bytes + field(object, "/metadata/annotations").to_string().len() > ANNOTATION_BYTES_MAX
 }
 
-/// All objects of a batch are large, or none is. Each gets a file, so that an error can name its source.
+/// All objects of a batch get the same kind of apply. Each gets a file, so that an error can name its source.
 async fn apply_batch(batch: &[&Definition], kubectl: &Kubectl) -> Result<(), String> {
     let directory = kubectl.directory.join("manifests");
     let unwritable = |error: io::Error| unwritable(&directory, &error);
@@ -123,7 +134,7 @@ async fn apply_batch(batch: &[&Definition], kubectl: &Kubectl) -> Result<(), Str
     }
     let files = file_flag(&directory);
     let mut arguments = vec!["apply", &files];
-    if batch.first().is_some_and(|one| is_large(&one.object)) {
+    if batch.first().is_some_and(|one| one.is_server_side) {
         arguments.extend(["--server-side", "--force-conflicts"]);
     }
     let applied = kubectl.run(&arguments).await;
