@@ -60,7 +60,7 @@ test-examples *filters: build-third-party
     {{cargo_outside}} test --locked --manifest-path tests/third-party/Cargo.toml --lib
     RUST_TEST_THREADS=1 tests/run.sh test-examples "$@"
 
-# Run the example services with `kvorum test-cluster failover`. Needs Go, Python, Node.js and protoc.
+# Run the example services with `kvorum failover`. Needs Go, Python, Node.js and protoc.
 test-services *filters: judges build-third-party
     RUST_TEST_THREADS=1 tests/run.sh test-services "$@"
 
@@ -166,7 +166,7 @@ test-clusters *flags: contestants
 calls:
     CARGO_TARGET_DIR=$PWD/target/calls cargo run --release --locked --manifest-path tests/third-party/Cargo.toml --example calls
 
-# Measure the time of a plan of `kvorum test-cluster explore`, on kvorum and on etcd.
+# Measure the time of a plan of `kvorum explore`, on kvorum and on etcd.
 explore: contestants
     bench/explore.sh target/release/kvorum target/judge/etcd
 

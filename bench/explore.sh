@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures `kvorum test-cluster explore` on a test with 20 different writes:
+# Measures `kvorum explore` on a test with 20 different writes:
 #
 #     explore.sh KVORUM ETCD
 #

@@ -1,21 +1,21 @@
 //! What an operator does next, for errors of several modules.
 
 /// What to do when the data cannot be recovered.
-pub(crate) const RESTORE: &str = "restore a snapshot (`kvorum snapshot restore <file> --data-dir <new \
-    directory>`) and start with that directory (in Rust: Config::restore with a new directory)";
+pub(crate) const RESTORE: &str = "restore a snapshot (`kvorum snapshot restore backup.db --data-dir \
+    restored.etcd`) and start with that directory (in Rust: Config::restore with a new directory)";
 
 /// How to get the data of a member that does not start.
-pub(crate) const RESCUE: &str = "To save the data that is intact, run `kvorum snapshot rescue <data \
-    directory> <file>`";
+pub(crate) const RESCUE: &str = "To save the data that is intact, run `kvorum snapshot rescue \
+    $DATA_DIR rescued.db`";
 
 /// What to do with a member that lost its votes; `member` is 0 when its ID is unknown. Its data may
 /// be the only copy, so no text advises removing it.
 pub(crate) fn re_add(member: u64) -> String {
-    let id = if member == 0 { "<id>".to_owned() } else { format!("{member:x}") };
+    let id = if member == 0 { "$MEMBER_ID".to_owned() } else { format!("{member:x}") };
     format!(
         "stop the member and its automatic restarts, and check that the others have the data (`etcdctl \
-         endpoint status`; if they do not answer, stop them and run `kvorum snapshot status <data \
-         directory>`). Then remove this member (`etcdctl member remove {id}`; without a majority, as with \
+         endpoint status`; if they do not answer, stop them and run `kvorum snapshot status \
+         $DATA_DIR`). Then remove this member (`etcdctl member remove {id}`; without a majority, as with \
          two members, instead stop the others and start the newest once with --force-new-cluster), move its data \
          aside and keep it, add it again (`etcdctl member add`), and start it with the printed \
          --initial-cluster and --initial-cluster-state=existing. With a majority, a start with an empty directory and \

@@ -60,13 +60,17 @@ fn main() -> ExitCode {
                 Ok(limit) => config.snapshot_send_bytes_per_sec = limit,
                 Err(message) => return fail(&message, 1),
             }
+            let is_readable = logging::readable::is_wanted(&arguments);
             // Must be dropped last: the reason why the program ends is logged just before.
-            let _log = match logging::install(&config) {
+            let _log = match logging::install(&config, is_readable) {
                 Ok(log) => log,
                 Err(message) => return fail(&format!("{message}\n"), 1),
             };
             notices.iter().for_each(config::Notice::log);
-            if let Err(error) = run(*config)
+            if cfg!(debug_assertions) {
+                info!("this build is not optimized; for full speed, use `cargo run --release`");
+            }
+            if let Err(error) = run(*config, is_readable)
                 && !is_removal(error.as_ref())
             {
                 error!(%error, "server stopped because of an error");
@@ -102,7 +106,7 @@ fn bytes_per_sec(value: &OsStr) -> Result<u64, String> {
     })
 }
 
-fn run(mut config: Config) -> Result<(), Box<dyn std::error::Error>> {
+fn run(mut config: Config, greets: bool) -> Result<(), Box<dyn std::error::Error>> {
     let parent = config.exit_with_parent.then(parent::find);
     let sockets = socket_activation::take_sockets(&mut config)?;
     #[cfg(target_os = "linux")]
@@ -127,7 +131,7 @@ fn run(mut config: Config) -> Result<(), Box<dyn std::error::Error>> {
     // Tokio workers (one per processor, or TOKIO_WORKER_THREADS) serve the client requests. Raft,
     // log, apply and checkpoint have their own threads.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let ended = runtime.block_on(serve(config, sockets, parent));
+    let ended = runtime.block_on(serve(config, sockets, parent, greets));
     // After an orderly shutdown no task is left. After a second signal the process must end at
     // once.
     runtime.shutdown_background();
@@ -138,6 +142,7 @@ async fn serve(
     config: Config,
     sockets: OpenSockets,
     parent: Option<parent::Parent>,
+    greets: bool,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let mut signals = signals::Signals::listen()?;
     if let Some(parent) = parent {
@@ -160,6 +165,9 @@ async fn serve(
         file.write(&listen_urls(&server))?;
     }
     systemd::notify_ready();
+    if greets {
+        logging::readable::greet(server.client_urls());
+    }
     let failure = tokio::select! {
         failure = server.wait_for_failure() => Some(failure),
         name = signals.next() => {

@@ -43,7 +43,7 @@ func (c *Cluster) Do(words ...string) error {
 	return err
 }
 
-// Start begins the faults of `kvorum test-cluster run --start request`.
+// Start begins the faults of `kvorum run --start request`.
 func (c *Cluster) Start(t T) {
 	t.Helper()
 	check(t, c.Do("start"))

@@ -1,6 +1,6 @@
 package kvorum
 
-// This file lets `kvorum test-cluster explore` run a test in processes of its own.
+// This file lets `kvorum explore` run a test in processes of its own.
 
 import (
 	"bytes"
@@ -28,7 +28,7 @@ const (
 )
 
 var (
-	repeatPattern     = regexp.MustCompile(`(?m)^  repeat: +kvorum test-cluster explore .*? --schedule '(.*?)' -- .*`)
+	repeatPattern     = regexp.MustCompile(`(?m)^  repeat: +kvorum (?:test-cluster )?explore .*? --schedule '(.*?)' -- .*`)
 	incompletePattern = regexp.MustCompile(`^incomplete: .*`)
 	// The number of calls of Explore in each test that runs.
 	explorations sync.Map
@@ -42,7 +42,7 @@ type ExploreOptions struct {
 	SetUp func(t *testing.T, cluster *Cluster)
 	// Schedule is the only plan to try. The output of each bug has one.
 	Schedule string
-	// Flags are more flags of `kvorum test-cluster explore`, such as "--strict" or "--budget=5m".
+	// Flags are more flags of `kvorum explore`, such as "--strict" or "--budget=5m".
 	Flags []string
 }
 

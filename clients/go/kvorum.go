@@ -70,7 +70,7 @@ type Options struct {
 	LogLevel string
 	// Timeout is for the start and for each call. The default is one minute.
 	Timeout time.Duration
-	// Attach uses the cluster of `kvorum test-cluster run` or `explore`, if the test runs below one. The flags
+	// Attach uses the cluster of `kvorum run` or `explore`, if the test runs below one. The flags
 	// then have no effect.
 	Attach bool
 }
@@ -181,7 +181,7 @@ func NewCluster(options Options) (*Cluster, error) {
 	}
 }
 
-// AttachCluster returns the cluster of the `kvorum test-cluster run` that has started this program. Of the
+// AttachCluster returns the cluster of the `kvorum run` that has started this program. Of the
 // options, it uses only RootPassword and Timeout.
 func AttachCluster(options Options) (*Cluster, error) {
 	c, err := unstarted(options)
@@ -189,7 +189,7 @@ func AttachCluster(options Options) (*Cluster, error) {
 		return nil, err
 	}
 	if c.Control = os.Getenv("KVORUM_TEST_CLUSTER"); !strings.HasPrefix(c.Control, "http://") {
-		return nil, errors.New("$KVORUM_TEST_CLUSTER has no URL; run this program with `kvorum test-cluster run`")
+		return nil, errors.New("$KVORUM_TEST_CLUSTER has no URL; run this program with `kvorum run`")
 	}
 	if err := c.ask("GET", "/", c); err != nil {
 		return nil, err

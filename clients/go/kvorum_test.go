@@ -260,7 +260,7 @@ func TestAProgramAttachesToTheClusterOfRun(t *testing.T) {
 		equal(t, fmt.Sprint(cluster.Get(t, "a")), "btrue")
 		return
 	}
-	fails(t, errorOf(kvorum.AttachCluster(kvorum.Options{})), "kvorum test-cluster run")
+	fails(t, errorOf(kvorum.AttachCluster(kvorum.Options{})), "kvorum run")
 	t.Setenv(role, "attached")
 	run := exec.Command(must(kvorum.FindBinary()), "test-cluster", "run", "--members=1", "--tls", "--start=request",
 		"--schedule=at 0s: heal", "--", os.Args[0], "-test.run="+t.Name())

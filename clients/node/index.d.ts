@@ -15,7 +15,7 @@ export interface Options {
   logLevel?: 'debug' | 'info' | 'warn' | 'error';
   /** Milliseconds for the start and for each call. The default is one minute. */
   timeout?: number;
-  /** Inside `kvorum test-cluster run` or `explore`, use that cluster. The flags then have no effect. */
+  /** Inside `kvorum run` or `explore`, use that cluster. The flags then have no effect. */
   attach?: boolean;
 }
 
@@ -65,7 +65,7 @@ export function startCluster(options?: Options): Promise<Cluster>;
 /** Starts one server, which is a cluster of one member. */
 export function startServer(options?: Omit<Options, 'members'>): Promise<Cluster>;
 
-/** Returns the cluster of the `kvorum test-cluster run` that has started this program. */
+/** Returns the cluster of the `kvorum run` that has started this program. */
 export function attachCluster(options?: Pick<Options, 'rootPassword' | 'timeout'>): Promise<Cluster>;
 
 /** The flags of `kvorum kubernetes`, and a timeout. */
@@ -165,7 +165,7 @@ export interface Cluster {
 
   /** Applies any action. A word such as "count=2" is an option. */
   do(...words: string[]): Promise<void>;
-  /** Begins the faults of `kvorum test-cluster run --start request`. */
+  /** Begins the faults of `kvorum run --start request`. */
   start(): Promise<void>;
   /** Returns endpoints for this named client only. */
   addClient(client: string): Promise<string[]>;

@@ -79,7 +79,7 @@ function startServer(options = {}) {
 async function attachCluster({ rootPassword, timeout = TIMEOUT_MS } = {}) {
   const control = process.env.KVORUM_TEST_CLUSTER ?? '';
   if (!control.startsWith('http://')) {
-    throw new KvorumError('$KVORUM_TEST_CLUSTER has no URL; run this program with `kvorum test-cluster run`');
+    throw new KvorumError('$KVORUM_TEST_CLUSTER has no URL; run this program with `kvorum run`');
   }
   return new Cluster(JSON.parse(await request(control, 'GET', '/', timeout)), findBinary(), rootPassword, timeout);
 }

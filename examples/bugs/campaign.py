@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Measures whether `kvorum test-cluster run` finds the bugs in this directory, and passes the correct programs.
+"""Measures whether `kvorum run` finds the bugs in this directory, and passes the correct programs.
 
 The targets: each bug is found and shrunk to at most 4 actions, which repeat it in at least 9 of 10 runs,
-and no correct program fails. With --explore, `kvorum test-cluster explore` must report the bugs that its faults can
+and no correct program fails. With --explore, `kvorum explore` must report the bugs that its faults can
 show, and no correct program. The exit code is 1 if one is missed, and 2 after other trouble.
 """
 

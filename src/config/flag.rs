@@ -518,7 +518,7 @@ flags! {
         /// local program can then cause faults in this server, without authentication.
         "listen-control-url" listen_control_url: String = String::new(), Same, Works;
                 /// For tests only: be a cluster of so many members with etcd's errors behind the one client URL,
-        /// without a data directory. Inside `kvorum test-cluster run`, use the cluster of that command. 0 means an ordinary server.
+        /// without a data directory. Inside `kvorum run`, use the cluster of that command. 0 means an ordinary server.
         "test-members" test_members: u64 = 0, Same, Works;
         /// Start a member without data from this snapshot file, also with --in-memory. All members of a
         /// new cluster need the same file. A member that has data, or joins a cluster, ignores it.

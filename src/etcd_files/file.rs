@@ -36,7 +36,7 @@ pub enum FileError {
     #[error(
         "{} is not a snapshot file: it was copied from a kvorum data directory, where \
          member/snap/db holds no data. Give the whole data directory, or save a snapshot while the \
-         server runs: `etcdctl snapshot save <file>`", .0.display()
+         server runs: `etcdctl snapshot save backup.db`", .0.display()
     )]
     Marker(PathBuf),
     /// The file cannot be read.

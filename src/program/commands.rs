@@ -19,7 +19,7 @@
 
 use std::ffi::OsString;
 
-use kvorum::config::{self, Outcome, closest, wrapped};
+use kvorum::config::{self, Outcome, closest};
 
 use super::cli::arguments::{self, Arguments, Flag, WRITE_OUT, did_you_mean, flags_len, variable};
 use super::cli::completion::{self, Context};
@@ -30,6 +30,7 @@ use super::cli::{
 };
 use super::etcdctl;
 use super::failure::Failure;
+use super::terminal::command_line;
 
 /// A command of the program.
 pub(super) struct Command {
@@ -79,7 +80,7 @@ const COMMANDS: &[Command] = &[
     Command { path: ETCDCTL, help: "Runs a command of etcdctl, such as put or get", ..PLAIN },
     Command {
         path: TEST_CLUSTER,
-        help: "Tests programs with faults: explore, failover, run",
+        help: "Starts a cluster with faults on demand, or causes a fault",
         flags: test_cluster::FLAGS,
         words: test_cluster::words,
         run: test_cluster::run,
@@ -369,12 +370,12 @@ fn answer_group(group: &str, rest: &[OsString]) -> Result<String, Failure> {
     })
 }
 
-/// The text of `kvorum --help`: one screen of commands, and then the flags of the server.
+/// The text of `kvorum --help`: the flags of the server, and then the commands, which stay on the screen.
 pub(crate) fn overview() -> String {
     format!(
-        "Usage:\n  kvorum [flags]              Starts a server\n  kvorum <command> [--help]\n\nCommands:\n{}\n{}",
-        columns(rows()),
-        config::flags_help()
+        "{}\nUsage:\n  kvorum [flags]              Starts a server, with the flags above\n  kvorum <command> [--help]\n\nCommands:\n{}Test your program with `kvorum explore`, `kvorum failover` or `kvorum run`.\n",
+        config::flags_help(),
+        columns(rows())
     )
 }
 
@@ -402,12 +403,20 @@ pub(crate) fn suggestion(arguments: &[OsString]) -> Option<String> {
         .to_str()?;
     let of_etcdctl = completion::next_words("", etcdctl::rows());
     let text = if of_etcdctl.iter().any(|(name, _)| *name == word) {
-        format!("{word} is a command of etcdctl: run `kvorum etcdctl {word} …`")
+        // Flags and the arguments of `user` are not repeated, because one can be a password.
+        let has_flags = arguments.iter().any(|word| word.as_encoded_bytes().starts_with(b"-"));
+        match has_flags || word == "user" {
+            true => format!("{word} is a command of etcdctl: see `kvorum etcdctl {word} --help`\n"),
+            false => format!(
+                "{word} is a command of etcdctl: run `kvorum etcdctl {}`\n",
+                command_line(arguments)
+            ),
+        }
     } else {
         let meant = closest(word, first_words()).filter(|_| !word.starts_with('-'))?;
-        format!("Or did you mean the command {meant}?")
+        format!("Or did you mean the command {meant}?\n")
     };
-    Some(wrapped("", 0, &text))
+    Some(text)
 }
 
 /// Returns what the server prints with this argument.
@@ -470,7 +479,7 @@ mod tests {
         assert_eq!(printed("help version"), printed("version --help"));
         assert_eq!(printed("help test-cluster"), printed("test-cluster --help"));
         assert!(
-            printed("test-cluster -h")
+            printed("test-cluster actions -h")
                 .contains("\n  delay-disk MEMBER DURATION        delays each sync")
         );
         for (text, expected, code) in [
@@ -537,14 +546,14 @@ mod tests {
     #[test]
     fn each_command_is_listed_suggested_and_explained_within_the_terminal() {
         let overview = overview();
-        let screen: Vec<&str> = overview.lines().take(23).collect();
+        let screen: Vec<&str> = overview.lines().rev().take(23).collect();
         let mut texts = vec![overview.clone(), answer(&[ETCDUTL.into()]).unwrap().unwrap()];
         for command in COMMANDS {
             let is_listed =
                 |line: &&str| line.trim().starts_with(command.path) && line.ends_with(command.help);
             assert!(
                 screen.iter().any(is_listed),
-                "{} is not on the first screen, in one line",
+                "{} is not on the last screen, in one line",
                 command.path
             );
             texts.push(command.help(&[]).1);
@@ -553,7 +562,7 @@ mod tests {
             let text = answer(&[name.into(), "--help".into()]).unwrap().unwrap();
             assert_eq!(text, help_on(&[TEST_CLUSTER.into(), name.into()]).unwrap());
             assert!(
-                text.starts_with(&format!("Example:\n  kvorum test-cluster {name} "))
+                text.starts_with(&format!("Example:\n  kvorum {name} "))
                     && text.lines().count() <= 42,
                 "{text}"
             );
@@ -570,7 +579,7 @@ mod tests {
             ("histroy", Some("the command history?")),
             ("--name a snapshto", Some("the command snapshot?")),
             ("stat", Some("the command state?")),
-            ("put a b", Some("`kvorum etcdctl put")),
+            ("put a b", Some("`kvorum etcdctl put a b`")),
             ("--endpoints h:1 member list", Some("`kvorum etcdctl member")),
             ("--stat", None),
             ("serve", None),

@@ -2,6 +2,7 @@
 //!
 //! A pipe or a file gets the same words, without colours and with each line whole.
 
+use std::ffi::OsString;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -69,6 +70,19 @@ fn columns(stream: impl AsFd) -> Option<usize> {
         stream.as_fd().is_terminal() && std::env::var_os("TERM").is_none_or(|name| name != "dumb");
     let told = || rustix::termios::tcgetwinsize(&stream).ok().map(|size| usize::from(size.ws_col));
     is_terminal.then(|| told().filter(|columns| *columns > 0).unwrap_or(COLUMNS))
+}
+
+/// The words as a shell reads them.
+pub(crate) fn command_line(words: &[OsString]) -> String {
+    let word = |word: &OsString| match word.to_string_lossy() {
+        word if !word.is_empty()
+            && word.chars().all(|char| char.is_alphanumeric() || "-_./=:,+@".contains(char)) =>
+        {
+            word.into_owned()
+        }
+        word => format!("'{}'", word.replace('\'', r"'\''")),
+    };
+    words.iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
 /// Removes escape sequences, and control characters other than line breaks and tabs.

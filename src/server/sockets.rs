@@ -47,13 +47,14 @@ impl Bound {
             true => None,
             false => Some(Tls::load_with_crl(settings, crl_file)?),
         };
-        let bind = |urls| bind(config, urls, tls.as_ref());
+        let bind = |flag, urls| bind(config, flag, urls, tls.as_ref());
         let (clients, client_urls) = match open.is_empty() {
-            true => bind(&config.listen_client_urls)?,
+            true => bind("--listen-client-urls", &config.listen_client_urls)?,
             false => adopt(open, &config.listen_client_urls, tls.as_ref())?,
         };
-        let (http_only, http_urls) = bind(&config.listen_client_http_urls)?;
-        let (metrics, metrics_urls) = bind(&config.listen_metrics_urls)?;
+        let (http_only, http_urls) =
+            bind("--listen-client-http-urls", &config.listen_client_http_urls)?;
+        let (metrics, metrics_urls) = bind("--listen-metrics-urls", &config.listen_metrics_urls)?;
         Ok(Bound { clients, http_only, metrics, client_urls, metrics_urls, http_urls })
     }
 }
@@ -72,7 +73,7 @@ pub(super) fn bind_peers(config: &Config, open: Vec<OwnedFd>) -> Result<Vec<List
     }
     let urls = &config.listen_peer_urls;
     let (listeners, _) = match open.is_empty() {
-        true => bind(config, urls, tls.as_ref())?,
+        true => bind(config, "--listen-peer-urls", urls, tls.as_ref())?,
         false => adopt(open, urls, tls.as_ref())?,
     };
     Ok(listeners)
@@ -82,6 +83,7 @@ pub(super) fn bind_peers(config: &Config, open: Vec<OwnedFd>) -> Result<Vec<List
 /// without, share a socket that serves both. The returned URLs are in the order of the flag.
 fn bind(
     config: &Config,
+    flag: &str,
     urls: &[Url],
     tls: Option<&Tls>,
 ) -> Result<(Vec<Listener>, Vec<url::Url>), StartError> {
@@ -102,11 +104,21 @@ fn bind(
         let options =
             SocketOptions { reuse_port: config.socket_reuse_port, ipv4_only: is_ipv6_apart };
         let listener = Listener::bind(&listen_url(url)?, tls.cloned(), &options)
-            .map_err(StartError::Listen)?;
+            .map_err(|error| listen_error(&error, flag))?;
         bound.push(listener.local_url().clone());
         listeners.push((url, listener));
     }
     Ok((listeners.into_iter().map(|(_, listener)| listener).collect(), bound))
+}
+
+fn listen_error(error: &std::io::Error, flag: &str) -> StartError {
+    let next = match error.kind() {
+        std::io::ErrorKind::AddrInUse => {
+            "stop the program that uses this address, or choose another one with"
+        }
+        _ => "check",
+    };
+    StartError::Listen(std::io::Error::new(error.kind(), format!("{error}; {next} {flag}")))
 }
 
 /// Whether two URLs have the same address and port. Port 0 is a different port each time.

@@ -88,7 +88,7 @@ pub enum OpenError {
     #[error(
         "this member has lost its files, and has saved its data in {file}. Move that file out of the data \
          directory and keep it. If other members are intact, {again}. Otherwise restore the file \
-         (`kvorum snapshot restore <file> --data-dir <new directory>`)",
+         (`kvorum snapshot restore backup.db --data-dir restored.etcd`)",
         file = .0.display(), again = re_add(0)
     )]
     Saved(PathBuf),

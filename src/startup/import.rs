@@ -108,10 +108,10 @@ pub enum ImportError {
     /// The other members of the cluster would continue without this one.
     #[error(
         "{} belongs to a cluster with {count} members, which cannot switch to kvorum one by one. \
-         Save a snapshot of the cluster (`etcdctl snapshot save <file>`; if the cluster is not \
+         Save a snapshot of the cluster (`etcdctl snapshot save backup.db`; if the cluster is not \
          running, copy member/snap/db of a member that was stopped cleanly) and create every \
-         member from it: `kvorum snapshot restore <file> --name … --initial-cluster … --data-dir \
-         <new directory>`, with --skip-hash-check for a copied db. If the other members are lost, \
+         member from it: `kvorum snapshot restore backup.db --data-dir \
+         restored.etcd`, with its --name and --initial-cluster, and with --skip-hash-check for a copied db. If the other members are lost, \
          start this one with --force-new-cluster: it continues alone", data_dir.display()
     )]
     SeveralMembers {

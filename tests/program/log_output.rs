@@ -5,6 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::common::http;
+use crate::common::ports::free_port;
+use crate::common::process::Process;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::until_blocking;
 
@@ -75,4 +77,51 @@ fn a_program_that_fails_says_why() {
         said.lines().last().is_some_and(|line| line.contains("server stopped because of an error")),
         "{said}"
     );
+}
+
+#[test]
+fn an_occupied_port_names_its_flag() {
+    let occupied = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let flags = ["--listen-client-urls", "--listen-peer-urls", "--listen-metrics-urls"];
+    for flag in flags {
+        let port =
+            |other| if other == flag { occupied.local_addr().unwrap().port() } else { free_port() };
+        let mut command = Command::new(kvorum());
+        command.args(["--in-memory", "--advertise-client-urls=http://127.0.0.1:1"]);
+        let output = command
+            .args(flags.map(|one| format!("{one}=http://127.0.0.1:{}", port(one))))
+            .output()
+            .unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(log.contains(&format!("choose another one with {flag}")), "{log}");
+    }
+}
+
+#[test]
+#[ignore = "needs script of util-linux: just test-tools"]
+fn a_terminal_gets_a_command_that_works_unless_the_log_is_configured() {
+    let start = |flag: &str, last: &str| {
+        let line = format!(
+            r#"exec "$KVORUM" --in-memory --exit-with-parent --listen-client-urls=http://127.0.0.1:0 --listen-peer-urls=http://127.0.0.1:0 {flag}"#
+        );
+        let directory = tempfile::tempdir().unwrap();
+        let mut process = Process::new(Path::new("script"), directory.path().join("log"));
+        process
+            .launch(
+                Command::new("script").args(["-qc", &line, "/dev/null"]).env("KVORUM", kvorum()),
+            )
+            .unwrap();
+        process.wait_for_log(last);
+        (process.log(), process, directory)
+    };
+    let (log, _process, _directory) = start("", "put greeting hello");
+    assert!(
+        log.contains(" info  ready to serve client requests\r\n") && !log.contains('{'),
+        "{log}"
+    );
+    let output =
+        Command::new("sh").args(["-c", log.lines().last().unwrap().trim()]).output().unwrap();
+    assert_eq!(output.stdout, b"OK\n", "{output:?}");
+    let (log, ..) = start("--log-format=json", "ready to serve client requests");
+    assert!(log.contains(r#""msg":"ready to serve client requests"#), "{log}");
 }

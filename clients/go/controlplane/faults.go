@@ -94,7 +94,7 @@ func (p *Plane) Heal(t T) {
 	}
 	actions := []string{"quiet"}
 	if os.Getenv("KVORUM_TEST_CLUSTER") != "" {
-		// "quiet" would also end the faults of `kvorum test-cluster run` for the rest of the suite.
+		// "quiet" would also end the faults of `kvorum run` for the rest of the suite.
 		actions = []string{"heal", "restart all", "leader"}
 	}
 	for _, action := range actions {

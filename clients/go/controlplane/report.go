@@ -1,6 +1,6 @@
 package controlplane
 
-// This file groups and prints what Explore has found, in the words of `kvorum test-cluster explore`.
+// This file groups and prints what Explore has found, in the words of `kvorum explore`.
 
 import (
 	"flag"

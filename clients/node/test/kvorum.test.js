@@ -213,7 +213,7 @@ test('a start times out, and a long log does not block', async (t) => {
 });
 
 test('a program attaches to the cluster of run', async () => {
-  await fails(attachCluster(), 'kvorum test-cluster run');
+  await fails(attachCluster(), 'kvorum run');
   const program = `require('kvorum').attachCluster().then(async (c) => {
     await c.put('a', 'b');
     await c.start();

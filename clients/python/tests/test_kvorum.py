@@ -194,7 +194,7 @@ def test_a_start_times_out_and_a_long_log_does_not_block(
 
 
 def test_a_program_attaches_to_the_cluster_of_run() -> None:
-    with fails("kvorum test-cluster run"):
+    with fails("kvorum run"):
         kvorum.attach_cluster()
     program = (
         "import kvorum; c = kvorum.attach_cluster(); c.put('a', 'b'); c.start(); assert c.get('a') == 'b'"

@@ -10,6 +10,7 @@ use super::Failure;
 use super::arguments::{Arguments, Flag, string};
 use super::progress::Progress;
 use crate::program::stdout;
+use crate::program::terminal::command_line;
 
 /// The exit code if the file was written and lacks data.
 const EXIT_INCOMPLETE: u8 = 3;
@@ -72,7 +73,8 @@ impl Source {
         let missing = rescue::rescue(path, None, &file).map_err(Failure::new)?.missing;
         let data_dir = member_dir.parent().unwrap_or(&member_dir).display();
         let lacks = format!("the data directory {data_dir} lacks:{}", list(&missing));
-        let command = format!("`kvorum snapshot rescue {data_dir} <filename>`");
+        let quoted = command_line(&[data_dir.to_string().into()]);
+        let command = format!("`kvorum snapshot rescue {quoted} rescued.db`");
         match missing.as_slice() {
             [] => {}
             [Missing::Log { .. }] if may_lack_log => {

@@ -1,5 +1,5 @@
 //! The program's log. It writes one line per event in etcd's format, so tools that read etcd's log
-//! can read this one.
+//! can read this one. A terminal can get a [`readable`] format instead.
 //!
 //! ```text
 //! json
@@ -15,6 +15,7 @@
 mod backups;
 mod log_file;
 mod output;
+pub(crate) mod readable;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt;
@@ -40,6 +41,14 @@ const EXIT_PATIENCE: Duration = Duration::from_secs(2);
 /// How long a thread that panics waits for its log lines. The process may be about to end.
 const PANIC_PATIENCE: Duration = Duration::from_millis(100);
 
+/// etcd's two formats, and that for a terminal.
+#[derive(Clone, Copy, PartialEq)]
+enum Format {
+    Json,
+    Console,
+    Readable,
+}
+
 /// The program's log. Dropping it writes all remaining lines, for at most [`EXIT_PATIENCE`].
 #[must_use = "drop the log last: lines that are logged after that are lost"]
 pub(crate) struct Log(Outputs);
@@ -55,10 +64,14 @@ impl Drop for Log {
 ///
 /// # Errors
 /// A log file cannot be opened. The text names the file.
-pub(crate) fn install(config: &Config) -> Result<Log, String> {
+pub(crate) fn install(config: &Config, is_readable: bool) -> Result<Log, String> {
+    let format = match config.log_format {
+        _ if is_readable => Format::Readable,
+        LogFormat::Json => Format::Json,
+        LogFormat::Console => Format::Console,
+    };
     let rotation = config.log_rotation()?;
-    let (subscriber, log) =
-        subscriber(config.log_level, config.log_format, &config.log_outputs, rotation)?;
+    let (subscriber, log) = subscriber(config.log_level, format, &config.log_outputs, rotation)?;
     tracing::subscriber::set_global_default(subscriber).map_err(|error| error.to_string())?;
     // The standard library's hook writes to standard error and can block there for ever.
     let outputs = log.0.clone();
@@ -92,7 +105,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
 
 fn subscriber(
     level: LogLevel,
-    format: LogFormat,
+    format: Format,
     outputs: &[LogOutput],
     rotation: Option<LogRotation>,
 ) -> Result<(impl Subscriber + Send + Sync + use<>, Log), String> {
@@ -121,7 +134,7 @@ fn filter(level: LogLevel) -> FilterFn<impl Fn(&tracing::Metadata<'_>) -> bool> 
 }
 
 struct Lines {
-    format: LogFormat,
+    format: Format,
 }
 
 impl<S, N> FormatEvent<S, N> for Lines
@@ -145,6 +158,9 @@ where
         if metadata.module_path() != Some(metadata.target()) {
             others.insert("logger".to_owned(), metadata.target().into());
         }
+        if self.format == Format::Readable && *metadata.level() == Level::INFO {
+            readable::shorten(metadata.target(), &mut others);
+        }
         write_line(&mut out, self.format, *metadata.level(), &caller, &message, others)
     }
 }
@@ -152,7 +168,7 @@ where
 /// Writes one line with the current time, including the line end.
 fn write_line(
     out: &mut impl fmt::Write,
-    format: LogFormat,
+    format: Format,
     level: Level,
     caller: &str,
     message: &str,
@@ -166,7 +182,8 @@ fn write_line(
     };
     let time = timestamp();
     match format {
-        LogFormat::Json => {
+        Format::Readable => readable::write_line(out, &time, level, message, &others),
+        Format::Json => {
             let (caller, message) = (Value::from(caller), Value::from(message));
             write!(
                 out,
@@ -177,7 +194,7 @@ fn write_line(
             }
             writeln!(out, "}}")
         }
-        LogFormat::Console => {
+        Format::Console => {
             write!(out, "{time}\t{level}\t{caller}\t{message}")?;
             if !others.is_empty() {
                 write!(out, "\t{}", spaced(&Value::Object(others)))?;
@@ -270,7 +287,7 @@ mod tests {
     use super::*;
     use std::io;
 
-    fn logged(level: LogLevel, format: LogFormat, log: impl FnOnce()) -> Vec<String> {
+    fn logged(level: LogLevel, format: Format, log: impl FnOnce()) -> Vec<String> {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("log");
         let (subscriber, written) =
@@ -282,7 +299,7 @@ mod tests {
 
     #[test]
     fn a_line_is_an_object_of_zaps_shape() {
-        let lines = logged(LogLevel::Info, LogFormat::Json, || {
+        let lines = logged(LogLevel::Info, Format::Json, || {
             let text = "two\n\"lines\"";
             tracing::warn!(
                 count = 3_u64,
@@ -310,7 +327,7 @@ mod tests {
     #[test]
     fn console_lines_have_tabs_and_spaces() {
         let log = || tracing::info!(name = "n1", "some-urls" = ?["a:1", "b,c"], "ready");
-        let lines = logged(LogLevel::Info, LogFormat::Console, log);
+        let lines = logged(LogLevel::Info, Format::Console, log);
         let fields = r#"{"name": "n1", "some-urls": ["a:1", "b,c"]}"#;
         let parts: Vec<&str> = lines[0].split('\t').collect();
         assert_eq!((parts[1], &parts[3..]), ("info", &["ready", fields][..]));
@@ -328,7 +345,7 @@ mod tests {
         for (level, count) in
             [(LogLevel::Debug, 4), (LogLevel::Info, 3), (LogLevel::Warn, 2), (LogLevel::Fatal, 1)]
         {
-            assert_eq!(logged(level, LogFormat::Json, log).len(), count, "{level}");
+            assert_eq!(logged(level, Format::Json, log).len(), count, "{level}");
         }
     }
 
@@ -340,8 +357,7 @@ mod tests {
         let made = std::process::Command::new("mkfifo").arg(&path).status().unwrap();
         assert!(made.success());
         let outputs = [LogOutput::File(path.clone())];
-        let (subscriber, log) =
-            subscriber(LogLevel::Info, LogFormat::Json, &outputs, None).unwrap();
+        let (subscriber, log) = subscriber(LogLevel::Info, Format::Json, &outputs, None).unwrap();
         let metrics = kvorum::metrics::Metrics::new().unwrap();
         count_in(&metrics);
         // This is more than the queue holds. Nobody reads the pipe, and logging must not block.
@@ -369,8 +385,7 @@ mod tests {
     #[test]
     fn a_file_that_cannot_be_opened_is_named() {
         let outputs = [LogOutput::File("/no/such/directory/log".into())];
-        let error =
-            subscriber(LogLevel::Info, LogFormat::Json, &outputs, None).map(drop).unwrap_err();
+        let error = subscriber(LogLevel::Info, Format::Json, &outputs, None).map(drop).unwrap_err();
         assert!(error.contains("/no/such/directory/log of --log-outputs"), "{error}");
     }
 

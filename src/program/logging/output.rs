@@ -24,13 +24,14 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kvorum::config::{LogFormat, LogOutput, LogRotation};
+use kvorum::config::{LogOutput, LogRotation};
 use kvorum::metrics::Metrics;
 use parking_lot::{Condvar, Mutex};
 use serde_json::Map;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
+use super::Format;
 use super::log_file::{self, Place};
 
 /// Size limit of one output's queue, in bytes. Further lines are dropped. At level "info" this
@@ -76,7 +77,7 @@ impl Outputs {
     /// A log file cannot be opened, or a thread cannot be started. The text names the output.
     pub(super) fn open(
         outputs: &[LogOutput],
-        format: LogFormat,
+        format: Format,
         rotation: Option<LogRotation>,
     ) -> Result<Outputs, String> {
         let open = |output: &LogOutput| {
@@ -257,7 +258,7 @@ struct Target {
     file: File,
     /// `None` if the file is never replaced.
     place: Option<Place>,
-    format: LogFormat,
+    format: Format,
     /// Number of lines missing in the output and not yet reported there.
     missing: u64,
     /// The last write stopped in the middle of a line.
@@ -265,7 +266,7 @@ struct Target {
 }
 
 impl Target {
-    fn new(name: String, (file, place): (File, Option<Place>), format: LogFormat) -> Target {
+    fn new(name: String, (file, place): (File, Option<Place>), format: Format) -> Target {
         Target { name, file, place, format, missing: 0, is_torn: false }
     }
 
@@ -342,7 +343,7 @@ fn unlocked(stream: impl AsFd) -> io::Result<(File, Option<Place>)> {
 /// Writes a text to standard error, for at most `patience`. For a program that ends before it has a
 /// log.
 pub(super) fn write_to_stderr(text: &str, patience: Duration) {
-    let Ok(outputs) = Outputs::open(&[LogOutput::Stderr], LogFormat::Console, None) else { return };
+    let Ok(outputs) = Outputs::open(&[LogOutput::Stderr], Format::Console, None) else { return };
     let _ = LineWriter { outputs: &outputs, is_error: true }.write_all(text.as_bytes());
     outputs.flush(patience);
 }

@@ -9,7 +9,7 @@
 //! POST /lose-response?count=3     its options are parameters
 //! POST /schedule                  runs the schedule in the body, and answers with its report
 //! GET  /report                    what has happened since the start
-//! POST /start                     begins the faults of `kvorum test-cluster run`
+//! POST /start                     begins the faults of `kvorum run`
 //! POST /starting, POST /ready     lets them begin with the second; `?kubernetes=PID` marks a control plane
 //! POST /exited?code=1             a control plane restarts its command for `failover --supervised`
 //! POST /end?assertion=TEXT        tells `explore` how a test has ended, before its clean-up

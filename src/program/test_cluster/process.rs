@@ -222,16 +222,3 @@ fn supervised(words: &[OsString], variables: &Variables) -> io::Result<Command> 
     }
     Ok(command)
 }
-
-/// The words as a shell reads them.
-pub(super) fn command_line(words: &[OsString]) -> String {
-    let word = |word: &OsString| match word.to_string_lossy() {
-        word if !word.is_empty()
-            && word.chars().all(|char| char.is_alphanumeric() || "-_./=:,+@".contains(char)) =>
-        {
-            word.into_owned()
-        }
-        word => format!("'{}'", word.replace('\'', r"'\''")),
-    };
-    words.iter().map(word).collect::<Vec<_>>().join(" ")
-}

@@ -59,7 +59,7 @@ impl Signals {
 /// Runs the command. The failure has its exit code, and no text.
 pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
     let [parent, program, arguments @ ..] = words else {
-        return Err(Failure::usage("only `kvorum test-cluster run` can use this word"));
+        return Err(Failure::usage("only `kvorum run` can use this word"));
     };
     let parent = parent.to_str().and_then(|id| Pid::from_raw(id.parse().ok()?));
     let trouble =

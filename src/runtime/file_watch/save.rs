@@ -43,7 +43,7 @@ pub(super) fn save(files: &Files, losses: &[Loss], shared: &Shared) -> String {
         Ok(path) => format!(
             "All writes that this member has acknowledged are in the snapshot file {0}. If other \
              members are intact, {re_add}. Otherwise restore that file (`kvorum snapshot restore {0} \
-             --data-dir <new directory>`); of several members' files, take the highest revision",
+             --data-dir restored.etcd`); of several members' files, take the highest revision",
             path.display()
         ),
         Err(error) => format!(

@@ -195,9 +195,7 @@ impl Cluster {
     pub(super) async fn restart_command(&self) -> Result<(), Error> {
         let (held, done) = oneshot::channel();
         let asked = self.command.lock().take().and_then(|command| command.send(held).ok());
-        asked.ok_or(Error::Nobody(
-            "there is no command to restart; use `kvorum test-cluster run`",
-        ))?;
+        asked.ok_or(Error::Nobody("there is no command to restart; use `kvorum run`"))?;
         self.layer.met(&Action::RestartCommand, "the command".to_owned(), None);
         let _ = done.await;
         Ok(())

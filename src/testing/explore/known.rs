@@ -21,7 +21,7 @@ use crate::testing::error::Error;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-const HEAD: &str = "# For `kvorum test-cluster explore`. It tries each `failed` plan first, and reports no bug after `accept`.\n";
+const HEAD: &str = "# For `kvorum explore`. It tries each `failed` plan first, and reports no bug after `accept`.\n";
 
 /// A line that ends with this and a name applies only to that test.
 const IN_TEST: &str = " in test ";

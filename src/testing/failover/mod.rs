@@ -1,4 +1,4 @@
-//! `kvorum test-cluster failover`: tells whether a service survives the lasting loss of a member.
+//! `kvorum failover`: tells whether a service survives the lasting loss of a member.
 //!
 //! A run without faults shows what the service usually does. Then each scenario gets a new cluster and a new start of
 //! the service. A stream is on one member, often a random one, so a scenario chooses its member after that start.

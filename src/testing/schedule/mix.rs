@@ -1,4 +1,4 @@
-//! The random mix of faults that `kvorum test-cluster run` causes. This module has no clock.
+//! The random mix of faults that `kvorum run` causes. This module has no clock.
 //!
 //! Faults hide each other: a reconnection repairs a stale cache, and three lost responses end in an honest error. So
 //! the mix consists of rounds, each with a *theme* and a random half of the other kinds. A round begins and ends

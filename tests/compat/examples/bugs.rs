@@ -1,4 +1,4 @@
-//! The programs in `examples/bugs`: `kvorum test-cluster run` exposes each bug with its kind of faults, and the
+//! The programs in `examples/bugs`: `kvorum run` exposes each bug with its kind of faults, and the
 //! corrected twin passes without a finding. `examples/bugs/campaign.py` is the long version, with the whole mix.
 
 use std::ffi::OsString;

@@ -1,4 +1,4 @@
-//! The services in `examples/*/failover`: `kvorum test-cluster failover` finds their bug, and passes them with `--fixed`.
+//! The services in `examples/*/failover`: `kvorum failover` finds their bug, and passes them with `--fixed`.
 //! `just manual` does that for the one in Go.
 
 use std::process::Command;

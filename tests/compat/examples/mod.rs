@@ -4,7 +4,7 @@
 //! without the lines of the service that end with the comment [`REACTION`]. Now it must fail because of
 //! [`TWO_WORKERS`]: otherwise, it would not notice a service that ignores the loss of its lock.
 //!
-//! [`bugs`] runs the programs in `examples/bugs` instead, which `kvorum test-cluster run` must expose.
+//! [`bugs`] runs the programs in `examples/bugs` instead, which `kvorum run` must expose.
 
 mod bugs;
 mod envtest;

@@ -1,4 +1,4 @@
-//! `kvorum test-cluster explore`: its exit codes and files, and that `run` repeats its schedules.
+//! `kvorum explore`: its exit codes and files, and that `run` repeats its schedules.
 
 use std::fs;
 use std::process::Command;

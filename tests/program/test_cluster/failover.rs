@@ -1,4 +1,4 @@
-//! `kvorum test-cluster failover`. The rules of its verdicts have unit tests, and `just test-services` has real clients.
+//! `kvorum failover`. The rules of its verdicts have unit tests, and `just test-services` has real clients.
 
 use super::json_file;
 use super::run::{text, with_script};
@@ -20,10 +20,7 @@ fn a_service_that_exits_fails_unless_it_is_supervised() {
         output.status.code() == Some(1) && table.contains("The service exited with 7."),
         "{output:?}"
     );
-    assert!(
-        table.contains("kvorum test-cluster failover --faults=start-without-m1 -- sh -c"),
-        "{table}"
-    );
+    assert!(table.contains("kvorum failover --faults=start-without-m1 -- sh -c"), "{table}");
     let report = json_file(&directory.path().join("a.json"));
     assert!(report["has_passed"] == false && report["scenarios"][0]["kind"] == "exit", "{report}");
     for (file, part) in [("a.xml", "<failure message=\"The service exited"), ("a.html", "<svg")] {

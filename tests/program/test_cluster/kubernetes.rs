@@ -59,7 +59,7 @@ fn explore_refuses_a_control_plane() {
         r#"echo '"$KVORUM" kubernetes -- true' >test.sh; "$KVORUM" test-cluster explore -- sh test.sh"#,
     );
     assert!(
-        output.contains("use `kvorum test-cluster failover`") && output.contains("exit code 125"),
+        output.contains("use `kvorum failover`") && output.contains("exit code 125"),
         "{output}"
     );
 }

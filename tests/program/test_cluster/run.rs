@@ -1,4 +1,4 @@
-//! `kvorum test-cluster run`, schedules and reports of a cluster that runs, and `--listen-control-url`.
+//! `kvorum run`, schedules and reports of a cluster that runs, and `--listen-control-url`.
 
 use std::path::Path;
 use std::process::{Command, Output};

@@ -39,7 +39,7 @@ class Options(TypedDict, total=False):
     log_level: Literal["debug", "info", "warn", "error"]
     timeout: float
     attach: bool
-    """Inside `kvorum test-cluster run` or `explore`, use that cluster. The flags then have no effect."""
+    """Inside `kvorum run` or `explore`, use that cluster. The flags then have no effect."""
 
 
 class Selector(TypedDict, total=False):
@@ -103,10 +103,10 @@ def start_server(**options: Unpack[Options]) -> Cluster:
 
 
 def attach_cluster(*, root_password: str | None = None, timeout: float = TIMEOUT_SECS) -> Cluster:
-    """Returns the cluster of the `kvorum test-cluster run` that has started this program."""
+    """Returns the cluster of the `kvorum run` that has started this program."""
     control = os.environ.get("KVORUM_TEST_CLUSTER", "")
     if not control.startswith("http://"):
-        raise KvorumError("$KVORUM_TEST_CLUSTER has no URL; run this program with `kvorum test-cluster run`")
+        raise KvorumError("$KVORUM_TEST_CLUSTER has no URL; run this program with `kvorum run`")
     return Cluster(json.loads(_request(control, "GET", "/", timeout)), find_binary(), root_password, timeout)
 
 
@@ -267,7 +267,7 @@ class Cluster:
         self._request("POST", f"/{path}?{query}" if query else f"/{path}")
 
     def start(self) -> None:
-        """Begins the faults of `kvorum test-cluster run --start request`."""
+        """Begins the faults of `kvorum run --start request`."""
         self.do("start")
 
     def add_client(self, client: str) -> list[str]:

@@ -163,7 +163,7 @@ pub(super) fn of(mode: Mode) -> String {
     };
     match mode {
         Mode::Explore => page(
-            "kvorum test-cluster explore -- ./my-test",
+            "kvorum explore -- ./my-test",
             "Runs the COMMAND after -- many times, each time with one fault at one request, and compares it with runs without \
              faults. COMMAND gets ETCDCTL_ENDPOINTS. The exit code is 1 if a run crashes, hangs, gives a wrong answer or \
              doubles or loses a write, and 125 if nothing could be tested.",
@@ -174,7 +174,7 @@ pub(super) fn of(mode: Mode) -> String {
             ),
         ),
         Mode::Failover => page(
-            "kvorum test-cluster failover --probe ./probe.sh -- ./my-service",
+            "kvorum failover --probe ./probe.sh -- ./my-service",
             "Runs the service COMMAND after -- on three members, while the leader is killed, hangs or is cut off. COMMAND gets ETCDCTL_ENDPOINTS. \
              The exit code is 1 if the service does not recover, and 125 if it could not be judged.",
             &[OF_FAILOVER],
@@ -184,7 +184,7 @@ pub(super) fn of(mode: Mode) -> String {
             ),
         ),
         Mode::Run => page(
-            "kvorum test-cluster run --runs 5 --shrink -- go test ./...",
+            "kvorum run --runs 5 --shrink -- go test ./...",
             "Runs the COMMAND after -- while random faults happen. COMMAND gets ETCDCTL_ENDPOINTS. The exit code is that of \
              COMMAND, 124 if it hangs, and 125 if no fault affected it.",
             &[OF_RUN, OF_SCHEDULE],
@@ -200,22 +200,28 @@ pub(super) fn of(mode: Mode) -> String {
              The cluster ends with the process that started it.\n\n\
              To test a program, use one of these commands. Each has its own --help.\n{}\n\
              Flags of a new cluster:\n{}\nFlags of a schedule:\n{}\nFlags of an action:\n{}\n\
-             Actions (MEMBER is leader, follower, all, or a name such as m1; OPTIONS are the\n\
-             flags of an action):\n{}",
+             `kvorum test-cluster actions --help` lists the faults and the other actions.\n",
             example(
                 "kvorum test-cluster --errors etcd --output cluster.json &\nkvorum test-cluster --control cluster.json kill leader"
             ),
-            columns(
-                COMMANDS
-                    .into_iter()
-                    .map(|(name, _, text)| (format!("kvorum test-cluster {name}"), text))
-            ),
+            columns(COMMANDS.into_iter().map(|(name, _, text)| (format!("kvorum {name}"), text))),
             flags(&[OF_START, OUTPUT]),
             flags(&[OF_SCHEDULE]),
             flags(&[CONTROL, OF_ACTION]),
-            columns(request::QUESTIONS.iter().copied().chain(Action::explanations()))
         ),
     }
+}
+
+/// The text of `kvorum test-cluster actions --help`.
+pub(super) fn of_actions() -> String {
+    format!(
+        "{}Flags of an action:\n{}\n\
+         Actions (MEMBER is leader, follower, all, or a name such as m1; OPTIONS are the\n\
+         flags of an action):\n{}",
+        example("kvorum test-cluster --control cluster.json kill leader"),
+        narrow(CONTROL.iter().chain(OF_ACTION)),
+        columns(request::QUESTIONS.iter().copied().chain(Action::explanations()))
+    )
 }
 
 /// The commands that test a program.

@@ -39,6 +39,9 @@ enum Mode {
 const RUN_LOG_ENTRIES: u64 = 1000;
 const RUN_CACHE_BYTES: u64 = 16 << 20;
 
+/// The word that lists the actions.
+const ACTIONS: &str = "actions";
+
 /// The longest file of a schedule.
 const SCHEDULE_BYTES_MAX: u64 = 4 << 20;
 
@@ -72,7 +75,13 @@ pub(crate) fn help(arguments: &[OsString]) -> (String, String) {
         .into_iter()
         .find(|(name, ..)| word.is_some_and(|word| word.eq_ignore_ascii_case(name)))
     {
-        Some((name, mode, _)) => (format!("test-cluster {name}"), help::of(mode)),
+        Some((name, mode, _)) => (name.to_owned(), help::of(mode)),
+        None if words()
+            .iter()
+            .any(|(name, _)| word.is_some_and(|word| word.eq_ignore_ascii_case(name))) =>
+        {
+            (format!("test-cluster {ACTIONS}"), help::of_actions())
+        }
         None => ("test-cluster".to_owned(), help::of(Mode::Serve)),
     }
 }
@@ -82,7 +91,12 @@ pub(crate) fn words() -> Rows {
     let actions = Action::explanations()
         .map(|(syntax, what)| (syntax.split(' ').next().unwrap_or_default(), what));
     let commands = COMMANDS.map(|(name, _, text)| (name, text));
-    request::QUESTIONS.into_iter().chain(commands).chain(actions).collect()
+    request::QUESTIONS
+        .into_iter()
+        .chain(commands)
+        .chain([(ACTIONS, "lists the actions")])
+        .chain(actions)
+        .collect()
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
@@ -98,7 +112,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         arguments.given.contains("control")
             || arguments.given.contains("schedule") && !is_new && request::is_running(control)
     };
-    if is(supervisor::WORD) {
+    if is(ACTIONS) {
+        return Ok(help::of_actions());
+    } else if is(supervisor::WORD) {
         supervisor::run(arguments.positional.get(1..).unwrap_or_default())?;
     } else if let Some((name, mode, _)) = COMMANDS.into_iter().find(|(name, ..)| is(name)) {
         only(arguments, &mode.flags(), &format!("`{name}`"))?;
@@ -107,7 +123,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         && only(arguments, &[OF_START, OUTPUT, OF_SCHEDULE, CONTROL, OF_ACTION], "").is_err()
     {
         return Err(Failure::usage(
-            "`run`, `explore` or `failover` is missing; write `kvorum test-cluster run [flags] -- COMMAND`",
+            "`run`, `explore` or `failover` is missing; write it in the place of `test-cluster`",
         ));
     } else if is("report") && words.len() == 1 {
         only(arguments, &[CONTROL, &[help::REPORT]], "a report")?;

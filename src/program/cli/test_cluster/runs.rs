@@ -1,4 +1,4 @@
-//! Reads the flags of `kvorum test-cluster run`, `explore` and `failover`.
+//! Reads the flags of `kvorum run`, `explore` and `failover`.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -51,7 +51,7 @@ pub(super) fn read(
             Mode::Explore => "explore -- go test ./...",
             _ => "run -- go test ./...",
         };
-        Failure::usage(format!("the command is missing; write `kvorum test-cluster {word}`"))
+        Failure::usage(format!("the command is missing; write `kvorum {word}`"))
     })?;
     let first = command.first().map(|word| word.to_string_lossy()).unwrap_or_default();
     if arguments.before_dashes.is_some_and(|before| before > 1)
@@ -177,8 +177,7 @@ fn explore(
         arguments,
         &["check", "known", "parallel", "start", "strict", "test-name", "timeout"],
     );
-    let repeat =
-        ["kvorum", "test-cluster", "explore"].map(str::to_owned).into_iter().chain(flags).collect();
+    let repeat = ["kvorum", "explore"].map(str::to_owned).into_iter().chain(flags).collect();
     Ok(Explore { explorer, reports, repeat })
 }
 
@@ -217,11 +216,7 @@ fn failover(
     Ok(Scenarios {
         failover,
         reports: reports(arguments, [Summary::to_json, Summary::to_html, Summary::to_junit])?,
-        repeat: ["kvorum", "test-cluster", "failover"]
-            .map(str::to_owned)
-            .into_iter()
-            .chain(flags)
-            .collect(),
+        repeat: ["kvorum", "failover"].map(str::to_owned).into_iter().chain(flags).collect(),
     })
 }
 

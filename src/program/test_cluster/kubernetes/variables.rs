@@ -5,9 +5,10 @@ use std::ffi::OsString;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use super::super::process::{Variables, command_line};
+use super::super::process::Variables;
 use super::super::request;
 use super::super::store::{CERTIFICATES, Store};
+use crate::program::terminal::command_line;
 
 pub(super) const SERVICE_ADDRESSES: &str = "10.0.0.0/16";
 

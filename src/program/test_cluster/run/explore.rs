@@ -1,4 +1,4 @@
-//! `kvorum test-cluster explore -- COMMAND`: lets an [`Explorer`] run the command, and writes the result.
+//! `kvorum explore -- COMMAND`: lets an [`Explorer`] run the command, and writes the result.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -10,18 +10,19 @@ use kvorum::testing::{Cluster, Error, Exploration, Explorer};
 use tokio::time::timeout;
 
 use super::super::api::Turn;
-use super::super::process::{Output, Process, command_line};
+use super::super::process::{Output, Process};
 use super::super::supervisor::Signals;
 use super::super::{Options, Report};
 use super::environment::{Environment, Slots};
 use super::{EXIT_TROUBLE, Runs, cannot_start, interrupted, publish, tell, trouble, untested};
 use crate::program::failure::{EXIT_ERROR, Failure};
+use crate::program::terminal::command_line;
 
 /// The time for the set-up of a test, for its clean-up, and for `--check`, unless there is a `--timeout`.
 const STEP_MAX: Duration = Duration::from_secs(120);
 
 const NO_KUBERNETES: &str = "the command starts a Kubernetes control plane, and explore would spend its time on the requests of the API server; \
-    use `kvorum test-cluster failover` or `run` with it, or Explore of the Go package controlplane for a controller";
+    use `kvorum failover` or `run` with it, or Explore of the Go package controlplane for a controller";
 
 /// What `explore` needs beyond the command.
 pub(crate) struct Explore {

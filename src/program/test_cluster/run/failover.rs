@@ -1,4 +1,4 @@
-//! `kvorum test-cluster failover -- COMMAND`: runs the processes of a [`Failover`], and writes its result.
+//! `kvorum failover -- COMMAND`: runs the processes of a [`Failover`], and writes its result.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -10,12 +10,13 @@ use kvorum::testing::{Cluster, Error};
 use rustix::process::Signal;
 use tokio::sync::watch;
 
-use super::super::process::{Output, Process, command_line};
+use super::super::process::{Output, Process};
 use super::super::supervisor::Signals;
 use super::super::{Options, Report};
 use super::environment::{Environment, Slots};
 use super::{EXIT_TROUBLE, Runs, cannot_start, interrupted, publish, untested};
 use crate::program::failure::{EXIT_ERROR, Failure};
+use crate::program::terminal::command_line;
 
 /// What `failover` needs beyond the command.
 pub(crate) struct Scenarios {

@@ -1,4 +1,4 @@
-//! `kvorum test-cluster run -- COMMAND`: runs a program on a cluster with faults, until it fails.
+//! `kvorum run -- COMMAND`: runs a program on a cluster with faults, until it fails.
 //!
 //! This command writes only to standard error, so standard output is the program's.
 //!
@@ -33,11 +33,11 @@ use self::environment::Slots;
 pub(crate) use self::explore::Explore;
 pub(crate) use self::failover::Scenarios;
 use self::trial::{Outcome, Verdict};
-use super::process::{Output, command_line};
+use super::process::Output;
 use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
 use super::{Options, Report, show};
 use crate::program::failure::Failure;
-use crate::program::terminal::{progress, say, tell};
+use crate::program::terminal::{command_line, progress, say, tell};
 
 /// What to run, and how often.
 pub(crate) struct Runs {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use kvorum::testing::{Cluster, GIVE_ENDPOINTS, Timeline};
 use rustix::process::Signal;
 
-use super::super::process::command_line;
 use super::super::report::check_limit;
+use crate::program::terminal::command_line;
 
 use super::environment::Environment;
 use super::running::{self, End};

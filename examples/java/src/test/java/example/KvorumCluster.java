@@ -6,7 +6,7 @@ import org.junit.jupiter.api.extension.AfterEachCallback;
 import org.junit.jupiter.api.extension.BeforeEachCallback;
 import org.junit.jupiter.api.extension.ExtensionContext;
 
-/** Starts a cluster for each test. Below `kvorum test-cluster run` or `explore`, it uses their cluster. */
+/** Starts a cluster for each test. Below `kvorum run` or `explore`, it uses their cluster. */
 public final class KvorumCluster implements BeforeEachCallback, AfterEachCallback {
     private final String[] flags;
     private String control = System.getenv().getOrDefault("KVORUM_TEST_CLUSTER", "");

@@ -1,0 +1,93 @@
+//! The log for a person at a terminal. It has etcd's messages, because a script can wait for them there too.
+//!
+//! ```text
+//! 15:04:05 info  serving peer traffic  address=127.0.0.1:2380
+//! ```
+
+use std::ffi::OsString;
+use std::fmt;
+use std::io::{self, IsTerminal as _};
+use std::ops::Range;
+
+use serde_json::{Map, Value};
+use url::Url;
+
+use crate::program::terminal::{command_line, without_escapes};
+
+/// The beginnings of the flags that can configure the log.
+const FLAGS: [&str; 3] = ["log", "enable-log-rotation", "config-file"];
+/// The time of day in a timestamp.
+const CLOCK: Range<usize> = 11..19;
+/// The `info` lines of these modules repeat the configuration, so they have only these fields.
+const OF_START: [&str; 2] = ["kvorum::server::events", "kvorum::server::member::data"];
+const FIELDS_OF_START: [&str; 2] = ["address", "data-dir"];
+/// etcdctl needs no flag for these.
+const DEFAULT_URLS: [&str; 2] = ["http://localhost:2379", "http://127.0.0.1:2379"];
+
+/// Whether standard error is a terminal, and no flag or variable configures the log.
+pub(crate) fn is_wanted(arguments: &[OsString]) -> bool {
+    let flags = arguments.iter().filter_map(|word| word.to_str()?.strip_prefix('-'));
+    let flags = flags.map(|flag| flag.trim_start_matches('-').to_owned());
+    let variables = std::env::vars_os()
+        .filter_map(|(name, _)| Some(name.to_str()?.strip_prefix("ETCD_")?.to_owned()));
+    let mut names = flags.chain(variables).map(|name| name.to_lowercase().replace('_', "-"));
+    io::stderr().is_terminal() && !names.any(|name| FLAGS.iter().any(|flag| name.starts_with(flag)))
+}
+
+/// Removes the fields that say nothing new from an `info` line of this module.
+pub(super) fn shorten(module: &str, fields: &mut Map<String, Value>) {
+    if OF_START.contains(&module) {
+        fields.retain(|name, _| FIELDS_OF_START.contains(&name.as_str()));
+    }
+}
+
+/// Texts have no quotes, so that the commands in them can be pasted. A client's text cannot control the terminal, or
+/// look like a line of its own.
+pub(super) fn write_line(
+    out: &mut impl fmt::Write,
+    timestamp: &str,
+    level: &str,
+    message: &str,
+    fields: &Map<String, Value>,
+) -> fmt::Result {
+    let mut text = message.to_owned();
+    for (name, value) in fields {
+        text += &format!(
+            "  {name}={}",
+            value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+        );
+    }
+    let margin = format!("{} {level:5} ", timestamp.get(CLOCK).unwrap_or(timestamp));
+    let line_break = format!("\n{}", " ".repeat(margin.len()));
+    writeln!(out, "{margin}{}", without_escapes(&text).replace('\n', &line_break))
+}
+
+/// Logs the address of a server that is ready, and a command to try.
+pub(crate) fn greet(client_urls: &[Url]) {
+    let is_plain = |url: &&Url| ["http", "unix"].contains(&url.scheme());
+    let Some(url) = client_urls.iter().find(is_plain).or(client_urls.first()) else { return };
+    let address = url.as_str().trim_end_matches('/');
+    // The program need not be in PATH.
+    let mut words: Vec<OsString> = std::env::args_os().take(1).chain(["etcdctl".into()]).collect();
+    if !DEFAULT_URLS.contains(&address) {
+        words.push(format!("--endpoints={address}").into());
+    }
+    let tls = if is_plain(&url) { "" } else { ", with your --cacert, --cert and --key" };
+    tracing::info!(
+        "kvorum serves {address}, and Ctrl-C stops it.\nTry this in another terminal{tls}:\n{} put greeting hello",
+        command_line(&words)
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_text_of_a_client_stays_text() {
+        let (mut line, user) = (String::new(), "\x1b[2J\"a\"\n15:04:06 error");
+        let fields = Map::from_iter([("user".to_owned(), user.into())]);
+        write_line(&mut line, "2026-01-02T15:04:05.123456Z", "warn", "refused", &fields).unwrap();
+        assert_eq!(line, "15:04:05 warn  refused  user=\"a\"\n               15:04:06 error\n");
+    }
+}
