@@ -145,6 +145,11 @@ release-reproducible: release
 bench *flags: contestants
     target/release/examples/kvorum-bench compare {{flags}}
 
+# Compare the instructions and system calls of each request with those of another kvorum binary. Needs perf or valgrind.
+count before *flags:
+    cargo build --release --workspace --bin kvorum --example kvorum-bench
+    target/release/examples/kvorum-bench count --before "$@"
+
 # Plot how cost grows with keys, watchers, connections and values, in docs/plots. Takes minutes.
 plots *flags: contestants
     target/release/examples/kvorum-bench plots {{flags}}

@@ -30,7 +30,7 @@ use crate::args::Args;
 use crate::error::Failure;
 use crate::load::workload::Kind;
 use crate::scenarios::{
-    authenticate, catchup, compare, failover, idle, plots, rolling, running, test_clusters,
+    authenticate, catchup, compare, count, failover, idle, plots, rolling, running, test_clusters,
     throughput, window,
 };
 use crate::servers::{empty, in_process};
@@ -62,6 +62,11 @@ commands that run etcd and kvorum in turns
       --users N (10)  --seconds S (10; 0 for once)  --only etcd|kvorum
   idle               memory and the latency of puts with idle connections and unread watches
       --seconds S (60)  --only etcd|kvorum
+
+a command that compares two builds of kvorum
+  count              instructions and system calls for each request; needs perf or valgrind
+      --before PATH            the build to compare with
+      --only A,B  --skip A,B   the rows, by parts of their names
 
 flags of these commands
   --etcd PATH        (target/judge/etcd)
@@ -136,6 +141,7 @@ async fn run() -> Result<(), Failure> {
     let command = args.command().filter(|_| !args.flag("help"));
     match command.as_deref().unwrap_or("help") {
         "compare" => compare::run(args).await,
+        "count" => count::run(args).await,
         "plots" => plots::run(args).await,
         "cluster" => throughput::run(args).await,
         "failover" => failover::run(args).await,

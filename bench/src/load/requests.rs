@@ -103,11 +103,12 @@ pub fn list(namespace: u64, serializable: bool) -> Bytes {
     })
 }
 
-/// Gets everything.
-pub fn everything(serializable: bool) -> Bytes {
+/// Gets everything, up to a limit unless that is 0.
+pub fn everything(limit: i64, serializable: bool) -> Bytes {
     frame(&RangeRequest {
         key: Bytes::from_static(PREFIX),
         range_end: Bytes::from_static(PREFIX_END),
+        limit,
         serializable,
         ..Default::default()
     })

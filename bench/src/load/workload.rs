@@ -46,6 +46,8 @@ pub enum Kind {
     /// Lists each namespace once.
     FirstList,
     ListAll,
+    /// Reads the first page of all keys, which also counts them.
+    FirstPage,
     TxnUpdate,
     /// Puts, and waits until all watchers have the event. For one client only.
     Watch,
@@ -291,8 +293,15 @@ impl Client {
                 self.read(requests::list(number, self.shared.load.serializable)).await
             }
             Kind::ListAll => {
-                let request = requests::everything(self.shared.load.serializable);
+                let request = requests::everything(0, self.shared.load.serializable);
                 self.read(request).await
+            }
+            Kind::FirstPage => {
+                self.read(requests::everything(
+                    NAMESPACE_KEYS as i64,
+                    self.shared.load.serializable,
+                ))
+                .await
             }
             Kind::TxnUpdate => self.update().await,
             Kind::KeepAlive => self.keep_alive().await,

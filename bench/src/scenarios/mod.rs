@@ -3,6 +3,7 @@
 pub mod authenticate;
 pub mod catchup;
 pub mod compare;
+pub mod count;
 pub mod failover;
 pub mod idle;
 mod options;

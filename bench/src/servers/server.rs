@@ -1,6 +1,7 @@
 //! A member with the defaults of its program, except for the log level and the given flags.
 
-use std::path::{Path, PathBuf};
+use std::ffi::OsString;
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -22,8 +23,8 @@ const QUOTA: &str = "--quota-backend-bytes=68719476736";
 pub struct Server {
     pub member: TestServer,
     endpoint: String,
-    /// The file through which it joins its cgroup.
-    cgroup: Option<PathBuf>,
+    /// The words before its program. They must run it in their own process.
+    wrapper: Vec<OsString>,
     /// Whether it was launched, and not ended on purpose.
     pub(super) is_up: bool,
     startup: Duration,
@@ -49,7 +50,7 @@ impl Server {
         let servers = members.into_iter().map(|mut member| {
             member.flags.extend([initial.clone(), "--log-level=error".to_owned()]);
             let endpoint = member.client_address();
-            Server { member, endpoint, cgroup: None, is_up: false, startup: Duration::ZERO }
+            Server { member, endpoint, wrapper: Vec::new(), is_up: false, startup: Duration::ZERO }
         });
         Ok(servers.collect())
     }
@@ -66,9 +67,28 @@ impl Server {
         flags: &[&str],
         cgroup: Option<&Cgroup>,
     ) -> Result<Server, Failure> {
+        // It joins before the program starts, which may size its caches by the limit.
+        let join = |cgroup: &Cgroup| {
+            vec![
+                "sh".into(),
+                "-c".into(),
+                r#"echo $$ > "$0" && exec "$@""#.into(),
+                cgroup.processes().into(),
+            ]
+        };
+        Server::start_wrapped(program, parent, flags, cgroup.map(join).unwrap_or_default()).await
+    }
+
+    /// As [`Server::start`], with words before the program, and flags after it.
+    pub async fn start_wrapped(
+        program: &Path,
+        parent: &Path,
+        flags: &[&str],
+        wrapper: Vec<OsString>,
+    ) -> Result<Server, Failure> {
         let mut server =
             Server::members(1, program, parent, &[flags, &[QUOTA]].concat())?.remove(0);
-        server.cgroup = cgroup.map(Cgroup::processes);
+        server.wrapper = wrapper;
         server.serve().await?;
         Ok(server)
     }
@@ -84,12 +104,9 @@ impl Server {
     pub(super) fn launch(&mut self) -> Result<(), Failure> {
         self.member.kill();
         let mut command = Command::new(&self.member.program);
-        if let Some(processes) = &self.cgroup {
-            // It joins before the program starts, which may size its caches by the limit.
-            command = Command::new("sh");
-            command
-                .args(["-c", r#"echo $$ > "$0" && exec "$@""#])
-                .args([processes, &self.member.program]);
+        if let Some((first, rest)) = self.wrapper.split_first() {
+            command = Command::new(first);
+            command.args(rest).arg(&self.member.program);
         }
         command.args(self.member.arguments());
         self.is_up = true;
