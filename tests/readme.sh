@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs kvorum in a new clone of HEAD with the README's command, and runs a guide with it.
+# Builds and installs kvorum in a new clone of HEAD with the README's commands, and runs a guide with it.
 # `cargo test` runs the README's Rust example, tests/clients.sh its other installs, and packaging/test.sh the packages.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -11,5 +11,5 @@ git clone --quiet . "$work/clone"
 cd "$work/clone"
 install=$(grep -o 'cargo install [^`]*--path \.' README.md)
 $install --quiet
-$(grep -o '^cargo run --release' README.md) --quiet -- --version
+$(grep -o '^cargo run[^#]*' README.md) --quiet -- --version
 tests/manual.py "$CARGO_INSTALL_ROOT/bin/kvorum" docs/backup.md

@@ -66,7 +66,9 @@ const HARMLESS: &[(&str, &[&str], &str)] = &[
 
 /// Documents in which paths and commands are looked up.
 fn documents() -> Vec<String> {
-    let pages = ["", "docs"].into_iter().flat_map(|dir| fs::read_dir(root().join(dir)).unwrap());
+    let pages = ["", "docs", "tests/chaos"]
+        .into_iter()
+        .flat_map(|dir| fs::read_dir(root().join(dir)).unwrap());
     let pages = pages.map(|entry| entry.unwrap().path());
     let pages = pages.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
     pages.map(|path| path.strip_prefix(root()).unwrap().display().to_string()).collect()
@@ -354,7 +356,7 @@ fn documents_name_flags_and_constants_that_exist() {
 fn the_readmes_commands_are_what_ci_runs() {
     let readme = document("README.md");
     let (_, commands) = quoted(&readme);
-    for command in ["cargo run --release", "cargo test --workspace"] {
+    for command in ["cargo run", "cargo test --workspace"] {
         assert!(
             commands.iter().any(|line| line.split('#').next().unwrap().trim() == command),
             "README.md does not give the command `{command}`"

@@ -1,7 +1,7 @@
 //! Injects faults into a cluster of real processes, and checks whether it keeps its guarantees.
 //!
 //! The server is any program that accepts etcd's flags: kvorum, or etcd itself, which shows that
-//! the checks are right. `docs/chaos.md` describes how to use it.
+//! the checks are right. `tests/chaos/README.md` describes how to use it.
 
 pub mod campaign;
 pub mod check;
