@@ -52,6 +52,7 @@ mod url;
 mod validate;
 mod value;
 mod yaml;
+mod yaml_search;
 
 #[cfg(test)]
 mod tests;
@@ -79,3 +80,5 @@ pub use url::{Address, InvalidUrl, Scheme, Url};
 pub use value::{
     AutoCompactionMode, ClusterState, LogFormat, LogLevel, LogOutput, MetricsLevel, TlsVersion,
 };
+#[doc(hidden)]
+pub use yaml_search::find_scalar;

@@ -5,8 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kvorum::config::decode_text;
-use saphyr_parser::{Event, Parser, ScanError};
+use kvorum::config::{decode_text, find_scalar};
 
 const KUSTOMIZATIONS: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 const CHART: &str = "Chart.yaml";
@@ -119,34 +118,6 @@ fn has_object(text: &str) -> bool {
         |has: &dyn Fn(&str) -> bool| KEYS.into_iter().filter(|key| has(key)).count() >= 2;
     find_scalar(text, |keys, _| is_object(&|key| keys.iter().any(|one| one == key)))
         .unwrap_or_else(|_| is_object(&|key| text.to_lowercase().contains(key)))
-}
-
-/// Whether `is_it` accepts a scalar. It gets the top-level keys of the document so far, in lower case, and the
-/// scalar unless that is the last of these keys.
-fn find_scalar(
-    text: &str,
-    mut is_it: impl FnMut(&[String], Option<&str>) -> bool,
-) -> Result<bool, ScanError> {
-    let (mut keys, mut depth, mut is_key) = (Vec::new(), 0, false);
-    for event in Parser::new_from_str(text) {
-        match event?.0 {
-            Event::DocumentStart(_) => keys.clear(),
-            Event::MappingStart(..) | Event::SequenceStart(..) => {
-                (depth, is_key) = (depth + 1, depth == 0)
-            }
-            Event::MappingEnd | Event::SequenceEnd => (depth, is_key) = (depth - 1, depth == 2),
-            Event::Alias(_) => is_key = depth == 1 && !is_key,
-            Event::Scalar(scalar, ..) => {
-                keys.extend(is_key.then(|| scalar.to_lowercase()));
-                if is_it(&keys, (!is_key).then_some(&scalar)) {
-                    return Ok(true);
-                }
-                is_key = depth == 1 && !is_key;
-            }
-            _ => {}
-        }
-    }
-    Ok(false)
 }
 
 #[cfg(test)]
