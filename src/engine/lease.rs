@@ -68,11 +68,19 @@ impl Engine {
         let _span = self.span("lease_renew", || spans::lease(id));
         let identity = self.authorize_lease(Access::WriteLease(id)).await?;
         let header = Some(self.header());
+        Error::check_runtime()?;
+        let shared = &self.parts.shared;
+        let at_once = || shared.leases.keep_alive_at_once(id, &self.parts.proposer);
+        if let Some(ttl) = shared.fatal.guard("leases", at_once)? {
+            shared.metrics.debugging_lease_renewed_total.inc();
+            return Ok(LeaseKeepAliveResponse { header, id, ttl });
+        }
         let there = |mut client: Client| async move {
             refusal::answered(client.lease_keep_alive(LeaseKeepAliveRequest { id }).await)
         };
+        // Boxed, so that the usual call stays small.
         let response =
-            self.at_leader(identity.as_ref(), || self.keep_alive_here(id), there).await?;
+            Box::pin(self.at_leader(identity.as_ref(), || self.keep_alive_here(id), there)).await?;
         Ok(LeaseKeepAliveResponse { header, ..response })
     }
 

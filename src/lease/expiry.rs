@@ -196,7 +196,8 @@ impl Expiry {
 
     /// Removes the deadline of a revoked lease.
     pub(crate) fn forget(&mut self, id: i64) {
-        self.remove(id);
+        let old = self.entries.remove(&id);
+        self.requeue(id, old, None);
     }
 
     /// Handles a keepalive: moves the deadline to the whole TTL from now. A later deadline stays as
@@ -206,7 +207,7 @@ impl Expiry {
         if !self.primary {
             return Renewal::NotPrimary;
         }
-        let Some(entry) = self.entries.get(&id) else { return Renewal::NotFound };
+        let Some(mut entry) = self.entries.get(&id).copied() else { return Renewal::NotFound };
         if entry.deadline <= now {
             return Renewal::Expired;
         }
@@ -214,7 +215,6 @@ impl Expiry {
             return Renewal::CommitFirst { token: entry.remainder };
         }
         let ttl_secs = entry.ttl_secs;
-        let mut entry = self.remove(id).must(HAS_DEADLINE);
         entry.deadline = entry.deadline.max(now.saturating_add(secs(ttl_secs)));
         entry.report_at = entry.deadline;
         entry.interval = now.saturating_sub(entry.since);
@@ -247,7 +247,7 @@ impl Expiry {
         let due: Vec<i64> =
             self.by_report.range(..=(now, i64::MAX)).take(max).map(|(_, id)| *id).collect();
         for id in &due {
-            let mut entry = self.remove(*id).must(HAS_DEADLINE);
+            let mut entry = *self.entries.get(id).must(HAS_DEADLINE);
             entry.report_at = now.saturating_add(REVOKE_RETRY);
             self.insert(*id, entry);
         }
@@ -263,7 +263,7 @@ impl Expiry {
             self.by_checkpoint.range(..=(now, i64::MAX)).take(max).map(|(_, id)| *id).collect();
         let mut remainders = Vec::with_capacity(due.len());
         for id in due {
-            let mut entry = self.remove(id).must(HAS_DEADLINE);
+            let mut entry = *self.entries.get(&id).must(HAS_DEADLINE);
             let wait = now.saturating_sub(entry.since);
             entry.checkpoint_at = self.next_checkpoint(now, wait, entry.deadline);
             self.insert(id, entry);
@@ -328,22 +328,25 @@ impl Expiry {
         (!interval.is_zero() && at < deadline).then_some(at)
     }
 
+    /// Adds or replaces the entry of a lease.
     fn insert(&mut self, id: i64, entry: Entry) {
-        self.by_report.insert((entry.report_at, id));
-        if let Some(at) = entry.checkpoint_at {
-            self.by_checkpoint.insert((at, id));
-        }
-        self.entries.insert(id, entry);
+        let old = self.entries.insert(id, entry);
+        self.requeue(id, old, Some(entry));
     }
 
-    fn remove(&mut self, id: i64) -> Option<Entry> {
-        let entry = self.entries.remove(&id)?;
-        let was_queued = self.by_report.remove(&(entry.report_at, id));
-        invariant!(was_queued, "lease {id:x} is in the queue of deadlines");
-        if let Some(at) = entry.checkpoint_at {
-            self.by_checkpoint.remove(&(at, id));
+    /// Updates the queues in which the time of a lease has changed.
+    fn requeue(&mut self, id: i64, old: Option<Entry>, new: Option<Entry>) {
+        let reports = [old, new].map(|entry| Some(entry?.report_at));
+        let checkpoints = [old, new].map(|entry| entry?.checkpoint_at);
+        for (queue, [from, to]) in
+            [(&mut self.by_report, reports), (&mut self.by_checkpoint, checkpoints)]
+        {
+            if from != to {
+                let was_queued = from.is_none_or(|at| queue.remove(&(at, id)));
+                invariant!(was_queued, "lease {id:x} is in the queue of deadlines");
+                queue.extend(to.map(|at| (at, id)));
+            }
         }
-        Some(entry)
     }
 }
 

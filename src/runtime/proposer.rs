@@ -330,14 +330,19 @@ impl Proposer {
         if !role.is_leader {
             return Err(Error::NotLeader);
         }
-        let moment = self.election_timeout / 2;
-        let is_fresh = self.published.confirmed_ago().is_some_and(|ago| ago < moment);
-        if !is_fresh && !self.published.is_lone_leader() {
+        if !self.is_confirmed() {
             // It need not be applied, which can take long.
             self.read_index(Instant::now() + self.request_timeout()).await?;
         }
         // Another leader may have answered.
         if *self.published.role.borrow() == role { Ok(()) } else { Err(Error::NotLeader) }
+    }
+
+    /// Whether a leader can answer without asking the others: see [`Proposer::confirm_leadership`].
+    pub(super) fn is_confirmed(&self) -> bool {
+        let moment = self.election_timeout / 2;
+        self.published.is_lone_leader()
+            || self.published.confirmed_ago().is_some_and(|ago| ago < moment)
     }
 
     /// Transfers leadership to another voter, and waits until that member is the leader.

@@ -4,6 +4,8 @@
 //! first request that fails. For a lease that does not exist, the engine returns a response with a
 //! TTL of 0 or -1 instead of an error.
 
+use std::sync::Arc;
+
 use tokio_stream::StreamExt as _;
 use tonic::Status;
 use tonic::body::Body;
@@ -29,8 +31,10 @@ async fn lease_keep_alive(call: Call) -> Result<Body, Status> {
     let shares_frames = call.accepts_shared_frames();
     let (engine, requests) = call.requests::<LeaseKeepAliveRequest>().await?;
     let stopping = engine.stopping();
+    // A clone of the engine itself writes to a counter that all threads share.
+    let engine = Arc::new(engine);
     let answers = requests.then(move |request| {
-        let engine = engine.clone();
+        let engine = Arc::clone(&engine);
         async move { engine.lease_keep_alive(request?.id).await.map_err(status) }
     });
     Ok(pieces::busy_stream(UntilStopped::new(Box::pin(answers), stopping), shares_frames))

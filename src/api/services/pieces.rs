@@ -305,6 +305,8 @@ impl<M: Sent, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for M
                         !self.shares_frames || next.as_ref().is_ok_and(M::needs_own_frame);
                     let start = frame.len();
                     match next.and_then(|message| message.begin(&mut frame)) {
+                        // To split the buffer would need another allocation.
+                        Ok(None) if is_alone && start == 0 => break,
                         Ok(None) if is_alone => self.encoded = frame.split_off(start).freeze(),
                         Ok(pieces) => self.pieces = pieces,
                         Err(end) => (self.messages, self.end) = (None, Some(end)),

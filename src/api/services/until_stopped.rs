@@ -7,6 +7,8 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio_stream::Stream;
 use tonic::Status;
@@ -17,18 +19,19 @@ use crate::error::Error;
 /// A stream that ends when the server stops.
 pub(crate) struct UntilStopped<S> {
     stream: S,
-    /// `None` once the stream has ended.
-    stopping: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    /// Empty once the stream has ended. Each poll of its one future takes a lock that all streams share, and the
+    /// set polls it only after a change.
+    stopping: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
 impl<S> UntilStopped<S> {
     /// `stopping` becomes true when the server begins to stop.
     pub(crate) fn new(stream: S, mut stopping: watch::Receiver<bool>) -> UntilStopped<S> {
-        let stopping = async move {
+        let stopping: BoxFuture<'static, ()> = Box::pin(async move {
             // An error means that the sender was dropped, so the server has stopped.
             let _ = stopping.wait_for(|stopping| *stopping).await;
-        };
-        UntilStopped { stream, stopping: Some(Box::pin(stopping)) }
+        });
+        UntilStopped { stream, stopping: FuturesUnordered::from_iter([stopping]) }
     }
 }
 
@@ -36,12 +39,10 @@ impl<T, S: Stream<Item = Result<T, Status>> + Unpin> Stream for UntilStopped<S> 
     type Item = Result<T, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Some(stopping) = &mut self.stopping else { return Poll::Ready(None) };
-        if stopping.as_mut().poll(context).is_ready() {
-            self.stopping = None;
-            return Poll::Ready(Some(Err(status(Error::Stopped))));
+        match Pin::new(&mut self.stopping).poll_next(context) {
+            Poll::Ready(stop) => Poll::Ready(stop.map(|()| Err(status(Error::Stopped)))),
+            Poll::Pending => Pin::new(&mut self.stream).poll_next(context),
         }
-        Pin::new(&mut self.stream).poll_next(context)
     }
 }
 

@@ -180,6 +180,24 @@ impl LeaseClock {
         self.changed.send_replace(());
     }
 
+    /// The usual case of [`LeaseClock::keep_alive`], which need not wait: a confirmed leader renews a lease that
+    /// exists. After `None`, call that function.
+    pub(crate) fn keep_alive_at_once(&self, id: i64, proposer: &Proposer) -> Option<i64> {
+        // A renewal that is repeated there would hide the interval of the client's keepalives.
+        if !proposer.is_confirmed() {
+            return None;
+        }
+        let (renewal, term) = {
+            let mut deadlines = self.deadlines.lock();
+            (deadlines.expiry.renew(id, self.now()), deadlines.term)
+        };
+        let Renewal::Renewed { ttl_secs } = renewal else { return None };
+        // The member could have been suspended since the first check.
+        let is_confirmed = proposer.is_confirmed();
+        let role = *self.published.role.borrow();
+        (is_confirmed && role.is_leader && role.term == term).then_some(ttl_secs)
+    }
+
     /// Handles a keepalive: restarts the lease's time. Returns the TTL in seconds, or 0 if the
     /// lease does not exist.
     ///

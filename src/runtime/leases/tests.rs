@@ -140,6 +140,27 @@ async fn settle() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_a_confirmed_leader_renews_at_once_and_only_a_lease_with_time_left() {
+    let rig = rig();
+    let published = &rig.shared.published;
+    let at_once = |id| rig.shared.leases.keep_alive_at_once(id, &rig.proposer);
+    // A time in the future stays recent, however slowly the test runs.
+    published.set_confirmed(Some(published.boot_clock().now() + Duration::from_secs(3600)));
+    assert_eq!(at_once(LONG), None);
+    rig.take_over();
+    tokio::time::advance(Duration::from_secs(10)).await;
+    assert_eq!([LONG, OVERDUE, UNKNOWN].map(at_once), [Some(60), None, None]);
+    assert_eq!(rig.shared.leases.remaining(LONG), Some(Duration::from_secs(60)));
+    for role in [Role { term: LEADER.term, ..FOLLOWER }, Role { term: 5, ..LEADER }] {
+        published.role.send_replace(role);
+        assert_eq!(at_once(LONG), None);
+    }
+    published.role.send_replace(LEADER);
+    published.set_confirmed(None);
+    assert_eq!(at_once(LONG), None);
+}
+
 // etcd #20615: a keepalive succeeds although the lease was revoked in the meantime.
 #[tokio::test(start_paused = true)]
 async fn a_keepalive_of_an_overdue_lease_is_answered_when_the_lease_is_gone() {
