@@ -146,8 +146,7 @@ bench *flags: contestants
     target/release/examples/kvorum-bench compare {{flags}}
 
 # Compare the instructions and system calls of each request with those of another kvorum binary. Needs perf or valgrind.
-count before *flags:
-    cargo build --release --workspace --bin kvorum --example kvorum-bench
+count before *flags: _measured
     target/release/examples/kvorum-bench count --before "$@"
 
 # Plot how cost grows with keys, watchers, connections and values, in docs/plots. Takes minutes.
@@ -212,8 +211,12 @@ idle *flags: contestants
     target/release/examples/kvorum-bench idle {{flags}}
 
 # Build etcd and kvorum for the benchmarks.
-contestants: judges
-    cargo build --release --workspace --bin kvorum --example kvorum-bench
+contestants: judges _measured
+
+# Built alone, the server has the features of `cargo install`.
+_measured:
+    cargo build --release --package kvorum-bench --example kvorum-bench
+    cargo build --release --package kvorum --bin kvorum
 
 # Build etcd, etcdctl, etcdutl (also older minors) and a program with etcd's client, to compare with.
 judges:
