@@ -21,7 +21,7 @@ printf '%-34s %6s %8s %10s %10s %10s\n' flags plans time 'a plan' CPU memory
 for flags in --parallel=1 "" --members=3 "--parallel=1 --program=$etcd" "--program=$etcd"; do
     # shellcheck disable=SC2086
     command time -o "$dir/time" -f '%e %U %S %M' \
-        "$kvorum" test-cluster explore --known= --budget=1h --faults=-hold-response $flags -- sh -c "${test% --next}" >"$dir/output" 2>&1 ||
+        "$kvorum" explore --known= --budget=1h --faults=-hold-response $flags -- sh -c "${test% --next}" >"$dir/output" 2>&1 ||
         { cat "$dir/output" >&2 && exit 1; }
     plans=$(sed -n 's/.*Plans: \([0-9]*\) tried.*/\1/p' "$dir/output")
     awk -v flags="${flags/"$etcd"/etcd}" -v plans="$plans" '{

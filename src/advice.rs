@@ -1,12 +1,22 @@
 //! What an operator does next, for errors of several modules.
 
+use std::path::Path;
+
 /// What to do when the data cannot be recovered.
 pub(crate) const RESTORE: &str = "restore a snapshot (`kvorum snapshot restore backup.db --data-dir \
     restored.etcd`) and start with that directory (in Rust: Config::restore with a new directory)";
 
+/// The command that restores this snapshot file, for a shell.
+pub(crate) fn restore_command(file: &Path) -> String {
+    let file = file.display().to_string();
+    let is_plain = file.chars().all(|one| one.is_alphanumeric() || "/._-".contains(one));
+    let word = if is_plain { file } else { format!("'{}'", file.replace('\'', r"'\''")) };
+    format!("kvorum snapshot restore {word} --data-dir restored.etcd")
+}
+
 /// How to get the data of a member that does not start.
 pub(crate) const RESCUE: &str = "To save the data that is intact, run `kvorum snapshot rescue \
-    $DATA_DIR rescued.db`";
+    $DATA_DIR rescued.db`, with DATA_DIR set to the data directory";
 
 /// What to do with a member that lost its votes; `member` is 0 when its ID is unknown. Its data may
 /// be the only copy, so no text advises removing it.
@@ -15,7 +25,7 @@ pub(crate) fn re_add(member: u64) -> String {
     format!(
         "stop the member and its automatic restarts, and check that the others have the data (`etcdctl \
          endpoint status`; if they do not answer, stop them and run `kvorum snapshot status \
-         $DATA_DIR`). Then remove this member (`etcdctl member remove {id}`; without a majority, as with \
+         $DATA_DIR` for each data directory). Then remove this member (`etcdctl member remove {id}`; without a majority, as with \
          two members, instead stop the others and start the newest once with --force-new-cluster), move its data \
          aside and keep it, add it again (`etcdctl member add`), and start it with the printed \
          --initial-cluster and --initial-cluster-state=existing. With a majority, a start with an empty directory and \

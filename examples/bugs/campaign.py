@@ -142,7 +142,7 @@ EXPLORED = {
 def explore(name: str, program: list[str]) -> list[str]:
     """Returns the program's row of the table."""
     arguments, began = EXPLORED[name.removesuffix("-fixed")].split(), time.monotonic()
-    command = [options.kvorum, "test-cluster", "explore", "--", *program, *arguments]
+    command = [options.kvorum, "explore", "--", *program, *arguments]
     result = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
     (logs / f"{name}.log").write_text(result.stdout)
     reports = ", ".join(re.findall(r"^bug \d+: (.*)", result.stdout, re.MULTILINE))
@@ -162,7 +162,7 @@ def measure(name: str, program: list[str]) -> list[str]:
     if name == "tooz-fixed":
         mode.append("--faults=-lose-member")  # tooz takes one endpoint, so it cannot fail over.
     flags = ["--runs", str(runs), "--seed", str(options.first_seed), *mode, "--parallel", str(options.parallel)]
-    command = [options.kvorum, "test-cluster", "run", *flags, "--", *program]
+    command = [options.kvorum, "run", *flags, "--", *program]
     log, began = logs / f"{name}.log", time.monotonic()
     with log.open("w") as file:
         code = subprocess.call(command, stdout=file, stderr=file)

@@ -52,7 +52,8 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
     "{what}. The raft log is intact, so this member can continue with a copy of another member's \
      state, but no member sent one within {} s: {}. Start the other members, fix these errors, and \
      start this member again; nothing was changed. If the other members are lost, restore a \
-     snapshot on every member: `kvorum snapshot restore backup.db --data-dir restored.etcd`",
+     snapshot on every member: `kvorum snapshot restore backup.db --data-dir restored.etcd`, with its \
+     --name, --initial-cluster and --initial-advertise-peer-urls",
     REPAIR_FOR.as_secs(), errors.join("; ")
 )]
 pub struct NotHealed {

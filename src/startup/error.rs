@@ -88,8 +88,8 @@ pub enum OpenError {
     #[error(
         "this member has lost its files, and has saved its data in {file}. Move that file out of the data \
          directory and keep it. If other members are intact, {again}. Otherwise restore the file \
-         (`kvorum snapshot restore backup.db --data-dir restored.etcd`)",
-        file = .0.display(), again = re_add(0)
+         (`{restore}`, or with its new path)",
+        file = .0.display(), again = re_add(0), restore = crate::advice::restore_command(.0)
     )]
     Saved(PathBuf),
     /// Put files back.
@@ -112,7 +112,8 @@ pub enum OpenError {
     Restore(String),
     /// Remove the member from the cluster and add it again.
     #[error(
-        "{problem}. If other members are intact, {}. Otherwise, for all members, {RESTORE}",
+        "{problem}. If other members are intact, {}. Otherwise, for all members, {RESTORE}. In a cluster, \
+         give each restore the --name, --initial-cluster and --initial-advertise-peer-urls of its member",
         re_add(*member)
     )]
     ReAdd {

@@ -33,7 +33,11 @@ pub(crate) const HASHKV_FLAGS: &[Flag] = &[
 
 pub(crate) fn defrag(arguments: &Arguments) -> Result<String, Failure> {
     let dir = arguments.get("data-dir");
-    let usage = |cause| Failure::new(format!("{cause}: run `etcdutl defrag --data-dir DIR`"));
+    let usage = |cause| {
+        Failure::new(format!(
+            "{cause}: name the data directory, as in `etcdutl defrag --data-dir default.etcd`"
+        ))
+    };
     if dir.is_empty() {
         return Err(usage("required flag(s) \"data-dir\" not set"));
     } else if !arguments.positional.is_empty() {

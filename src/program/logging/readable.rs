@@ -20,7 +20,7 @@ const FLAGS: [&str; 3] = ["log", "enable-log-rotation", "config-file"];
 const CLOCK: Range<usize> = 11..19;
 /// The `info` lines of these modules repeat the configuration, so they have only these fields.
 const OF_START: [&str; 2] = ["kvorum::server::events", "kvorum::server::member::data"];
-const FIELDS_OF_START: [&str; 2] = ["address", "data-dir"];
+const FIELDS_OF_START: [&str; 4] = ["address", "data-dir", "data_dir", "status"];
 /// etcdctl needs no flag for these.
 const DEFAULT_URLS: [&str; 2] = ["http://localhost:2379", "http://127.0.0.1:2379"];
 
@@ -42,7 +42,7 @@ pub(super) fn shorten(module: &str, fields: &mut Map<String, Value>) {
 }
 
 /// Texts have no quotes, so that the commands in them can be pasted. A client's text cannot control the terminal, or
-/// look like a line of its own.
+/// look like a line or a field of its own.
 pub(super) fn write_line(
     out: &mut impl fmt::Write,
     timestamp: &str,
@@ -50,16 +50,22 @@ pub(super) fn write_line(
     message: &str,
     fields: &Map<String, Value>,
 ) -> fmt::Result {
-    let mut text = message.to_owned();
+    let mut text = without_escapes(message);
     for (name, value) in fields {
-        text += &format!(
-            "  {name}={}",
-            value.as_str().map_or_else(|| value.to_string(), str::to_owned)
-        );
+        let plain = value.as_str().filter(|text| needs_no_quotes(text));
+        let shown = plain.map_or_else(|| value.to_string(), str::to_owned);
+        text += &format!("  {name}={}", without_escapes(&shown));
     }
     let margin = format!("{} {level:5} ", timestamp.get(CLOCK).unwrap_or(timestamp));
     let line_break = format!("\n{}", " ".repeat(margin.len()));
-    writeln!(out, "{margin}{}", without_escapes(&text).replace('\n', &line_break))
+    writeln!(out, "{margin}{}", text.replace('\n', &line_break))
+}
+
+fn needs_no_quotes(text: &str) -> bool {
+    let mut later_parts = text.split('\n').flat_map(|line| line.split("  ")).skip(1);
+    let is_like_field =
+        |part: &str| part.split_whitespace().next().is_some_and(|word| word.contains('='));
+    !text.contains(|one: char| one.is_control() && one != '\n') && !later_parts.any(is_like_field)
 }
 
 /// Logs the address of a server that is ready, and a command to try.
@@ -85,9 +91,18 @@ mod tests {
 
     #[test]
     fn the_text_of_a_client_stays_text() {
-        let (mut line, user) = (String::new(), "\x1b[2J\"a\"\n15:04:06 error");
-        let fields = Map::from_iter([("user".to_owned(), user.into())]);
-        write_line(&mut line, "2026-01-02T15:04:05.123456Z", "warn", "refused", &fields).unwrap();
-        assert_eq!(line, "15:04:05 warn  refused  user=\"a\"\n               15:04:06 error\n");
+        for (name, shown) in [
+            ("\"a\"\n15:04:06 error", "\"a\"\n               15:04:06 error"),
+            ("a\x1b]", r#""a\u001b]""#),
+            ("a  remote=c", r#""a  remote=c""#),
+            ("a\nremote=c", r#""a\nremote=c""#),
+        ] {
+            let mut line = String::new();
+            let fields =
+                Map::from_iter([("name".into(), name.into()), ("remote".into(), "b".into())]);
+            write_line(&mut line, "2026-01-02T15:04:05.123456Z", "warn", "refused", &fields)
+                .unwrap();
+            assert_eq!(line, format!("15:04:05 warn  refused  name={shown}  remote=b\n"));
+        }
     }
 }

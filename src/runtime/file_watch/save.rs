@@ -42,9 +42,10 @@ pub(super) fn save(files: &Files, losses: &[Loss], shared: &Shared) -> String {
     match save_anywhere(files, shared) {
         Ok(path) => format!(
             "All writes that this member has acknowledged are in the snapshot file {0}. If other \
-             members are intact, {re_add}. Otherwise restore that file (`kvorum snapshot restore {0} \
-             --data-dir restored.etcd`); of several members' files, take the highest revision",
-            path.display()
+             members are intact, {re_add}. Otherwise restore that file (`{1}`); of several \
+             members' files, take the highest revision",
+            path.display(),
+            crate::advice::restore_command(&path)
         ),
         Err(error) => format!(
             "No snapshot file could be saved: {error}. Start the member again. If it is refused and \
