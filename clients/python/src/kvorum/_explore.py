@@ -31,7 +31,9 @@ __tracebackhide__ = True
 # Each test has this budget, unless the user gives another one.
 BUDGET = "--budget=1m"
 EXIT_BUG, EXIT_USAGE, EXIT_UNTESTED = 1, 2, 125
-REPEAT = re.compile(r"^  repeat: +kvorum (?:test-cluster )?explore .*? --schedule '(.*?)' -- .*", re.MULTILINE)
+REPEAT = re.compile(
+    r"^  repeat: +kvorum (?:test-cluster )?explore .*? --schedule '(.*?)' -- .*", re.MULTILINE
+)
 MARK = r'  repeat:    with this line above the test, it is a regression test:\n             @pytest.mark.kvorum_explore("\1")'
 # The section of a report with the result of a test that has not failed.
 SECTION = "kvorum explore"
