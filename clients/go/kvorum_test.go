@@ -147,7 +147,7 @@ func TestEachActionOfTheBinaryHasAMethod(t *testing.T) {
 	}
 	equal(t, applied, string(must(os.ReadFile("../actions.txt"))))
 
-	usage := must(exec.Command(must(kvorum.FindBinary()), "test-cluster", "--help").Output())
+	usage := must(exec.Command(must(kvorum.FindBinary()), "test-cluster", "actions", "--help").Output())
 	_, actions, _ := strings.Cut(string(usage), "\nActions")
 	var names []string
 	for _, found := range regexp.MustCompile(`(?m)^  ([a-z-]+)`).FindAllStringSubmatch(actions, -1) {

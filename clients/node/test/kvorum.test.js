@@ -114,7 +114,7 @@ test('each action of the binary has a method', async (t) => {
   const applied = report.actions.map(({ action }) => action);
   assert.deepEqual(applied, fs.readFileSync('../actions.txt', 'utf8').trim().split('\n'));
 
-  const usage = execFileSync(findBinary(), ['test-cluster', '--help']).toString();
+  const usage = execFileSync(findBinary(), ['test-cluster', 'actions', '--help']).toString();
   const names = usage.split('\nActions')[1].match(/(?<=^ {2})[a-z-]+/gm);
   const others = ['members', 'leader', 'report', 'start', 'restart-command'];
   const known = [...applied.map((action) => action.split(' ')[0]), ...others];

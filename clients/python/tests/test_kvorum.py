@@ -86,7 +86,7 @@ def test_each_action_of_the_binary_has_a_method(kvorum_cluster: Cluster) -> None
     applied = [action["action"] for action in json.loads(c.report())["actions"]]
     assert applied == Path("../actions.txt").read_text().splitlines()
 
-    usage = subprocess.check_output([kvorum.find_binary(), "test-cluster", "--help"], text=True)
+    usage = subprocess.check_output([kvorum.find_binary(), "test-cluster", "actions", "--help"], text=True)
     names = set(re.findall(r"^  ([a-z-]+)", usage.partition("\nActions")[2], re.MULTILINE))
     others = {"members", "leader", "report", "start", "restart-command"}
     assert names == {action.split()[0] for action in applied} | others
