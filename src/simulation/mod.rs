@@ -308,7 +308,7 @@ fn finds_an_applied_index_outside_its_batch() {
 // etcd #15247: a leader that was paused and replaced revokes leases when it resumes.
 #[test]
 fn finds_leases_that_are_ended_by_stale_leaders() {
-    finds(Planted::LeasesOfStaleLeaders, 0);
+    finds(Planted::LeasesOfStaleLeaders, 63);
 }
 
 #[test]
@@ -318,7 +318,7 @@ fn finds_version_records_that_count_although_their_batch_was_lost() {
 
 #[test]
 fn finds_version_records_that_are_put_behind_what_does_not_count() {
-    finds(Planted::VersionsAfterLeftovers, 0);
+    finds(Planted::VersionsAfterLeftovers, 44);
 }
 
 #[test]
