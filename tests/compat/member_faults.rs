@@ -23,6 +23,9 @@ use crate::common::wait::until;
 const TIMING: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=2000"];
 /// Longer than twice the members' timeout for a request. In etcd, a read can wait for the one before it.
 const PATIENCE: Duration = Duration::from_secs(22);
+/// A request times out after 9 s, and a renewal can sleep for 2 s before it retries. So a request can time out if
+/// the election takes longer than this. Each split vote takes 2 to 4 s.
+const LATE_LEADER: Duration = Duration::from_secs(7);
 /// The clusters at a time. More would take the processors from other tests.
 const AT_ONCE: usize = 4;
 const TTL_SECS: i64 = 3600;
@@ -106,8 +109,8 @@ const FAULTS: &[Fault] = &[
     },
 ];
 
-/// A busy machine can cause an election that is not part of the fault. A request that gets one of these results
-/// otherwise may then also get [`TIMEOUT`] or [`CHANGED`].
+/// A busy machine can cause an election that is not part of the fault, or delay the one that is. A request that
+/// gets one of these results otherwise may then also get [`TIMEOUT`] or [`CHANGED`].
 const WITH_A_MAJORITY: [&str; 2] = [OK, CHANGED];
 
 /// A result as clients tell it from others. Whether a timeout names the lost leader depends on the time of the
@@ -123,8 +126,25 @@ async fn result<T>(call: impl Future<Output = Result<T, Status>>) -> String {
     }
 }
 
+/// Whether the requests with these results wait until the remaining members have elected a leader.
+fn waits_for_election([_, get, _]: &Allowed) -> bool {
+    get.contains(&CHANGED)
+}
+
+/// Waits until the others have replaced m1. Returns whether that explains a timeout of the requests `sent` then.
+async fn is_election_late(cluster: &Cluster, is_etcd: bool, sent: Duration) -> bool {
+    let change = || async {
+        let leaders = cluster.report().leaders().to_vec();
+        let old = leaders.iter().rposition(|leader| leader.member == "m1")?;
+        Some((leaders[old].term, leaders.get(old + 1)?.clone()))
+    };
+    let (old_term, new) = until("a leader while m1 is away", change).await;
+    // A term without a leader shows a split vote. kvorum may be late only for that reason.
+    new.at > sent + LATE_LEADER && (is_etcd || new.term > old_term + 1)
+}
+
 /// Returns the results that are not allowed.
-async fn wrong_results(builder: Builder, fault: &Fault) -> Vec<String> {
+async fn wrong_results(builder: Builder, is_etcd: bool, fault: &Fault) -> Vec<String> {
     let cluster = builder.flags(TIMING).root_password("secret").start().await.unwrap();
     let choose_leader = async || {
         if cluster.leader().await.unwrap() != 0 {
@@ -161,6 +181,7 @@ async fn wrong_results(builder: Builder, fault: &Fault) -> Vec<String> {
     for action in fault.actions {
         cluster.apply(&action.parse().unwrap()).await.unwrap();
     }
+    let sent = cluster.report().length();
     let during = join_all(remotes.iter().map(async |(member, remote)| {
         // A session does not log in again.
         let session = remote.log_in().await.unwrap();
@@ -184,6 +205,8 @@ async fn wrong_results(builder: Builder, fault: &Fault) -> Vec<String> {
     let elections =
         || cluster.report().leaders().iter().filter(|leader| leader.at > faulted).count();
     let elections_during = elections();
+    let is_leader_late = fault.requests.iter().any(|(_, allowed)| waits_for_election(allowed))
+        && is_election_late(&cluster, is_etcd, sent).await;
 
     cluster.quiet().await.unwrap();
     let last = connect(2);
@@ -209,7 +232,7 @@ async fn wrong_results(builder: Builder, fault: &Fault) -> Vec<String> {
     let elections = elections();
     let since_leader = (report.length() - report.leaders().last().unwrap().at).as_secs() as i64;
     let name = format!("{:?} on {}, with {elections} elections", fault.actions, report.program());
-    println!("{name}: {during:?}");
+    println!("{name}: {during:?}; sent at {sent:?}, {:?}", report.leaders());
 
     // A busy machine can cause one. src/raft/tests/scripts/elections checks without a clock that no fault does.
     let had_another_election = elections_during > usize::from(fault.elects);
@@ -219,10 +242,11 @@ async fn wrong_results(builder: Builder, fault: &Fault) -> Vec<String> {
     };
     for (((member, allowed), results), is_applied) in fault.requests.iter().zip(during).zip(applied)
     {
+        let may_fail = had_another_election || is_leader_late && waits_for_election(allowed);
         for ((call, allowed), result) in ["put", "get", "renewal"].iter().zip(allowed).zip(&results)
         {
             let is_allowed = allowed.contains(&result.as_str())
-                || had_another_election
+                || may_fail
                     && allowed.iter().any(|one| WITH_A_MAJORITY.contains(one))
                     && [TIMEOUT, CHANGED].contains(&result.as_str());
             check(is_allowed, format!("the {call} at m{}: {result}", member + 1));
@@ -247,8 +271,8 @@ async fn wrong_results(builder: Builder, fault: &Fault) -> Vec<String> {
 async fn clients_meet_the_same_faults_of_members_as_on_etcd() {
     let etcd = judge::find().etcd;
     let runs = FAULTS.iter().flat_map(|fault| {
-        [Cluster::builder().program(&etcd), Cluster::builder().etcd_errors()]
-            .map(|builder| wrong_results(builder, fault))
+        [(Cluster::builder().program(&etcd), true), (Cluster::builder().etcd_errors(), false)]
+            .map(|(builder, is_etcd)| wrong_results(builder, is_etcd, fault))
     });
     let wrong = stream::iter(runs).buffer_unordered(AT_ONCE).concat().await;
     assert!(wrong.is_empty(), "{wrong:#?}");
