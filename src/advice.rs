@@ -8,9 +8,7 @@ pub(crate) const RESTORE: &str = "restore a snapshot (`kvorum snapshot restore b
 
 /// The command that restores this snapshot file, for a shell.
 pub(crate) fn restore_command(file: &Path) -> String {
-    let file = file.display().to_string();
-    let is_plain = file.chars().all(|one| one.is_alphanumeric() || "/._-".contains(one));
-    let word = if is_plain { file } else { format!("'{}'", file.replace('\'', r"'\''")) };
+    let word = crate::shell::word(&file.to_string_lossy());
     format!("kvorum snapshot restore {word} --data-dir restored.etcd")
 }
 
@@ -40,3 +38,16 @@ pub(crate) const LASTING_RUNTIME: &str = "each #[tokio::test] has a runtime of i
 /// For a client of servers in other processes.
 pub(crate) const ONLY_IN_PROCESS: &str = "kvorum: this call needs a server in this process; use \
     Client::save_snapshot for a backup, the servers' /metrics for metrics, and etcdctl for the rest";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_restore_command_keeps_a_path_as_one_word() {
+        for (path, word) in [("/data/a.db", "/data/a.db"), ("Jo's $x.db", r"'Jo'\''s $x.db'")] {
+            let expected = format!("kvorum snapshot restore {word} --data-dir restored.etcd");
+            assert_eq!(restore_command(Path::new(path)), expected);
+        }
+    }
+}

@@ -177,6 +177,8 @@ pub mod raft;
 #[doc(hidden)]
 pub mod random;
 #[doc(hidden)]
+pub mod shell;
+#[doc(hidden)]
 pub mod snapshot;
 #[doc(hidden)]
 pub mod startup;

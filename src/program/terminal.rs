@@ -74,14 +74,7 @@ fn columns(stream: impl AsFd) -> Option<usize> {
 
 /// The words as a shell reads them.
 pub(crate) fn command_line(words: &[OsString]) -> String {
-    let word = |word: &OsString| match word.to_string_lossy() {
-        word if !word.is_empty()
-            && word.chars().all(|char| char.is_alphanumeric() || "-_./=:,+@".contains(char)) =>
-        {
-            word.into_owned()
-        }
-        word => format!("'{}'", word.replace('\'', r"'\''")),
-    };
+    let word = |word: &OsString| kvorum::shell::word(&word.to_string_lossy());
     words.iter().map(word).collect::<Vec<_>>().join(" ")
 }
 

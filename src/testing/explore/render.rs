@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::known::for_test;
 use super::outcome::{Exploration, Group, Report, Symptom, Verdict};
 use super::output::{at_most, shortened};
+use crate::shell::quoted;
 use crate::testing::report::junit;
 use crate::testing::report::{document, escaped, table};
 use crate::testing::text::{Layout, Line, Tone, plain};
@@ -55,11 +56,7 @@ impl Exploration {
     fn repeating(&self, schedule: &str) -> Vec<String> {
         vec![match &*self.command {
             "" => schedule.to_owned(),
-            command => format!(
-                "{} --schedule '{}' -- {command}",
-                self.repeat,
-                schedule.replace('\'', r"'\''")
-            ),
+            command => format!("{} --schedule {} -- {command}", self.repeat, quoted(schedule)),
         }]
     }
 
