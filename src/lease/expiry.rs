@@ -338,12 +338,13 @@ impl Expiry {
     fn requeue(&mut self, id: i64, old: Option<Entry>, new: Option<Entry>) {
         let reports = [old, new].map(|entry| Some(entry?.report_at));
         let checkpoints = [old, new].map(|entry| entry?.checkpoint_at);
-        for (queue, [from, to]) in
-            [(&mut self.by_report, reports), (&mut self.by_checkpoint, checkpoints)]
-        {
+        for (name, queue, [from, to]) in [
+            ("deadlines", &mut self.by_report, reports),
+            ("checkpoints", &mut self.by_checkpoint, checkpoints),
+        ] {
             if from != to {
                 let was_queued = from.is_none_or(|at| queue.remove(&(at, id)));
-                invariant!(was_queued, "lease {id:x} is in the queue of deadlines");
+                invariant!(was_queued, "lease {id:x} is in the queue of {name}");
                 queue.extend(to.map(|at| (at, id)));
             }
         }
