@@ -26,7 +26,7 @@ END
 {
     "$1" help
     {
-        printf '%s\n' explore failover run 'test-cluster actions'
+        echo test-cluster actions
         "$1" help | sed -n '/^Commands:/,/^$/s/^  \([a-z-]*\( [a-z]*\)\{0,1\}\)  .*/\1/p'
     } | while read -r command; do
         printf '\nkvorum %s\n\n' "$command"

@@ -302,7 +302,7 @@ pub(super) fn find(path: &str) -> Option<&'static Command> {
 
 /// The paths of all commands, and what they do.
 fn rows() -> impl Iterator<Item = (&'static str, &'static str)> + Clone {
-    COMMANDS.iter().map(|command| (command.path, command.help))
+    test_cluster::test_commands().chain(COMMANDS.iter().map(|command| (command.path, command.help)))
 }
 
 /// The commands below a word, without that word.
@@ -373,7 +373,7 @@ fn answer_group(group: &str, rest: &[OsString]) -> Result<String, Failure> {
 /// The text of `kvorum --help`: the flags of the server, and then the commands, which stay on the screen.
 pub(crate) fn overview() -> String {
     format!(
-        "{}\nUsage:\n  kvorum [flags]              Starts a server, with the flags above\n  kvorum <command> [--help]\n\nCommands:\n{}Test your program with `kvorum explore`, `kvorum failover` or `kvorum run`.\n",
+        "{}\nUsage:\n  kvorum [flags]              Starts a server, with the flags above\n  kvorum <command> [--help]\n\nCommands:\n{}",
         config::flags_help(),
         columns(rows())
     )
@@ -433,14 +433,17 @@ fn contexts() -> Vec<Context> {
     let own = COMMANDS.iter().filter(|command| command.path != ETCDCTL);
     let own = own.map(|command| Context::new(command.path, (command.words)(), command.flags()));
     let of_etcdctl = etcdctl::contexts().into_iter().map(|context| context.below(ETCDCTL));
+    let of_tests = || {
+        test_cluster::commands()
+            .map(|(name, flags)| Context::new(name, Vec::new(), flags.into_iter()))
+    };
     let first = Context::of_server(completion::next_words("", rows()));
     [first]
         .into_iter()
         .chain(completion::groups(rows(), &[]))
         .chain(own)
-        .chain(test_cluster::commands().map(|(name, flags)| {
-            Context::new(name, Vec::new(), flags.into_iter()).below(TEST_CLUSTER)
-        }))
+        .chain(of_tests())
+        .chain(of_tests().map(|context| context.below(TEST_CLUSTER)))
         .chain(of_etcdctl)
         .collect()
 }
@@ -559,6 +562,10 @@ mod tests {
             texts.push(command.help(&[]).1);
         }
         for name in ["explore", "failover", "run"] {
+            assert!(
+                screen.iter().any(|line| line.trim().starts_with(name)),
+                "{name} is not listed"
+            );
             let text = answer(&[name.into(), "--help".into()]).unwrap().unwrap();
             assert_eq!(text, help_on(&[TEST_CLUSTER.into(), name.into()]).unwrap());
             assert!(
@@ -578,6 +585,7 @@ mod tests {
         for (written, expected) in [
             ("histroy", Some("the command history?")),
             ("--name a snapshto", Some("the command snapshot?")),
+            ("failovr", Some("the command failover?")),
             ("stat", Some("the command state?")),
             ("put a b", Some("`kvorum etcdctl put a b`")),
             ("--endpoints h:1 member list", Some("`kvorum etcdctl member")),

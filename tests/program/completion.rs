@@ -13,6 +13,8 @@ const CASES: &[(&str, &[&str])] = &[
     ("kvorum --name snap", &[]),
     ("kvorum snapshot s", &["save", "status"]),
     ("kvorum snapshot restore file --skip", &["--skip-hash-check"]),
+    ("kvorum failo", &["failover"]),
+    ("kvorum failover --withi", &["--within"]),
     ("kvorum completion b", &["bash"]),
     ("kvorum etc", &["etcdctl", "etcdutl"]),
     ("kvorum etcdutl h", &["hashkv"]),

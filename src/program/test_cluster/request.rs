@@ -165,7 +165,7 @@ fn address(control: &str) -> Result<String, String> {
     let content = std::fs::read_to_string(Path::new(control)).map_err(|error| {
         format!(
             "{control:?} is neither a URL such as http://127.0.0.1:40100 nor the file of --output: \
-             {error}; a cluster removes this file when it ends"
+             {error}; a cluster writes this file when it is ready, and removes it when it ends"
         )
     })?;
     let content: Value = serde_json::from_str(&content).unwrap_or_default();

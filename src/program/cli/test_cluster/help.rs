@@ -202,7 +202,10 @@ pub(super) fn of(mode: Mode) -> String {
              Flags of a new cluster:\n{}\nFlags of a schedule:\n{}\nFlags of an action:\n{}\n\
              `kvorum test-cluster actions --help` lists the faults and the other actions.\n",
             example(
-                "kvorum test-cluster --errors etcd --output cluster.json &\nkvorum test-cluster --control cluster.json kill leader"
+                "rm -f cluster.json\n\
+                 kvorum test-cluster --errors etcd --output cluster.json &\n\
+                 until [ -e cluster.json ] || ! kill -0 $!; do sleep 0.01; done\n\
+                 kvorum test-cluster --control cluster.json kill leader"
             ),
             columns(COMMANDS.into_iter().map(|(name, _, text)| (format!("kvorum {name}"), text))),
             flags(&[OF_START, OUTPUT]),
@@ -226,7 +229,7 @@ pub(super) fn of_actions() -> String {
 
 /// The commands that test a program.
 pub(super) const COMMANDS: [(&str, Mode, &str); 3] = [
-    ("explore", Mode::Explore, "finds bugs in a short test, one fault at a time"),
-    ("failover", Mode::Failover, "tests a service for the loss of the leader"),
-    ("run", Mode::Run, "runs a long test or service with random faults"),
+    ("explore", Mode::Explore, "Finds bugs in a short test, one fault at a time"),
+    ("failover", Mode::Failover, "Tests a service for the loss of the leader"),
+    ("run", Mode::Run, "Runs a long test or service with random faults"),
 ];

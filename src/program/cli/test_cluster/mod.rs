@@ -68,6 +68,11 @@ pub(crate) fn is_command(word: &str) -> bool {
     COMMANDS.iter().any(|(name, ..)| *name == word)
 }
 
+/// The commands that test a program, and what they do.
+pub(crate) fn test_commands() -> impl Iterator<Item = (&'static str, &'static str)> + Clone {
+    COMMANDS.into_iter().map(|(name, _, text)| (name, text))
+}
+
 /// The words that name the command with these arguments, and its help text.
 pub(crate) fn help(arguments: &[OsString]) -> (String, String) {
     let word = arguments.get(flags_len(arguments, &|| FLAGS.iter().flat_map(|(flags, _)| *flags)));
