@@ -166,7 +166,7 @@ async fn serve(
     }
     systemd::notify_ready();
     if greets {
-        logging::readable::greet(server.client_urls());
+        logging::readable::greet(server.client_urls(), server.engine().auth_status().enabled);
     }
     let failure = tokio::select! {
         failure = server.wait_for_failure() => Some(failure),

@@ -22,6 +22,12 @@ const PEER_KEEPALIVE: Duration = Duration::from_secs(5);
 /// [`peer_silence`] is at most this: the kernel refuses a timeout of a month.
 const PEER_SILENCE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
+const CLIENT_FLAG: &str = "--listen-client-urls";
+/// The flags that a second server needs beside one with the default settings.
+const SECOND_SERVER: &str = "--name second --listen-client-urls http://localhost:22379 \
+    --advertise-client-urls http://localhost:22379 --listen-peer-urls http://localhost:22380 \
+    --initial-advertise-peer-urls http://localhost:22380";
+
 /// The bound listeners, except those for peers. They are bound before anything is written to disk,
 /// because an address in use is the most likely mistake.
 pub(super) struct Bound {
@@ -49,7 +55,7 @@ impl Bound {
         };
         let bind = |flag, urls| bind(config, flag, urls, tls.as_ref());
         let (clients, client_urls) = match open.is_empty() {
-            true => bind("--listen-client-urls", &config.listen_client_urls)?,
+            true => bind(CLIENT_FLAG, &config.listen_client_urls)?,
             false => adopt(open, &config.listen_client_urls, tls.as_ref())?,
         };
         let (http_only, http_urls) =
@@ -112,13 +118,17 @@ fn bind(
 }
 
 fn listen_error(error: &std::io::Error, flag: &str) -> StartError {
+    let choose = "stop the program that uses this address, or choose another one with";
     let next = match error.kind() {
-        std::io::ErrorKind::AddrInUse => {
-            "stop the program that uses this address, or choose another one with"
+        std::io::ErrorKind::AddrInUse if flag == CLIENT_FLAG => {
+            format!(
+                "{choose} {flag}. A second server on this machine needs flags such as: {SECOND_SERVER}"
+            )
         }
-        _ => "check",
+        std::io::ErrorKind::AddrInUse => format!("{choose} {flag}"),
+        _ => format!("check {flag}"),
     };
-    StartError::Listen(std::io::Error::new(error.kind(), format!("{error}; {next} {flag}")))
+    StartError::Listen(std::io::Error::new(error.kind(), format!("{error}; {next}")))
 }
 
 /// Whether two URLs have the same address and port. Port 0 is a different port each time.

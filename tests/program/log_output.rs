@@ -94,6 +94,7 @@ fn an_occupied_port_names_its_flag() {
             .unwrap();
         let log = String::from_utf8_lossy(&output.stderr);
         assert!(log.contains(&format!("choose another one with {flag}")), "{log}");
+        assert_eq!(log.contains("--name second"), flag == "--listen-client-urls", "{log}");
     }
 }
 

@@ -69,14 +69,17 @@ fn needs_no_quotes(text: &str) -> bool {
 }
 
 /// Logs the address of a server that is ready, and a command to try.
-pub(crate) fn greet(client_urls: &[Url]) {
+pub(crate) fn greet(client_urls: &[Url], has_authentication: bool) {
     let is_plain = |url: &&Url| ["http", "unix"].contains(&url.scheme());
     let Some(url) = client_urls.iter().find(is_plain).or(client_urls.first()) else { return };
     let address = url.as_str().trim_end_matches('/');
-    // The program need not be in PATH.
-    let mut words: Vec<OsString> = std::env::args_os().take(1).chain(["etcdctl".into()]).collect();
+    let mut words: Vec<OsString> =
+        std::env::args_os().take(1).map(from_any_directory).chain(["etcdctl".into()]).collect();
     if !DEFAULT_URLS.contains(&address) {
         words.push(format!("--endpoints={address}").into());
+    }
+    if has_authentication {
+        words.push("--user=root".into());
     }
     let tls = if is_plain(&url) { "" } else { ", with your --cacert, --cert and --key" };
     tracing::info!(
@@ -85,9 +88,24 @@ pub(crate) fn greet(client_urls: &[Url]) {
     );
 }
 
+/// Makes the path of a program absolute. A name stays, because the shell finds it in `PATH`.
+fn from_any_directory(program: OsString) -> OsString {
+    match std::path::absolute(&program) {
+        Ok(path) if program.as_encoded_bytes().contains(&b'/') => path.into(),
+        _ => program,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_suggested_program_is_found_from_any_directory() {
+        let absolute = std::env::current_dir().unwrap().join("target/kvorum");
+        assert_eq!(from_any_directory("./target/kvorum".into()), absolute);
+        assert_eq!(from_any_directory("kvorum".into()), "kvorum");
+    }
 
     #[test]
     fn the_text_of_a_client_stays_text() {

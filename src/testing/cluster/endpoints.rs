@@ -166,7 +166,10 @@ impl Cluster {
             task::spawn(endpoint.serve(listener));
             Ok(())
         };
-        let next = "check that the port is free, the limit of open files, and that the first client URL has a port";
+        let next = match own_port {
+            0 => "check the limit of open files, and that the first client URL has a port",
+            _ => "stop the program that uses the port, or choose another one with --client-ports",
+        };
         open().map_err(|error| Error::Io { what: "open an endpoint for the client", error, next })
     }
 
