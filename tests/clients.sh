@@ -61,10 +61,10 @@ block() {
         END { exit !found }' "$root/$1" || fail "$1 has no code in $2 with $3"
 }
 
-# as_in_readme START: runs the README's command that begins so, with the address of this clone.
+# as_in_readme START: runs the command in the README's table that begins so, with the address of this clone.
 as_in_readme() {
     local command began=$SECONDS
-    command=$(grep -o "\`$1[^\`]*" "$root/README.md" | cut -c2-) || fail "README.md has no command like $1"
+    command=$(grep '^|' "$root/README.md" | grep -o "\`$1[^\`]*" | cut -c2-) || fail "README.md has no command like $1"
     bash -ec "$(sed -E "s#REPOSITORY_URL|https://[^ ]*#file://$root#" <<<"$command")"
     pass "$command takes $((SECONDS - began)) s"
 }
