@@ -24,6 +24,10 @@ features:
     cargo clippy --package kvorum --lib --no-default-features -- -D warnings
     for feature in discovery distributed-tracing gateway tls; do cargo check --package kvorum --lib --no-default-features --features $feature || exit 1; done
 
+# Compile the code and its tests with the `rust-version` of Cargo.toml, which rustup installs.
+oldest-rust:
+    rustup run --install "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" cargo check --locked --workspace --all-targets
+
 # Build the documentation and check its links.
 doc:
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
@@ -137,7 +141,7 @@ release-test: readme
     tests/clients.sh "${CARGO_TARGET_DIR:-target}/release-artifacts"
     tests/run.sh release-test
 
-# Build the release again in another directory, and compare the checksums. Takes ten minutes.
+# Build the release again in another directory, and compare the checksums.
 release-reproducible: release
     packaging/test-reproducible.sh
 

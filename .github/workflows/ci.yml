@@ -1,5 +1,5 @@
-# Checks each pull request and each push to main: `.ci/run`, the advisories of dependencies, and the files of a
-# release for all four targets.
+# Checks each pull request and each push to main: `.ci/run`, the advisories of dependencies, the oldest Rust, and
+# the files of a release for all four targets.
 name: ci
 
 on:
@@ -63,6 +63,21 @@ jobs:
           create-args: cargo-deny
           init-shell: none
       - run: cargo deny --locked check advisories
+        shell: micromamba-shell {0}
+
+  oldest-rust:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          environment-name: just
+          create-args: just
+          init-shell: none
+      - run: just oldest-rust
         shell: micromamba-shell {0}
 
   build:

@@ -131,9 +131,10 @@ fn conclude(builder: Builder, is_new: bool) -> Outcome {
         return Outcome::Run { config: Box::new(config), notices };
     }
     let place = |problem: &Problem| match &problem.origin {
-        Origin::File { path, key } if let Some(line) = lines.get(key) => {
-            format!("file {}, line {line}, key {key}", path.display())
-        }
+        Origin::File { path, key } => match lines.get(key) {
+            Some(line) => format!("file {}, line {line}, key {key}", path.display()),
+            None => problem.origin.to_string(),
+        },
         origin => origin.to_string(),
     };
     let message = format!("{}\n", ConfigErrors { problems }.text(place));

@@ -120,7 +120,7 @@ impl Grpc {
                 streaming: kind != "unary",
                 handled: CODES
                     .iter()
-                    .map(|code| {
+                    .map(|&code| {
                         handled.get_metric_with_label_values(&[code, method.name(), service, kind])
                     })
                     .collect::<Result<_, _>>()?,

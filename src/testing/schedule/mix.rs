@@ -156,7 +156,8 @@ impl Draw<'_> {
     }
 
     fn loss(&mut self) -> Action {
-        self.pick([Kill, Pause, Isolate])(Member(self.program.member))
+        let losses: [fn(_) -> Action; 3] = [Kill, Pause, Isolate];
+        self.pick(losses)(Member(self.program.member))
     }
 
     fn outage(&mut self) -> Action {
