@@ -153,7 +153,7 @@ bench *flags: contestants
 count before *flags: _measured
     target/release/examples/kvorum-bench count --before "$@"
 
-# Plot how cost grows with keys, watchers, connections and values, in docs/plots. Takes minutes.
+# Plot how cost grows with keys, watchers, connections and values, in target/plots. Takes minutes.
 plots *flags: contestants
     target/release/examples/kvorum-bench plots {{flags}}
 

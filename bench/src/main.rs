@@ -45,7 +45,7 @@ commands that run etcd and kvorum in turns
       --scale F (1)            a trial with F times the sizes, such as 0.01; for beyond-memory up to 5
   plots              how cost grows, as SVG files
       --only A,B  --skip A,B   watchers, connections, values, keys
-      --seconds S (1.5)  --scale F (1)  --out DIR (docs/plots)
+      --seconds S (1.5)  --scale F (1)  --out DIR (target/plots)
   cluster            throughput of three members
       --rounds N (3)  --seconds S (5)
   failover           time without writes after a kill of the leader

@@ -16,7 +16,7 @@ use crate::servers::disk::wait_for_idle_disk;
 /// `kvorum-bench plots`.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let plan = Plan::from(&mut args, 1.5)?;
-    let output = PathBuf::from(args.text("out", "docs/plots"));
+    let output = PathBuf::from(args.text("out", "target/plots"));
     let sweeps = plan::select(&mut args, &Sweep::ALL, Sweep::name)?;
     args.finish()?;
     std::fs::create_dir_all(&output)?;
