@@ -73,7 +73,9 @@ test-envtest *filters: build-envtest
     RUST_TEST_THREADS=2 tests/run.sh test-envtest "$@"
 
 # Run `etcdctl check perf`. Takes two minutes, and needs an idle machine.
-check-perf: judges
+check-perf: judges build-tests
+    @# The unwritten files of the build would delay the syncs of the server.
+    sync
     tests/run.sh check-perf
 
 # Build the tests and their kvorum.
