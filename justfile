@@ -26,7 +26,7 @@ features:
 
 # Compile the code and its tests with the `rust-version` of Cargo.toml, which rustup installs.
 oldest-rust:
-    rustup run --install "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" cargo check --locked --workspace --all-targets
+    rustup run --install "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" cargo check --locked --workspace --all-targets --keep-going
 
 # Build the documentation and check its links.
 doc:

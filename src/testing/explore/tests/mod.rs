@@ -213,7 +213,8 @@ async fn a_saved_trace_tells_the_same_as_its_run() {
     };
     let set_up =
         async |cluster: &Arc<Cluster>| Ok(Closure { test: &test, cluster: Arc::clone(cluster) });
-    let schedule = Some(&"at the 1st put: lose-response".parse().unwrap());
+    let schedule = "at the 1st put: lose-response".parse().unwrap();
+    let schedule = Some(&schedule);
     let settings = Settings {
         builder: &builder,
         schedule,
