@@ -29,7 +29,12 @@ fn run_in(example: &str, command: impl Fn() -> Command) -> (bool, String) {
         command
     });
     let left: Vec<_> = fs::read_dir(temporary.path()).unwrap().map(Result::unwrap).collect();
-    assert!(left.is_empty(), "{example} left {left:?}:\n{}", result.1);
+    assert!(
+        left.is_empty(),
+        "{example} left {left:?}. envtest leaves k8s_test_framework_* if it repeats a start that has failed or timed out; \
+         set KUBEBUILDER_ATTACH_CONTROL_PLANE_OUTPUT=true to see why. The output:\n{}",
+        result.1
+    );
     result
 }
 
