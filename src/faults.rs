@@ -186,7 +186,7 @@ pub struct Faults {
     pub gate: Gate,
     /// The same in each run.
     pub disk: Disk,
-    /// Whether requests that meet a change of leader fail as in etcd, instead of being repeated.
+    /// Whether clients' requests that meet a change of leader fail as in etcd, instead of being repeated.
     pub has_etcd_errors: bool,
 }
 

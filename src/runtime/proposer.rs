@@ -137,6 +137,7 @@ impl Proposer {
             self.wait_for_level(level).await?;
         }
         let change = change_of(&request);
+        let has_etcd_errors = self.has_etcd_errors && !is_internal(&request);
         let identity_bytes = identity.as_ref().map_or((0, 0), identity_lens);
         let mut command = Command { header: None, identity, request: Some(request) };
         let mut asked_in = None;
@@ -184,7 +185,7 @@ impl Proposer {
                 self.mailbox.handle(vec![input]).map_err(|_| Error::Stopped)?;
             }
             let mut answer = tokio::time::timeout_at(deadline, answer).await.map_err(drop);
-            if self.has_etcd_errors
+            if has_etcd_errors
                 && let Ok(Ok(Answer::Overtaken | Answer::Refused(Refused::NotLeader))) = answer
             {
                 let is_refused = matches!(answer, Ok(Ok(Answer::Refused(_))));
@@ -406,6 +407,12 @@ impl Proposer {
     }
 }
 
+/// Whether a member makes this request for itself. No client would see etcd's timeout for it, which would only delay
+/// the member's start, or the expiry of leases.
+fn is_internal(request: &Request) -> bool {
+    matches!(request, Request::MemberPublish(_) | Request::LeaseExpire(_) | Request::AutoCompact(_))
+}
+
 /// The change that a command makes to raft's configuration, in addition to the member records.
 pub(crate) fn change_of(request: &Request) -> Option<Change> {
     let Request::MemberChange(change) = request else { return None };
@@ -465,6 +472,62 @@ impl Drop for Pending<'_> {
         self.metrics.server_proposals_pending.dec();
         if self.has_failed {
             self.metrics.server_proposals_failed_total.inc();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::os::boot_clock::BootClock;
+    use crate::runtime::mailbox::mailbox;
+    use crate::runtime::shared::Shared;
+    use crate::state::StateMachine;
+
+    /// The terms of the forwarded proposals.
+    #[derive(Default)]
+    struct Terms(parking_lot::Mutex<Vec<u64>>);
+
+    impl Forwarder for Terms {
+        fn forward(&self, _leader: u64, term: u64, _proposal: Proposal) {
+            self.0.lock().push(term);
+        }
+    }
+
+    #[tokio::test]
+    async fn with_etcd_errors_only_internal_requests_are_repeated_for_a_new_leader() {
+        for (request, expected) in [
+            (Request::MemberPublish(Default::default()), vec![2, 3]),
+            (Request::LeaseExpire(Default::default()), vec![2, 3]),
+            (Request::AutoCompact(Default::default()), vec![2, 3]),
+            (Request::Put(Default::default()), vec![2]),
+        ] {
+            let shared = Shared::new(
+                StateMachine::of_new_member(),
+                1,
+                BootClock::System,
+                Metrics::new().unwrap(),
+            );
+            let terms = Arc::new(Terms::default());
+            let proposer = Proposer {
+                mailbox: mailbox().0,
+                waiters: Arc::clone(&shared.waiters),
+                published: Arc::clone(&shared.published),
+                forwarder: Arc::<Terms>::clone(&terms),
+                metrics: Arc::clone(&shared.metrics),
+                max_request_bytes: 1024,
+                election_timeout: Duration::from_secs(1),
+                has_etcd_errors: true,
+            };
+            let mut proposing = Box::pin(proposer.propose(request));
+            for term in [2, 3] {
+                shared.published.role.send_replace(Role { leader: term, is_leader: false, term });
+                shared.waiters.overtake(term);
+                assert!((&mut proposing).now_or_never().is_none());
+            }
+            assert_eq!(*terms.0.lock(), expected);
         }
     }
 }
