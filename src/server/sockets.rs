@@ -22,11 +22,8 @@ const PEER_KEEPALIVE: Duration = Duration::from_secs(5);
 /// [`peer_silence`] is at most this: the kernel refuses a timeout of a month.
 const PEER_SILENCE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-const CLIENT_FLAG: &str = "--listen-client-urls";
-/// The flags that a second server needs beside one with the default settings.
-const SECOND_SERVER: &str = "--name second --listen-client-urls http://localhost:22379 \
-    --advertise-client-urls http://localhost:22379 --listen-peer-urls http://localhost:22380 \
-    --initial-advertise-peer-urls http://localhost:22380";
+/// The ports that an error suggests for a second server, beside one with the default settings.
+const SECOND_PORTS: [u16; 2] = [22379, 22380];
 
 /// The bound listeners, except those for peers. They are bound before anything is written to disk,
 /// because an address in use is the most likely mistake.
@@ -55,7 +52,8 @@ impl Bound {
         };
         let bind = |flag, urls| bind(config, flag, urls, tls.as_ref());
         let (clients, client_urls) = match open.is_empty() {
-            true => bind(CLIENT_FLAG, &config.listen_client_urls)?,
+            true => bind("--listen-client-urls", &config.listen_client_urls)
+                .map_err(|error| suggest_second_server(error, &config.listen_client_urls))?,
             false => adopt(open, &config.listen_client_urls, tls.as_ref())?,
         };
         let (http_only, http_urls) =
@@ -118,17 +116,30 @@ fn bind(
 }
 
 fn listen_error(error: &std::io::Error, flag: &str) -> StartError {
-    let choose = "stop the program that uses this address, or choose another one with";
     let next = match error.kind() {
-        std::io::ErrorKind::AddrInUse if flag == CLIENT_FLAG => {
-            format!(
-                "{choose} {flag}. A second server on this machine needs flags such as: {SECOND_SERVER}"
-            )
+        std::io::ErrorKind::AddrInUse => {
+            "stop the program that uses this address, or choose another one with"
         }
-        std::io::ErrorKind::AddrInUse => format!("{choose} {flag}"),
-        _ => format!("check {flag}"),
+        _ => "check",
     };
-    StartError::Listen(std::io::Error::new(error.kind(), format!("{error}; {next}")))
+    StartError::Listen(std::io::Error::new(error.kind(), format!("{error}; {next} {flag}")))
+}
+
+/// Adds the flags for a second server to the error of an occupied address, unless `tried` has one of their ports.
+fn suggest_second_server(error: StartError, tried: &[Url]) -> StartError {
+    let is_tried = tried.iter().filter_map(Url::port).any(|port| SECOND_PORTS.contains(&port));
+    match error {
+        StartError::Listen(error) if error.kind() == std::io::ErrorKind::AddrInUse && !is_tried => {
+            let [client, peer] = SECOND_PORTS.map(|port| format!("http://localhost:{port}"));
+            let text = format!(
+                "{error}. A second server on this machine needs flags such as: --name second \
+                 --listen-client-urls {client} --advertise-client-urls {client} \
+                 --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}"
+            );
+            StartError::Listen(std::io::Error::new(error.kind(), text))
+        }
+        other => other,
+    }
 }
 
 /// Whether two URLs have the same address and port. Port 0 is a different port each time.
@@ -380,6 +391,18 @@ mod tests {
         assert_eq!(discovery_domain(&config, false), None);
         config.peer_trusted_ca_file = Some("ca.pem".into());
         assert_eq!(discovery_domain(&config, true), None);
+    }
+
+    #[test]
+    fn a_second_server_is_suggested_only_if_its_ports_can_help() {
+        use std::io::ErrorKind::{AddrInUse, PermissionDenied};
+        for (kind, port, is_suggested) in
+            [(AddrInUse, 2379, true), (AddrInUse, 22379, false), (PermissionDenied, 80, false)]
+        {
+            let tried = [format!("http://localhost:{port}").parse().unwrap()];
+            let text = suggest_second_server(StartError::Listen(kind.into()), &tried).to_string();
+            assert_eq!(text.contains("http://localhost:22379"), is_suggested, "{text}");
+        }
     }
 
     #[test]

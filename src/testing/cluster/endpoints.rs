@@ -166,11 +166,18 @@ impl Cluster {
             task::spawn(endpoint.serve(listener));
             Ok(())
         };
-        let next = match own_port {
-            0 => "check the limit of open files, and that the first client URL has a port",
-            _ => "stop the program that uses the port, or choose another one with --client-ports",
-        };
-        open().map_err(|error| Error::Io { what: "open an endpoint for the client", error, next })
+        open().map_err(|error: io::Error| {
+            let next = match error.kind() {
+                io::ErrorKind::AddrInUse if own_port != 0 => {
+                    "stop the program that uses the port, or choose another one with --client-ports"
+                }
+                io::ErrorKind::PermissionDenied if own_port != 0 => {
+                    "choose a port above 1023 with --client-ports"
+                }
+                _ => "check the limit of open files, and that the first client URL has a port",
+            };
+            Error::Io { what: "open an endpoint for the client", error, next }
+        })
     }
 
     /// The named clients that are likely to connect to this member: they have done so before, or have not connected

@@ -76,6 +76,18 @@ async fn next(responses: &mut Streaming<WatchResponse>) -> WatchResponse {
     }
 }
 
+#[tokio::test]
+async fn an_occupied_port_of_a_client_names_the_flag() {
+    let cluster = Cluster::builder().members(1).start().await.unwrap();
+    let occupied = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = occupied.local_addr().unwrap().port();
+    let text = cluster.add_client_on("one", &[port]).await.unwrap_err().to_string();
+    assert!(
+        text.contains(&format!("port {port}")) && text.contains("another one with --client-ports"),
+        "{text}"
+    );
+}
+
 async fn faults_meet_only_their_client(builder: Builder) {
     let cluster = builder.members(1).start().await.unwrap();
     let endpoints = cluster.add_client("One").await.unwrap();
