@@ -70,8 +70,16 @@ fn needs_no_quotes(text: &str) -> bool {
 
 /// Logs the address of a server that is ready, and a command to try.
 pub(crate) fn greet(client_urls: &[Url], has_authentication: bool) {
-    let is_plain = |url: &&Url| ["http", "unix"].contains(&url.scheme());
-    let Some(url) = client_urls.iter().find(is_plain).or(client_urls.first()) else { return };
+    if let Some(url) = client_urls.iter().find(|url| is_plain(url)).or(client_urls.first()) {
+        tracing::info!("{}", greeting(url, has_authentication));
+    }
+}
+
+fn is_plain(url: &Url) -> bool {
+    ["http", "unix"].contains(&url.scheme())
+}
+
+fn greeting(url: &Url, has_authentication: bool) -> String {
     let address = url.as_str().trim_end_matches('/');
     let mut words: Vec<OsString> =
         std::env::args_os().take(1).map(from_any_directory).chain(["etcdctl".into()]).collect();
@@ -81,11 +89,11 @@ pub(crate) fn greet(client_urls: &[Url], has_authentication: bool) {
     if has_authentication {
         words.push("--user=root".into());
     }
-    let tls = if is_plain(&url) { "" } else { ", with your --cacert, --cert and --key" };
-    tracing::info!(
+    let tls = if is_plain(url) { "" } else { ", with your --cacert, --cert and --key" };
+    format!(
         "kvorum serves {address}, and Ctrl-C stops it.\nTry this in another terminal{tls}:\n{} put greeting hello",
         command_line(&words)
-    );
+    )
 }
 
 /// Makes the path of a program absolute. A name stays, because the shell finds it in `PATH`.
@@ -105,6 +113,18 @@ mod tests {
         let absolute = std::env::current_dir().unwrap().join("target/kvorum");
         assert_eq!(from_any_directory("./target/kvorum".into()), absolute);
         assert_eq!(from_any_directory("kvorum".into()), "kvorum");
+    }
+
+    #[test]
+    fn the_suggested_command_has_only_the_flags_that_the_server_needs() {
+        for (url, has_authentication, flags) in [
+            ("http://localhost:2379", false, ""),
+            ("http://localhost:2379", true, " --user=root"),
+            ("http://localhost:1", false, " --endpoints=http://localhost:1"),
+        ] {
+            let text = greeting(&url.parse().unwrap(), has_authentication);
+            assert!(text.ends_with(&format!(" etcdctl{flags} put greeting hello")), "{text}");
+        }
     }
 
     #[test]
