@@ -11,7 +11,7 @@ use kvorum::testing::{Action, Explorer, Selector};
 
 use super::super::arguments::{Flag, duration, list, string, switch, uint};
 use super::super::help::{columns, example, narrow};
-use super::Mode;
+use super::{Mode, test_commands};
 use crate::program::test_cluster::request;
 
 /// For a new cluster. `failover` does not take the first two.
@@ -207,7 +207,7 @@ pub(super) fn of(mode: Mode) -> String {
                  until [ -e cluster.json ] || ! kill -0 $!; do sleep 0.01; done\n\
                  kvorum test-cluster --control cluster.json kill leader"
             ),
-            columns(COMMANDS.into_iter().map(|(name, _, text)| (format!("kvorum {name}"), text))),
+            columns(test_commands().map(|(name, text)| (format!("kvorum {name}"), text))),
             flags(&[OF_START, OUTPUT]),
             flags(&[OF_SCHEDULE]),
             flags(&[CONTROL, OF_ACTION]),
