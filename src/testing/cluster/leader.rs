@@ -10,6 +10,8 @@ use crate::testing::wait::until;
 
 /// Maximum time to wait for an election. It takes less than a second, but the machine may be busy.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+/// Raft gives up a transfer of leadership after one election timeout, which can be too short on a busy machine.
+const TRANSFER_RETRIES_MAX: usize = 2;
 
 impl Cluster {
     /// Waits for a leader that a majority follows, and returns its index. A member that is cut off
@@ -37,7 +39,8 @@ impl Cluster {
         self.wait_for_leader(|leader| leader != member).await
     }
 
-    /// Transfers leadership to a member, and waits until a majority follows it.
+    /// Transfers leadership to a member, and waits until a majority follows it. A transfer that times out is
+    /// repeated up to twice, if the leader is connected to the member.
     ///
     /// # Errors
     /// [`Error::NoMember`]; [`Error::State`] if the member does not run; [`Error::Refused`];
@@ -47,7 +50,15 @@ impl Cluster {
         let target = self.member(to)?;
         let target_id = target.running().ok_or_else(|| target.unfit())?.id;
         let leader = self.member(self.leader().await?)?;
-        let moved = leader.request(Change::MoveLeader(target_id)).await;
+        let mut moved = leader.request(Change::MoveLeader(target_id)).await;
+        for _ in 0..TRANSFER_RETRIES_MAX {
+            if moved != Err(crate::Error::LeaderTransferTimeout) || target.running().is_none() {
+                break;
+            }
+            let connected = self.followed_leader().filter(|leader| self.are_connected(*leader, to));
+            let Some(leader) = connected else { break };
+            moved = self.member(leader)?.request(Change::MoveLeader(target_id)).await;
+        }
         moved.map_err(|error| Error::Refused {
             member: target.name().to_owned(),
             what: "transfer leadership to",

@@ -380,7 +380,7 @@ async fn the_history_of_a_long_run_is_limited() {
 }
 
 #[tokio::test]
-async fn a_leader_drops_writes_during_a_transfer_as_in_etcd() {
+async fn a_leader_drops_writes_during_a_transfer_as_in_etcd_and_a_failed_transfer_is_repeated() {
     let cluster =
         Cluster::builder().etcd_errors().flags(["--election-timeout=2000"]).start().await.unwrap();
     let leader = cluster.leader().await.unwrap();
@@ -394,10 +394,20 @@ async fn a_leader_drops_writes_during_a_transfer_as_in_etcd() {
             }
         }
     };
+    let mut moving = Box::pin(cluster.move_leader(next));
     tokio::select! {
         status = refused => assert_eq!((status.code(), status.message()), (Code::Unknown, "raft proposal dropped")),
-        moved = cluster.move_leader(next) => panic!("{moved:?}"),
+        moved = &mut moving => panic!("{moved:?}"),
     }
+    soon("the end of the transfer", async {
+        while put(&channel, "a").await.is_err() {
+            sleep(SILENCE / 20).await;
+        }
+    })
+    .await;
+    cluster.heal().await.unwrap();
+    moving.await.unwrap();
+    assert_eq!(cluster.leader().await.unwrap(), next);
 }
 
 #[tokio::test]
