@@ -22,8 +22,9 @@ const PEER_KEEPALIVE: Duration = Duration::from_secs(5);
 /// [`peer_silence`] is at most this: the kernel refuses a timeout of a month.
 const PEER_SILENCE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The ports that an error suggests for a second server, beside one with the default settings.
-const SECOND_PORTS: [u16; 2] = [22379, 22380];
+/// The names and client ports that an error suggests for further servers, beside one with the default settings.
+const SECOND_SERVER: (&str, u16) = ("second", 22379);
+const THIRD_SERVER: (&str, u16) = ("third", 32379);
 
 /// The bound listeners, except those for peers. They are bound before anything is written to disk,
 /// because an address in use is the most likely mistake.
@@ -53,7 +54,7 @@ impl Bound {
         let bind = |flag, urls| bind(config, flag, urls, tls.as_ref());
         let (clients, client_urls) = match open.is_empty() {
             true => bind("--listen-client-urls", &config.listen_client_urls)
-                .map_err(|error| suggest_second_server(error, &config.listen_client_urls))?,
+                .map_err(|error| suggest_other_ports(error, &config.listen_client_urls))?,
             false => adopt(open, &config.listen_client_urls, tls.as_ref())?,
         };
         let (http_only, http_urls) =
@@ -125,14 +126,15 @@ fn listen_error(error: &std::io::Error, flag: &str) -> StartError {
     StartError::Listen(std::io::Error::new(error.kind(), format!("{error}; {next} {flag}")))
 }
 
-/// Adds the flags for a second server to the error of an occupied address, unless `tried` has one of their ports.
-fn suggest_second_server(error: StartError, tried: &[Url]) -> StartError {
-    let is_tried = tried.iter().filter_map(Url::port).any(|port| SECOND_PORTS.contains(&port));
+/// Adds the flags for another server to the error of an occupied address, which is one of `tried`.
+fn suggest_other_ports(error: StartError, tried: &[Url]) -> StartError {
+    let is_second = tried.iter().any(|url| url.port() == Some(SECOND_SERVER.1));
+    let (name, port) = if is_second { THIRD_SERVER } else { SECOND_SERVER };
     match error {
-        StartError::Listen(error) if error.kind() == std::io::ErrorKind::AddrInUse && !is_tried => {
-            let [client, peer] = SECOND_PORTS.map(|port| format!("http://localhost:{port}"));
+        StartError::Listen(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
+            let [client, peer] = [port, port + 1].map(|port| format!("http://localhost:{port}"));
             let text = format!(
-                "{error}. A second server on this machine needs flags such as: --name second \
+                "{error}. A {name} server on this machine needs flags such as: --name {name} \
                  --listen-client-urls {client} --advertise-client-urls {client} \
                  --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}"
             );
@@ -394,14 +396,17 @@ mod tests {
     }
 
     #[test]
-    fn a_second_server_is_suggested_only_if_its_ports_can_help() {
+    fn only_an_occupied_port_gets_the_flags_for_another_one() {
         use std::io::ErrorKind::{AddrInUse, PermissionDenied};
-        for (kind, port, is_suggested) in
-            [(AddrInUse, 2379, true), (AddrInUse, 22379, false), (PermissionDenied, 80, false)]
-        {
+        for (kind, port, suggested) in [
+            (AddrInUse, 2379, Some("http://localhost:22379")),
+            (AddrInUse, 22379, Some("http://localhost:32379")),
+            (PermissionDenied, 80, None),
+        ] {
             let tried = [format!("http://localhost:{port}").parse().unwrap()];
-            let text = suggest_second_server(StartError::Listen(kind.into()), &tried).to_string();
-            assert_eq!(text.contains("http://localhost:22379"), is_suggested, "{text}");
+            let text = suggest_other_ports(StartError::Listen(kind.into()), &tried).to_string();
+            let mut words = text.split(' ').skip_while(|word| *word != "--advertise-client-urls");
+            assert_eq!(words.nth(1), suggested, "{text}");
         }
     }
 
