@@ -42,6 +42,8 @@ STEP = re.compile(
     r"^<!-- (?:(file|run|start)\b ?(.*?) ?-->\n```(\w*)\n((?s:.*?))^```|(picture|stop|hidden|update)\b ?(.*?) ?-->)$",
     re.MULTILINE,
 )
+# A line of progress is erased with an escape sequence, or with spaces.
+ERASED = re.compile(r"[^\n]*\r(?:\x1b\[K| +\r)")
 COLOUR = re.compile(r"\x1b\[1;(\d+)m(.*?)\x1b\[0m")
 COLOURS = {"31": "#ff7b72", "32": "#56d364", "33": "#e3b341"}
 
@@ -60,7 +62,7 @@ def in_terminal(command: str) -> tuple[int, str]:
         while part := os.read(screen, 1 << 16):
             output += part
     os.close(screen)
-    return process.wait(), re.sub(r"[^\n]*\r\x1b\[K", "", output.decode())
+    return process.wait(), ERASED.sub("", output.decode())
 
 
 def plain(text: str) -> str:
