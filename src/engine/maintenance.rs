@@ -41,7 +41,7 @@ impl Engine {
     pub(super) async fn raise_alarm(&self, alarm: AlarmType, member_id: u64) -> Result<(), Error> {
         let action = AlarmAction::Activate as i32;
         let request = AlarmRequest { action, member_id, alarm: alarm as i32 };
-        self.commit(None, Request::Alarm(request)).await.map(drop)
+        self.parts.proposer.propose(Request::Alarm(request)).await.map(drop)
     }
 
     /// The status of this member. Never waits for the cluster.

@@ -169,7 +169,7 @@ impl Engine {
             decided_at: 0,
         };
         // As in etcd, the trace of the client has one proposal.
-        self.commit_in(None, None, Request::ClusterVersionSet(unchanged)).await.map(drop)
+        self.parts.proposer.propose(Request::ClusterVersionSet(unchanged)).await.map(drop)
     }
 
     /// Keeps the cluster version up to date and equal on all members while this member is the leader.

@@ -61,6 +61,15 @@ pub(crate) trait Forwarder: Send + Sync {
     }
 }
 
+/// Who has asked for a proposal.
+#[derive(Clone, Copy, PartialEq)]
+enum Origin {
+    Client,
+    /// This member. No client would see etcd's errors for such a proposal. They would only delay the member's own work,
+    /// such as its start or the expiry of leases.
+    Member,
+}
+
 /// See the module documentation.
 pub(crate) struct Proposer {
     pub(super) mailbox: Mailbox<RaftInput>,
@@ -85,8 +94,8 @@ impl Proposer {
         Timeouts::of(self.election_timeout)
     }
 
-    /// Has a command committed and applied. When this returns, the result is durable and visible on
-    /// this member.
+    /// Has a command of this member committed and applied. When this returns, the result is durable
+    /// and visible on this member.
     ///
     /// Dropping the future does not cancel the command: it may still be applied.
     ///
@@ -94,7 +103,7 @@ impl Proposer {
     /// The command's own error, an error that says it was not accepted, or one that leaves the
     /// result unknown: [`Error::is_ambiguous`].
     pub(crate) async fn propose(&self, request: Request) -> Result<Response, Error> {
-        self.propose_for(None, None, request).await
+        self.propose_timed(Origin::Member, None, None, request).await
     }
 
     /// Like [`Proposer::propose`], for a client. The command is checked against the client's
@@ -108,10 +117,21 @@ impl Proposer {
         trace: Option<&Trace>,
         request: Request,
     ) -> Result<Response, Error> {
+        self.propose_timed(Origin::Client, identity, trace, request).await
+    }
+
+    /// Proposes a command, and records its duration and its result in the metrics.
+    async fn propose_timed(
+        &self,
+        origin: Origin,
+        identity: Option<Identity>,
+        trace: Option<&Trace>,
+        request: Request,
+    ) -> Result<Response, Error> {
         consume_budget().await;
         let (op, began) = (Op::from(&request), Instant::now());
         let pending = Pending::begin(&self.metrics);
-        let applied = self.propose_untimed(identity, trace, request).await;
+        let applied = self.propose_untimed(origin, identity, trace, request).await;
         pending.end(applied.as_ref().err());
         if let (Some(trace), Err(error)) = (trace, &applied) {
             trace.exception(error);
@@ -125,6 +145,7 @@ impl Proposer {
     /// Returns the result of the command, or an error if it was not applied here.
     async fn propose_untimed(
         &self,
+        origin: Origin,
         identity: Option<Identity>,
         trace: Option<&Trace>,
         request: Request,
@@ -137,7 +158,7 @@ impl Proposer {
             self.wait_for_level(level).await?;
         }
         let change = change_of(&request);
-        let has_etcd_errors = self.has_etcd_errors && !is_internal(&request);
+        let has_etcd_errors = self.has_etcd_errors && origin == Origin::Client;
         let identity_bytes = identity.as_ref().map_or((0, 0), identity_lens);
         let mut command = Command { header: None, identity, request: Some(request) };
         let mut asked_in = None;
@@ -407,12 +428,6 @@ impl Proposer {
     }
 }
 
-/// Whether a member makes this request for itself. No client would see etcd's timeout for it, which would only delay
-/// the member's start, or the expiry of leases.
-fn is_internal(request: &Request) -> bool {
-    matches!(request, Request::MemberPublish(_) | Request::LeaseExpire(_) | Request::AutoCompact(_))
-}
-
 /// The change that a command makes to raft's configuration, in addition to the member records.
 pub(crate) fn change_of(request: &Request) -> Option<Change> {
     let Request::MemberChange(change) = request else { return None };
@@ -477,6 +492,27 @@ impl Drop for Pending<'_> {
 }
 
 #[cfg(test)]
+impl Proposer {
+    /// The proposer of a member without threads. The test reads the other end of `mailbox`.
+    pub(super) fn for_test(
+        shared: &super::shared::Shared,
+        mailbox: Mailbox<RaftInput>,
+        forwarder: Arc<dyn Forwarder>,
+    ) -> Proposer {
+        Proposer {
+            mailbox,
+            waiters: Arc::clone(&shared.waiters),
+            published: Arc::clone(&shared.published),
+            forwarder,
+            metrics: Arc::clone(&shared.metrics),
+            max_request_bytes: 1024,
+            election_timeout: Duration::from_secs(1),
+            has_etcd_errors: false,
+        }
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
 
@@ -497,13 +533,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn with_etcd_errors_only_internal_requests_are_repeated_for_a_new_leader() {
-        for (request, expected) in [
-            (Request::MemberPublish(Default::default()), vec![2, 3]),
-            (Request::LeaseExpire(Default::default()), vec![2, 3]),
-            (Request::AutoCompact(Default::default()), vec![2, 3]),
-            (Request::Put(Default::default()), vec![2]),
-        ] {
+    async fn with_etcd_errors_only_the_members_own_requests_are_repeated_for_a_new_leader() {
+        for (origin, expected) in [(Origin::Member, vec![2, 3]), (Origin::Client, vec![2])] {
             let shared = Shared::new(
                 StateMachine::of_new_member(),
                 1,
@@ -511,17 +542,14 @@ mod tests {
                 Metrics::new().unwrap(),
             );
             let terms = Arc::new(Terms::default());
-            let proposer = Proposer {
-                mailbox: mailbox().0,
-                waiters: Arc::clone(&shared.waiters),
-                published: Arc::clone(&shared.published),
-                forwarder: Arc::<Terms>::clone(&terms),
-                metrics: Arc::clone(&shared.metrics),
-                max_request_bytes: 1024,
-                election_timeout: Duration::from_secs(1),
-                has_etcd_errors: true,
+            let mut proposer =
+                Proposer::for_test(&shared, mailbox().0, Arc::<Terms>::clone(&terms));
+            proposer.has_etcd_errors = true;
+            let request = Request::Alarm(Default::default());
+            let mut proposing = match origin {
+                Origin::Member => proposer.propose(request).boxed_local(),
+                Origin::Client => proposer.propose_for(None, None, request).boxed_local(),
             };
-            let mut proposing = Box::pin(proposer.propose(request));
             for term in [2, 3] {
                 shared.published.role.send_replace(Role { leader: term, is_leader: false, term });
                 shared.waiters.overtake(term);

@@ -43,16 +43,7 @@ fn rig() -> Rig {
     published.role.send_replace(LEADER);
     published.set_confirmed(Some(published.boot_clock().now()));
     let (sender, mailbox) = mailbox();
-    let proposer = Arc::new(Proposer {
-        mailbox: sender,
-        waiters: Arc::clone(&shared.waiters),
-        published: Arc::clone(&shared.published),
-        forwarder: Arc::new(Nobody),
-        metrics: Arc::clone(&shared.metrics),
-        max_request_bytes: 1024,
-        election_timeout: Duration::from_secs(1),
-        has_etcd_errors: false,
-    });
+    let proposer = Arc::new(Proposer::for_test(&shared, sender, Arc::new(Nobody)));
     Rig { shared, proposer, mailbox }
 }
 
