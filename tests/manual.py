@@ -42,8 +42,8 @@ STEP = re.compile(
     r"^<!-- (?:(file|run|start)\b ?(.*?) ?-->\n```(\w*)\n((?s:.*?))^```|(picture|stop|hidden|update)\b ?(.*?) ?-->)$",
     re.MULTILINE,
 )
-# A line of progress is erased with an escape sequence, or with spaces.
-ERASED = re.compile(r"[^\n]*\r(?:\x1b\[K| +\r)")
+# A line of progress that was erased.
+ERASED = re.compile(r"[^\n]*\r\x1b\[K")
 COLOUR = re.compile(r"\x1b\[1;(\d+)m(.*?)\x1b\[0m")
 COLOURS = {"31": "#ff7b72", "32": "#56d364", "33": "#e3b341"}
 

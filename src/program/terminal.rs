@@ -13,7 +13,7 @@ use kvorum::testing::text::{Layout, Line, Tone};
 const COLUMNS: usize = 80;
 /// What precedes each line that kvorum writes between those of another program.
 const PREFIX: &str = "kvorum: ";
-const CLEAR_LINE: &str = "\r\x1b[K";
+pub(crate) const CLEAR_LINE: &str = "\r\x1b[K";
 
 /// Whether the cursor is behind a line of progress.
 static HAS_PROGRESS: AtomicBool = AtomicBool::new(false);
@@ -65,7 +65,7 @@ pub(crate) fn shown(lines: &[Line], stream: impl AsFd) -> String {
 }
 
 /// `None` unless the stream is a terminal that understands escape sequences.
-fn columns(stream: impl AsFd) -> Option<usize> {
+pub(crate) fn columns(stream: impl AsFd) -> Option<usize> {
     let is_terminal =
         stream.as_fd().is_terminal() && std::env::var_os("TERM").is_none_or(|name| name != "dumb");
     let told = || rustix::termios::tcgetwinsize(&stream).ok().map(|size| usize::from(size.ws_col));

@@ -1,11 +1,13 @@
 //! Shows the progress of a long command, if standard error is a terminal.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+
+use crate::program::terminal::{self, CLEAR_LINE};
 
 /// Time between two updates. A command that ends sooner shows nothing.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -25,21 +27,25 @@ impl Progress {
         let (shown, (sender, ended), began) =
             (Arc::clone(&percent), mpsc::channel(), Instant::now());
         let paint = move || {
-            let mut line = String::new();
+            let mut has_line = false;
             while ended.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                line = match (shown.load(Ordering::Relaxed), began.elapsed().as_secs()) {
+                let line = match (shown.load(Ordering::Relaxed), began.elapsed().as_secs()) {
                     (UNKNOWN, secs) => format!("{what}: {secs} s"),
                     (percent, secs) => format!("{what}: {percent:3} %, {secs} s"),
                 };
-                let _ = write!(io::stderr(), "\r{line}");
+                let _ = write!(io::stderr(), "{CLEAR_LINE}{line}");
+                has_line = true;
             }
-            if !line.is_empty() {
-                let _ = write!(io::stderr(), "\r{}\r", " ".repeat(line.len()));
+            if has_line {
+                let _ = write!(io::stderr(), "{CLEAR_LINE}");
             }
         };
+        if terminal::columns(io::stderr()).is_none() {
+            return Progress { percent, painter: None };
+        }
         // Without the thread, the command works too.
-        let painter = io::stderr().is_terminal().then(|| thread::Builder::new().spawn(paint).ok());
-        Progress { percent, painter: painter.flatten().map(|painter| (sender, painter)) }
+        let painter = thread::Builder::new().spawn(paint).ok();
+        Progress { percent, painter: painter.map(|painter| (sender, painter)) }
     }
 
     pub(crate) fn set(&self, done: u64, of: u64) {
