@@ -94,7 +94,7 @@ pub enum Error {
         error: Fatal,
     },
     /// The cluster refused a change of its members or its leader.
-    #[error("cannot {what} {member}: {error}")]
+    #[error("cannot {what} {member}: {error}{}", next_step(.error))]
     Refused {
         /// The name of the member.
         member: String,
@@ -189,8 +189,34 @@ impl Error {
     }
 }
 
+/// The end of the text of [`Error::Refused`], for an error whose own text is etcd's and names no next step.
+fn next_step(error: &crate::Error) -> &'static str {
+    match error {
+        crate::Error::LeaderTransferTimeout => {
+            "; end the faults of that member and the leader. If they have none, the machine is too busy: \
+             give the members a longer --election-timeout"
+        }
+        _ => "",
+    }
+}
+
 /// Whether a call was refused because it has no valid token.
 pub(super) fn needs_user(status: &tonic::Status) -> bool {
     use crate::Error::{AuthOldRevision, InvalidAuthToken, PermissionDenied, UserEmpty};
     matches!(error_of(status), UserEmpty | PermissionDenied | InvalidAuthToken | AuthOldRevision)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_that_times_out_names_the_next_step() {
+        let error = crate::Error::LeaderTransferTimeout;
+        let refused =
+            Error::Refused { member: "m2".to_owned(), what: "transfer leadership to", error };
+        let text = refused.to_string();
+        assert!(text.contains("took too long; end the faults"), "{text}");
+        assert!(text.ends_with("a longer --election-timeout"), "{text}");
+    }
 }
