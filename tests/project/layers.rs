@@ -262,7 +262,7 @@ fn cycles(named: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
 
 #[test]
 fn modules_of_a_directory_do_not_name_each_other_in_cycles() {
-    let found = cycles(&siblings(&library()));
+    let found = cycles(&siblings(library()));
     assert!(found.is_empty(), "\n{}", found.join("\n"));
 }
 

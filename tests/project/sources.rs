@@ -9,6 +9,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::{LazyLock, OnceLock};
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
@@ -22,6 +23,7 @@ pub(crate) struct Source {
     /// From the root, with `/`: `src/mvcc/tree.rs`.
     pub(crate) path: String,
     pub(crate) text: String,
+    words: OnceLock<Vec<Word>>,
 }
 
 /// A name, a punctuation mark (`::` is one), a bracket, or a literal (`""`).
@@ -38,7 +40,7 @@ pub(crate) struct Word {
 
 impl Source {
     pub(crate) fn new(path: &str, text: &str) -> Source {
-        Source { path: path.to_owned(), text: text.to_owned() }
+        Source { path: path.to_owned(), text: text.to_owned(), words: OnceLock::new() }
     }
 
     /// Whether all of it is test code, by its name.
@@ -54,12 +56,14 @@ impl Source {
     }
 
     /// The file's code.
-    pub(crate) fn words(&self) -> Vec<Word> {
-        let tokens: TokenStream =
-            self.text.parse().unwrap_or_else(|error| panic!("{}: {error}", self.path));
-        let mut words = Vec::new();
-        flatten(tokens, self.is_test(), 0, &mut words);
-        words
+    pub(crate) fn words(&self) -> &[Word] {
+        self.words.get_or_init(|| {
+            let tokens: TokenStream =
+                self.text.parse().unwrap_or_else(|error| panic!("{}: {error}", self.path));
+            let mut words = Vec::new();
+            flatten(tokens, self.is_test(), 0, &mut words);
+            words
+        })
     }
 
     /// The modules that the file names, by `crate::…` or by as many `super::` as lead to
@@ -106,7 +110,7 @@ impl Source {
                 next += 2;
             }
             let mut paths = Vec::new();
-            expand(&words, next, prefix, &mut paths);
+            expand(words, next, prefix, &mut paths);
             found.extend(paths.into_iter().map(|path| (word.clone(), path)));
         }
         found
@@ -203,12 +207,16 @@ fn flatten(tokens: TokenStream, in_test: bool, nesting: usize, words: &mut Vec<W
     }
 }
 
-/// The files of the library and the program, but for generated code.
-pub(crate) fn library() -> Vec<Source> {
-    let found: Vec<Source> =
-        below("src").into_iter().filter(|source| !source.path.starts_with("src/pb/")).collect();
-    assert!(found.len() > 50, "the sources are not where they are looked for");
-    found
+/// The files of the library and the program, but for generated code. All tests share them, because lexing them takes
+/// seconds.
+pub(crate) fn library() -> &'static [Source] {
+    static LIBRARY: LazyLock<Vec<Source>> = LazyLock::new(|| {
+        let mut found = below("src");
+        found.retain(|source| !source.path.starts_with("src/pb/"));
+        assert!(found.len() > 50, "the sources are not where they are looked for");
+        found
+    });
+    &LIBRARY
 }
 
 /// The Rust files below a directory, by name.

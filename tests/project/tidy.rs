@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::sync::LazyLock;
 
 use crate::sources::{Source, below, library, root};
 
@@ -185,7 +186,7 @@ fn dead_paths(name: &str, text: &str) -> Vec<String> {
 }
 
 /// Commands that a document names and that would not run.
-fn dead_commands(name: &str, text: &str, sources: &[Source], recipes: &str) -> Vec<String> {
+fn dead_commands(name: &str, text: &str, sources: &[&Source], recipes: &str) -> Vec<String> {
     let (spans, blocks) = quoted(text);
     let mut found = Vec::new();
     for command in spans.into_iter().chain(blocks) {
@@ -226,10 +227,12 @@ fn dead_commands(name: &str, text: &str, sources: &[Source], recipes: &str) -> V
                 let (files, filter): (Vec<&Source>, _) = if let Some(test) = after("--test") {
                     let directory = format!("tests/{test}/");
                     let of_test = |path: &str| path.starts_with(&directory);
-                    let files = sources.iter().filter(|source| of_test(&source.path)).collect();
+                    let files =
+                        sources.iter().copied().filter(|source| of_test(&source.path)).collect();
                     (files, filter_follows("--test"))
                 } else if words.contains(&"--lib") {
-                    let files = sources.iter().filter(|source| source.path.starts_with("src/"));
+                    let files =
+                        sources.iter().copied().filter(|source| source.path.starts_with("src/"));
                     (files.collect(), filter_follows("--lib"))
                 } else {
                     continue;
@@ -289,14 +292,10 @@ fn document(name: &str) -> String {
     fs::read_to_string(root().join(name)).unwrap()
 }
 
-fn everything() -> Vec<Source> {
-    let mut sources = library();
-    for directory in ["tests", "bench/src", "examples"] {
-        if root().join(directory).exists() {
-            sources.extend(below(directory));
-        }
-    }
-    sources
+fn everything() -> Vec<&'static Source> {
+    static OTHERS: LazyLock<Vec<Source>> =
+        LazyLock::new(|| ["tests", "bench/src", "examples"].into_iter().flat_map(below).collect());
+    library().iter().chain(OTHERS.iter()).collect()
 }
 
 #[test]
@@ -307,9 +306,9 @@ fn pure_modules_have_no_clock_thread_randomness_file_or_socket() {
 #[test]
 fn exceptions_are_needed() {
     for (path, names, _) in HARMLESS {
-        let words = Source::new(path, &document(path)).words();
+        let source = Source::new(path, &document(path));
         for name in *names {
-            let used = words.iter().any(|word| word.text == name.trim_start_matches('.'));
+            let used = source.words().iter().any(|word| word.text == name.trim_start_matches('.'));
             assert!(used, "{path} needs no exception for {name} any more");
         }
     }
@@ -317,12 +316,12 @@ fn exceptions_are_needed() {
 
 #[test]
 fn nothing_is_left_lying_about() {
-    none(&everything().iter().flat_map(litter).collect::<Vec<_>>());
+    none(&everything().into_iter().flat_map(litter).collect::<Vec<_>>());
 }
 
 #[test]
 fn every_file_begins_by_saying_what_it_is_for() {
-    none(&everything().iter().filter_map(without_essay).collect::<Vec<_>>());
+    none(&everything().into_iter().filter_map(without_essay).collect::<Vec<_>>());
 }
 
 #[test]
@@ -342,8 +341,8 @@ fn documents_name_commands_that_run() {
 
 #[test]
 fn documents_name_flags_and_constants_that_exist() {
-    let known: BTreeSet<String> =
-        below("src").iter().flat_map(Source::words).map(|word| word.text).collect();
+    let words = library().iter().flat_map(Source::words);
+    let known: BTreeSet<String> = words.map(|word| word.text.clone()).collect();
     let flags = document("docs/flags.md");
     // How to contribute is told in other programs' flags, docs/flags.md is made from the code,
     // and etcd's names are not ours.
@@ -449,6 +448,7 @@ fn dead_documents_are_found() {
         Source::new("tests/crash/main.rs", "#[test]\nfn kill_nine() {}"),
         Source::new("src/lease/tests.rs", "fn never_early() {}"),
     ];
+    let sources = sources.each_ref();
     let commands = |text| dead_commands("README.md", text, &sources, "check: fmt\nfix:\n").len();
     assert_eq!(commands("```\njust check\nKVORUM_SEED=1 cargo test --test crash kill\n```"), 0);
     assert_eq!(commands("`cargo test --lib lease` and `cargo test --lib never_early`"), 0);
