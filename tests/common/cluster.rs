@@ -24,7 +24,7 @@ use super::ca::Ca;
 use super::member::initial_cluster;
 use super::ports::free_port;
 use super::server::{self, TestServer};
-use super::wait::{PATIENCE, POLL, until};
+use super::wait::{PATIENCE, pause_since, until};
 use super::{http, judge};
 
 /// What etcdctl said.
@@ -151,7 +151,7 @@ pub(crate) async fn equal(members: &[Channel]) {
             return;
         }
         assert!(began.elapsed() < PATIENCE, "the members differ: {hashes:?}");
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(pause_since(began)).await;
     }
 }
 
@@ -307,7 +307,7 @@ impl Cluster {
                 return leader;
             }
             assert!(began.elapsed() < PATIENCE, "no leader that all agree on");
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(pause_since(began)).await;
         }
     }
 
@@ -369,7 +369,7 @@ impl Cluster {
                 return said;
             }
             assert!(began.elapsed() < PATIENCE, "{arguments:?}: {said:?}");
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(pause_since(began)).await;
         }
     }
 

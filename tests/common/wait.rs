@@ -5,8 +5,16 @@ use std::time::{Duration, Instant};
 
 /// How long anything may take. Far more than it takes, also on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-/// How often a condition is checked.
+/// The shortest pause between two checks of a condition.
 pub(crate) const POLL: Duration = Duration::from_millis(5);
+/// The longest one.
+const POLL_MAX: Duration = Duration::from_millis(50);
+
+/// The pause before the next check. It grows to a tenth of the wait so far, because most checks are requests, which
+/// take processor time from the servers that the test waits for.
+pub(crate) fn pause_since(began: Instant) -> Duration {
+    (began.elapsed() / 10).clamp(POLL, POLL_MAX)
+}
 
 /// Waits for `future`.
 pub(crate) async fn soon<F: Future>(what: &str, future: F) -> F::Output {
@@ -21,12 +29,13 @@ pub(crate) async fn until<T, F: Future<Output = Option<T>>>(
     what: &str,
     mut condition: impl FnMut() -> F,
 ) -> T {
+    let began = Instant::now();
     soon(what, async {
         loop {
             if let Some(value) = condition().await {
                 return value;
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(pause_since(began)).await;
         }
     })
     .await
@@ -41,6 +50,6 @@ pub(crate) fn until_blocking<T>(what: &str, mut condition: impl FnMut() -> Optio
             return value;
         }
         assert!(began.elapsed() < PATIENCE, "waited {PATIENCE:?} for {what}");
-        std::thread::sleep(POLL);
+        std::thread::sleep(pause_since(began));
     }
 }
