@@ -44,6 +44,10 @@ lint-others:
 test *filters:
     tests/run.sh test "$@"
 
+# Run the sweeps over many seeds, and the tests with much data. They need only Rust and a C compiler too.
+test-long *filters:
+    tests/run.sh test-long "$@"
+
 # Compare kvorum with etcd, and use it with etcd's tools. Needs Go.
 test-etcd *filters: judges
     tests/run.sh test-etcd "$@"

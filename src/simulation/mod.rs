@@ -53,7 +53,9 @@ use crate::state::TRUSTS_STALE_LEADERS;
 use crate::storage::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS, FORGETS_READERS};
 
 /// The default for `KVORUM_SIM_SEEDS`.
-const SEEDS: Range<u64> = 0..120;
+const SEEDS: Range<u64> = 0..8;
+/// The seeds that `just test-long` adds.
+const MORE_SEEDS: Range<u64> = SEEDS.end..120;
 
 /// In every other seed, a checkpoint can be rewritten when it is larger than this: a few records.
 const SMALL_FLOOR_BYTES: u64 = 1 << 10;
@@ -203,6 +205,17 @@ fn a_campaign_that_cannot_be_read_is_none() {
 #[test]
 fn no_seed_violates_what_must_be_true() {
     let (seeds, limit) = campaign();
+    check_seeds(seeds, limit);
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn none_of_more_seeds_violates_what_must_be_true() {
+    check_seeds(MORE_SEEDS, None);
+}
+
+/// Runs these seeds until the time limit. With enough seeds, it also checks that each kind of operation occurred.
+fn check_seeds(seeds: Range<u64>, limit: Option<Duration>) {
     let began = Instant::now();
     let mut all = Summary::default();
     let mut lived = 0;
@@ -239,6 +252,7 @@ fn no_seed_violates_what_must_be_true() {
 }
 
 #[test]
+#[ignore = "takes long: just test-long"]
 fn seeds_that_failed_once_do_not_fail_again() {
     for seed in FAILED_ONCE {
         for floor_bytes in [SMALL_FLOOR_BYTES, REWRITE_FLOOR_BYTES] {
@@ -259,7 +273,17 @@ fn small_checkpoints_are_written_anew() {
 
 #[test]
 fn a_seed_replays_exactly() {
-    for seed in 0..8 {
+    replay(0..2);
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn more_seeds_replay_exactly() {
+    replay(2..8);
+}
+
+fn replay(seeds: Range<u64>) {
+    for seed in seeds {
         let first = live(seed, Planted::Nothing);
         assert_eq!(first, live(seed, Planted::Nothing), "seed {seed}");
     }
@@ -293,7 +317,7 @@ fn finds_read_indexes_that_are_accepted_across_a_change_of_term() {
 // etcd #15220: a progress notification overtakes events on the same stream.
 #[test]
 fn finds_progress_that_is_ahead_of_events() {
-    finds(Planted::ProgressAheadOfEvents, 0);
+    finds(Planted::ProgressAheadOfEvents, 5);
 }
 
 // etcd #13514: members have different data after a rollback and an upgrade.
@@ -302,7 +326,7 @@ fn finds_progress_that_is_ahead_of_events() {
 // etcd #13922: another way to lose the applied index, found while fixing that.
 #[test]
 fn finds_an_applied_index_outside_its_batch() {
-    finds(Planted::AppliedIndexApart, 0);
+    finds(Planted::AppliedIndexApart, 8);
 }
 
 // etcd #15247: a leader that was paused and replaced revokes leases when it resumes.
@@ -313,7 +337,7 @@ fn finds_leases_that_are_ended_by_stale_leaders() {
 
 #[test]
 fn finds_version_records_that_count_although_their_batch_was_lost() {
-    finds(Planted::VersionsWithoutBatch, 0);
+    finds(Planted::VersionsWithoutBatch, 17);
 }
 
 #[test]
@@ -323,12 +347,24 @@ fn finds_version_records_that_are_put_behind_what_does_not_count() {
 
 #[test]
 fn finds_a_file_that_is_emptied_while_it_is_read() {
-    finds(Planted::TwoOwnersOfAFile, 20);
+    finds(Planted::TwoOwnersOfAFile, 21);
 }
 
 #[test]
 fn the_cluster_works_again_after_any_steps_of_an_operator() {
-    let ((seeds, limit), began) = (campaign(), Instant::now());
+    let (seeds, limit) = campaign();
+    operate(seeds, limit);
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn the_cluster_works_again_after_the_operators_of_more_seeds() {
+    operate(MORE_SEEDS, None);
+}
+
+/// Runs the operator with these seeds until the time limit.
+fn operate(seeds: Range<u64>, limit: Option<Duration>) {
+    let began = Instant::now();
     for seed in seeds.take_while(|_| limit.is_none_or(|limit| began.elapsed() < limit)) {
         eprintln!("KVORUM_SIM_SEEDS={seed}..{}", seed + 1);
         operator::live(seed, Planted::Nothing).unwrap_or_else(|failure| panic!("{failure}"));
@@ -337,22 +373,27 @@ fn the_cluster_works_again_after_any_steps_of_an_operator() {
 
 #[test]
 fn an_operator_finds_wrong_rules_for_data_directories() {
-    for (planted, rule) in [
-        (Planted::AcceptsOtherDirectories, "no message passes between two clusters"),
-        (Planted::ServesSecondCluster, "only one of two clusters"),
-        (Planted::ServesBesideForced, "only one of two clusters"),
-        (Planted::NoReverseConnections, "all members serve"),
-        (Planted::UsedAtFirstContact, "a member joins if"),
-        (Planted::PublishesWithoutData, "a member joins if"),
+    // Each search begins at a likely seed, which only saves time.
+    for (planted, likely, rule) in [
+        (Planted::AcceptsOtherDirectories, 0, "no message passes between two clusters"),
+        (Planted::ServesSecondCluster, 31, "only one of two clusters"),
+        (Planted::ServesBesideForced, 0, "only one of two clusters"),
+        (Planted::NoReverseConnections, 1, "all members serve"),
+        (Planted::UsedAtFirstContact, 0, "a member joins if"),
+        (Planted::PublishesWithoutData, 2, "a member joins if"),
     ] {
-        let finds = |seed| operator::live(seed, planted).is_err_and(|text| text.contains(rule));
-        assert!(SEEDS.into_iter().any(finds), "{planted:?} is not found");
+        let finds =
+            |seed: &u64| operator::live(*seed, planted).is_err_and(|text| text.contains(rule));
+        let Some(seed) = (likely..MORE_SEEDS.end).chain(0..likely).find(finds) else {
+            panic!("{planted:?} is not found");
+        };
+        eprintln!("{planted:?}: seed {seed}");
     }
 }
 
 #[test]
 fn finds_quick_turns_that_overtake_waiting_inputs() {
-    finds(Planted::QuickTurnsOvertake, 20);
+    finds(Planted::QuickTurnsOvertake, 26);
 }
 
 #[test]
@@ -362,10 +403,10 @@ fn finds_learners_that_vote() {
 
 #[test]
 fn finds_changes_that_raft_makes_though_the_state_has_refused_them() {
-    finds(Planted::RefusedChangesCount, 0);
+    finds(Planted::RefusedChangesCount, 13);
 }
 
 #[test]
 fn finds_commands_of_earlier_runs_that_are_taken_for_new_ones() {
-    finds(Planted::CommandsOfEarlierRuns, 25);
+    finds(Planted::CommandsOfEarlierRuns, 28);
 }

@@ -66,6 +66,7 @@ async fn a_member_that_fell_behind_is_sent_the_state_again_and_again() {
 
 /// The writes exceed what the leader keeps in memory, and would truncate its log many times.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes long: just test-long"]
 async fn one_snapshot_is_enough_although_much_is_written_during_its_transfer() {
     let flags = [
         "--snapshot-count=5",

@@ -43,10 +43,15 @@ async fn what_was_acknowledged_outlives_the_leader() {
         let mut watch = Watch::open(&members[survivor], "k", 0).await;
         // Writes go on through a survivor while the leader dies.
         let mut kv = members[survivor].kv();
+        let (killed, is_killed) = tokio::sync::watch::channel(false);
         let writing = tokio::spawn(async move {
             let mut revisions = Vec::new();
-            for write in 0..200 {
-                let request = put(&format!("k{round}"), &write.to_string());
+            let mut writes_after_the_kill = 0;
+            while writes_after_the_kill < 20 {
+                if *is_killed.borrow() {
+                    writes_after_the_kill += 1;
+                }
+                let request = put(&format!("k{round}"), &revisions.len().to_string());
                 // The member waits for the next leader and asks it; nobody need try again.
                 let answer = soon("a put", kv.put(request)).await;
                 revisions.push(answer.unwrap().into_inner().header.unwrap().revision);
@@ -57,6 +62,7 @@ async fn what_was_acknowledged_outlives_the_leader() {
             assert_eq!(watch.next().await.2, write.to_string());
         }
         cluster.kill(leader).await.unwrap();
+        killed.send_replace(true);
         let revisions = writing.await.unwrap();
         assert!(revisions.is_sorted_by(|a, b| a < b), "{revisions:?}");
         for (write, expected) in revisions.iter().enumerate().skip(20) {
@@ -65,7 +71,10 @@ async fn what_was_acknowledged_outlives_the_leader() {
         }
         // Each was carried out once.
         let kv = members[other].read(&format!("k{round}")).await.unwrap().unwrap();
-        assert_eq!((kv.version, kv.mod_revision), (200, revisions[199]));
+        assert_eq!(
+            (kv.version, kv.mod_revision),
+            (revisions.len() as i64, *revisions.last().unwrap())
+        );
         cluster.restart(leader).await.unwrap();
         equal(&members).await;
     }

@@ -120,8 +120,10 @@ fn lines(started: &Process, message: &str) -> Vec<Value> {
 }
 
 /// 12 000 puts with a snapshot every 5000: two snapshots, and the log is cut.
-async fn two_snapshots(home: Home) {
+#[tokio::test(flavor = "multi_thread")]
+async fn the_flag_leads_to_snapshots_and_a_short_log() {
     const PUTS: usize = 12_000;
+    let home = Home::new(&["--snapshot-count=5000"]);
     let mut started = home.start();
     let kv = home.kv();
     assert_eq!(home.scrape().value("kvorum_server_snapshot_count"), 5000.0);
@@ -165,27 +167,31 @@ async fn two_snapshots(home: Home) {
     assert_eq!(home.scrape().value("kvorum_raft_log_first_index"), first_index);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_flag_leads_to_snapshots_and_a_short_log() {
-    two_snapshots(Home::new(&["--snapshot-count=5000"])).await;
+/// Checks that a snapshot count of 50 is in effect. The default would need 10,000 puts.
+async fn snapshots_after_50_puts(home: Home) {
+    let started = home.start();
+    assert_eq!(home.scrape().value("kvorum_server_snapshot_count"), 50.0);
+    put_many(&home.kv(), 0..100, &Bytes::from_static(b"value")).await;
+    started.wait_for_log("saved snapshot");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_variable_leads_to_snapshots_and_a_short_log() {
-    let environment = vec![("ETCD_SNAPSHOT_COUNT", "5000")];
-    two_snapshots(Home { environment, ..Home::new(&[]) }).await;
+async fn the_variable_leads_to_snapshots() {
+    let environment = vec![("ETCD_SNAPSHOT_COUNT", "50")];
+    snapshots_after_50_puts(Home { environment, ..Home::new(&[]) }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_key_of_the_file_leads_to_snapshots_and_a_short_log() {
+async fn the_key_of_the_file_leads_to_snapshots() {
     let home = Home::new(&[]);
     let url = format!("http://{}", home.address());
     let file = format!(
         "name: n1\ndata-dir: data\nlisten-client-urls: {url}\nadvertise-client-urls: {url}\n\
-         listen-peer-urls: http://127.0.0.1:0\nsnapshot-count: 5000\n"
+         listen-peer-urls: http://127.0.0.1:0\nsnapshot-count: 50\n"
     );
     std::fs::write(home.directory.path().join("kvorum.yml"), file).unwrap();
-    two_snapshots(Home { arguments: strings(&["--config-file=kvorum.yml"]), ..home }).await;
+    snapshots_after_50_puts(Home { arguments: strings(&["--config-file=kvorum.yml"]), ..home })
+        .await;
 }
 
 #[test]
@@ -248,6 +254,7 @@ fn disk_usage_bytes(directory: &Path) -> u64 {
 /// Many segments' worth of writes, and the log's directory stays at a few segments: what is kept
 /// lies in two at most, two are ready to be written over, one is on its way out.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes long: just test-long"]
 async fn the_logs_files_are_used_again() {
     const SEGMENT_BYTES: u64 = 64 << 20;
     const SEGMENTS_MAX: u64 = 2 + 2 + 1;

@@ -15,7 +15,9 @@ use super::super::election::mix;
 use super::*;
 
 /// The seeds to run if `KVORUM_RAFT_SEEDS` is not set.
-const SEEDS: Range<u64> = 0..40;
+const SEEDS: Range<u64> = 0..8;
+/// The seeds that `just test-long` adds.
+const MORE_SEEDS: Range<u64> = SEEDS.end..40;
 /// Number of turns with failures.
 const TURNS: usize = 2000;
 /// Number of turns without new failures.
@@ -202,8 +204,18 @@ fn seeds() -> Range<u64> {
 
 #[test]
 fn whatever_is_slow_one_leads_in_the_end() {
+    check_seeds(seeds());
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn one_leads_in_the_end_with_more_seeds() {
+    check_seeds(MORE_SEEDS);
+}
+
+fn check_seeds(seeds: Range<u64>) {
     let mut failed = vec![];
-    for seed in seeds() {
+    for seed in seeds {
         for (size, election_ticks) in [(1, 5), (2, 5), (2, 10), (3, 5), (3, 10)] {
             let live = || Members::new(seed, size, election_ticks).live();
             if std::panic::catch_unwind(live).is_err() {

@@ -198,17 +198,9 @@ fn put(key: &'static str) -> Request {
     })
 }
 
-/// Fails each operation of `work` in turn, once with a full disk and once with another error. The versions are in
-/// sled, in the version file, or move from one to the other.
-fn fail_each_operation(work: fn(&mut Rig) -> Result<(), CheckpointError>) {
-    for before in [NO_SLED, ALL_IN_SLED] {
-        for after in [NO_SLED, ALL_IN_SLED] {
-            fail_each_operation_with([before, after], work);
-        }
-    }
-}
-
-fn fail_each_operation_with(
+/// Fails each operation of `work` in turn, once with a full disk and once with another error. The limit for sled
+/// changes from `before` to `after` when the work begins.
+fn fail_each_operation(
     [before, after]: [SledLimit; 2],
     work: fn(&mut Rig) -> Result<(), CheckpointError>,
 ) {
@@ -249,25 +241,39 @@ fn fail_each_operation_with(
     }
 }
 
+fn write_a_delta(rig: &mut Rig) -> Result<(), CheckpointError> {
+    rig.compact_old();
+    rig.write()
+}
+
+fn rewrite(rig: &mut Rig) -> Result<(), CheckpointError> {
+    rig.compact_old();
+    rig.defragment().map(drop)
+}
+
 #[test]
 fn a_failure_in_a_delta_harms_neither_readers_nor_the_checkpoint() {
-    fail_each_operation(|rig| {
-        rig.compact_old();
-        rig.write()
-    });
+    fail_each_operation([ALL_IN_SLED; 2], write_a_delta);
 }
 
 #[test]
 fn a_failure_in_a_rewrite_harms_neither_readers_nor_the_checkpoint() {
-    fail_each_operation(|rig| {
-        rig.compact_old();
-        rig.defragment().map(drop)
-    });
+    fail_each_operation([ALL_IN_SLED; 2], rewrite);
 }
 
 #[test]
 fn a_failure_in_an_installation_harms_neither_readers_nor_the_checkpoint() {
-    fail_each_operation(Rig::install);
+    fail_each_operation([ALL_IN_SLED; 2], Rig::install);
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn a_failure_harms_nothing_in_the_version_file_or_during_a_move() {
+    for limits in [[NO_SLED, NO_SLED], [NO_SLED, ALL_IN_SLED], [ALL_IN_SLED, NO_SLED]] {
+        for work in [write_a_delta, rewrite, Rig::install] {
+            fail_each_operation(limits, work);
+        }
+    }
 }
 
 #[test]

@@ -160,29 +160,35 @@ fn a_run_that_could_not_be_read_in_order_is_refused() {
 #[test]
 fn a_rescue_without_the_index_reports_each_version_that_a_run_has_lost() {
     let damage = [(1, false), (32, false), (50, false), (98, false), (90, true), (10, true)];
-    for (stride, (percent, is_cut)) in [3, 101].into_iter().flat_map(|it| damage.map(|at| (it, at)))
-    {
+    for stride in [3, 101] {
         let dir = TempDir::new().unwrap();
         let (file, versions) = with_runs(dir.path(), stride);
         fs::remove_file(dir.path().join(INDEX)).unwrap();
-        let at = file.data.len * percent / 100;
-        if is_cut {
-            file.data.file.set_len(at).unwrap()
-        } else {
-            flip(&file.data, at)
+        let intact = fs::read(dir.path().join(FILE)).unwrap();
+        for (percent, is_cut) in damage {
+            file.data.file.write_all_at(&intact, 0).unwrap();
+            let at = file.data.len * percent / 100;
+            if is_cut {
+                file.data.file.set_len(at).unwrap()
+            } else {
+                flip(&file.data, at)
+            }
+            let (mut next, mut found, mut doubted) = (0, 0, 0);
+            let mut visit = |record: salvage::Found| {
+                let number = u128::from_be_bytes(record.key[..].try_into().unwrap()) as usize;
+                assert!(
+                    number == next || number > next && record.follows_gap,
+                    "{percent}: {number}"
+                );
+                assert!(record.place.unwrap().read().unwrap() == versions[number].encode_to_vec());
+                (next, found) = (number + 1, found + 1);
+                doubted += usize::from(record.follows_gap);
+            };
+            let runs_end = u128::from(3 * RUN).to_be_bytes();
+            salvage::versions(dir.path(), file.last(), &runs_end, &mut visit).unwrap();
+            let lost = versions.len() - found;
+            assert!(lost > 0 && (is_cut || lost < 40), "{percent}: {lost} are lost");
+            assert!(doubted <= 2 * RUN as usize + 200, "{percent}: {doubted} follow a gap");
         }
-        let (mut next, mut found, mut doubted) = (0, 0, 0);
-        let mut visit = |record: salvage::Found| {
-            let number = u128::from_be_bytes(record.key[..].try_into().unwrap()) as usize;
-            assert!(number == next || number > next && record.follows_gap, "{percent}: {number}");
-            assert!(record.place.unwrap().read().unwrap() == versions[number].encode_to_vec());
-            (next, found) = (number + 1, found + 1);
-            doubted += usize::from(record.follows_gap);
-        };
-        let runs_end = u128::from(3 * RUN).to_be_bytes();
-        salvage::versions(dir.path(), file.last(), &runs_end, &mut visit).unwrap();
-        let lost = versions.len() - found;
-        assert!(lost > 0 && (is_cut || lost < 40), "{percent}: {lost} are lost");
-        assert!(doubted <= 2 * RUN as usize + 200, "{percent}: {doubted} follow a gap");
     }
 }

@@ -610,9 +610,20 @@ fn a_killed_test_leaves_no_process_socket_or_file() {
     }
 }
 
-/// Run in a process of its own, because other tests have threads and sockets too.
 #[test]
 fn clusters_leave_no_thread_socket_or_file() {
+    check_remains_of_clusters(6);
+}
+
+/// A leak that depends on a race needs many rounds.
+#[test]
+#[ignore = "takes long: just test-long"]
+fn fifty_clusters_leave_no_thread_socket_or_file() {
+    check_remains_of_clusters(50);
+}
+
+/// Runs in a process of its own, because other tests have threads and sockets too.
+fn check_remains_of_clusters(rounds: usize) {
     const ALONE: &str = "KVORUM_TEST_CLUSTERS_ALONE";
     if std::env::var_os(ALONE).is_none() {
         return again::passes(again::command().env(ALONE, "1"));
@@ -625,7 +636,7 @@ fn clusters_leave_no_thread_socket_or_file() {
         .unwrap();
     runtime.block_on(async {
         let mut before = None;
-        for round in 0..=50 {
+        for round in 0..=rounds {
             let cluster = Cluster::start(3).await.unwrap();
             assert_eq!(directories(std::process::id()).len(), 1);
             cluster.client(0).put("key", "value").await.unwrap();

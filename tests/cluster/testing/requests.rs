@@ -260,22 +260,32 @@ async fn held_renewals_let_one_lease_expire_after_its_time() {
 }
 
 #[tokio::test]
+async fn a_compaction_passes_held_watchers() {
+    compact_held_watchers(100).await;
+}
+
+/// With a cost for each pair of watchers, this would take minutes.
+#[tokio::test]
+#[ignore = "takes long: just test-long"]
 async fn a_compaction_passes_many_held_watchers() {
+    compact_held_watchers(10_000).await;
+}
+
+async fn compact_held_watchers(count: usize) {
     let cluster = Cluster::start(1).await.unwrap();
     let channel = cluster.channel(0);
-    // With a cost for each pair of them, this would take minutes.
-    let (_requests, mut responses) = watch(&channel, &["held"; 10_000]).await;
+    let (_requests, mut responses) = watch(&channel, &vec!["held"; count]).await;
     apply(&cluster, "hold-watch").await;
     put(&channel, "held").await.unwrap();
     put(&channel, "other").await.unwrap();
     soon("the held events", async {
-        while cluster.report().actions()[0].met.as_ref().unwrap().count < 10_000 {
+        while cluster.report().actions()[0].met.as_ref().unwrap().count < count as u64 {
             sleep(SILENCE).await;
         }
     })
     .await;
     apply(&cluster, "compact-watch").await;
-    for _ in 0..10_000 {
+    for _ in 0..count {
         assert_eq!(next(&mut responses).await.compact_revision, 3);
     }
 }

@@ -174,6 +174,7 @@ async fn a_damaged_checkpoint_is_fetched_from_a_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes long: just test-long"]
 async fn damage_to_a_value_that_nobody_reads_is_found_and_repaired() {
     let mut cluster = Cluster::start().await;
     // More than a start checks, also after compression.
