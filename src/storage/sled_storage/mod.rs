@@ -544,6 +544,10 @@ impl Storage for SledStorage {
     }
 
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        if table == Table::Head && self.db.layout() == Layout::Sled {
+            // Only a scan detects an earlier copy of a record, and a start does not scan this table.
+            self.scan(table, b"", b"", &mut |_, _| ControlFlow::Continue(()))?;
+        }
         if table != Table::Mvcc {
             return self.db.get(&stored_key(table as u8, key));
         }
