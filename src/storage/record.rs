@@ -19,6 +19,8 @@
 
 /// Maximum length of a value, or piece of a value, that is stored in sled.
 pub(super) const PIECE_BYTES: usize = 32 << 10;
+/// Limit for a stored count of records or bytes. No checkpoint reaches it, and sums of such numbers do not overflow.
+pub(super) const STORED_COUNT_MAX: u64 = 1 << 48;
 /// The table of the storage's own records.
 pub(super) const OWN_TABLE: u8 = 0;
 const PIECES_TABLE: u8 = 255;

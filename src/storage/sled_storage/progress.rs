@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 
+use crate::storage::record::STORED_COUNT_MAX;
 use crate::storage::{Layout, Table};
 
 /// The key of this record, in the storage's own table.
@@ -79,9 +80,18 @@ impl Progress {
     }
 
     pub(super) fn decode_for(layout: Layout, encoded: &[u8]) -> Option<Progress> {
-        if layout == Layout::Sled {
-            return Progress::decode(encoded).ok();
+        let progress = match layout {
+            Layout::Sled => Progress::decode(encoded).ok()?,
+            Layout::File => Progress::decode_counts(encoded)?,
+        };
+        let count = progress.counts.values().copied().fold(0, u64::saturating_add);
+        if count.max(progress.bytes).max(progress.compressed_bytes) > STORED_COUNT_MAX {
+            return None;
         }
+        Some(progress)
+    }
+
+    fn decode_counts(encoded: &[u8]) -> Option<Progress> {
         let (writes, counts) = encoded.split_first_chunk::<8>()?;
         let counts = counts.chunks(9).map(|entry| {
             let (table, count) = entry.split_first()?;

@@ -40,6 +40,7 @@ use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 
 use self::in_order::InOrder;
 use super::failpoint::{self, Operation};
+use super::record::STORED_COUNT_MAX;
 use super::record_file::{self, Block, Directory, FILE_HEADER_BYTES, RecordFile};
 use super::{Order, Placed, VERSION_FLAGS_BYTES, Visit, VisitVersion};
 use crate::invariant::Must as _;
@@ -413,7 +414,8 @@ pub(super) fn two_numbers(encoded: &[u8]) -> io::Result<(u64, u64, &[u8])> {
         let (second, rest) = rest.split_first_chunk()?;
         Some((u64::from_le_bytes(*first), u64::from_le_bytes(*second), rest))
     };
-    read().ok_or_else(|| damaged("its entry in sled is invalid"))
+    let valid = read().filter(|(first, second, _)| *first.max(second) <= STORED_COUNT_MAX);
+    valid.ok_or_else(|| damaged("its entry in sled is invalid"))
 }
 
 /// The location of the `KeyValue` in the value of a record.
