@@ -88,6 +88,15 @@ impl<'a> Envelope<'a> {
         })
     }
 
+    /// Like [`Envelope::decode`], for an envelope with this ID. The ID is compared first, because a client's value
+    /// can look like a long envelope every few bytes, and each checksum takes time.
+    pub(super) fn decode_with_id(bytes: &'a [u8], id: u64) -> Option<Envelope<'a>> {
+        if !bytes.get(MAGIC.len() + CHECKSUM_BYTES..)?.starts_with(&id.to_le_bytes()) {
+            return None;
+        }
+        Envelope::decode(bytes)
+    }
+
     pub(super) fn is_deleted(&self) -> bool {
         self.body.is_empty()
     }

@@ -37,9 +37,8 @@ impl Copies {
         segments::for_each(dir, &mut |_, segment| {
             let (mut rest, [first, ..]) = (segment, MAGIC);
             while rest.skip_until(first).is_ok_and(|skipped| skipped > 0) {
-                let found =
-                    segment.get(segment.len() - rest.len() - 1..).and_then(Envelope::decode);
-                if let Some(envelope) = found.filter(|it| it.stamp.id == id) {
+                let found = segment.get(segment.len() - rest.len() - 1..);
+                if let Some(envelope) = found.and_then(|it| Envelope::decode_with_id(it, id)) {
                     copies.add(&envelope);
                 }
             }
