@@ -10,11 +10,12 @@ use super::replay::Candidate;
 use super::{RescueError, TemporaryDirectory};
 use crate::mvcc::{Restore, Revision};
 use crate::os::files;
-use crate::pb::kvorumpb::CheckpointHead;
+use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
+use crate::pb::leasepb::Lease;
 use crate::pb::mvccpb::KeyValue;
 use crate::snapshot::records;
 use crate::state::{AuthRow, AuthStore, AuthTable, Restored, StateMachine};
-use crate::storage::{DiskGenerations, Found, StorageError, Table, Tables};
+use crate::storage::{DiskGenerations, Found, KEY_MAX_BYTES, StorageError, Table, Tables};
 
 /// A checkpoint that may be damaged.
 pub(super) struct Checkpoint {
@@ -65,7 +66,11 @@ impl Checkpoint {
     fn last_revision(&self) -> Result<i64, RescueError> {
         let mut last = self.head().map_or(1, |head| head.revision);
         self.tables.versions(&self.dir, b"", &mut |found| {
-            last = last.max(records::revision(&found.key).unwrap_or_default().main);
+            let revision = records::revision(&found.key).unwrap_or_default().main;
+            // No store could be built with an invalid revision, so all other versions would be lost too.
+            if revision > last && Restore::new(revision, -1).is_ok() {
+                last = revision;
+            }
         })?;
         Ok(last)
     }
@@ -146,34 +151,49 @@ impl Checkpoint {
             _ => {}
         }
         candidate.missing.append(&mut lost);
-        let tables = [AuthTable::Auth, AuthTable::User, AuthTable::Role];
-        let rows = tables.into_iter().flat_map(|table| {
-            let row = move |(key, value): (&Bytes, &Bytes)| AuthRow {
-                table,
-                key: key.clone(),
-                value: value.clone(),
-            };
-            self.tables.rows(records::auth_table(table)).map(row)
-        });
-        let auth = AuthStore::from_rows(&rows.collect::<Vec<AuthRow>>(), head.token_key.clone());
-        if auth.is_err()
-            || !tables.iter().all(|it| self.tables.is_complete(records::auth_table(*it)))
-        {
-            candidate
-                .missing
-                .push(Missing::Auth { is_enabled: auth.as_ref().is_ok_and(AuthStore::is_enabled) });
-        }
-        if !self.tables.is_complete(Table::Lease) {
-            candidate.missing.push(Missing::Leases);
-        }
+        let auth = self.load_auth(head.token_key.clone(), &mut candidate.missing);
+        let leases = self.load_leases(&mut candidate.missing);
+        // A snapshot file with the ID 0 cannot be restored.
+        let members = self.decoded::<MemberRecord>(Table::Member).filter(|member| member.id != 0);
         candidate.state = StateMachine::restore(Restored {
             head,
-            members: self.decoded(Table::Member).collect(),
-            leases: self.decoded(Table::Lease).collect(),
-            auth: auth.unwrap_or_default(),
+            members: members.collect(),
+            leases,
+            auth,
             store: store.finish(),
         });
         Ok(candidate)
+    }
+
+    /// The users and roles. Notes in `missing` if some may be lost.
+    fn load_auth(&self, token_key: Bytes, missing: &mut Vec<Missing>) -> AuthStore {
+        let (mut rows, mut is_complete) = (Vec::new(), true);
+        for table in [AuthTable::Auth, AuthTable::User, AuthTable::Role] {
+            for (key, value) in self.tables.rows(records::auth_table(table)) {
+                rows.push(AuthRow { table, key: key.clone(), value: value.clone() });
+            }
+            is_complete &= self.tables.is_complete(records::auth_table(table));
+        }
+        // The names are keys in the snapshot file.
+        let is_valid = |row: &AuthRow| (1..=KEY_MAX_BYTES).contains(&row.key.len());
+        let auth = AuthStore::from_rows(&rows, token_key).ok();
+        let auth = auth.filter(|auth| auth.rows().iter().all(is_valid));
+        if auth.is_none() || !is_complete {
+            let is_enabled = auth.as_ref().is_some_and(AuthStore::is_enabled);
+            missing.push(Missing::Auth { is_enabled });
+        }
+        auth.unwrap_or_default()
+    }
+
+    /// The valid leases. Notes in `missing` if some may be lost.
+    fn load_leases(&self, missing: &mut Vec<Missing>) -> Vec<Lease> {
+        let leases = self.decoded::<Lease>(Table::Lease).filter(|lease| lease.id != 0);
+        let leases: Vec<Lease> = leases.collect();
+        let has_invalid = leases.len() < self.tables.rows(Table::Lease).count();
+        if has_invalid || !self.tables.is_complete(Table::Lease) {
+            missing.push(Missing::Leases);
+        }
+        leases
     }
 }
 
