@@ -28,6 +28,7 @@ mod damage;
 mod disk;
 mod etcd;
 mod gateway;
+mod in_sled;
 mod memory;
 mod peers;
 mod raft;
