@@ -6,7 +6,7 @@ use std::path::Path;
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::random::Rng;
 use kvorum::startup::rescue::{Missing, rescue};
-use kvorum::{Config, Server};
+use kvorum::{Config, Error, Server};
 
 use crate::common::wait::until;
 use crate::data_dir::rig::{
@@ -213,6 +213,47 @@ async fn a_damaged_value_matters_only_if_it_is_needed() {
     let rescued = rescue(&data_dir, None, &dir.path().join("saved")).unwrap();
     let lost = Missing::Value { key: "replaced".into(), revision: 3, is_current: true };
     assert_eq!((rescued.keys, rescued.missing), (201, vec![lost]));
+}
+
+/// Restores a snapshot file, and counts its keys at each of these revisions.
+async fn count_at(file: &Path, bump_revision: u64, revisions: &[i64]) -> Vec<Result<i64, Error>> {
+    let server = Server::start(Config::in_memory().restore(file, bump_revision)).await.unwrap();
+    let mut counts = Vec::new();
+    for &revision in revisions {
+        let (key, range_end) = (vec![0].into(), vec![0].into());
+        let range = pb::RangeRequest { key, range_end, revision, ..Default::default() };
+        counts.push(server.engine().range(range).await.map(|found| found.count));
+    }
+    server.shutdown().await.unwrap();
+    counts
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rescue_without_the_compact_revision_serves_no_earlier_revision() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data_dir, headless, empty] = ["data", "headless", "empty"].map(|it| dir.path().join(it));
+    let (_, revision, compacted) = stopped_member(&data_dir).await;
+
+    // The key of the head, after the number of its table.
+    damage_each_copy(&data_dir, "\x01head");
+    let rescued = rescue(&data_dir, None, &headless).unwrap();
+    assert!(rescued.missing.contains(&Missing::History(revision)), "{rescued:?}");
+    let counts = count_at(&headless, 0, &[compacted - 1, revision - 1, revision]).await;
+    assert_eq!(counts, [Err(Error::Compacted), Err(Error::Compacted), Ok(202)]);
+
+    fs::remove_file(checkpoint(&data_dir).join("db")).unwrap();
+    let rescued = rescue(&data_dir, None, &empty).unwrap();
+    assert_eq!((rescued.revision, rescued.keys), (1, 0));
+    let reports_all = matches!(
+        rescued.missing[..],
+        [Missing::Leases, Missing::Auth { is_enabled: false }, Missing::Writes { revision: 1, .. }]
+    );
+    assert!(reports_all, "{rescued:?}");
+    // No revision is left that the file could call compacted. The manual's restore bumps the revision.
+    for (bump_revision, error) in [(0, Error::FutureRevision), (1000, Error::Compacted)] {
+        let counts = count_at(&empty, bump_revision, &[compacted - 1, revision]).await;
+        assert_eq!(counts, [Err(error.clone()), Err(error)]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use kvorum::etcd_files::decode::{self, DecodeError};
 use kvorum::etcd_files::file::SnapshotFile;
 use kvorum::mvcc::Revision;
-use kvorum::startup::rescue::{Missing, rescue};
+use kvorum::startup::rescue::{Missing, Rescued, rescue};
 
 use super::*;
 
@@ -14,6 +14,8 @@ use super::*;
 const PLACES_PER_FILE: usize = 6;
 /// The length of a run of zeros, in bytes.
 const SECTOR_BYTES: usize = 512;
+/// sled's file has the key of its first version before this offset.
+const FIRST_VERSION_BEFORE: usize = 4096;
 
 type Records = BTreeMap<Revision, (bool, Bytes)>;
 
@@ -197,6 +199,13 @@ fn is_named(missing: &Missing, at: Revision) -> bool {
     }
 }
 
+/// Checks that the report of an empty file does not pass it off as a later state.
+fn assert_reports_nothing_left(rescued: &Rescued, what: &str) {
+    let lacks_all = |missing: &Missing| matches!(missing, Missing::Writes { revision: 1, .. });
+    assert_eq!((rescued.revision, rescued.keys), (1, 0), "{what}");
+    assert!(rescued.missing.iter().any(lacks_all), "{what}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn after_any_damage_nothing_is_wrong_and_all_that_is_absent_is_reported() {
@@ -231,6 +240,10 @@ async fn damage_each_file(cache: &str, values: &str) {
         let Some(last) = crate::common::last_used(&intact) else { continue };
         let used = intact.len().min((last + 1).next_multiple_of(4096));
         let file = fs::File::options().write(true).open(&path).unwrap();
+        // `snap/db` is only a marker.
+        let has_values = path.ends_with(values) && !path.ends_with("snap/db");
+        // Only sled's file can have both the head and all versions.
+        let has_all = has_values && values == "db";
         for place in 0..PLACES_PER_FILE {
             let mut at = stage.rng.below(used);
             if place == 2 && path.extension().is_some_and(|end| end == "segment") {
@@ -250,8 +263,8 @@ async fn damage_each_file(cache: &str, values: &str) {
             }
             fs::remove_file(&saved).unwrap();
             let what = format!("damage {place} at byte {at} of {}", path.display());
-            let missing = rescue(&data, None, &saved).expect(&what).missing;
-            let what = format!("{what}: {missing:?}");
+            let rescued = rescue(&data, None, &saved).expect(&what);
+            let (missing, what) = (&rescued.missing, format!("{what}: {rescued:?}"));
             let (found, found_leases, found_compacted) = contents(&saved);
             for (revision, record) in &records {
                 let is_named = missing.iter().any(|missing| is_named(missing, *revision));
@@ -265,10 +278,23 @@ async fn damage_each_file(cache: &str, values: &str) {
                 );
             }
             assert!(found_leases == leases || missing.contains(&Missing::Leases), "{what}");
-            // Without the file that has the values and the head, no revision is left.
-            assert!(found_compacted >= compact_revision || found.is_empty(), "{what}");
+            let lost_head = missing.iter().any(|it| matches!(it, Missing::History(_)));
+            if has_all
+                && (place == 0 || place == 1 && at < FIRST_VERSION_BEFORE && found.is_empty())
+            {
+                assert!(found.is_empty() && found_compacted == -1, "{what}");
+                assert_reports_nothing_left(&rescued, &what);
+            } else if lost_head {
+                // It is unknown which history is complete, so none of it can be read.
+                assert!(missing.contains(&Missing::History(rescued.revision)), "{what}");
+                assert_eq!(found_compacted, rescued.revision, "{what}");
+                // A file that was cut can end before the compact revision.
+                assert!(found_compacted >= compact_revision || has_all && place == 1, "{what}");
+            } else {
+                assert_eq!(found_compacted, compact_revision, "{what}");
+            }
             // One damaged place costs less than the file, except in the file with the values.
-            assert!(path.ends_with(values) || found.values().any(|(gone, _)| !gone), "{what}");
+            assert!(has_values || found.values().any(|(gone, _)| !gone), "{what}");
             incomplete += usize::from(!missing.is_empty());
             if place == 0 {
                 fs::rename(&aside, &path).unwrap();
