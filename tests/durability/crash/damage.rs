@@ -6,18 +6,20 @@ use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use kvorum::log::{Identity, Log, LogError, Options, Recovered};
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::{LeaseGrantRequest, PutRequest};
 use kvorum::random::Rng;
+use kvorum::storage::Layout;
 use tempfile::TempDir;
 
 use crate::common::last_used;
 use crate::common::server::{TestServer, kvorum};
+use crate::common::wait::until;
 use crate::crash::history::History;
+use crate::crash::layouts::{cache_flag, in_each_layout, is_in};
 use crate::crash::load::{Load, Mix};
 use crate::crash::{seeded, setting, watcher};
 
@@ -25,32 +27,32 @@ use crate::crash::{seeded, setting, watcher};
 /// damage; `KVORUM_CRASH_SAMPLES` for more.
 const SAMPLES: usize = 4;
 const SEGMENT_HEADER_BYTES: u64 = 4096;
+/// The writes of one load.
+const WRITES: usize = 100;
 
 /// What a server left behind, and what was in it.
 struct Remains {
     directory: TempDir,
     history: Arc<History>,
+    layout: Layout,
 }
 
 impl Remains {
     /// Of a server that was killed, or stopped in an orderly way.
-    async fn of_a_server(killed: bool, mix: Mix, rng: &mut Rng) -> Remains {
+    async fn of_a_server(killed: bool, mix: Mix, layout: Layout, rng: &mut Rng) -> Remains {
         let directory = tempfile::tempdir().unwrap();
-        let mut node = TestServer::new(&kvorum(), directory.path(), "data", &[]);
+        let mut node = TestServer::new(&kvorum(), directory.path(), "data", &[&cache_flag(layout)]);
         let history = Arc::new(History::new());
         let follower = tokio::spawn(watcher::follow(node.channel(), Arc::clone(&history)));
         node.serve();
         if !killed {
-            // So that there is a checkpoint with something in it.
-            let load = Load::start(&node.channel(), &history, mix, rng);
-            tokio::time::sleep(Duration::from_millis(1200)).await;
-            load.finish().await;
-            history.verify(node.channel(), rng).await;
+            // So that there is a checkpoint with something in it, and later writes.
+            let first = synced(&node);
+            write(&node, &history, mix, rng).await;
+            let is_written = || synced(&node) != first && is_in(layout, &node.data_dir());
+            until("a checkpoint", async || is_written().then_some(())).await;
         }
-        let load = Load::start(&node.channel(), &history, mix, rng);
-        tokio::time::sleep(Duration::from_millis(400)).await;
-        load.finish().await;
-        history.verify(node.channel(), rng).await;
+        write(&node, &history, mix, rng).await;
         // The last record is always in doubt, and the load's last one may be most of the log.
         let mut leases = LeaseClient::new(node.channel());
         for _ in 0..2 {
@@ -63,19 +65,33 @@ impl Remains {
             assert!(node.terminate().success());
         }
         follower.abort();
-        Remains { directory, history }
+        Remains { directory, history, layout }
     }
 
     fn copy(&self) -> Copy {
         let directory = tempfile::tempdir().unwrap();
         copy_dir(&self.directory.path().join("data"), &directory.path().join("data"));
-        Copy { directory }
+        Copy { directory, layout: self.layout }
     }
+}
+
+async fn write(node: &TestServer, history: &Arc<History>, mix: Mix, rng: &mut Rng) {
+    let enough = history.acknowledged() + WRITES;
+    let load = Load::start(&node.channel(), history, mix, rng);
+    until("enough writes", async || (history.acknowledged() >= enough).then_some(())).await;
+    load.finish().await;
+    history.verify(node.channel(), rng).await;
+}
+
+/// The count of the first checkpoint's synced writes. `None` after a rewrite has replaced it.
+fn synced(node: &TestServer) -> Option<Vec<u8>> {
+    fs::read(node.data_dir().join("member/ckpt-1/synced")).ok()
 }
 
 /// A copy to be damaged.
 struct Copy {
     directory: TempDir,
+    layout: Layout,
 }
 
 impl Copy {
@@ -104,7 +120,7 @@ impl Copy {
     /// every refusal must be, and returned.
     fn start(&self, flags: &[&str]) -> Result<TestServer, String> {
         let mut node = TestServer::new(&kvorum(), self.directory.path(), "data", flags);
-        node.spawn();
+        node.spawn_with(&[&cache_flag(self.layout)]);
         let serves = node.healthy_or_ended();
         // sled panics on damage that it did not expect, which is caught, but not unsaid.
         let log = node.log();
@@ -182,7 +198,7 @@ fn open_log(dir: &Path) -> Result<Recovered, LogError> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tail_torn_at_any_byte_is_repaired() {
     let mut rng = seeded("torn");
-    let remains = Remains::of_a_server(true, Mix::Fill(40), &mut rng).await;
+    let remains = Remains::of_a_server(true, Mix::Fill(40), Layout::Sled, &mut rng).await;
     let copy = remains.copy();
     let segment = last_segment(&copy.wal());
     let end = records_end(&segment);
@@ -228,7 +244,7 @@ async fn a_tail_torn_at_any_byte_is_repaired() {
 async fn a_flipped_byte_in_the_log_is_refused() {
     let mut rng = seeded("flipped");
     for killed in [true, false] {
-        let remains = Remains::of_a_server(killed, Mix::Everything, &mut rng).await;
+        let remains = Remains::of_a_server(killed, Mix::Everything, Layout::Sled, &mut rng).await;
         for _ in 0..setting("KVORUM_CRASH_SAMPLES", SAMPLES) {
             let copy = remains.copy();
             let segment = last_segment(&copy.wal());
@@ -255,32 +271,30 @@ async fn a_flipped_byte_in_the_log_is_refused() {
 async fn a_flipped_byte_of_the_last_write_before_a_kill_is_refused() {
     const VALUE: &[u8] = b"acknowledged";
     let directory = tempfile::tempdir().unwrap();
-    let copy = Copy { directory };
+    let copy = Copy { directory, layout: Layout::Sled };
     let mut node = copy.start(&[]).expect("it starts");
     let request = PutRequest { key: "k".into(), value: VALUE.into(), ..PutRequest::default() };
     KvClient::new(node.channel()).put(request).await.unwrap();
     let segment = last_segment(&copy.wal());
     let find = || {
-        let bytes = fs::read(&segment).unwrap();
+        // The records of a new member take less than this, and the rest is zeros.
+        let mut bytes = vec![0; 4 * SEGMENT_HEADER_BYTES as usize];
+        fs::File::open(&segment).unwrap().read_exact_at(&mut bytes, 0).unwrap();
         let value = bytes.windows(VALUE.len()).position(|window| window == VALUE);
         let behind = value.expect("it was acknowledged") + VALUE.len();
         (behind, last_used(&bytes[behind..]).map_or(0, |last| last + 1))
     };
     // The command's own header is behind the value, and then the next record's.
-    let began = Instant::now();
-    while find().1 < 40 {
-        assert!(began.elapsed() < Duration::from_secs(60), "nothing proves the last write");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("a record that proves the last write", async || (find().1 >= 40).then_some(())).await;
     node.kill();
     flip(&segment, find().0 as u64 - 1, 1);
     copy.assert_refused(&[], &["raft log", "is damaged at byte", "later ones prove"]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_checkpoint_is_refused_or_does_no_harm() {
+in_each_layout!(a_damaged_checkpoint_is_refused_or_does_no_harm);
+async fn a_damaged_checkpoint_is_refused_or_does_no_harm(layout: Layout) {
     let mut rng = seeded("checkpoint");
-    let remains = Remains::of_a_server(false, Mix::Everything, &mut rng).await;
+    let remains = Remains::of_a_server(false, Mix::Everything, layout, &mut rng).await;
     let (mut refused, mut served) = (0, 0);
     for _ in 0..2 * setting("KVORUM_CRASH_SAMPLES", SAMPLES) {
         let copy = remains.copy();
@@ -308,10 +322,10 @@ async fn a_damaged_checkpoint_is_refused_or_does_no_harm() {
     println!("{refused} refused, {served} served");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_missing_file_is_missed() {
+in_each_layout!(a_missing_file_is_missed);
+async fn a_missing_file_is_missed(layout: Layout) {
     let mut rng = seeded("missing");
-    let remains = Remains::of_a_server(false, Mix::Everything, &mut rng).await;
+    let remains = Remains::of_a_server(false, Mix::Everything, layout, &mut rng).await;
 
     // What the only checkpoint is called can be told without a file that says it.
     type Lose = fn(&Copy);
@@ -372,7 +386,7 @@ async fn a_missing_file_is_missed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_members_log_is_refused() {
     let mut rng = seeded("another");
-    let remains = Remains::of_a_server(false, Mix::Everything, &mut rng).await;
+    let remains = Remains::of_a_server(false, Mix::Everything, Layout::Sled, &mut rng).await;
     let copy = remains.copy();
     let other = tempfile::tempdir().unwrap();
     let flags = ["--initial-cluster-token=another"];

@@ -19,9 +19,11 @@ use tempfile::TempDir;
 use crate::common::last_used;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::{soon, until_blocking};
+use crate::crash::layouts::{cache_bytes, cache_flag, in_each_layout, is_in};
+use crate::crash::scratch;
 
-/// The seeds of an ordinary run.
-const SEEDS: Range<u64> = 0..48;
+/// The seeds of an ordinary run, for each layout.
+const SEEDS: Range<u64> = 0..28;
 /// The log is truncated after so many entries, and only the checkpoint has the earlier ones.
 const SNAPSHOT_COUNT: u64 = 10;
 /// The beginning of a value that is replaced and compacted.
@@ -50,16 +52,11 @@ type Content = (Vec<u8>, u64);
 #[derive(Clone)]
 struct Files(BTreeMap<PathBuf, Content>, Layout);
 
-/// The `--value-cache-bytes` that leads to a layout.
-fn cache_bytes(layout: Layout) -> u64 {
-    u64::from(layout == Layout::File)
-}
-
 impl Files {
     async fn of_a_member(end: End, layout: Layout) -> Files {
         let directory = tempfile::tempdir().unwrap();
         let count = format!("--snapshot-count={SNAPSHOT_COUNT}");
-        let cache = format!("--value-cache-bytes={}", cache_bytes(layout));
+        let cache = cache_flag(layout);
         let flags = [count.as_str(), "--snapshot-catchup-entries=2", &cache];
         let mut node = TestServer::new(&kvorum(), directory.path(), "data", &flags);
         let mut rng = Rng::new(0);
@@ -87,6 +84,7 @@ impl Files {
                 assert!(node.terminate().success());
             }
         }
+        assert!(is_in(layout, &node.data_dir()));
         if end == End::Idle {
             drop(SledStorage::open(&node.data_dir().join("member/ckpt-1")).unwrap());
         }
@@ -115,8 +113,7 @@ impl Files {
     }
 
     fn write(&self) -> TempDir {
-        // Syncs take most of the time on a disk.
-        let directory = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).unwrap();
+        let directory = scratch();
         for (name, (bytes, len)) in &self.0 {
             let path = directory.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -223,12 +220,10 @@ async fn serve(files: &Files, what: &str) -> Result<Hash, String> {
     Ok(found)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_starts_despite_damage_starts_again() {
+in_each_layout!(a_member_that_starts_despite_damage_starts_again);
+async fn a_member_that_starts_despite_damage_starts_again(layout: Layout) {
     let mut sources = Vec::new();
-    let ends = [End::Killed, End::Stopped, End::Idle];
-    for (end, layout) in ends.into_iter().flat_map(|end| [(end, Layout::Sled), (end, Layout::File)])
-    {
+    for end in [End::Killed, End::Stopped, End::Idle] {
         let files = Files::of_a_member(end, layout).await;
         let whole = serve(&files, "no damage").await.unwrap();
         sources.push((end, files, whole));
@@ -255,7 +250,9 @@ async fn a_member_that_starts_despite_damage_starts_again() {
         served += 1;
     }
     println!("{served} served, {refused} refused");
-    assert!(seeds() != SEEDS || served > 10 && refused > 5, "the seeds are one-sided");
+    // sled has copies of most records, so little damage is a reason to refuse.
+    let refused_min = if layout == Layout::Sled { 1 } else { 6 };
+    assert!(seeds() != SEEDS || served > 10 && refused >= refused_min, "the seeds are one-sided");
 }
 
 /// sled accepts writes then, and lacks them when it is opened again.

@@ -1,5 +1,8 @@
 //! A full disk. The server refuses writes that need space, or stops with an error that gives the
 //! reason. No data is lost, and the server continues when there is space again.
+//!
+//! The limit for sled falls with the free space, so a member that begins there moves its versions to the version
+//! file while the disk fills. On a disk of less than 64 MiB, they are never in sled.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -15,7 +18,7 @@ use kvorum::pb::etcdserverpb::{
     StatusRequest,
 };
 use kvorum::random::Rng;
-use kvorum::storage::{Batch, SledStorage, Storage as _, StorageError, Table};
+use kvorum::storage::{Batch, Layout, SledStorage, Storage as _, StorageError, Table};
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
@@ -27,8 +30,9 @@ use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::{PATIENCE, POLL, until_blocking};
 use crate::crash::disk::Disk;
 use crate::crash::history::{Changes, History, PREFIX};
+use crate::crash::layouts::{cache_flag, in_each_layout};
 use crate::crash::load::{Load, Mix};
-use crate::crash::{SMALL_CACHE, seeded, watcher};
+use crate::crash::{seeded, watcher};
 
 /// The reserve is 4 MiB and as much as the data, the log's segment 8 MiB.
 const DISK_BYTES: u64 = 256 << 20;
@@ -39,6 +43,8 @@ const DEFRAGMENTED_BYTES: i64 = 80 << 20;
 /// The file of another program that fills the disk.
 const OTHER: &str = "other";
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+/// With this flag, a member reads almost all values from its checkpoint.
+const SMALL_CACHE: &str = "--value-cache-bytes=20000";
 /// What a refusal says when the disk is the cause and not the quota, and what the member's status,
 /// `/readyz?verbose` and the log say.
 const DISK_FULL: &str = "is almost full";
@@ -66,10 +72,10 @@ struct Rig {
 }
 
 impl Rig {
-    fn new(test: &str, disk: Disk) -> Rig {
+    fn new(test: &str, disk: Disk, layout: Layout) -> Rig {
         let rng = seeded(test);
         let directory = tempfile::tempdir().unwrap();
-        let flags = ["--snapshot-count=200", "--snapshot-catchup-entries=10", SMALL_CACHE];
+        let flags = ["--snapshot-count=200", "--snapshot-catchup-entries=10", &cache_flag(layout)];
         let mut node = TestServer::new(&kvorum(), directory.path(), "data", &flags);
         node.move_to(&disk.path().join("data"));
         let history = Arc::new(History::new());
@@ -209,10 +215,9 @@ fn grow(disk: &Path, mut file: File, leave_bytes: u64) {
     let _ = file.sync_all();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root: just test-root"]
-async fn what_takes_space_is_refused_until_there_is_some() {
-    let mut rig = Rig::new("outside", Disk::ext4(DISK_BYTES));
+in_each_layout!(what_takes_space_is_refused_until_there_is_some, as root);
+async fn what_takes_space_is_refused_until_there_is_some(layout: Layout) {
+    let mut rig = Rig::new("outside", Disk::ext4(DISK_BYTES), layout);
     rig.node.serve();
     rig.load_for(Duration::from_millis(500), Mix::Everything).await;
     for leave_bytes in [4 << 20, 3 << 20] {
@@ -249,10 +254,9 @@ async fn what_takes_space_is_refused_until_there_is_some() {
     rig.verify().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root: just test-root"]
-async fn a_disk_filled_by_writing_is_emptied_by_defragmenting() {
-    let mut rig = Rig::new("inside", Disk::ext4(FILLED_DISK_BYTES));
+in_each_layout!(a_disk_filled_by_writing_is_emptied_by_defragmenting, as root);
+async fn a_disk_filled_by_writing_is_emptied_by_defragmenting(layout: Layout) {
+    let mut rig = Rig::new("inside", Disk::ext4(FILLED_DISK_BYTES), layout);
     rig.node.serve();
     let mix = Mix::Fill(FILL_VALUE_BYTES);
     let load = Load::start(&rig.node.channel(), &rig.history, mix, &mut rig.rng);
@@ -268,12 +272,11 @@ async fn a_disk_filled_by_writing_is_emptied_by_defragmenting() {
     rig.verify().await;
 }
 
+in_each_layout!(a_disk_filled_during_defragmentation_loses_nothing, as root);
 /// Another program takes all there is while the checkpoint is written anew: the one before
 /// goes on counting, whoever asked is told, and nobody has to restart anything.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root: just test-root"]
-async fn a_disk_filled_during_defragmentation_loses_nothing() {
-    let mut rig = Rig::new("defragmenting", Disk::ext4(FILLED_DISK_BYTES));
+async fn a_disk_filled_during_defragmentation_loses_nothing(layout: Layout) {
+    let mut rig = Rig::new("defragmenting", Disk::ext4(FILLED_DISK_BYTES), layout);
     rig.node.serve();
     // So much that writing it takes a while, and so little that it would fit twice.
     let load = Load::start(&rig.node.channel(), &rig.history, Mix::Fill(64 << 10), &mut rig.rng);
@@ -314,11 +317,10 @@ async fn a_disk_filled_during_defragmentation_loses_nothing() {
     rig.verify().await;
 }
 
+in_each_layout!(a_file_system_that_does_not_say_its_size_is_not_full, as root);
 /// ramfs reports zero blocks, of which zero are free, as many file systems in user space do.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root: just test-root"]
-async fn a_file_system_that_does_not_say_its_size_is_not_full() {
-    let mut rig = Rig::new("without a size", Disk::ramfs());
+async fn a_file_system_that_does_not_say_its_size_is_not_full(layout: Layout) {
+    let mut rig = Rig::new("without a size", Disk::ramfs(), layout);
     let stat = rustix::fs::statvfs(rig.disk.path()).unwrap();
     assert_eq!((stat.f_blocks, stat.f_bavail), (0, 0));
     rig.node.serve();
@@ -449,24 +451,21 @@ async fn full_at_once(mut rig: Rig) {
     rig.verify().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root: just test-root"]
-async fn a_disk_full_at_once_loses_nothing() {
-    let rig = Rig::new("at once", Disk::ext4(DISK_BYTES));
+in_each_layout!(a_disk_full_at_once_loses_nothing, as root);
+async fn a_disk_full_at_once_loses_nothing(layout: Layout) {
+    let rig = Rig::new("at once", Disk::ext4(DISK_BYTES), layout);
     full_at_once(rig).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root: just test-root"]
-async fn a_memory_disk_full_at_once_loses_nothing() {
-    let rig = Rig::new("at once in memory", Disk::tmpfs(DISK_BYTES));
+in_each_layout!(a_memory_disk_full_at_once_loses_nothing, as root);
+async fn a_memory_disk_full_at_once_loses_nothing(layout: Layout) {
+    let rig = Rig::new("at once in memory", Disk::tmpfs(DISK_BYTES), layout);
     full_at_once(rig).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root: just test-root"]
-async fn a_server_started_on_a_full_disk_says_so_or_serves() {
-    let mut rig = Rig::new("started full", Disk::ext4(DISK_BYTES));
+in_each_layout!(a_server_started_on_a_full_disk_says_so_or_serves, as root);
+async fn a_server_started_on_a_full_disk_says_so_or_serves(layout: Layout) {
+    let mut rig = Rig::new("started full", Disk::ext4(DISK_BYTES), layout);
     rig.node.serve();
     rig.load_for(Duration::from_millis(1500), Mix::Everything).await;
     rig.node.kill();
@@ -495,9 +494,10 @@ async fn a_server_started_on_a_full_disk_says_so_or_serves() {
 #[test]
 #[ignore = "needs root: just test-root"]
 fn a_checkpoint_that_ran_into_the_end_of_its_disk_is_opened_anew() {
-    for disk in [Disk::tmpfs(48 << 20), Disk::ext4(64 << 20)] {
+    let disks = |layout| [(layout, Disk::tmpfs(48 << 20)), (layout, Disk::ext4(64 << 20))];
+    for (layout, disk) in [Layout::Sled, Layout::File].into_iter().flat_map(disks) {
         let path = disk.path().join("checkpoint");
-        let mut storage = SledStorage::open(&path).unwrap();
+        let mut storage = SledStorage::open_or_create(&path, layout).unwrap();
         let put = |storage: &mut SledStorage, number: u32| {
             let mut batch = Batch::new();
             let value = vec![number as u8; 300 << 10];

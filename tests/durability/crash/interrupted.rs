@@ -3,14 +3,15 @@
 //! data.
 //!
 //! `interrupted.c` counts the operations and interrupts one. An ordinary run takes a sample of them.
-//! `KVORUM_CRASH_POINTS=1000` takes all, and repeats them for each of the [`CACHES`].
+//! `KVORUM_CRASH_POINTS=1000` takes all. Each job runs with the versions in sled, and with its
+//! [other layouts](Job::other_layouts).
 
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::pb::etcdserverpb::auth_client::AuthClient;
@@ -21,6 +22,7 @@ use kvorum::pb::mvccpb::KeyValue;
 use kvorum::random::Rng;
 use kvorum::startup::rescue::rescue;
 use kvorum::startup::stage;
+use kvorum::storage::Layout;
 use prost::Message as _;
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -29,9 +31,10 @@ use crate::common::member::initial_cluster;
 use crate::common::ports::free_port;
 use crate::common::process::strings;
 use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::{soon, until_blocking};
+use crate::common::wait::{soon, until, until_blocking};
 use crate::crash::disk::Disk;
-use crate::crash::{seeded, setting};
+use crate::crash::layouts::{cache_flag, is_in};
+use crate::crash::{scratch, seeded, setting};
 
 /// The operations that an ordinary run interrupts, for each job and each fault.
 const POINTS: usize = 2;
@@ -43,9 +46,25 @@ const LATE_KEY: &str = "late";
 /// With a truncated log, only the checkpoint has the first keys.
 const TRUNCATES: [&str; 2] = ["--snapshot-count=10", "--snapshot-catchup-entries=2"];
 
-/// The `--value-cache-bytes` of the member that has written the data, and of the interrupted one. With 0, versions
-/// are in sled, and with 1 in the version file. So they move in the last two.
-const CACHES: [[u64; 2]; 4] = [[0, 0], [1, 1], [0, 1], [1, 0]];
+/// The layout of the member that has written the data, and the one that the flags of the interrupted one lead to.
+type Layouts = [Layout; 2];
+const IN_SLED: Layouts = [Layout::Sled, Layout::Sled];
+const IN_FILE: Layouts = [Layout::File, Layout::File];
+const TO_FILE: Layouts = [Layout::Sled, Layout::File];
+const TO_SLED: Layouts = [Layout::File, Layout::Sled];
+
+/// `interrupted.c`, which the first test that needs it compiles.
+static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
+    let code = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/durability/crash/interrupted.c");
+    // /dev/shm may not allow programs.
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let building = TempDir::new_in(directory).unwrap();
+    let (built, library) = (building.path().join("built"), directory.join("interrupted.so"));
+    succeeds(Command::new("cc").args(["-shared", "-fPIC", code, "-ldl", "-o"]).arg(&built));
+    // Another test program may be using the earlier file.
+    fs::rename(built, &library).unwrap();
+    library
+});
 
 /// What is interrupted. A server also gets a put.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -66,6 +85,25 @@ enum Job {
     Install,
 }
 
+impl Job {
+    /// Its layouts besides [`IN_SLED`].
+    fn other_layouts(self) -> &'static [Layouts] {
+        match self {
+            Job::Start | Job::Install => &[IN_FILE, TO_FILE, TO_SLED],
+            // Only a checkpoint in sled is rewritten.
+            Job::Rewrite => &[TO_FILE],
+            // It has no such flag. `snapshot.rs` kills a restore of more than sled takes.
+            Job::Restore => &[],
+            // These read no versions of the earlier member, or have no such flag.
+            Job::FirstStart
+            | Job::StartFromSnapshot
+            | Job::Repair
+            | Job::Defragment
+            | Job::Rescue => &[IN_FILE],
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fault {
     Kill,
@@ -75,6 +113,8 @@ enum Fault {
     Full,
     PowerCut,
 }
+
+const WITHOUT_ROOT: [Fault; 3] = [Fault::Full, Fault::FullOnce, Fault::Kill];
 
 impl Fault {
     /// The kinds of operations at which it strikes: see `interrupted.c`. A sync does not change what a
@@ -124,11 +164,6 @@ fn succeeds(command: &mut Command) {
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Syncs take most of the time on a disk.
-fn directory() -> TempDir {
-    TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).unwrap()
-}
-
 /// The members of a cluster with these peer ports. The directory of the first one is `data`.
 fn members(directory: &Path, peer_ports: [u16; 3]) -> [TestServer; 3] {
     let mut members =
@@ -144,34 +179,34 @@ fn members(directory: &Path, peer_ports: [u16; 3]) -> [TestServer; 3] {
 /// A job and what it begins with.
 struct Rig {
     job: Job,
-    /// The flag with the second number of [`CACHES`].
-    cache: String,
+    /// The second of its [`Layouts`].
+    layout: Layout,
     /// Has the data directory `data` of a killed member, and its `snapshot`.
     source: TempDir,
-    library: PathBuf,
     expected: Data,
     /// For [`Job::Install`], whose `source` has the directories of all [`members`].
     peer_ports: [u16; 3],
 }
 
 impl Rig {
-    async fn new(job: Job, caches: [u64; 2], libraries: &Path) -> Rig {
-        let [first_cache, cache] = caches.map(|bytes| format!("--value-cache-bytes={bytes}"));
-        let library = libraries.join("interrupted.so");
-        let code = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/durability/crash/interrupted.c");
-        succeeds(Command::new("cc").args(["-shared", "-fPIC", code, "-ldl", "-o"]).arg(&library));
-        let source = directory();
+    async fn new(job: Job, [first_layout, layout]: Layouts) -> Rig {
+        let (source, peer_ports) = (scratch(), [(); 3].map(|()| free_port()));
+        if job == Job::FirstStart {
+            return Rig { job, layout, source, expected: Data::default(), peer_ports };
+        }
         let flags = if job == Job::Repair { &[][..] } else { &TRUNCATES };
         let mut node = TestServer::new(&kvorum(), source.path(), "data", flags);
-        let (peer_ports, mut peers) = ([(); 3].map(|()| free_port()), Vec::new());
+        let mut peers = Vec::new();
         if job == Job::Install {
             peers.extend(members(source.path(), peer_ports));
             node = peers.remove(0);
             peers.iter_mut().for_each(TestServer::spawn);
         }
-        node.flags.push(first_cache);
+        node.flags.push(cache_flag(first_layout));
         for life in 0..2 {
             if life > 0 {
+                until("the layout", async || is_in(first_layout, &node.data_dir()).then_some(()))
+                    .await;
                 assert!(node.terminate().success());
             }
             // A member of a cluster misses the second half.
@@ -190,9 +225,11 @@ impl Rig {
                 assert!(put(&node, &format!("key {life} {number}")).await);
             }
         }
-        let expected = if job == Job::FirstStart { Data::default() } else { Data::of(&node).await };
+        let expected = Data::of(&node).await;
         node.kill();
-        rescue(&node.data_dir(), None, &source.path().join("snapshot")).unwrap();
+        if matches!(job, Job::StartFromSnapshot | Job::Restore) {
+            rescue(&node.data_dir(), None, &source.path().join("snapshot")).unwrap();
+        }
         if job == Job::Repair {
             fs::remove_file(node.data_dir().join("member/ckpt-1/db")).unwrap();
         }
@@ -200,14 +237,14 @@ impl Rig {
             fs::write(node.data_dir().join("member/ckpt-1/snap.00000000FFFFFFFF"), "invalid")
                 .unwrap();
         }
-        Rig { job, cache, source, library, expected, peer_ports }
+        Rig { job, layout, source, expected, peer_ports }
     }
 
     /// The command line of `job`, with the files below `root`.
     fn arguments(&self, job: Job, root: &Path, node: &TestServer) -> Vec<String> {
         if self.job == Job::Install {
             let data_dir = format!("--data-dir={}/data", root.display());
-            return [node.arguments(), vec![data_dir, self.cache.clone()]].concat();
+            return [node.arguments(), vec![data_dir, cache_flag(self.layout)]].concat();
         }
         let (root, url) = (root.display(), node.client_url());
         let snapshot = self.source.path().join("snapshot");
@@ -219,7 +256,7 @@ impl Rig {
             _ => format!(
                 "--data-dir={root}/data --listen-client-urls={url} --advertise-client-urls={url} \
                  --listen-peer-urls=http://127.0.0.1:0 {}",
-                self.cache
+                cache_flag(self.layout)
             ),
         };
         match self.job {
@@ -233,7 +270,7 @@ impl Rig {
     /// Runs the job with a fault at operation `at`, or with none for [`NEVER`], and checks what is
     /// left. Returns the trace.
     async fn check(self: Arc<Rig>, fault: Fault, at: usize) -> String {
-        let (job, directory) = (self.job, directory());
+        let (job, directory) = (self.job, scratch());
         let mut disk = (fault == Fault::PowerCut).then(|| Disk::ext4(DISK_BYTES));
         let mut root = disk.as_ref().map_or_else(|| directory.path().join("root"), Disk::path);
         fs::create_dir_all(root.join("tmp")).unwrap();
@@ -260,7 +297,7 @@ impl Rig {
             Fault::Full => "full",
         };
         let environment = [
-            ("LD_PRELOAD", self.library.to_str().unwrap()),
+            ("LD_PRELOAD", LIBRARY.to_str().unwrap()),
             ("TMPDIR", tmp.to_str().unwrap()),
             ("INTERRUPT_BELOW", root.to_str().unwrap()),
             ("INTERRUPT_AT", &at.to_string()),
@@ -300,6 +337,10 @@ impl Rig {
         let line = trace.lines().find(|line| number(line) >= Some(at));
         println!("{job:?}, {fault:?} at {}", line.unwrap_or("no operation"));
         assert!(has_succeeded || is_acknowledged || line.is_some(), "it failed without a fault");
+        // These two begin with an empty checkpoint, and are killed before it gets versions.
+        if at == NEVER && !matches!(job, Job::FirstStart | Job::Repair) {
+            assert!(is_in(self.layout, &root.join("data")), "it is not in {:?}", self.layout);
+        }
         if let Some(before) = disk.take() {
             root = disk.insert(before.after_a_power_cut()).path();
         }
@@ -335,31 +376,20 @@ impl Rig {
     }
 }
 
-async fn sweep(job: Job, faults: &[Fault]) {
+async fn sweep(job: Job, layouts: &[Layouts], faults: &[Fault]) {
     let mut rng = seeded(&format!("{job:?}"));
-    // These have no earlier data or no such flag, or need sled.
-    let differs = |[first, second]: &[u64; 2]| match job {
-        Job::Start | Job::Install => true,
-        Job::Restore => *first == 0 && *second == 0,
-        Job::Rewrite => *first == 0,
-        _ => first == second,
-    };
-    let all = Vec::from_iter(CACHES.into_iter().filter(differs));
-    let is_sample = setting("KVORUM_CRASH_POINTS", POINTS) == POINTS;
-    for caches in if is_sample { vec![rng.pick(&all)] } else { all } {
-        println!("caches: {caches:?}");
-        sweep_with(job, caches, faults, &mut rng).await;
+    for &layouts in layouts {
+        println!("layouts: {layouts:?}");
+        sweep_with(job, layouts, faults, &mut rng).await;
     }
 }
 
-async fn sweep_with(job: Job, caches: [u64; 2], faults: &[Fault], rng: &mut Rng) {
-    // /dev/shm may not allow programs.
-    let libraries = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let rig = Arc::new(Rig::new(job, caches, libraries.path()).await);
+async fn sweep_with(job: Job, layouts: Layouts, faults: &[Fault], rng: &mut Rng) {
+    let rig = Arc::new(Rig::new(job, layouts).await);
     let trace = Arc::clone(&rig).check(Fault::Kill, NEVER).await;
     // A rescue writes to sled only to open a copy of a checkpoint without envelopes.
     assert!(
-        trace.contains("/db\n") || job == Job::Rescue && caches == [0, 0],
+        trace.contains("/db\n") || job == Job::Rescue && layouts == IN_SLED,
         "sled is not in {trace}"
     );
     assert!(job != Job::Install || trace.contains("/incoming-"), "no snapshot is in {trace}");
@@ -387,8 +417,7 @@ async fn sweep_with(job: Job, caches: [u64; 2], faults: &[Fault], rng: &mut Rng)
 /// sled writes on other threads, and does not report each of their errors to the thread that waits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_failed_write_of_sled_blocks_a_checkpoint() {
-    let libraries = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let rig = Arc::new(Rig::new(Job::Defragment, [0, 0], libraries.path()).await);
+    let rig = Arc::new(Rig::new(Job::Defragment, IN_SLED).await);
     let trace = Arc::clone(&rig).check(Fault::FullOnce, NEVER).await;
     let writes: Vec<_> = trace
         .lines()
@@ -403,17 +432,24 @@ async fn no_failed_write_of_sled_blocks_a_checkpoint() {
 macro_rules! sweeps {
     ($($name:ident: $job:ident),*) => {$(
         mod $name {
-            use super::{Fault, Job, sweep};
+            use super::{Fault, IN_SLED, Job, WITHOUT_ROOT, sweep};
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn after_a_kill_or_a_full_disk() {
-                sweep(Job::$job, &[Fault::Full, Fault::FullOnce, Fault::Kill]).await;
+                sweep(Job::$job, &[IN_SLED], &WITHOUT_ROOT).await;
+            }
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "takes long: just test-long"]
+            async fn in_the_other_layouts() {
+                sweep(Job::$job, Job::$job.other_layouts(), &WITHOUT_ROOT).await;
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             #[ignore = "needs root: just test-root"]
             async fn after_a_power_cut() {
-                sweep(Job::$job, &[Fault::PowerCut]).await;
+                let layouts = [&[IN_SLED], Job::$job.other_layouts()].concat();
+                sweep(Job::$job, &layouts, &[Fault::PowerCut]).await;
             }
         }
     )*};
@@ -425,8 +461,23 @@ sweeps!(
     an_interrupted_start_loses_nothing: Start,
     an_interrupted_repair_loses_nothing: Repair,
     an_interrupted_rewrite_of_an_unreadable_checkpoint_loses_nothing: Rewrite,
-    an_interrupted_restore_is_complete_or_can_be_repeated: Restore,
     an_interrupted_defragmentation_loses_nothing: Defragment,
     an_interrupted_rescue_is_complete_or_can_be_repeated: Rescue,
     an_interrupted_installation_of_a_snapshot_loses_nothing: Install
 );
+
+/// A restore has no other layouts.
+mod an_interrupted_restore_is_complete_or_can_be_repeated {
+    use super::{Fault, IN_SLED, Job, WITHOUT_ROOT, sweep};
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn after_a_kill_or_a_full_disk() {
+        sweep(Job::Restore, &[IN_SLED], &WITHOUT_ROOT).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs root: just test-root"]
+    async fn after_a_power_cut() {
+        sweep(Job::Restore, &[IN_SLED], &[Fault::PowerCut]).await;
+    }
+}

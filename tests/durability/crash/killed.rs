@@ -6,19 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum::random::Rng;
+use kvorum::storage::Layout;
 
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::until;
 use crate::crash::history::History;
+use crate::crash::layouts::{Plan, in_each_layout};
 use crate::crash::load::{Load, Mix};
 use crate::crash::{seeded, setting, watcher};
 
-/// Kills under load in an ordinary run.
-const ROUNDS: u64 = 12;
+/// Kills under load in an ordinary run, for each layout.
+const ROUNDS: u64 = 6;
 
 /// Flags that decide when checkpoints are made and the log is cut; another set in each
 /// life.
-pub(crate) fn arguments(rng: &mut Rng) -> Vec<String> {
+pub(crate) fn arguments(cache_bytes: u64, rng: &mut Rng) -> Vec<String> {
     let count = rng.pick(&[20, 50, 200, 10_000]);
     let kept = rng.pick(&[1, 10, 100, 5_000]);
     vec![
@@ -26,9 +28,7 @@ pub(crate) fn arguments(rng: &mut Rng) -> Vec<String> {
         format!("--snapshot-catchup-entries={kept}"),
         "--compaction-sleep-interval=1ms".to_owned(),
         format!("--compaction-batch-limit={}", rng.pick(&[5, 50, 1000])),
-        // With a small cache, values are read from the version file. The load exceeds the limit for sled that
-        // follows from a medium one, and with the default, a start moves the versions back.
-        format!("--value-cache-bytes={}", rng.pick(&[0, 0, 1, 20_000, 2_000_000])),
+        format!("--value-cache-bytes={cache_bytes}"),
     ]
 }
 
@@ -43,9 +43,19 @@ fn remove_indexes(data_dir: &Path) {
     }
 }
 
+in_each_layout!(nothing_acknowledged_is_lost);
+async fn nothing_acknowledged_is_lost(layout: Layout) {
+    kill_repeatedly(Plan::Stay(layout), ROUNDS).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_acknowledged_is_lost() {
-    let rounds = setting("KVORUM_CRASH_ROUNDS", ROUNDS);
+#[ignore = "takes long: just test-long"]
+async fn nothing_acknowledged_is_lost_while_the_versions_move() {
+    kill_repeatedly(Plan::Move, Plan::ROUNDS_TO_MOVE).await;
+}
+
+async fn kill_repeatedly(plan: Plan, rounds: u64) {
+    let rounds = setting("KVORUM_CRASH_ROUNDS", rounds);
     let mut rng = seeded("killed");
     let directory = tempfile::tempdir().unwrap();
     let mut node = TestServer::new(&kvorum(), directory.path(), "data", &[]);
@@ -54,15 +64,16 @@ async fn nothing_acknowledged_is_lost() {
     for round in 0..rounds {
         while rng.chance(if round == 0 { 70 } else { 25 }) {
             // Killed while it comes up, perhaps several times in a row.
-            node.flags = arguments(&mut rng);
+            node.flags = arguments(plan.cache_bytes(round), &mut rng);
             node.spawn();
             tokio::time::sleep(Duration::from_micros(rng.next() % 150_000)).await;
             node.kill();
         }
-        node.flags = arguments(&mut rng);
+        node.flags = arguments(plan.cache_bytes(round), &mut rng);
         node.serve();
         history.verify(node.channel(), &mut rng).await;
         let load = Load::start(&node.channel(), &history, Mix::Everything, &mut rng);
+        plan.wait_for_layout(round, &node.data_dir()).await;
         // All rounds can be short by chance, so the last one waits for enough writes.
         let is_enough = || round + 1 < rounds || history.acknowledged() as u64 > rounds * 10;
         until("enough acknowledged writes", async || is_enough().then_some(())).await;

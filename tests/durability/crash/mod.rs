@@ -2,7 +2,8 @@
 //! are there, and a watcher continues without a gap.
 //!
 //! `just test crash` runs a few rounds of each; `just test-root crash` and `just test-etcd crash` run those that
-//! need disks of their own, or etcd. Variables change that:
+//! need disks of their own, or etcd. `just test-long crash` repeats the first ones with the version file, and with
+//! moves between the layouts. Variables change the rounds:
 //!
 //! ```text
 //! KVORUM_CRASH_ROUNDS=200              rounds of kill -9
@@ -24,6 +25,7 @@
 //! * [`damage`]: torn, changed, swapped and missing files.
 //! * [`every_file`]: a member that starts despite damage in any file also starts the next time.
 //! * [`full_disk`]: no space left, slowly or at once.
+//! * [`layouts`]: runs a test with the versions in sled, and in the version file.
 //! * [`history`]: the answers and events that clients got, and the comparison with them.
 
 mod damage;
@@ -33,6 +35,7 @@ mod full_disk;
 mod history;
 mod interrupted;
 mod killed;
+pub(crate) mod layouts;
 mod load;
 mod orderly;
 mod power_cut;
@@ -43,9 +46,7 @@ mod watcher;
 use std::str::FromStr;
 
 use kvorum::random::Rng;
-
-/// With this flag, a member reads almost all values from its checkpoint.
-const SMALL_CACHE: &str = "--value-cache-bytes=20000";
+use tempfile::TempDir;
 
 /// A number from the environment, or the default.
 fn setting<T: FromStr>(name: &str, default: T) -> T {
@@ -60,4 +61,15 @@ fn seeded(test: &str) -> Rng {
     let seed = setting("KVORUM_CRASH_SEED", getrandom::u64().expect("random numbers"));
     println!("{test}: KVORUM_CRASH_SEED={seed}");
     Rng::new(seed)
+}
+
+/// A temporary directory, in memory if possible, because syncs take most of the time on a disk.
+pub(crate) fn scratch() -> TempDir {
+    /// With little free space, a member keeps no versions in sled. A container has 64 MiB in /dev/shm.
+    const FREE_BYTES_MIN: u64 = 1 << 30;
+    let space = rustix::fs::statvfs("/dev/shm");
+    if space.is_ok_and(|space| space.f_bavail * space.f_frsize >= FREE_BYTES_MIN) {
+        return TempDir::new_in("/dev/shm").unwrap();
+    }
+    TempDir::new().unwrap()
 }

@@ -5,12 +5,14 @@ use std::time::{Duration, Instant};
 
 use kvorum::pb::etcdserverpb::PutRequest;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
+use kvorum::storage::Layout;
 
 use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::PATIENCE;
+use crate::common::wait::{PATIENCE, until};
 use crate::crash::history::History;
+use crate::crash::layouts::{cache_flag, in_each_layout, is_in};
 use crate::crash::load::{Load, Mix};
-use crate::crash::{SMALL_CACHE, seeded, watcher};
+use crate::crash::{seeded, watcher};
 
 /// How long a stop under load may take.
 const STOP_MAX: Duration = Duration::from_secs(5);
@@ -19,11 +21,11 @@ const STARTS: usize = 5;
 /// How long the middle one of them may take, even of a debug build on a busy machine.
 const START_MAX: Duration = Duration::from_secs(3);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sigterm_under_load_stops_soon_and_loses_nothing() {
+in_each_layout!(sigterm_under_load_stops_soon_and_loses_nothing);
+async fn sigterm_under_load_stops_soon_and_loses_nothing(layout: Layout) {
     let mut rng = seeded("sigterm");
     let directory = tempfile::tempdir().unwrap();
-    let flags = ["--snapshot-count=100", "--snapshot-catchup-entries=10", SMALL_CACHE];
+    let flags = ["--snapshot-count=100", "--snapshot-catchup-entries=10", &cache_flag(layout)];
     let mut node = TestServer::new(&kvorum(), directory.path(), "data", &flags);
     let history = Arc::new(History::new());
     let follower = tokio::spawn(watcher::follow(node.channel(), Arc::clone(&history)));
@@ -31,6 +33,7 @@ async fn sigterm_under_load_stops_soon_and_loses_nothing() {
         node.serve();
         history.verify(node.channel(), &mut rng).await;
         let load = Load::start(&node.channel(), &history, Mix::Everything, &mut rng);
+        until("the layout", async || is_in(layout, &node.data_dir()).then_some(())).await;
         tokio::time::sleep(Duration::from_millis(200 + rng.next() % 400)).await;
         let began = Instant::now();
         let status = node.terminate();

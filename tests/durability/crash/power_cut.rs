@@ -7,22 +7,34 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum::storage::Layout;
+
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::until;
 use crate::crash::disk::Disk;
 use crate::crash::history::History;
 use crate::crash::killed::arguments;
+use crate::crash::layouts::{Plan, in_each_layout};
 use crate::crash::load::{Load, Mix};
 use crate::crash::{seeded, setting, watcher};
 
-/// Power cuts in an ordinary run.
+/// Power cuts in an ordinary run, for each layout.
 const ROUNDS: u64 = 2;
 const DISK_BYTES: u64 = 512 << 20;
 
+in_each_layout!(a_power_cut_loses_nothing_acknowledged, as root);
+async fn a_power_cut_loses_nothing_acknowledged(layout: Layout) {
+    cut_repeatedly(Plan::Stay(layout), ROUNDS).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root: just test-root"]
-async fn a_power_cut_loses_nothing_acknowledged() {
-    let rounds = setting("KVORUM_CRASH_ROUNDS_POWER", ROUNDS);
+async fn a_power_cut_loses_nothing_while_the_versions_move() {
+    cut_repeatedly(Plan::Move, Plan::ROUNDS_TO_MOVE).await;
+}
+
+async fn cut_repeatedly(plan: Plan, rounds: u64) {
+    let rounds = setting("KVORUM_CRASH_ROUNDS_POWER", rounds);
     let mut rng = seeded("power");
     let directory = tempfile::tempdir().unwrap();
     let mut disk = Disk::ext4(DISK_BYTES);
@@ -33,17 +45,18 @@ async fn a_power_cut_loses_nothing_acknowledged() {
     for round in 0..rounds {
         if rng.chance(if round == 0 { 60 } else { 20 }) {
             // While it comes up, at first on an empty directory.
-            node.flags = arguments(&mut rng);
+            node.flags = arguments(plan.cache_bytes(round), &mut rng);
             node.spawn();
             tokio::time::sleep(Duration::from_micros(rng.next() % 250_000)).await;
             node.freeze();
             disk = cut(&mut node, &disk);
             println!("round {round}: cut during start-up");
         }
-        node.flags = arguments(&mut rng);
+        node.flags = arguments(plan.cache_bytes(round), &mut rng);
         node.serve();
         history.verify(node.channel(), &mut rng).await;
         let load = Load::start(&node.channel(), &history, Mix::Everything, &mut rng);
+        plan.wait_for_layout(round, &node.data_dir()).await;
         // All rounds can be short by chance, so the last one waits for enough writes.
         let is_enough = || round + 1 < rounds || history.acknowledged() as u64 > rounds * 10;
         until("enough acknowledged writes", async || is_enough().then_some(())).await;

@@ -31,18 +31,19 @@ use kvorum::pb::etcdserverpb::{
     TxnRequest, request_op::Request,
 };
 use kvorum::random::Rng;
+use kvorum::storage::Layout;
 use tonic::transport::Channel;
 
 use crate::common::judge::{self, Judges};
 use crate::common::process::Process;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::POLL;
+use crate::crash::layouts::{cache_flag, in_each_layout, is_in};
 use crate::crash::{seeded, setting};
 
 /// Kills in an ordinary run: each of the four once.
 const ROUNDS: u64 = 4;
-/// What is moved: some 40 MiB, in values that take pages of their own and in small ones.
-const TRANSACTIONS: usize = 96;
+/// A transaction has about 0.5 MiB, in values that take pages of their own and in small ones.
 const PUTS: usize = 64;
 const VALUE_BYTES: [usize; 4] = [100, 2_000, 14_000, 16_668];
 /// A lease that does not end during the test, in seconds.
@@ -61,18 +62,23 @@ async fn hash_kv(channel: Channel, revision: i64) -> Hash {
 }
 
 /// Random keys with a history, some of them with a lease.
-async fn fill(channel: Channel, rng: &mut Rng) {
+async fn fill(channel: Channel, layout: Layout, rng: &mut Rng) {
+    // A restore and an import take the version file only for more than 32 MiB, whatever the flags are.
+    let (transactions, replaced) = match layout {
+        Layout::Sled => (12, 4),
+        Layout::File => (80, 8),
+    };
     let mut kv = KvClient::new(channel.clone()).max_encoding_message_size(64 << 20);
     let lease = LeaseGrantRequest { id: 7, ttl: TTL_SECS };
     LeaseClient::new(channel).lease_grant(lease).await.unwrap();
     let mut revision = 0;
-    for at in 0..TRANSACTIONS {
+    for at in 0..transactions {
         let puts = (0..PUTS).map(|number| {
             let words = rng.pick(&VALUE_BYTES) / 8;
             let value: Vec<u8> = (0..words).flat_map(|_| rng.next().to_le_bytes()).collect();
             let put = PutRequest {
-                // Half of the keys are written twice.
-                key: format!("bulk/{:02}/{number}", at % (TRANSACTIONS * 2 / 3)).into(),
+                // The last transactions replace the keys of the first ones.
+                key: format!("bulk/{:02}/{number}", at % (transactions - replaced)).into(),
                 value: value.into(),
                 lease: if number == 0 { 7 } else { 0 },
                 ..PutRequest::default()
@@ -82,7 +88,7 @@ async fn fill(channel: Channel, rng: &mut Rng) {
         let request = TxnRequest { success: puts.collect(), ..TxnRequest::default() };
         revision = kv.txn(request).await.unwrap().into_inner().header.unwrap().revision;
     }
-    let compaction = CompactionRequest { revision: revision - 5, physical: true };
+    let compaction = CompactionRequest { revision: revision - 2, physical: true };
     kv.compact(compaction).await.unwrap();
 }
 
@@ -140,14 +146,14 @@ struct Rig {
 }
 
 impl Rig {
-    async fn new(judges: Option<Judges>) -> Rig {
+    async fn new(judges: Option<Judges>, layout: Layout) -> Rig {
         let mut rng = seeded("snapshot");
         let directory = tempfile::Builder::new().prefix("kvorum-test-").tempdir().unwrap();
         let mut source =
-            TestServer::new(&kvorum(), directory.path(), "source", &[crate::crash::SMALL_CACHE]);
+            TestServer::new(&kvorum(), directory.path(), "source", &[&cache_flag(layout)]);
         let target = TestServer::new(&kvorum(), directory.path(), "restored", &[]);
         source.serve();
-        fill(source.channel(), &mut rng).await;
+        fill(source.channel(), layout, &mut rng).await;
         let hash = hash_kv(source.channel(), 0).await;
         let none = Duration::ZERO;
         let took = Took { save: none, restore: none, import: none };
@@ -167,6 +173,7 @@ impl Rig {
         };
         rig.save("saved");
         rig.restore("restored", None);
+        assert!(is_in(layout, &rig.path("restored")));
         rig.target_serves(hash).await;
         if let Some(judges) = &rig.judges {
             let mut etcdutl = Command::new(&judges.etcdutl);
@@ -176,6 +183,7 @@ impl Rig {
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
             rig.copy_etcds();
             rig.import(None).await;
+            assert!(is_in(layout, &rig.path("imported")));
         }
         rig.clean();
         rig
@@ -441,10 +449,22 @@ fn wal_flag(wal: Option<&Path>) -> Vec<String> {
     wal.map(|wal| format!("--wal-dir={}", wal.display())).into_iter().collect()
 }
 
-judge::also_with_etcd!(async what_is_moved_is_there_as_a_whole_or_not_at_all);
-async fn what_is_moved_is_there_as_a_whole_or_not_at_all(judges: Option<Judges>) {
+in_each_layout!(what_is_moved_is_there_as_a_whole_or_not_at_all);
+async fn what_is_moved_is_there_as_a_whole_or_not_at_all(layout: Layout) {
+    kill_each(None, layout).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd: just test-etcd"]
+async fn what_is_imported_is_there_as_a_whole_or_not_at_all() {
+    for layout in [Layout::Sled, Layout::File] {
+        kill_each(Some(judge::find()), layout).await;
+    }
+}
+
+async fn kill_each(judges: Option<Judges>, layout: Layout) {
     let rounds = setting("KVORUM_CRASH_ROUNDS_SNAPSHOT", ROUNDS);
-    let mut rig = Rig::new(judges).await;
+    let mut rig = Rig::new(judges, layout).await;
     let Took { save, restore, import } = rig.took;
     println!("unkilled: save {save:?}, restore {restore:?}, import {import:?}");
     let mut counted = 0;

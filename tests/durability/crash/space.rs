@@ -11,16 +11,18 @@ use std::time::Duration;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use kvorum::pb::etcdserverpb::{CompactionRequest, DefragmentRequest};
+use kvorum::storage::Layout;
 use tokio::task::JoinSet;
 
 use crate::common::server::{TestServer, kvorum};
 use crate::crash::history::History;
 use crate::crash::killed::arguments;
+use crate::crash::layouts::{Plan, in_each_layout};
 use crate::crash::load::{Load, Mix};
 use crate::crash::{seeded, setting, watcher};
 
-/// Kills in an ordinary run.
-const ROUNDS: u64 = 5;
+/// The rounds take these in turn. An ordinary run takes each once for each layout.
+const MOMENTS: [Moment; 3] = [Moment::Checkpoint, Moment::Compaction, Moment::Defragment];
 /// How long the store is made larger in each round, so that writing it anew takes a while.
 const GROWING: Duration = Duration::from_millis(200);
 const VALUE_BYTES: usize = 8 << 10;
@@ -37,23 +39,34 @@ enum Moment {
     Checkpoint,
 }
 
+in_each_layout!(nothing_is_lost_while_space_is_given_back);
+async fn nothing_is_lost_while_space_is_given_back(layout: Layout) {
+    kill_repeatedly(Plan::Stay(layout), MOMENTS.len() as u64).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_lost_while_space_is_given_back() {
-    let rounds = setting("KVORUM_CRASH_ROUNDS_SPACE", ROUNDS);
+#[ignore = "takes long: just test-long"]
+async fn nothing_is_lost_while_space_is_given_back_and_the_versions_move() {
+    kill_repeatedly(Plan::Move, Plan::ROUNDS_TO_MOVE).await;
+}
+
+async fn kill_repeatedly(plan: Plan, rounds: u64) {
+    let rounds = setting("KVORUM_CRASH_ROUNDS_SPACE", rounds);
     let mut rng = seeded("space");
     let directory = tempfile::tempdir().unwrap();
     let mut node = TestServer::new(&kvorum(), directory.path(), "data", &[]);
     let history = Arc::new(History::new());
     let follower = tokio::spawn(watcher::follow(node.channel(), Arc::clone(&history)));
     for round in 0..rounds {
-        node.flags = arguments(&mut rng);
+        node.flags = arguments(plan.cache_bytes(round), &mut rng);
         node.serve();
         history.verify(node.channel(), &mut rng).await;
         let growing = Load::start(&node.channel(), &history, Mix::Fill(VALUE_BYTES), &mut rng);
         tokio::time::sleep(GROWING).await;
         growing.finish().await;
         let load = Load::start(&node.channel(), &history, Mix::Everything, &mut rng);
-        let moment = rng.pick(&[Moment::Defragment, Moment::Compaction, Moment::Checkpoint]);
+        plan.wait_for_layout(round, &node.data_dir()).await;
+        let moment = MOMENTS[round as usize % MOMENTS.len()];
         let mut asked = JoinSet::new();
         begin(moment, &node, &history, &mut asked);
         let within = if matches!(moment, Moment::Checkpoint) { CHECKPOINT } else { WITHIN };

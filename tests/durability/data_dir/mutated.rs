@@ -23,11 +23,14 @@ use std::process::Command;
 
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::random::Rng;
+use kvorum::storage::Layout;
 use kvorum::{Config, Server};
 use tempfile::TempDir;
 
 use crate::common::last_used;
 use crate::common::server;
+use crate::crash::layouts::{cache_bytes, in_each_layout, is_in};
+use crate::crash::scratch;
 use crate::data_dir::rig::{checkpoint, config, copy_dir, everything, hash, named, put, soon};
 
 /// Seeds of an ordinary run.
@@ -53,8 +56,8 @@ struct Remains {
     leases: Vec<i64>,
 }
 
-fn configured(data_dir: &Path, truncates: bool) -> Config {
-    let config = config(data_dir);
+fn configured(data_dir: &Path, truncates: bool, layout: Layout) -> Config {
+    let config = Config { value_cache_bytes: cache_bytes(layout), ..config(data_dir) };
     if truncates {
         Config { snapshot_count: 20, snapshot_catchup_entries: 5, ..config }
     } else {
@@ -70,9 +73,9 @@ async fn leases(server: &Server) -> Vec<i64> {
 }
 
 impl Remains {
-    async fn of_a_server(truncates: bool) -> Remains {
+    async fn of_a_server(truncates: bool, layout: Layout) -> Remains {
         let dir = tempfile::tempdir().unwrap();
-        let config = configured(&dir.path().join("data"), truncates);
+        let config = configured(&dir.path().join("data"), truncates, layout);
         let mut before = None;
         // A second life, so that there is a checkpoint that was read and written again.
         for life in 0..2 {
@@ -90,9 +93,14 @@ impl Remains {
             let revision = revision.header.unwrap().revision - 20;
             let compaction = pb::CompactionRequest { revision, physical: true };
             server.engine().compact(compaction).await.unwrap();
+            // Unlike sled, the version file gets no versions at a shutdown.
+            if layout == Layout::File {
+                server.engine().defragment().await.unwrap();
+            }
             before = Some((everything(&server).await, hash(&server).await, leases(&server).await));
             soon("a shutdown", server.shutdown()).await.unwrap();
         }
+        assert!(is_in(layout, &config.data_dir));
         let (found, hash, leases) = before.unwrap();
         Remains { dir, truncates, found, hash, leases }
     }
@@ -109,14 +117,18 @@ impl Remains {
 }
 
 /// Does some damage and says which.
-fn mutate(data_dir: &Path, other: &Path, rng: &mut Rng) -> String {
+fn mutate(data_dir: &Path, other: &Path, layout: Layout, rng: &mut Rng) -> String {
     let member = data_dir.join("member");
     let (ckpt, wal) = (checkpoint(data_dir), member.join("wal"));
     let segments = files(&wal, ".segment");
     let segment = segments[rng.below(segments.len())].clone();
-    let in_ckpt = ["db", "conf", "synced"].map(|name| ckpt.join(name));
-    // Most of the checkpoint's bytes are in `db`.
-    let part = in_ckpt[rng.weighted(&[6, 1, 2])].clone();
+    let in_ckpt = ["db", "conf", "synced", "frozen", "index"].map(|name| ckpt.join(name));
+    // Most of the checkpoint's bytes are in the file with the versions.
+    let weights: &[u32] = match layout {
+        Layout::Sled => &[6, 1, 2],
+        Layout::File => &[3, 1, 2, 4, 2],
+    };
+    let part = in_ckpt[rng.weighted(weights)].clone();
     let file = match rng.weighted(&[5, 6, 2]) {
         0 => segment.clone(),
         1 => part,
@@ -232,24 +244,25 @@ fn assert_refused_by_the_binary(data_dir: &Path, error: &str, what: &str) {
     assert!(said.contains(first), "{what}: {first:?} is not in {said}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_is_refused_by_name_or_loses_nothing() {
-    let remains = [Remains::of_a_server(false).await, Remains::of_a_server(true).await];
+in_each_layout!(damage_is_refused_by_name_or_loses_nothing);
+async fn damage_is_refused_by_name_or_loses_nothing(layout: Layout) {
+    let remains =
+        [Remains::of_a_server(false, layout).await, Remains::of_a_server(true, layout).await];
     let (mut refused, mut unharmed, mut repaired) = (0, 0, 0);
     for seed in seeds() {
         let mut rng = Rng::new(seed);
         let which = rng.below(2);
         let (whole, other) = (&remains[which], &remains[1 - which]);
-        let copy = tempfile::tempdir().unwrap();
+        let copy = scratch();
         let data_dir = copy.path().join("data");
         copy_dir(&whole.dir.path().join("data"), &data_dir);
-        let what = mutate(&data_dir, &other.dir.path().join("data"), &mut rng);
+        let what = mutate(&data_dir, &other.dir.path().join("data"), layout, &mut rng);
         let what = format!(
             "KVORUM_MUTATION_SEEDS={seed}..{}: {what} (truncated: {})",
             seed + 1,
             whole.truncates
         );
-        let config = configured(&data_dir, whole.truncates);
+        let config = configured(&data_dir, whole.truncates, layout);
         // A name of a checkpoint that is not there is no nonsense; that of a later version is none,
         // either.
         let is_nonsense = what.contains("member/CURRENT")
