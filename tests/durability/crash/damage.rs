@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Buf as _;
 use kvorum::log::{Identity, Log, LogError, Options, Recovered};
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
@@ -27,6 +28,7 @@ use crate::crash::{seeded, setting, watcher};
 /// damage; `KVORUM_CRASH_SAMPLES` for more.
 const SAMPLES: usize = 4;
 const SEGMENT_HEADER_BYTES: u64 = 4096;
+const RECORD_HEADER_BYTES: usize = 24;
 /// The writes of one load.
 const WRITES: usize = 100;
 
@@ -159,13 +161,37 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-fn last_segment(wal: &Path) -> PathBuf {
+fn segments(wal: &Path) -> Vec<PathBuf> {
     let segments = fs::read_dir(wal).unwrap().map(|entry| entry.unwrap().path());
     let mut segments: Vec<_> = segments
         .filter(|path| path.extension().is_some_and(|extension| extension == "segment"))
         .collect();
     segments.sort();
-    segments.pop().unwrap()
+    segments
+}
+
+fn last_segment(wal: &Path) -> PathBuf {
+    segments(wal).pop().unwrap()
+}
+
+/// The offset up to which later records of a segment prove that it was synced, and the end of its last
+/// record with data. (The format is in `src/log/mod.rs`.)
+fn proved_and_written(segment: &Path) -> (u64, u64) {
+    let bytes = fs::read(segment).unwrap();
+    let (mut proved, mut written) = (SEGMENT_HEADER_BYTES, SEGMENT_HEADER_BYTES);
+    let mut at = SEGMENT_HEADER_BYTES as usize;
+    while let Some(mut header) = bytes.get(at..at + RECORD_HEADER_BYTES) {
+        let (magic, payload_bytes) = (header.get_u32_le(), header.get_u32_le());
+        if magic == 0 {
+            break;
+        }
+        proved = proved.max(header.get_u64_le());
+        at += RECORD_HEADER_BYTES + payload_bytes as usize;
+        if payload_bytes > 0 {
+            written = at as u64;
+        }
+    }
+    (proved, written)
 }
 
 /// Where its records end.
@@ -245,15 +271,20 @@ async fn a_flipped_byte_in_the_log_is_refused() {
     let mut rng = seeded("flipped");
     for killed in [true, false] {
         let remains = Remains::of_a_server(killed, Mix::Everything, Layout::Sled, &mut rng).await;
+        let wal = remains.directory.path().join("data/member/wal");
+        let (proved, written) = proved_and_written(&last_segment(&wal));
+        assert!(killed || proved >= written, "an orderly stop proves only {proved} of {written}");
+        // Damage behind that looks like a torn write. The last segment can have nothing else.
+        let has_proof = |segment: &PathBuf| proved_and_written(segment).0 > SEGMENT_HEADER_BYTES;
+        let segment = segments(&wal).into_iter().rfind(has_proof).unwrap();
+        let (proved, written) = proved_and_written(&segment);
+        let bytes = proved.min(written) - SEGMENT_HEADER_BYTES;
+        let name = segment.file_name().unwrap().to_str().unwrap();
         for _ in 0..setting("KVORUM_CRASH_SAMPLES", SAMPLES) {
             let copy = remains.copy();
-            let segment = last_segment(&copy.wal());
-            let end = records_end(&segment);
-            // After an orderly stop everything is known to have been there.
-            let to = if killed { end / 2 } else { end };
-            let offset = SEGMENT_HEADER_BYTES + rng.next() % (to - SEGMENT_HEADER_BYTES);
-            flip(&segment, offset, 1 << rng.below(8));
-            let name = segment.file_name().unwrap().to_str().unwrap();
+            let offset = SEGMENT_HEADER_BYTES + rng.next() % bytes;
+            println!("killed: {killed}, byte {offset} of {written} in {name} is flipped");
+            flip(&copy.wal().join(name), offset, 1 << rng.below(8));
             let said = copy.start(&[]).err().expect("it is refused");
             for word in ["raft log", name, "is damaged at byte", "restore a snapshot"] {
                 assert!(said.contains(word), "{word:?} is not in {said}");
