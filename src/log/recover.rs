@@ -269,7 +269,12 @@ impl Reader {
             .and_then(|skip| self.window.len().checked_sub(usize::try_from(skip).ok()?))
             .unwrap_or(0);
         if have < wanted {
-            self.window.resize(wanted.max(READ_BYTES).min(left), 0);
+            let len = wanted.max(READ_BYTES).min(left);
+            if len > self.window.len() {
+                // `resize` would write each byte alone in a build without optimization.
+                self.window = vec![0; len];
+            }
+            self.window.truncate(len);
             self.file
                 .read_exact_at(&mut self.window, offset)
                 .map_err(|e| LogError::io("read", &self.path, e))?;
