@@ -159,10 +159,6 @@ bench *flags: contestants
 count before *flags: _measured
     target/release/examples/kvorum-bench count --before "$@"
 
-# Plot how cost grows with keys, watchers, connections and values, in target/plots. Takes minutes.
-plots *flags: contestants
-    target/release/examples/kvorum-bench plots {{flags}}
-
 # Measure the throughput of clusters with three members, for etcd and kvorum.
 cluster *flags: contestants
     target/release/examples/kvorum-bench cluster {{flags}}
@@ -179,10 +175,6 @@ test-clusters *flags: contestants
 # Measure the library's calls: in this process, over a socket, and with the crate etcd-client. Needs Linux and protoc.
 calls:
     CARGO_TARGET_DIR=$PWD/target/calls cargo run --release --locked --manifest-path tests/third-party/Cargo.toml --example calls
-
-# Measure the time of a plan of `kvorum explore`, on kvorum and on etcd.
-explore: contestants
-    bench/explore.sh target/release/kvorum target/judge/etcd
 
 # Measure stores below and above the limit for sled, on etcd and on kvorum.
 sled: contestants

@@ -3,7 +3,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | [`scenarios`] | one module for each command that compares the two programs |
-//! | [`report`] | collects results, and prints tables and plots |
+//! | [`report`] | collects results, and prints tables |
 //! | [`servers`] | starts and stops servers and clusters |
 //! | [`load`] | sends requests, and measures latency, processor time and memory |
 //!
@@ -30,7 +30,7 @@ use crate::args::Args;
 use crate::error::Failure;
 use crate::load::workload::Kind;
 use crate::scenarios::{
-    authenticate, catchup, compare, count, failover, idle, plots, rolling, running, test_clusters,
+    authenticate, catchup, compare, count, failover, idle, rolling, running, test_clusters,
     throughput, window,
 };
 use crate::servers::{empty, in_process};
@@ -43,9 +43,6 @@ commands that run etcd and kvorum in turns
       --only A,B  --skip A,B   the groups to run or to leave out, by names or parts of names
       --rounds N (3)  --seconds S (1.5)
       --scale F (1)            a trial with F times the sizes, such as 0.01; for beyond-memory up to 5
-  plots              how cost grows, as SVG files
-      --only A,B  --skip A,B   watchers, connections, values, keys
-      --seconds S (1.5)  --scale F (1)  --out DIR (target/plots)
   cluster            throughput of three members
       --rounds N (3)  --seconds S (5)
   failover           time without writes after a kill of the leader
@@ -142,7 +139,6 @@ async fn run() -> Result<(), Failure> {
     match command.as_deref().unwrap_or("help") {
         "compare" => compare::run(args).await,
         "count" => count::run(args).await,
-        "plots" => plots::run(args).await,
         "cluster" => throughput::run(args).await,
         "failover" => failover::run(args).await,
         "test-clusters" => test_clusters::run(args).await,

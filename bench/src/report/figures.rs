@@ -122,11 +122,6 @@ impl Figures {
     pub fn sample(&self, name: &str) -> Option<&Sample> {
         self.samples.iter().find(|(known, _)| *known == name).map(|(_, sample)| sample)
     }
-
-    /// A number, or why there is none.
-    pub fn value(&self, name: &str, aspect: Aspect) -> Result<Value, String> {
-        median_of(std::slice::from_ref(self), name, aspect)
-    }
 }
 
 /// The median of a figure. If a round failed before it had the figure, the result is that failure: a

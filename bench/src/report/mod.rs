@@ -1,11 +1,10 @@
-//! Collects results, and prints them as tables and plots. This file has the text before and after
+//! Collects results, and prints them as tables. This file has the text before and after
 //! the tables.
 
 pub mod figures;
 pub mod latencies;
 pub mod numbers;
 pub mod outcome;
-pub mod svg;
 pub mod tables;
 
 use std::path::{Path, PathBuf};

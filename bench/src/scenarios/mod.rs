@@ -8,7 +8,6 @@ pub mod failover;
 pub mod idle;
 mod options;
 mod plan;
-pub mod plots;
 pub mod rolling;
 pub mod running;
 pub mod test_clusters;

@@ -1,4 +1,4 @@
-//! The flags of `compare` and `plots`: the programs, the time of a run, the sizes, and the parts to
+//! The flags of `compare`: the programs, the time of a run, the sizes, and the parts to
 //! run.
 
 use std::path::Path;
