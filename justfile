@@ -151,74 +151,10 @@ release-test: readme
 release-reproducible: release
     packaging/test-reproducible.sh
 
-# Measure etcd and kvorum in turns. --assert fails after a regression. Takes half an hour.
-bench *flags: contestants
-    target/release/examples/kvorum-bench compare {{flags}}
-
-# Compare the instructions and system calls of each request with those of another kvorum binary. Needs perf or valgrind.
-count before *flags: _measured
-    target/release/examples/kvorum-bench count --before "$@"
-
-# Measure the throughput of clusters with three members, for etcd and kvorum.
-cluster *flags: contestants
-    target/release/examples/kvorum-bench cluster {{flags}}
-
-# Kill leaders under load and measure how long writes fail. Takes ten minutes.
-failover *flags: contestants
-    target/release/examples/kvorum-bench failover {{flags}}
-
-# Start clusters of one and three members as tests do, and measure how long tests wait. Takes minutes.
-test-clusters *flags: contestants
-    tests/judge/build.sh target/judge clusters
-    target/release/examples/kvorum-bench test-clusters {{flags}}
-
-# Measure the library's calls: in this process, over a socket, and with the crate etcd-client. Needs Linux and protoc.
-calls:
-    CARGO_TARGET_DIR=$PWD/target/calls cargo run --release --locked --manifest-path tests/third-party/Cargo.toml --example calls
-
-# Measure stores below and above the limit for sled, on etcd and on kvorum.
-sled: contestants
-    bench/sled.sh target/release/examples/kvorum-bench target/judge/etcd target/release/kvorum
-
-# Measure `kvorum state reset`, on etcd and on kvorum.
-state-reset *flags: contestants
-    bench/state-reset.sh target/release/kvorum target/judge/etcd {{flags}}
-
-# Measure a Kubernetes API server on etcd and on kvorum. Needs TEST_ASSET_KUBE_APISERVER and TEST_ASSET_KUBECTL.
-api-server: contestants
-    TEST_ASSET_ETCD=$PWD/target/release/kvorum go test -C examples/envtest -run '^$' -bench APIServer -benchtime 3x . -etcd $PWD/target/judge/etcd
-
-# Start a Kubernetes API server on 5,000 nodes and 150,000 pods. Needs Linux, TEST_ASSET_KUBE_APISERVER and TEST_ASSET_KUBECTL.
-large-cluster: contestants
-    TEST_ASSET_ETCD=$PWD/target/release/kvorum go test -C examples/envtest -run '^$' -bench LargeCluster -benchtime 1x . -etcd $PWD/target/judge/etcd
-
-# Restart members in turn under load from etcd's Go client, and show which requests fail.
-rolling *flags: contestants
-    target/release/examples/kvorum-bench rolling {{flags}}
-
-# Measure how long a member that is 1 GiB behind needs to catch up, and the cost for the leader.
-snapshot-catchup *flags: contestants
-    target/release/examples/kvorum-bench snapshot-catchup {{flags}}
-
-# Measure disk and memory use under puts and deletes: 30 minutes, or a few with --writes 1000000.
-sliding-window *flags: contestants
-    target/release/examples/kvorum-bench sliding-window {{flags}}
-
-# Let 1,000 clients authenticate at once, and measure what other clients notice.
-authenticate *flags: contestants
-    target/release/examples/kvorum-bench authenticate {{flags}}
-
-# Hold 10,000 idle connections and 1,000 watches that nobody reads: memory, and what others notice.
-idle *flags: contestants
-    target/release/examples/kvorum-bench idle {{flags}}
-
-# Build etcd and kvorum for the benchmarks.
-contestants: judges _measured
-
-# Built alone, the server has the features of `cargo install`.
-_measured:
-    cargo build --release --package kvorum-bench --example kvorum-bench
-    cargo build --release --package kvorum --bin kvorum
+# Build etcd, which needs Go, and run `cargo bench`. bench/README.md lists the groups.
+bench *arguments:
+    tests/judge/build.sh
+    cargo bench -- "$@"
 
 # Build etcd, etcdctl, etcdutl (also older minors) and a program with etcd's client, to compare with.
 judges:

@@ -67,7 +67,7 @@ const HARMLESS: &[(&str, &[&str], &str)] = &[
 
 /// Documents in which paths and commands are looked up.
 fn documents() -> Vec<String> {
-    let pages = ["", "docs", "tests/chaos"]
+    let pages = ["", "bench", "docs", "tests/chaos"]
         .into_iter()
         .flat_map(|dir| fs::read_dir(root().join(dir)).unwrap());
     let pages = pages.map(|entry| entry.unwrap().path());
@@ -294,7 +294,7 @@ fn document(name: &str) -> String {
 
 fn everything() -> Vec<&'static Source> {
     static OTHERS: LazyLock<Vec<Source>> =
-        LazyLock::new(|| ["tests", "bench/src", "examples"].into_iter().flat_map(below).collect());
+        LazyLock::new(|| ["tests", "bench", "examples"].into_iter().flat_map(below).collect());
     library().iter().chain(OTHERS.iter()).collect()
 }
 

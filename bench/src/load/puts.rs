@@ -29,6 +29,8 @@ pub const TIMER: Duration = Duration::from_millis(1);
 #[derive(Clone, Default)]
 pub struct Latencies {
     pub all: Histogram,
+    /// The same latencies, in the order in which the calls ended.
+    pub in_order: Vec<Duration>,
     pub failed: u64,
     pub first_error: Option<String>,
 }
@@ -39,13 +41,19 @@ impl Latencies {
         if let Err(error) = result {
             self.fail(&error);
         }
-        self.all.record(since.elapsed());
+        self.record(since.elapsed());
     }
 
-    /// Describes the failures, if there were any. `calls` is the name of the calls.
-    pub fn failures(&self, calls: &str) -> Option<String> {
+    /// Counts a call that took `latency`.
+    pub fn record(&mut self, latency: Duration) {
+        self.all.record(latency);
+        self.in_order.push(latency);
+    }
+
+    /// Describes the failures, if there were any.
+    pub fn failures(&self) -> Option<String> {
         let error = self.first_error.as_ref()?;
-        Some(format!("{} {calls} failed, the first: {error}", self.failed))
+        Some(format!("{} calls failed, the first: {error}", self.failed))
     }
 
     fn fail(&mut self, error: &Failure) {

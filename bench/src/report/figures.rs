@@ -13,11 +13,13 @@ use crate::report::numbers::{MIB, median, micros, precise};
 
 /// Characters of an error that a table quotes.
 const ERROR_CHARS: usize = 160;
+/// The text of a table for a figure that a program does not have.
+const NOT_MEASURED: &str = "–";
 
 /// One figure of one round.
 pub enum Sample {
     Run(Box<Outcome>),
-    /// Puts at a steady rate.
+    /// Calls whose rate is not the result.
     Paced(Latencies),
     /// A number and its unit.
     Amount(f64, &'static str),
@@ -54,9 +56,9 @@ impl Sample {
                 return Ok(Value(micros(cpu, run.latencies.count()), "µs"));
             }
             (Sample::Run(run), _) => &run.latencies,
-            (Sample::Paced(puts), _) => match puts.failures("puts") {
+            (Sample::Paced(calls), _) => match calls.failures() {
                 Some(failures) => return Err(one_line(&failures)),
-                None => &puts.all,
+                None => &calls.all,
             },
         };
         let latency = match aspect {
@@ -64,7 +66,7 @@ impl Sample {
             Aspect::P50 => latencies.percentile(50.0),
             Aspect::P99 => latencies.percentile(99.0),
             Aspect::Max => latencies.max(),
-            _ => return Err("not measured".to_owned()),
+            _ => return Err(NOT_MEASURED.to_owned()),
         };
         Ok(Value(latency.as_secs_f64() * 1e3, "ms"))
     }
@@ -73,41 +75,41 @@ impl Sample {
 /// One round on one server.
 #[derive(Default)]
 pub struct Figures {
-    pub samples: Vec<(&'static str, Sample)>,
+    pub samples: Vec<(String, Sample)>,
     /// Why the round ended early.
     pub failure: Option<String>,
 }
 
 impl Figures {
     /// Records a run. One with failed requests is an error.
-    pub fn run(&mut self, name: &'static str, outcome: Outcome) -> Result<(), Failure> {
+    pub fn run(&mut self, name: &str, outcome: Outcome) -> Result<(), Failure> {
         let outcome = outcome.without_errors().map_err(|error| format!("{name}: {error}"))?;
-        self.samples.push((name, Sample::Run(Box::new(outcome))));
+        self.samples.push((name.to_owned(), Sample::Run(Box::new(outcome))));
         Ok(())
     }
 
-    /// Records puts at a steady rate.
-    pub fn paced(&mut self, name: &'static str, latencies: Latencies) {
-        self.samples.push((name, Sample::Paced(latencies)));
+    /// Records calls whose rate is not the result, such as puts at a steady rate.
+    pub fn paced(&mut self, name: &str, latencies: Latencies) {
+        self.samples.push((name.to_owned(), Sample::Paced(latencies)));
     }
 
     /// Records a number.
-    pub fn amount(&mut self, name: &'static str, amount: f64, unit: &'static str) {
-        self.samples.push((name, Sample::Amount(amount, unit)));
+    pub fn amount(&mut self, name: &str, amount: f64, unit: &'static str) {
+        self.samples.push((name.to_owned(), Sample::Amount(amount, unit)));
     }
 
     /// Records a time.
-    pub fn time(&mut self, name: &'static str, time: Duration) {
+    pub fn time(&mut self, name: &str, time: Duration) {
         self.amount(name, time.as_secs_f64() * 1e3, "ms");
     }
 
     /// Records a size.
-    pub fn size(&mut self, name: &'static str, bytes: u64) {
+    pub fn size(&mut self, name: &str, bytes: u64) {
         self.amount(name, bytes as f64 / MIB, "MiB");
     }
 
     /// Records the resident memory of these processes.
-    pub fn memory(&mut self, name: &'static str, pids: &[u32]) -> Result<(), Failure> {
+    pub fn memory(&mut self, name: &str, pids: &[u32]) -> Result<(), Failure> {
         self.size(name, usage::resident_bytes_of_all(pids).ok_or("the server has ended")?);
         Ok(())
     }
@@ -120,7 +122,19 @@ impl Figures {
 
     /// What was recorded under `name`.
     pub fn sample(&self, name: &str) -> Option<&Sample> {
-        self.samples.iter().find(|(known, _)| *known == name).map(|(_, sample)| sample)
+        self.samples.iter().find(|(known, _)| known == name).map(|(_, sample)| sample)
+    }
+
+    /// The first failure of the round, or of its calls.
+    pub fn first_failure(&self) -> Option<String> {
+        for (name, sample) in &self.samples {
+            if let Sample::Paced(calls) = sample
+                && let Some(failures) = calls.failures()
+            {
+                return Some(format!("{name}: {}", one_line(&failures)));
+            }
+        }
+        self.failure.clone()
     }
 }
 
@@ -135,7 +149,7 @@ pub fn median_of(rounds: &[Figures], name: &str, aspect: Aspect) -> Result<Value
             (None, None) => {}
         }
     }
-    let unit = values.first().ok_or("not measured")?.1;
+    let unit = values.first().ok_or(NOT_MEASURED)?.1;
     Ok(Value(median(&values.iter().map(|value| value.0).collect::<Vec<_>>()), unit))
 }
 

@@ -49,6 +49,7 @@ pub fn number(value: f64) -> String {
 /// As [`number`], with three significant digits for small values too.
 pub fn precise(value: f64) -> String {
     match value.abs() {
+        0.0 => "0".to_owned(),
         ..1.0 => format!("{value:.3}"),
         ..10.0 => format!("{value:.2}"),
         _ => number(value),

@@ -1,8 +1,8 @@
 //! Many clients authenticate at once, while another client measures the latency of its puts.
 //!
 //! ```text
-//! add --users ─▶ AuthEnable ─▶ put for a while: the normal p99
-//!             ─▶ all clients authenticate, while puts go on ─▶ p99 meanwhile, processor, memory
+//! add --users ─▶ AuthEnable ─▶ put for a while: the normal latency
+//!             ─▶ all clients authenticate, while puts go on ─▶ latency meanwhile, processor, memory
 //! ```
 //!
 //! This happens after a network failure, or when a restart has invalidated all tokens. A password
@@ -11,7 +11,6 @@
 //! that after a random pause until `--seconds` are over.
 
 use std::cell::RefCell;
-use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -26,19 +25,19 @@ use kvorum::random::Rng;
 use prost::Message;
 use tokio::task::JoinSet;
 
-use crate::args::Args;
 use crate::error::Failure;
 use crate::load::client::{Connection, frame};
 use crate::load::client_thread::{self, ClientThread};
 use crate::load::puts::{Latencies, Puts, RATE};
 use crate::load::requests::{PREFIX, PREFIX_END};
 use crate::load::{calls, usage};
-use crate::report::numbers::{MIB, number};
-use crate::report::tables::Columns;
-use crate::report::{self, latencies};
-use crate::scenarios::options::Options;
+use crate::report::figures::Figures;
+use crate::report::slowdown;
+use crate::scenarios::plan::Plan;
 use crate::servers::server::Server;
 
+/// The default of `--users`.
+const USERS: usize = 10;
 const CLIENTS: usize = 1_000;
 /// The average time until a client authenticates again.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -62,65 +61,14 @@ struct Clients {
     duration: Duration,
 }
 
-/// What was measured of one server.
-struct Measured {
-    /// Until each client had authenticated once.
-    all_once: Duration,
-    authentications: Latencies,
-    usual: Latencies,
-    meanwhile: Latencies,
-    /// Of one processor.
-    usual_cpu_percent: f64,
-    meanwhile_cpu_percent: f64,
-    memory_before_mib: f64,
-    memory_most_mib: f64,
-}
-
-/// `kvorum-bench authenticate`.
-pub async fn run(mut args: Args) -> Result<(), Failure> {
-    let options = Options::from(&mut args)?;
-    let clients = Clients {
-        users: args.count("users", 10)?,
-        duration: Duration::from_secs_f64(args.real("seconds", 10.0)?),
-    };
-    let only = args.text("only", "");
-    args.finish()?;
-    usage::allow_connections(CLIENTS)?;
-    let sides = options
-        .each(&only, async |program| measure(program, &options.directory, &clients).await)
-        .await?;
-    println!(
-        "{CLIENTS} clients authenticate at once as {} users, and again after {PAUSE:?} until \
-         {:?} are over, with {RATE} puts per second of others: {}\n",
-        clients.users,
-        clients.duration,
-        report::programs_and_machine(&options.programs)
-    );
-    let table = Columns::head(&sides);
-    table.row("all clients authenticated after, s", |side| number(side.all_once.as_secs_f64()));
-    table.row("authentications", |side| side.authentications.all.count().to_string());
-    table.row("of them failed", |side| side.authentications.failed.to_string());
-    table.row("puts normally: p50, p99, max, ms", |side| latencies::render(&side.usual));
-    table.row("puts meanwhile: p50, p99, max, ms", |side| latencies::render(&side.meanwhile));
-    table.row("of them failed", |side| (side.usual.failed + side.meanwhile.failed).to_string());
-    table.row("CPU normally, % of one processor", |side| number(side.usual_cpu_percent));
-    table.row("CPU meanwhile, % of one processor", |side| number(side.meanwhile_cpu_percent));
-    table.row("memory before, MiB", |side| number(side.memory_before_mib));
-    table.row("memory at most meanwhile, MiB", |side| number(side.memory_most_mib));
-    report::verdict(options.assert, &table.side("kvorum").map_or(Vec::new(), missed))
-}
-
-/// The targets that kvorum missed.
-fn missed(kvorum: &Measured) -> Vec<String> {
-    let mut missed = latencies::missed(&kvorum.usual, &kvorum.meanwhile);
-    missed.extend(kvorum.authentications.failures("authentications"));
-    missed
-}
-
-async fn measure(program: &Path, parent: &Path, clients: &Clients) -> Result<Measured, Failure> {
-    let server = Server::start(program, parent).await?;
+/// Measures an empty server.
+pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), Failure> {
+    let clients = Clients { users: plan.options.users.unwrap_or(USERS), duration: plan.duration };
+    let count = plan.scaled(CLIENTS);
+    // The server inherits the limit.
+    usage::allow_connections(count)?;
+    let server = plan.server(side).await?;
     let endpoint = server.endpoint().to_owned();
-    eprintln!("{}: adding {} users", program.display(), clients.users);
     enable(&endpoint, clients.users).await?;
     let authenticate = AuthenticateRequest { name: WRITER.to_owned(), password: password(WRITER) };
     let writer: AuthenticateResponse = call(&endpoint, AUTHENTICATE, &authenticate).await?;
@@ -128,34 +76,30 @@ async fn measure(program: &Path, parent: &Path, clients: &Clients) -> Result<Mea
 
     let usual_cpu = Cpu::of(&server);
     let usual = Puts::alone(&endpoint, RATE, token, USUAL).await?;
-    let usual_cpu_percent = usual_cpu.percent();
+    figures.amount("CPU before", usual_cpu.percent(), "% of a processor");
 
     let thread = {
         let (endpoint, clients) = (endpoint.clone(), clients.clone());
-        let connect = async move || client_thread::connect(&endpoint, CLIENTS).await;
+        let connect = async move || client_thread::connect(&endpoint, count).await;
         ClientThread::start(connect, async move |connections| {
             clients.authenticate(connections).await
         })
     };
     let thread = thread.await?;
-    let memory_before = usage::resident_bytes(server.pid()).unwrap_or(0);
+    figures.memory("memory before", &[server.pid()])?;
     let memory = usage::PeakMemory::start(server.pid());
     let puts = Puts::start(&endpoint, RATE, token).await?;
     let meanwhile_cpu = Cpu::of(&server);
     let (all_once, authentications) = tokio::time::timeout(TIMEOUT, thread.go())
         .await
         .map_err(|_| format!("clients still authenticate after {TIMEOUT:?}"))??;
-    let meanwhile_cpu_percent = meanwhile_cpu.percent();
-    Ok(Measured {
-        all_once,
-        authentications,
-        usual,
-        meanwhile: puts.done().await,
-        usual_cpu_percent,
-        meanwhile_cpu_percent,
-        memory_before_mib: memory_before as f64 / MIB,
-        memory_most_mib: memory.most_bytes() as f64 / MIB,
-    })
+    figures.amount("CPU meanwhile", meanwhile_cpu.percent(), "% of a processor");
+    slowdown::record(figures, usual, puts.done().await);
+    figures.size("memory meanwhile, at most", memory.most_bytes());
+    figures.time("until all clients have authenticated once", all_once);
+    figures.amount("number of authentications", authentications.all.count() as f64, "");
+    figures.paced("authentications", authentications);
+    Ok(())
 }
 
 /// The processor time of a server since a point in time.

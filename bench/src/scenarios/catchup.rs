@@ -1,7 +1,7 @@
 //! A member that lacks the whole state catches up.
 //!
 //! ```text
-//! stop one ─▶ load --size-mib ─▶ start it ─▶ kill it at a quarter ─▶ start it
+//! stop one ─▶ load the state ─▶ start it ─▶ kill it at a quarter ─▶ start it
 //!          ─▶ kill it at a half ─▶ start it ─▶ it has caught up
 //! ```
 //!
@@ -15,25 +15,27 @@
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
-use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior};
 
-use crate::args::Args;
-use crate::error::Failure;
+use crate::error::{Disturbed, Failure};
 use crate::load::client::Connection;
 use crate::load::requests::Template;
 use crate::load::workload::{self, Load};
 use crate::load::{calls, usage};
-use crate::report;
-use crate::report::numbers::{MIB, number};
-use crate::report::tables::Columns;
-use crate::scenarios::options::Options;
+use crate::report::figures::Figures;
+use crate::scenarios::plan::Plan;
 use crate::servers::cluster::{Cluster, MEMBERS};
 
+pub const EXTRA_MEMORY: &str = "growth of the leader's memory, at most";
+/// With a small `--scale`, the member catches up before it can be killed.
+pub const KILLS_MISSED: &str = "kills that came after the member had caught up";
+
+/// The size of the state.
+const SIZE_MIB: usize = 1_024;
 /// Entries of the log between checkpoints, and kept behind them.
 const LOG_ENTRIES: &str = "1000";
 /// Clients that load the state.
@@ -65,71 +67,21 @@ const KEPT_REVISIONS: i64 = 1_000;
 const STATUS_TIMEOUT: Duration = Duration::from_millis(50);
 /// A member has caught up if it lacks at most this number of entries. Writes continue meanwhile.
 const LAG_ENTRIES: u64 = 100;
-/// How much more memory kvorum's leader may hold.
-const TARGET_MIB: f64 = 64.0;
 
-/// What was measured of one cluster.
-struct Measured {
-    seconds: f64,
-    kills: usize,
-    usual_mib: f64,
-    extra_mib: f64,
-    writes: u64,
-    compactions: u64,
-}
-
-/// `kvorum-bench snapshot-catchup`.
-pub async fn run(mut args: Args) -> Result<(), Failure> {
-    let options = Options::from(&mut args)?;
-    let size_mib = args.count("size-mib", 1_024)?;
-    args.finish()?;
-    let sides = options
-        .each("", async |program| measure(program, &options.directory, size_mib << 20).await)
-        .await?;
-    println!(
-        "A member that is {size_mib} MiB behind catches up: {}; {WRITE_RATE} writes per \
-         second meanwhile.\n",
-        report::programs_and_machine(&options.programs),
-    );
-    let table = Columns::head(&sides);
-    table.row("killed while receiving, times", |side| side.kills.to_string());
-    table.row("caught up after the last start, s", |side| number(side.seconds));
-    table.row("writes meanwhile", |side| side.writes.to_string());
-    table.row("compactions meanwhile", |side| side.compactions.to_string());
-    table.row("memory of the leader before, MiB", |side| number(side.usual_mib));
-    table.row("at most more since, MiB", |side| number(side.extra_mib));
-    report::verdict(options.assert, &table.side("kvorum").map_or(Vec::new(), missed))
-}
-
-/// The targets that kvorum missed.
-fn missed(kvorum: &Measured) -> Vec<String> {
-    let mut missed = Vec::new();
-    if kvorum.kills < KILLS.len() {
-        missed.push(
-            "the member had caught up before it could be killed: use a larger --size-mib".into(),
-        );
-    }
-    // NaN also misses the target.
-    let bounded = kvorum.extra_mib < TARGET_MIB;
-    if !bounded {
-        let extra = number(kvorum.extra_mib);
-        missed.push(format!("the leader held {extra} MiB more, not less than {TARGET_MIB}"));
-    }
-    missed
-}
-
-async fn measure(program: &Path, parent: &Path, size: usize) -> Result<Measured, Failure> {
+/// Measures a new cluster.
+pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), Failure> {
+    let program = plan.program(side);
+    let size = plan.scaled(SIZE_MIB) << 20;
     let flags = [
         ["--snapshot-count", LOG_ENTRIES],
         ["--snapshot-catchup-entries", LOG_ENTRIES],
         ["--quota-backend-bytes", "8589934592"],
     ];
-    let mut cluster = Cluster::start(program, parent, &flags.concat()).await?;
+    let mut cluster = Cluster::start(program, &plan.directory, &flags.concat()).await?;
     let leader = cluster.leader().await?;
     let receiver = (leader + 1) % MEMBERS;
     cluster.stop(receiver).await?;
     let endpoint = cluster.endpoints()[leader].clone();
-    eprintln!("{}: loading {} MiB", program.display(), size >> 20);
     workload::run_within(LOAD_TIMEOUT, &state(&endpoint, size), &[]).await?;
     cluster.settled().await?;
 
@@ -172,26 +124,24 @@ async fn measure(program: &Path, parent: &Path, size: usize) -> Result<Measured,
         if caught_up {
             break;
         }
-        eprintln!("{}: killed while it receives", program.display());
         cluster.kill(receiver);
         kills += 1;
     }
-    let seconds = begun.elapsed().as_secs_f64();
+    let took = begun.elapsed();
     let after = background.done();
     let most = memory.most_bytes();
     drop((background, memory));
     if cluster.settled().await? != leader {
-        return Err("leadership moved: the memory is of a follower".into());
+        return Err(Disturbed("leadership moved, so the memory is that of a follower").into());
     }
     same_hash(&cluster, leader, receiver).await?;
-    Ok(Measured {
-        seconds,
-        kills,
-        usual_mib: usual as f64 / MIB,
-        extra_mib: most.saturating_sub(usual) as f64 / MIB,
-        writes: after.0 - before.0,
-        compactions: after.1 - before.1,
-    })
+    figures.time("from the last start until the member has caught up", took);
+    figures.amount("writes meanwhile", (after.0 - before.0) as f64, "");
+    figures.amount("compactions meanwhile", (after.1 - before.1) as f64, "");
+    figures.amount(KILLS_MISSED, (KILLS.len() - kills) as f64, "");
+    figures.size("memory of the leader before", usual);
+    figures.size(EXTRA_MEMORY, most.saturating_sub(usual));
+    Ok(())
 }
 
 /// Puts `size` bytes of values.
@@ -297,17 +247,6 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn measured(kills: usize, extra_mib: f64) -> Measured {
-        Measured { seconds: 1.0, kills, usual_mib: 1.0, extra_mib, writes: 1, compactions: 1 }
-    }
-
-    #[test]
-    fn much_memory_or_no_kill_misses_a_target() {
-        assert_eq!(missed(&measured(2, 63.9)).len(), 0);
-        assert_eq!(missed(&measured(1, 64.0)).len(), 2);
-        assert_eq!(missed(&measured(2, f64::NAN)).len(), 1);
-    }
 
     #[test]
     fn the_state_has_its_size_and_more_values_than_the_log_keeps() {

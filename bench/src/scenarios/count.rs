@@ -1,22 +1,17 @@
-//! Compares two builds of kvorum by the instructions and system calls of each request. Unlike times, these hardly
+//! The instructions and system calls of each request, to compare two builds of kvorum. Unlike times, these hardly
 //! depend on what else the machine does.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use crate::args::Args;
-use crate::error::Failure;
+use crate::error::{Disturbed, Failure};
 use crate::load::fill;
 use crate::load::workload::{self, Kind, Load, USUAL_KEYS, VALUE_BYTES};
-use crate::report::numbers::precise;
-use crate::report::{self, KVORUM};
-use crate::scenarios::options::Options;
-use crate::scenarios::plan;
-use crate::servers::counter::{Counter, EVENTS};
+use crate::report::figures::Figures;
+use crate::scenarios::plan::Plan;
+use crate::servers::counter::{Counter, EVENTS, Event};
 use crate::servers::server::Server;
 
-/// `--assert` fails if the instructions of a row grow by more than this factor.
-const GROWTH_MAX: f64 = 1.05;
 /// Time for one run, also under valgrind.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -45,47 +40,38 @@ const ROWS: [Row; 9] = [
     Row { is_known: false, ..row("event for 1,000 watchers, unknown client", Kind::Watch, 1, 50) },
 ];
 
-/// `kvorum-bench count`.
-pub async fn run(mut args: Args) -> Result<(), Failure> {
-    let options = Options::from(&mut args)?;
-    let (before, now) = (PathBuf::from(args.text("before", "")), &options.programs[KVORUM]);
-    let rows = plan::select(&mut args, &ROWS, |row| row.name)?;
-    args.finish()?;
-    if !before.is_file() {
-        return Err("give --before the path of the kvorum to compare with".into());
+/// Says which tool counts each event. Fails if there is none.
+pub async fn tools() -> Result<String, Failure> {
+    let mut sentences = Vec::new();
+    for event in EVENTS {
+        let tool = Counter::of(event).await?.tool();
+        sentences.push(format!("The {} of each operation are counted by {tool}.", event.name));
     }
-    let mut missed = Vec::new();
-    // The system calls depend on the sizes of batches, so they have no limit.
-    for (event, limit) in EVENTS.into_iter().zip([GROWTH_MAX, f64::INFINITY]) {
+    Ok(sentences.join(" "))
+}
+
+/// The name of the figure for an event of a row.
+pub fn figure(row: &str, event: Event) -> String {
+    format!("{row}: {}", event.name)
+}
+
+/// Counts each event for each row of `--only`.
+pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), Failure> {
+    for event in EVENTS {
         let counter = Counter::of(event).await?;
-        println!(
-            "\n| {} for each, counted by {} | before | now | ratio |\n|---|---|---|---|",
-            event.name,
-            counter.tool()
-        );
-        for row in &rows {
-            let count = async |program: &Path| {
-                let count = measure(row, counter, program, &options.directory).await;
-                count.map_err(|error| format!("{}, {}: {error}", row.name, program.display()))
-            };
-            let (before, now) = (count(&before).await?, count(now).await?);
-            println!(
-                "| {} | {} | {} | {:.2} |",
-                row.name,
-                precise(before),
-                precise(now),
-                now / before
-            );
-            if now / before > limit {
-                missed.push(format!("{}: at most {limit} times the {}", row.name, event.name));
-            }
+        for row in ROWS.iter().filter(|row| plan.options.selects_row(row.name)) {
+            let name = figure(row.name, event);
+            eprintln!("  {name}");
+            let row = Row { operations: plan.scaled(row.operations as usize) as u64, ..*row };
+            let events = count_row(&row, counter, plan.program(side), &plan.directory).await?;
+            figures.amount(&name, events, "");
         }
     }
-    report::verdict(options.assert, &missed)
+    Ok(())
 }
 
 /// Returns the events of one operation, on a new server.
-async fn measure(
+async fn count_row(
     row: &Row,
     counter: Counter,
     program: &Path,
@@ -104,9 +90,19 @@ async fn measure(
         counter.count(server.pid(), directory.path(), work).await
     };
     // The first run fills caches. The second has the cost of connections, leases and watchers, which is subtracted.
-    count(row.operations / 10).await?;
+    count(row.operations.div_ceil(10)).await?;
     let (fixed, all) = (count(1).await?, count(1 + row.operations).await?);
     let events =
-        all.checked_sub(fixed).ok_or("background work has disturbed the count; run it again")?;
+        all.checked_sub(fixed).ok_or(Disturbed("background work has disturbed the count"))?;
     Ok(events as f64 / row.operations as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_line_knows_each_row() {
+        assert_eq!(ROWS.map(|row| row.name), kvorum_bench_cli::groups::COUNT_ROWS);
+    }
 }

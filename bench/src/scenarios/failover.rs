@@ -10,9 +10,8 @@
 //! spread over the members. Each has one request in flight, a short timeout, and changes to another
 //! member after every failure.
 //!
-//! The programs have their default timeouts. A third cluster, kvorum with `--election-timeout 500`,
-//! shows the effect of a shorter one. The leaders of the three clusters are killed in turns, each
-//! at a random time. Only that cluster has load meanwhile.
+//! The programs have their default timeouts. For kvorum, a second cluster with half the election timeout shows
+//! the effect of a shorter one. Each leader is killed at a random time.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -22,16 +21,22 @@ use bytes::Bytes;
 use kvorum::random::Rng;
 use tokio::task::JoinSet;
 
-use crate::args::Args;
 use crate::error::Failure;
 use crate::load::calls;
 use crate::load::client::{Connection, Path};
 use crate::load::requests::Template;
-use crate::report::numbers::{median, number, percentile};
-use crate::report::{self, ETCD, KVORUM};
-use crate::scenarios::options::{self, Options};
+use crate::report::KVORUM;
+use crate::report::figures::Figures;
+use crate::report::numbers::{median, percentile};
+use crate::scenarios::plan::Plan;
 use crate::servers::cluster::Cluster;
 
+pub const MEDIAN: &str = "time without writes: median";
+pub const P90: &str = "time without writes: p90";
+pub const HALVED: &str = "median with `--election-timeout 500` against the default";
+
+/// Kills of the leader in each cluster.
+const KILLS: usize = 50;
 /// Clients that write.
 const WRITERS: usize = 8;
 /// How long a writer waits before it tries another member.
@@ -45,79 +50,36 @@ const RETRY: Duration = Duration::from_millis(5);
 /// The number of keys that are written, and the size of their values.
 const KEYS: u64 = 1_000;
 const VALUE_BYTES: usize = 64;
-/// How much longer than etcd's kvorum's gaps may be.
-const TOLERANCE: f64 = 1.10;
 
-/// The name, the program and the flags of each cluster.
-const CLUSTERS: [(&str, usize, &[&str]); 3] = [
-    ("etcd", ETCD, &[]),
-    ("kvorum", KVORUM, &[]),
-    ("kvorum, `--election-timeout 500`", KVORUM, &["--election-timeout", "500"]),
-];
-
-/// `kvorum-bench failover`.
-pub async fn run(mut args: Args) -> Result<(), Failure> {
-    let options = Options::from(&mut args)?;
-    let kills = args.count("kills", 50)?;
-    let mut random = Rng::new(options::seed(&mut args)?);
-    args.finish()?;
-    let mut clusters = Vec::new();
-    for (_, program, flags) in CLUSTERS {
-        let program = &options.programs[program];
-        clusters.push(Cluster::start(program, &options.directory, flags).await?);
+/// Measures a new cluster, and for kvorum a second one.
+pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), Failure> {
+    let gaps = gaps_ms(plan, side, &[]).await?;
+    figures.amount(MEDIAN, median(&gaps), "ms");
+    figures.amount(P90, percentile(&gaps, 90.0), "ms");
+    figures.amount("time without writes: max", percentile(&gaps, 100.0), "ms");
+    if side == KVORUM {
+        let halved = median(&gaps_ms(plan, side, &["--election-timeout", "500"]).await?);
+        figures.amount("median with `--election-timeout 500`", halved, "ms");
+        figures.amount(HALVED, halved / median(&gaps), "");
     }
-    let mut gaps = [const { Vec::new() }; CLUSTERS.len()];
-    for kill in 0..kills {
-        for turn in 0..CLUSTERS.len() {
-            let index = (kill + turn) % CLUSTERS.len();
-            let name = CLUSTERS[index].0;
-            let phase = Duration::from_millis(random.next() % PHASE_MS);
-            let gap = kill_leader(&mut clusters[index], phase).await;
-            let gap = gap.map_err(|error| format!("{name}: {error}"))?;
-            eprintln!("kill {} of {kills}, {name}: {} ms", kill + 1, gap.as_millis());
-            gaps[index].push(gap.as_secs_f64() * 1e3);
-        }
-    }
-    println!(
-        "Longest time without an acknowledged write after the leader of three is killed, in ms: \
-         {}; {kills} kills each, {WRITERS} writers with a timeout of {} ms and another member after \
-         every failure.\n",
-        report::programs_and_machine(&options.programs),
-        WRITE_TIMEOUT.as_millis()
-    );
-    println!("| | median | p90 | max |\n|---|---|---|---|");
-    for ((name, ..), gaps) in CLUSTERS.iter().zip(&gaps) {
-        let [p90, max] = [90.0, 100.0].map(|percent| number(percentile(gaps, percent)));
-        println!("| {name} | {} | {p90} | {max} |", number(median(gaps)));
-    }
-    report::verdict(options.assert, &missed(&gaps))
+    Ok(())
 }
 
-/// The targets that kvorum missed.
-fn missed([etcd, kvorum, quick]: &[Vec<f64>; CLUSTERS.len()]) -> Vec<String> {
-    let p90 = |gaps: &[f64]| percentile(gaps, 90.0);
-    let mut missed = Vec::new();
-    for (what, etcd, kvorum) in
-        [("median", median(etcd), median(kvorum)), ("p90", p90(etcd), p90(kvorum))]
-    {
-        // NaN also misses the target.
-        let as_short = kvorum <= TOLERANCE * etcd;
-        if !as_short {
-            let ratio = kvorum / etcd;
-            missed.push(format!("{what}: {ratio:.2} of etcd's, not {TOLERANCE:.2} or less"));
-        }
+/// The gap after each kill in a new cluster with these flags.
+async fn gaps_ms(plan: &Plan, side: usize, flags: &[&str]) -> Result<Vec<f64>, Failure> {
+    let mut cluster = Cluster::start(plan.program(side), &plan.directory, flags).await?;
+    let mut gaps = Vec::new();
+    for _ in 0..plan.scaled(KILLS) {
+        let gap = kill_leader(&mut cluster, plan.random_time(PHASE_MS)).await?;
+        gaps.push(gap.as_secs_f64() * 1e3);
     }
-    let shorter = median(quick) < median(kvorum);
-    if !shorter {
-        missed.push("half the election timeout does not make the median shorter".to_owned());
-    }
-    missed
+    Ok(gaps)
 }
 
 /// Kills the leader `phase` after the first writes, and starts it again. Returns the gap.
 async fn kill_leader(cluster: &mut Cluster, phase: Duration) -> Result<Duration, Failure> {
     let leader = cluster.settled().await?;
-    // The history of earlier rounds would only make the members larger.
+    // The history of earlier kills would only make the members larger.
     calls::compact(&cluster.endpoints()[leader], 0).await?;
     let writers = Writers::start(cluster.endpoints());
     writers.acknowledge_more(cluster, WARM_WRITES).await?;
@@ -265,17 +227,5 @@ mod tests {
         let gap = gap.acknowledged(kill + at(30)).acknowledged(kill + at(31));
         assert_eq!(gap.until(kill + at(40)), at(28), "between two writes");
         assert_eq!(gap.until(kill + at(80)), at(49), "a later one that is longer counts");
-    }
-
-    #[test]
-    fn a_longer_gap_than_etcds_misses_a_target() {
-        let etcd = vec![1_000.0; 10];
-        let count = |kvorum: f64, quick: f64| {
-            missed(&[etcd.clone(), vec![kvorum; 10], vec![quick; 10]]).len()
-        };
-        assert_eq!(count(1_099.0, 600.0), 0);
-        assert_eq!(count(1_101.0, 600.0), 2);
-        assert_eq!(count(1_000.0, 1_000.0), 1);
-        assert_eq!(missed(&[Vec::new(), Vec::new(), Vec::new()]).len(), 3);
     }
 }

@@ -1,15 +1,94 @@
-//! The benchmarks. Each public module is one command, with its measurements and its targets.
+//! The measurements. Each runs one round of a group on one program, and records its figures by name.
+//!
+//! A scenario starts its own servers with empty directories. It has no rounds, tables or limits: those are in
+//! [`runner`](crate::runner).
 
 pub mod authenticate;
+pub mod beyond_memory;
+pub mod calls;
 pub mod catchup;
-pub mod compare;
 pub mod count;
 pub mod failover;
+pub mod headline;
 pub mod idle;
-mod options;
-mod plan;
+pub mod kubernetes;
+pub mod lists;
+pub mod million;
+pub mod one_client;
+pub mod physical;
+pub mod plan;
 pub mod rolling;
-pub mod running;
+pub mod single;
+pub mod sled;
+pub mod slow_disk;
+pub mod state_reset;
 pub mod test_clusters;
 pub mod throughput;
 pub mod window;
+
+use kvorum_bench_cli::groups::Group;
+
+use crate::error::Failure;
+use crate::report::figures::Figures;
+use crate::scenarios::beyond_memory::Sizes;
+use crate::scenarios::plan::Plan;
+
+/// Checks that this machine can run the group. Returns a note for its tables, if it has one.
+pub async fn prepare(plan: &Plan) -> Result<Option<String>, Failure> {
+    match plan.spec.group {
+        Group::BeyondMemory => {
+            let sizes = Sizes::of(plan);
+            sizes.cgroup()?;
+            Ok(Some(sizes.description()))
+        }
+        Group::Count => Ok(Some(count::tools().await?)),
+        Group::Failover => Ok(Some(format!("--seed {}", plan.seed))),
+        Group::Million => Ok(Some("Only the first round compacts.".to_owned())),
+        Group::Rolling => {
+            plan.tool()?;
+            Ok(None)
+        }
+        Group::TestClusters => match plan.tool() {
+            Ok(_) => Ok(Some(format!("--seed {}", plan.seed))),
+            Err(why) => {
+                Ok(Some(format!("--seed {}. Without etcd's own harnesses: {why}.", plan.seed)))
+            }
+        },
+        _ => Ok(None),
+    }
+}
+
+/// Measures one round of the group on one side. The first round is 0.
+pub async fn measure(
+    plan: &Plan,
+    round: usize,
+    side: usize,
+    figures: &mut Figures,
+) -> Result<(), Failure> {
+    match plan.spec.group {
+        Group::Headline => headline::measure(plan, side, figures).await,
+        Group::Calls => calls::measure(plan, figures).await,
+        Group::OneClient => one_client::measure(plan, side, figures).await,
+        Group::ManyClients => single::many_clients(plan, side, figures).await,
+        Group::Requests => single::requests(plan, side, figures).await,
+        Group::Lists => lists::measure(plan, side, figures).await,
+        Group::Watch => single::watch(plan, side, figures).await,
+        Group::Cluster => throughput::measure(plan, side, figures).await,
+        Group::SlowDisk => slow_disk::measure(plan, figures).await,
+        Group::Kubernetes => kubernetes::measure(plan, side, figures).await,
+        // The compaction takes long, and no limit depends on it.
+        Group::Million => million::measure(plan, side, round == 0, figures).await,
+        Group::BeyondMemory => beyond_memory::measure(plan, side, figures).await,
+        Group::Sled => sled::measure(plan, side, figures).await,
+        Group::SlidingWindow => window::measure(plan, side, figures).await,
+        Group::EmptyServer => physical::measure(plan, figures).await,
+        Group::Failover => failover::measure(plan, side, figures).await,
+        Group::Rolling => rolling::measure(plan, side, figures).await,
+        Group::SnapshotCatchup => catchup::measure(plan, side, figures).await,
+        Group::TestClusters => test_clusters::measure(plan, side, figures).await,
+        Group::StateReset => state_reset::measure(plan, side, figures).await,
+        Group::Authenticate => authenticate::measure(plan, side, figures).await,
+        Group::Idle => idle::measure(plan, side, figures).await,
+        Group::Count => count::measure(plan, side, figures).await,
+    }
+}

@@ -2,25 +2,25 @@
 //!
 //! The load is etcd's official Go client with its defaults, all three endpoints, and a timeout of
 //! five seconds for every request (`tests/judge/client`). Each member gets SIGTERM, and is started
-//! again when it has ended. Each round begins with another member.
+//! again when it has ended. Each pass begins with another member.
 //!
 //! The next restart begins [`PAUSE`] after all three members serve. A gRPC client needs a second to
 //! reconnect. Without the pause, clients of the program that restarts fastest would have one
 //! connection or none.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::args::Args;
 use crate::error::Failure;
-use crate::report;
-use crate::report::numbers::number;
-use crate::report::tables::Columns;
-use crate::scenarios::options::Options;
+use crate::report::figures::Figures;
+use crate::scenarios::plan::Plan;
 use crate::servers::cluster::{Cluster, MEMBERS};
 use crate::servers::lines::Lines;
 
+pub const FAILED: &str = "failed requests";
+
+/// How often each member is restarted.
+const PASSES: usize = 3;
 /// Goroutines of the client that put and get.
 const GOROUTINES: usize = 20;
 /// Time between the restarts of two members.
@@ -40,49 +40,29 @@ impl Tally {
     }
 }
 
-/// `kvorum-bench rolling`.
-pub async fn run(mut args: Args) -> Result<(), Failure> {
-    let options = Options::from(&mut args)?;
-    let rounds = args.count("rounds", 3)?;
-    args.finish()?;
-    let sides = options.each("", async |program| measure(program, &options, rounds).await).await?;
-    let [(_, etcd), (_, kvorum)] = &sides[..] else { return Err("nothing was measured".into()) };
-    println!(
-        "Requests of etcd's Go client that failed while three members were restarted in turns, \
-         {rounds} times each: {}; {GOROUTINES} goroutines.\n",
-        report::programs_and_machine(&options.programs)
-    );
-    let table = Columns::head(&sides);
-    table.row("requests", |side| number(side.requests as f64));
-    table.row("failed", |side| side.failures().to_string());
-    for kind in etcd.failed.keys().chain(kvorum.failed.keys()).collect::<BTreeSet<_>>() {
-        table
-            .row(&kind.replace('|', "\\|"), |side| side.failed.get(kind).unwrap_or(&0).to_string());
-    }
-    let mut missed = Vec::new();
-    if kvorum.failures() > etcd.failures() {
-        missed.push(format!("{} failures, etcd {}", kvorum.failures(), etcd.failures()));
-    }
-    report::verdict(options.assert, &missed)
-}
-
-async fn measure(program: &Path, options: &Options, rounds: usize) -> Result<Tally, Failure> {
-    eprintln!("{rounds} rounds of {}", program.display());
-    let mut cluster = Cluster::start(program, &options.directory, &[]).await?;
+/// Measures a new cluster.
+pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), Failure> {
+    let mut cluster = Cluster::start(plan.program(side), &plan.directory, &[]).await?;
     let (endpoints, goroutines) = (cluster.endpoints().join(","), GOROUTINES.to_string());
     let arguments = ["-endpoints", &endpoints, "-goroutines", &goroutines];
-    let mut client = Lines::start(&options.tool("client"), &arguments)?;
+    let mut client = Lines::start(&plan.tool()?, &arguments)?;
     client.expect("ready").await?;
-    for round in 0..rounds {
+    for pass in 0..plan.scaled(PASSES) {
         for turn in 0..MEMBERS {
-            let member = (round + turn) % MEMBERS;
+            let member = (pass + turn) % MEMBERS;
             cluster.stop(member).await?;
             cluster.restart(member)?;
             cluster.settled().await?;
             tokio::time::sleep(PAUSE).await;
         }
     }
-    parse(&client.finish().await?)
+    let tally = parse(&client.finish().await?)?;
+    figures.amount("requests", tally.requests as f64, "");
+    figures.amount(FAILED, tally.failures() as f64, "");
+    for (kind, count) in &tally.failed {
+        figures.amount(&kind.replace('|', "\\|"), *count as f64, "");
+    }
+    Ok(())
 }
 
 /// Parses the report that the Go client prints at its end.

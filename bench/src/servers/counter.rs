@@ -5,12 +5,13 @@
 
 use std::ffi::OsString;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use tokio::io::AsyncReadExt as _;
-use tokio::process::Command;
+use tokio::net::unix::pipe;
 
 use crate::error::Failure;
+use crate::servers::command;
 
 /// What can be counted.
 #[derive(Clone, Copy)]
@@ -21,8 +22,10 @@ pub struct Event {
 }
 
 /// The instructions are those outside the kernel.
+pub const INSTRUCTIONS: Event =
+    Event { name: "instructions", of_perf: "instructions:u", of_valgrind: "Ir" };
 pub const EVENTS: [Event; 2] = [
-    Event { name: "instructions", of_perf: "instructions:u", of_valgrind: "Ir" },
+    INSTRUCTIONS,
     Event { name: "system calls", of_perf: "raw_syscalls:sys_enter", of_valgrind: "sysCount" },
 ];
 
@@ -39,7 +42,9 @@ impl Counter {
         if with_perf(event.of_perf, std::process::id(), async { Ok(()) }).await.is_ok() {
             return Ok(Counter::Perf(event.of_perf));
         }
-        let found = Command::new("valgrind").arg("--version").output().await;
+        let mut valgrind = Command::new("valgrind");
+        valgrind.arg("--version");
+        let found = command::output(valgrind).await;
         found.map_err(|_| format!("perf cannot count {} here; install valgrind", event.name))?;
         Ok(Counter::Valgrind(event.of_valgrind))
     }
@@ -91,9 +96,11 @@ async fn with_perf(
     perf.args(["stat", "-x,", "-e", event, "-p", &pid.to_string(), "--", "sh", "-c", "echo; cat"]);
     let mut perf =
         perf.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    perf.stdout.as_mut().ok_or("perf has no output")?.read_u8().await?;
+    let output = perf.stdout.take().ok_or("perf has no output")?;
+    pipe::Receiver::from_owned_fd(output.into())?.read_u8().await?;
     work.await?;
-    let report = String::from_utf8(perf.wait_with_output().await?.stderr)?;
+    let ended = tokio::task::spawn_blocking(move || perf.wait_with_output()).await??;
+    let report = String::from_utf8(ended.stderr)?;
     Ok(total_of_perf(&report).ok_or_else(|| format!("perf has counted nothing: {report}"))?)
 }
 
@@ -130,12 +137,10 @@ fn pipes(directory: &Path) -> String {
     format!("--vgdb-prefix={}/vgdb", directory.display())
 }
 
-async fn tell_valgrind(directory: &Path, command: &str) -> Result<(), Failure> {
-    let output = Command::new("vgdb").args([&pipes(directory), command]).output().await?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(format!("vgdb {command}: {}", String::from_utf8_lossy(&output.stderr)).into()),
-    }
+async fn tell_valgrind(directory: &Path, order: &str) -> Result<(), Failure> {
+    let mut vgdb = Command::new("vgdb");
+    vgdb.args([&pipes(directory), order]);
+    command::output(vgdb).await.map(drop)
 }
 
 #[cfg(test)]

@@ -10,8 +10,10 @@ use tonic::codegen::tokio_stream;
 use tonic::transport::server::{Server, TcpIncoming};
 use tonic::{Request, Response, Status};
 
-use crate::args::Args;
 use crate::error::Failure;
+
+/// The argument with which kvorum-bench becomes this server.
+pub const COMMAND: &str = "serve-empty";
 
 struct Empty;
 
@@ -34,9 +36,8 @@ impl Health for Empty {
     }
 }
 
-/// `kvorum-bench empty-server`.
-pub async fn run(args: Args) -> Result<(), Failure> {
-    args.finish()?;
+/// Serves until standard input is closed.
+pub async fn run() -> Result<(), Failure> {
     Ok(tokio::task::spawn_blocking(serve).await??)
 }
 

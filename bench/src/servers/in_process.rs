@@ -21,12 +21,13 @@ use std::time::Duration;
 
 use kvorum::testing::Cluster;
 
-use crate::args::Args;
 use crate::error::Failure;
 
-/// `kvorum-bench in-process`.
-pub async fn run(args: Args) -> Result<(), Failure> {
-    args.finish()?;
+/// The argument with which kvorum-bench becomes this process.
+pub const COMMAND: &str = "serve-clusters";
+
+/// Executes the lines of standard input.
+pub async fn run() -> Result<(), Failure> {
     let mut running = None;
     // The members run on this thread, so another one waits for the next line.
     let next_line = || tokio::task::spawn_blocking(|| std::io::stdin().lines().next());

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::process::{ChildStdin, ChildStdout};
+use tokio::net::unix::pipe;
 
 use crate::error::Failure;
 use crate::servers::cluster::WAIT_TIMEOUT;
@@ -13,8 +13,8 @@ use crate::servers::launcher::process::Process;
 /// A process that is killed when it is dropped.
 pub struct Lines {
     pub process: Process,
-    input: ChildStdin,
-    output: BufReader<ChildStdout>,
+    input: pipe::Sender,
+    output: BufReader<pipe::Receiver>,
 }
 
 impl Lines {
@@ -23,8 +23,8 @@ impl Lines {
         let mut command = Command::new(program);
         let mut process =
             Process::of(command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()))?;
-        let input = ChildStdin::from_std(process.take_input())?;
-        let output = BufReader::new(ChildStdout::from_std(process.take_output())?);
+        let input = pipe::Sender::from_owned_fd(process.take_input().into())?;
+        let output = BufReader::new(pipe::Receiver::from_owned_fd(process.take_output().into())?);
         Ok(Lines { process, input, output })
     }
 

@@ -5,6 +5,7 @@
 
 pub mod cgroup;
 pub mod cluster;
+pub mod command;
 pub mod counter;
 pub mod disk;
 pub mod empty;

@@ -55,13 +55,8 @@ impl Server {
         Ok(servers.collect())
     }
 
-    /// Starts a cluster of one member below `parent`, and puts its first key.
-    pub async fn start(program: &Path, parent: &Path) -> Result<Server, Failure> {
-        Server::start_with(program, parent, &[], None).await
-    }
-
-    /// As [`Server::start`], with more flags or within a cgroup.
-    pub async fn start_with(
+    /// Starts a cluster of one member below `parent`, perhaps within a cgroup, and puts its first key.
+    pub async fn start(
         program: &Path,
         parent: &Path,
         flags: &[&str],
@@ -96,8 +91,13 @@ impl Server {
     /// Ends the process with this signal, starts it with the same data, and waits until its first put
     /// succeeds.
     pub async fn restart(&mut self, signal: Signal) -> Result<(), Failure> {
-        self.member.end(signal, START_TIMEOUT).await?;
+        self.end(signal).await?;
         self.serve().await
+    }
+
+    /// Ends the process with this signal, and keeps its data.
+    pub async fn end(&mut self, signal: Signal) -> Result<(), Failure> {
+        Ok(self.member.end(signal, START_TIMEOUT).await?)
     }
 
     /// Starts the process and returns at once. An earlier one is killed and waited for.
@@ -113,7 +113,8 @@ impl Server {
         Ok(self.member.launch(&mut command)?)
     }
 
-    async fn serve(&mut self) -> Result<(), Failure> {
+    /// Starts the process, and waits until its first put succeeds.
+    pub async fn serve(&mut self) -> Result<(), Failure> {
         let begun = Instant::now();
         self.launch()?;
         while let Err(error) = calls::first_put(&self.endpoint).await {

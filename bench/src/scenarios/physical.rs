@@ -13,6 +13,7 @@ use crate::load::values;
 use crate::load::workload::{self, Kind, Load, VALUE_BYTES};
 use crate::report::figures::Figures;
 use crate::scenarios::plan::Plan;
+use crate::servers::empty;
 use crate::servers::lines::Lines;
 
 pub const SYNC: &str = "write and fdatasync into a zero-filled file";
@@ -24,9 +25,9 @@ const FILE_BYTES: usize = 8 << 20;
 const PAGE_BYTES: usize = 4_096;
 const RECORD_BYTES: usize = KEY_BYTES + VALUE_BYTES;
 
-/// Measures the [empty server](crate::servers::empty).
+/// Measures the [empty server](empty).
 pub async fn measure(plan: &Plan, figures: &mut Figures) -> Result<(), Failure> {
-    let mut server = Lines::start(&std::env::current_exe()?, &["empty-server"])?;
+    let mut server = Lines::start(&std::env::current_exe()?, &[empty::COMMAND])?;
     let endpoint = server.expect("ready").await?;
     for (name, clients, conns) in [(EMPTY_1, 1, 1), (EMPTY_100, 100, 10), (EMPTY_APART, 100, 100)] {
         let load = Load { conns, ..plan.load(&endpoint, Kind::Empty, clients) };

@@ -1,15 +1,16 @@
 //! The latency of puts when the disk of the leader becomes slow, when leadership moves, and when the disk
 //! of a follower is slow.
 //!
-//! The three members are those of [`in_process`](crate::servers::in_process), with real syncs. So this measures
+//! The three members are those of [`in_process`], with real syncs. So this measures
 //! the library that the benchmark was built with, and not the program of `--kvorum`.
 
 use std::time::{Duration, Instant};
 
-use crate::error::Failure;
+use crate::error::{Disturbed, Failure};
 use crate::load::puts::Puts;
 use crate::report::figures::Figures;
 use crate::scenarios::plan::Plan;
+use crate::servers::in_process;
 use crate::servers::lines::Lines;
 
 /// Of a client of the first leader, and of a client of another member.
@@ -33,8 +34,8 @@ const POLL: Duration = Duration::from_millis(20);
 /// The delayed puts are measured from the start of the delay until one run's duration after
 /// leadership has moved.
 pub async fn measure(plan: &Plan, figures: &mut Figures) -> Result<(), Failure> {
-    let data = tempfile::tempdir_in(&plan.options.directory)?;
-    let mut cluster = Lines::start(&std::env::current_exe()?, &["in-process"])?;
+    let data = tempfile::tempdir_in(&plan.directory)?;
+    let mut cluster = Lines::start(&std::env::current_exe()?, &[in_process::COMMAND])?;
     let ready =
         cluster.ask(&format!("start-in {}", data.path().join("data").display()), "ready").await?;
     let endpoints: Vec<&str> =
@@ -51,7 +52,7 @@ pub async fn measure(plan: &Plan, figures: &mut Figures) -> Result<(), Failure> 
     };
     finish(USUAL, [start(0).await?, start(1).await?]).await;
     if leader(&mut cluster).await? != first {
-        return Err("leadership moved before the disk was slow".into());
+        return Err(Disturbed("leadership moved before the disk was slow").into());
     }
 
     cluster.ask(&format!("delay-disk {first} {DELAY_MS}"), "delayed").await?;

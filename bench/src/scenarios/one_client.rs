@@ -5,7 +5,7 @@ use crate::load::fill;
 use crate::load::workload::{Kind, Load, VALUE_BYTES};
 use crate::report::KVORUM;
 use crate::report::figures::Figures;
-use crate::scenarios::compare::physical;
+use crate::scenarios::physical;
 use crate::scenarios::plan::{Plan, run_all};
 
 /// The names of a get, a put and a compare-and-put.

@@ -26,7 +26,7 @@ pub const EVENTS_UNKNOWN: &str = "put to event, 10,000 watchers, unknown client"
 const WATCHERS: usize = 1_000;
 
 /// The start, and puts.
-pub async fn put(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), Failure> {
+pub async fn many_clients(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), Failure> {
     // The server inherits the limit.
     usage::allow_connections(1_000)?;
     let server = plan.server(side).await?;
@@ -46,7 +46,7 @@ pub async fn put(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), 
 }
 
 /// Other requests on a small state.
-pub async fn small(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), Failure> {
+pub async fn requests(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), Failure> {
     let server = plan.server(side).await?;
     let load = |kind, clients| plan.load(server.endpoint(), kind, clients);
     fill::keys(server.endpoint(), 0..USUAL_KEYS, VALUE_BYTES).await?;

@@ -18,6 +18,8 @@ pub const LOADING: &str = "put every key";
 pub const PUT: &str = "put random keys, 100 clients";
 pub const GET: &str = "get random keys, 100 clients";
 pub const MEMORY: &str = "memory at the end";
+/// In the failure of a server that the kernel has killed at the limit.
+pub const OUT_OF_MEMORY: &str = "killed for lack of memory";
 
 const SIZE_MIB: usize = 4 << 10;
 /// `--scale` does not go below this limit, because servers need memory without any data.
@@ -51,7 +53,7 @@ impl Sizes {
     pub fn cgroup(&self) -> Result<Cgroup, String> {
         Cgroup::create((self.limit_mib as u64) << 20).map_err(|error| {
             format!(
-                "{error}. Run kvorum-bench as root, or with cgroup v2 under \
+                "{error}. Run the benchmark as root, or with cgroup v2 under \
                  `systemd-run --user --scope -p Delegate=yes`"
             )
         })
@@ -59,21 +61,15 @@ impl Sizes {
 }
 
 /// Measures a server in a cgroup of its own.
-pub async fn measure(
-    plan: &Plan,
-    sizes: &Sizes,
-    side: usize,
-    figures: &mut Figures,
-) -> Result<(), Failure> {
+pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), Failure> {
+    let sizes = &Sizes::of(plan);
     let cgroup = sizes.cgroup()?;
     let result = async {
-        let server =
-            Server::start_with(plan.program(side), &plan.options.directory, &[], Some(&cgroup))
-                .await?;
+        let server = Server::start(plan.program(side), &plan.directory, &[], Some(&cgroup)).await?;
         load_and_run(plan, sizes, &server, figures).await
     };
     result.await.map_err(|error| match cgroup.has_killed() {
-        true => format!("killed for lack of memory ({error})").into(),
+        true => format!("{OUT_OF_MEMORY} ({error})").into(),
         false => error,
     })
 }

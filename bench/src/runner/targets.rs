@@ -1,0 +1,225 @@
+//! The limits that kvorum must keep in each group.
+//!
+//! A limit is not a goal. A multiple of etcd's rate, processor time or memory is about a quarter worse than the
+//! worst result on the machines that were tried. Make it stricter when kvorum becomes faster.
+
+use kvorum_bench_cli::groups::{COUNT_ROWS, Group};
+use kvorum_bench_cli::options::Options;
+
+use self::Limit::{AtLeast, AtMost, Below, NotAbove, Works};
+use crate::report::figures::Aspect::{self, Amount, Cpu, P50, P99, Rate};
+use crate::report::slowdown;
+use crate::scenarios::test_clusters::{self, Way};
+use crate::scenarios::{
+    beyond_memory, catchup, count, failover, headline, idle, kubernetes, lists, million,
+    one_client, rolling, single, slow_disk, state_reset, throughput, window,
+};
+use crate::servers::counter::INSTRUCTIONS;
+
+/// What must hold of one of kvorum's figures.
+#[derive(Clone, Copy)]
+pub enum Limit {
+    /// A multiple of the baseline's figure.
+    AtLeast(f64),
+    AtMost(f64),
+    /// No more than the baseline's figure, which can be 0.
+    NotAbove,
+    /// A limit in the figure's unit.
+    Below(f64),
+    /// It could be measured.
+    Works,
+}
+
+/// A limit for one number of a figure.
+pub struct Target {
+    pub name: String,
+    /// The baseline's figure to compare with. Usually it has the same name.
+    pub baseline_name: String,
+    pub aspect: Aspect,
+    pub limit: Limit,
+}
+
+impl Target {
+    pub fn new(name: &str, aspect: Aspect, limit: Limit) -> Target {
+        Target { name: name.to_owned(), baseline_name: name.to_owned(), aspect, limit }
+    }
+}
+
+/// The least rate and the most processor time per operation, as multiples of etcd's.
+type RunLimits = (f64, f64);
+
+// The limits that `headline` shares with the longer groups.
+const GET_1: RunLimits = (1.8, 0.45);
+const GET_100: RunLimits = (1.3, 0.55);
+const PUT_1: RunLimits = (0.9, 0.85);
+const PUT_1_NO_FSYNC: RunLimits = (1.3, 0.7);
+const PUT_100: RunLimits = (1.1, 0.65);
+const CLUSTER_PUT_100: RunLimits = (1.5, 0.55);
+const CLUSTER_MEMORY: Limit = AtMost(1.25);
+
+/// The targets of a group.
+pub fn of(group: Group, options: &Options) -> Vec<Target> {
+    let mut targets = Vec::new();
+    for (name, (rate, cpu)) in of_runs(group) {
+        targets.push(Target::new(name, Rate, AtLeast(rate)));
+        targets.push(Target::new(name, Cpu, AtMost(cpu)));
+    }
+    for (name, aspect, limit) in of_figures(group) {
+        targets.push(Target::new(name, aspect, limit));
+    }
+    match group {
+        Group::TestClusters => targets.extend(of_test_clusters()),
+        // The system calls depend on the sizes of batches, so they have no limit.
+        Group::Count => {
+            for row in COUNT_ROWS.iter().filter(|row| options.selects_row(row)) {
+                targets.push(Target::new(&count::figure(row, INSTRUCTIONS), Amount, AtMost(1.05)));
+            }
+        }
+        _ => {}
+    }
+    targets
+}
+
+/// The runs that have a limit for both their rate and their processor time.
+fn of_runs(group: Group) -> Vec<(&'static str, RunLimits)> {
+    match group {
+        Group::Headline => vec![
+            (headline::PUT_1_NO_FSYNC, PUT_1_NO_FSYNC),
+            (headline::PUT_1, PUT_1),
+            (headline::GET_1, GET_1),
+            (headline::GET_100, GET_100),
+            (headline::PUT_100, PUT_100),
+            (throughput::PUT_FIXED, CLUSTER_PUT_100),
+        ],
+        Group::OneClient => {
+            let [get, put, update] = one_client::DURABLE;
+            let [_, put_no_fsync, update_no_fsync] = one_client::NO_FSYNC;
+            vec![
+                (get, GET_1),
+                (put, PUT_1),
+                (update, (1.2, 0.65)),
+                (put_no_fsync, PUT_1_NO_FSYNC),
+                (update_no_fsync, (1.5, 0.55)),
+            ]
+        }
+        Group::ManyClients => single::PUT_100.map(|(name, _)| (name, PUT_100)).into(),
+        Group::Requests => vec![
+            (single::GET_100, GET_100),
+            (single::MIX, (2.0, 0.45)),
+            (single::RENEWALS, (0.85, 1.25)),
+            (single::WATCHED, (2.0, 0.45)),
+        ],
+        Group::Cluster => {
+            let mut runs = vec![
+                (throughput::PUT_1, (0.9, 0.85)),
+                (throughput::PUT_1_LEADER, (0.8, 1.0)),
+                (throughput::PUT_100, CLUSTER_PUT_100),
+            ];
+            runs.extend(throughput::OTHER_PUTS.map(|name| (name, (1.0, 1.0))));
+            runs
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// The limits of single numbers.
+fn of_figures(group: Group) -> Vec<(&'static str, Aspect, Limit)> {
+    // The second limit catches stalls that last too few seconds to move the typical p99.
+    let puts_go_on =
+        [(slowdown::SLOWDOWN, Amount, Below(2.0)), (slowdown::MEANWHILE, P99, Below(100.0))];
+    match group {
+        Group::Headline => vec![(throughput::MEMORY_FIXED, Amount, CLUSTER_MEMORY)],
+        Group::Lists => {
+            let mut figures = Vec::new();
+            for size in &lists::SIZES {
+                figures.push((size.list, Rate, AtLeast(2.5)));
+                figures.push((size.first, Rate, AtLeast(1.2)));
+                figures.push((size.memory, Amount, AtMost(1.0)));
+            }
+            figures.push((lists::COMPRESSED, Rate, AtLeast(0.85)));
+            figures.push((lists::REWRITTEN, Rate, AtLeast(1.3)));
+            figures
+        }
+        Group::Watch => vec![
+            (single::EVENTS, P99, AtMost(0.8)),
+            (single::EVENTS, Cpu, AtMost(0.5)),
+            (single::EVENTS_UNKNOWN, P50, AtMost(1.0)),
+            (single::WATCHED_UNKNOWN, Rate, AtLeast(1.35)),
+        ],
+        Group::Cluster => vec![
+            (throughput::GET_100, Cpu, AtMost(1.0)),
+            (throughput::MEMORY_FIXED, Amount, CLUSTER_MEMORY),
+        ],
+        // A put that waits for the slow disk takes 250 ms. One that waits for a heartbeat takes up to 100 ms.
+        Group::SlowDisk => vec![
+            (slow_disk::DELAYED[0], P99, Below(100.0)),
+            (slow_disk::DELAYED[1], P99, Below(100.0)),
+            (slow_disk::FOLLOWER, P99, Below(50.0)),
+            (slow_disk::MOVED, Amount, Works),
+        ],
+        Group::Kubernetes => vec![
+            (kubernetes::REQUESTS, Rate, AtLeast(1.4)),
+            (kubernetes::MEMORY, Amount, AtMost(0.3)),
+        ],
+        Group::Million => vec![
+            (million::LOADING, Amount, AtLeast(0.95)),
+            (million::GETS, Rate, AtLeast(1.1)),
+            (million::MEMORY_LOADED, Amount, AtMost(0.65)),
+            (million::MEMORY_STARTED, Amount, AtMost(0.3)),
+            (million::START, Amount, AtMost(0.5)),
+            (million::START_AFTER_KILL, Amount, AtMost(0.5)),
+        ],
+        Group::BeyondMemory => vec![
+            (beyond_memory::MEMORY, Amount, Works),
+            (beyond_memory::LOADING, Amount, AtLeast(1.0)),
+            (beyond_memory::PUT, Rate, AtLeast(1.0)),
+            (beyond_memory::GET, Rate, AtLeast(1.5)),
+            (beyond_memory::HOT_AFTER, Rate, AtLeast(1.5)),
+        ],
+        Group::SlidingWindow => {
+            vec![(window::DISK_MOST, Amount, Below(4.0)), (window::GROWTH, Amount, Below(1.15))]
+        }
+        Group::Failover => vec![
+            (failover::MEDIAN, Amount, AtMost(1.1)),
+            (failover::P90, Amount, AtMost(1.1)),
+            (failover::HALVED, Amount, Below(1.0)),
+        ],
+        Group::Rolling => vec![(rolling::FAILED, Amount, NotAbove)],
+        Group::SnapshotCatchup => vec![
+            (catchup::KILLS_MISSED, Amount, Below(1.0)),
+            (catchup::EXTRA_MEMORY, Amount, Below(64.0)),
+        ],
+        Group::StateReset => vec![
+            (state_reset::SMALL, Amount, Below(25.0)),
+            (state_reset::LARGE, Amount, Below(100.0)),
+        ],
+        Group::Authenticate => puts_go_on.into(),
+        Group::Idle => {
+            // An unread watch has its connection, the queue of its stream, and the data in transit.
+            let memory = [
+                (idle::PER_CONNECTION, Amount, Below(64.0)),
+                (idle::PER_WATCH, Amount, Below(1_024.0)),
+            ];
+            [puts_go_on, memory].concat()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// A harness that replaces etcd in tests must be as fast as each way to start etcd. The program with its default
+/// settings must be as fast as the program etcd.
+fn of_test_clusters() -> Vec<Target> {
+    let mut pairs = vec![(Way::Script, Way::Script)];
+    for kvorum in [Way::KvorumLibrary, Way::KvorumCommand] {
+        pairs
+            .extend([Way::Script, Way::EtcdEmbed, Way::EtcdIntegration].map(|etcd| (kvorum, etcd)));
+    }
+    let mut targets = Vec::new();
+    for (kvorum, etcd) in pairs {
+        for (members, event) in test_clusters::WAITS {
+            let target = Target::new(&kvorum.figure(members, event), Amount, AtMost(1.0));
+            targets.push(Target { baseline_name: etcd.figure(members, event), ..target });
+        }
+    }
+    targets
+}
