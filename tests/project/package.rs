@@ -1,6 +1,7 @@
 //! The package that `cargo publish` would upload, and what `cargo install --git` finds in the
 //! repository.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -78,6 +79,21 @@ fn one_package_of_the_repository_has_binaries() {
     });
     assert_eq!(with_binaries.collect::<Vec<_>>(), [&root().join("Cargo.toml")]);
     assert!(found.len() > 1, "the benchmarks are a package too");
+}
+
+/// `cargo bench` builds the server and the benchmarks with two commands. If a dependency of the library had other
+/// features in the second, it would compile the library again.
+#[test]
+fn the_benchmarks_add_no_feature_to_the_dependencies_of_the_server() {
+    let packages = |selection: &[&str]| -> BTreeSet<String> {
+        let mut tree = cargo(root());
+        tree.args(["tree", "--prefix=none", "--format={p} {f}", "--color=never"]).args(selection);
+        output(&mut tree).lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+    };
+    let server = packages(&["--package=kvorum", "--edges=no-dev"]);
+    let benchmarks = packages(&["--package=kvorum-bench", "--no-default-features"]);
+    let changed: Vec<_> = server.difference(&benchmarks).collect();
+    assert!(changed.is_empty(), "bench/Cargo.toml adds features to {changed:?}");
 }
 
 /// The text of the first block of Rust in a document.
