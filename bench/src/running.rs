@@ -54,7 +54,8 @@ pub async fn run(kind: Kind, flags: &[String]) -> Result<(), Failure> {
         Kind::Put => Some(Counters::read(&endpoint).await),
         _ => None,
     };
-    let outcome = workload::run(&load, pid.as_slice()).await?;
+    let outcome = workload::run(&load, pid.as_slice()).await;
+    let outcome = outcome.map_err(|error| format!("{endpoint}: {error}; check --endpoint"))?;
     println!("{}", outcome::render(&load, &outcome));
     if let Some(before) = before {
         let after = Counters::read(&endpoint).await;
