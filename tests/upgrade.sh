@@ -4,7 +4,7 @@
 #
 #     tests/upgrade.sh [--no-run] [COMMIT…]
 #
-# With KVORUM_UPGRADE=newest, the default is only the newest release.
+# With KVORUM_UPGRADE=recent, the default is only the two newest releases.
 set -eu
 
 cd "$(dirname "$0")/.."
@@ -12,7 +12,7 @@ runs=yes
 [ "${1:-}" != --no-run ] || { runs= && shift; }
 if [ $# = 0 ]; then
     set -- 33c6825 2844bf6 5e64a32 995dd34 da76c87 4965974
-    [ "${KVORUM_UPGRADE:-}" != newest ] || shift $(($# - 1))
+    [ "${KVORUM_UPGRADE:-}" != recent ] || shift $(($# - 2))
 fi
 out=$PWD/target/upgrade
 
