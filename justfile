@@ -19,8 +19,9 @@ fmt:
 lint:
     cargo clippy --workspace --all-targets -- -D warnings
 
-# Compile the library without its features, and with each one alone.
+# Compile the library without its features and with each one alone, and the benchmarks as `cargo bench` does.
 features:
+    cargo check --package kvorum-bench --example kvorum-bench --no-default-features
     cargo clippy --package kvorum --lib --no-default-features -- -D warnings
     for feature in discovery distributed-tracing gateway tls; do cargo check --package kvorum --lib --no-default-features --features $feature || exit 1; done
 

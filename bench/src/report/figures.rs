@@ -5,7 +5,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::error::Failure;
+use crate::error::{Disturbed, Failure};
 use crate::load::meter::Outcome;
 use crate::load::puts::Latencies;
 use crate::load::usage;
@@ -78,6 +78,8 @@ pub struct Figures {
     pub samples: Vec<(String, Sample)>,
     /// Why the round ended early.
     pub failure: Option<String>,
+    /// Whether that reason was no fault of the server.
+    pub is_disturbed: bool,
 }
 
 impl Figures {
@@ -118,6 +120,7 @@ impl Figures {
     pub fn fail(&mut self, error: &Failure) {
         eprintln!("failed: {error}");
         self.failure = Some(format!("failed: {}", one_line(&error.to_string())));
+        self.is_disturbed = error.is::<Disturbed>();
     }
 
     /// What was recorded under `name`.
@@ -125,7 +128,7 @@ impl Figures {
         self.samples.iter().find(|(known, _)| known == name).map(|(_, sample)| sample)
     }
 
-    /// The first failure of the round, or of its calls.
+    /// The first failure of the server in this round: of a call, or of the whole round.
     pub fn first_failure(&self) -> Option<String> {
         for (name, sample) in &self.samples {
             if let Sample::Paced(calls) = sample
@@ -133,6 +136,9 @@ impl Figures {
             {
                 return Some(format!("{name}: {}", one_line(&failures)));
             }
+        }
+        if self.is_disturbed {
+            return None;
         }
         self.failure.clone()
     }

@@ -70,7 +70,15 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         return Err(format!("the run did not pass:\n  {}", problems.join("\n  ")).into());
     }
     if options.assert {
-        println!("All limits are met.");
+        let is_trial =
+            options.scale != 1.0 || options.rounds.is_some() || options.duration.is_some();
+        if is_trial {
+            println!(
+                "This trial meets the limits. They are set for runs without --scale, --rounds and --seconds."
+            );
+        } else {
+            println!("All limits are met.");
+        }
     }
     Ok(())
 }

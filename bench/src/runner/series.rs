@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use kvorum_bench_cli::groups::{Group, TABLES};
 use kvorum_bench_cli::programs::Product;
 
-use crate::error::Disturbed;
 use crate::load::usage;
 use crate::report::figures::Figures;
 use crate::report::{BASELINE, KVORUM, tables};
@@ -104,15 +103,19 @@ async fn try_round(plan: &Plan, round: usize, side: usize) -> Try {
     let stolen = usage::stolen().unwrap_or_default().saturating_sub(stolen_before);
     let stolen_percent = 100.0 * stolen.div_duration_f64(begun.elapsed());
 
-    let mut disturbance = None;
     if let Err(error) = result {
         figures.fail(&error);
-        if error.is::<Disturbed>() {
-            disturbance = Some(error.to_string());
-        }
+    }
+    let disturbance = if figures.first_failure().is_some() {
+        // Another try would hide the failure.
+        None
+    } else if figures.is_disturbed {
+        Some("the round was disturbed".to_owned())
     } else if stolen_percent > STOLEN_PERCENT_MAX && TABLES.contains(&group) {
         // Only published figures are worth the time. For the others, `--assert` confirms a miss anyway.
-        disturbance = Some(format!("{stolen_percent:.1} % of the processor time was stolen"));
-    }
+        Some(format!("{stolen_percent:.1} % of the processor time was stolen"))
+    } else {
+        None
+    };
     Try { figures, stolen_percent, disturbance }
 }

@@ -6,6 +6,7 @@ use kvorum_bench_cli::groups::{Baseline, GROUPS};
 use kvorum_bench_cli::options::{Options, Request};
 
 use super::*;
+use crate::error::Disturbed;
 use crate::load::puts::{Latencies, RATE};
 use crate::report::slowdown;
 use crate::runner::targets;
@@ -49,6 +50,20 @@ fn options() -> Box<Options> {
         Request::Run(options) => options,
         Request::Help | Request::List => panic!("a group starts a run"),
     }
+}
+
+#[test]
+fn a_series_with_a_disturbed_round_is_repeated_and_never_passes() {
+    let disturbed = || {
+        let mut figures = Figures::default();
+        figures.fail(&Disturbed("leadership moved").into());
+        [vec![round(&[100.0])], vec![figures]]
+    };
+    let new = || verdicts(Group::SlowDisk, &[Limit::Below(2.0)]);
+    let once = |number| if number == 0 { disturbed() } else { series(&[1.0]) };
+    assert_eq!(run(new(), once), (2, Vec::new()));
+    let (count, problems) = run(new(), |_| disturbed());
+    assert_eq!((count, problems.len()), (SERIES_MAX, 1));
 }
 
 #[test]
