@@ -14,6 +14,7 @@
 //! * [`mask`]: removes the parts of an answer that two correct servers cannot have in common.
 //! * [`wait`]: waits for a condition, with a limit.
 //! * [`scrape`]: reads `/metrics`.
+//! * [`scratch`]: a temporary directory in memory.
 //! * [`again`], [`namespaces`]: run a test in a process, or a network, of its own.
 //!
 //! The benchmarks include [`member`], [`ports`], [`process`] and [`wait`], so these use no other module.
@@ -40,6 +41,7 @@ pub(crate) mod namespaces;
 pub(crate) mod ports;
 pub(crate) mod process;
 pub(crate) mod scrape;
+pub(crate) mod scratch;
 pub(crate) mod server;
 pub(crate) mod wait;
 

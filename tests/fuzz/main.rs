@@ -33,12 +33,15 @@ mod memory;
 mod peers;
 mod raft;
 mod sample;
+#[path = "../common/scratch.rs"]
+mod scratch;
 #[path = "../../src/random/seeds.rs"]
 mod seeds;
 mod tokens;
 
 use kvorum::random::Rng;
-use tempfile::TempDir;
+
+use self::scratch::scratch;
 
 /// The most memory that a case may hold, in bytes. Samples have less than 200 KiB, and readers have
 /// buffers of up to 1 MiB.
@@ -55,9 +58,4 @@ fn run_within(bytes_max: usize, test: &str, short: u64, mut case: impl FnMut(&mu
         let bytes = memory::most_during(|| case(rng));
         assert!(bytes <= bytes_max, "it held {bytes} bytes");
     });
-}
-
-/// A temporary directory, in memory if possible.
-fn scratch() -> TempDir {
-    TempDir::new_in("/dev/shm").unwrap_or_else(|_| TempDir::new().unwrap())
 }

@@ -17,10 +17,10 @@ use kvorum::{Config, Server};
 use tempfile::TempDir;
 
 use crate::common::last_used;
+use crate::common::scratch::scratch;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::{soon, until_blocking};
 use crate::crash::layouts::{cache_bytes, cache_flag, in_each_layout, is_in};
-use crate::crash::scratch;
 
 /// The seeds of an ordinary run, for each layout.
 const SEEDS: Range<u64> = 0..28;

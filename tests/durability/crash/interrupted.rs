@@ -30,11 +30,12 @@ use tempfile::TempDir;
 use crate::common::member::initial_cluster;
 use crate::common::ports::free_port;
 use crate::common::process::strings;
+use crate::common::scratch::scratch;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::{soon, until, until_blocking};
 use crate::crash::disk::Disk;
 use crate::crash::layouts::{cache_flag, is_in};
-use crate::crash::{scratch, seeded, setting};
+use crate::crash::{seeded, setting};
 
 /// The operations that an ordinary run interrupts, for each job and each fault.
 const POINTS: usize = 2;

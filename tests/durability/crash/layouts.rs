@@ -42,10 +42,13 @@ macro_rules! in_each_layout {
 }
 pub(crate) use in_each_layout;
 
-/// The `--value-cache-bytes` that leads to a layout. The limit for sled is half of it, and 0 is the default.
+/// The `--value-cache-bytes` that selects the default size.
+const DEFAULT_CACHE: u64 = 0;
+
+/// The `--value-cache-bytes` that leads to a layout. The limit for sled is half of it.
 pub(crate) fn cache_bytes(layout: Layout) -> u64 {
     match layout {
-        Layout::Sled => 0,
+        Layout::Sled => DEFAULT_CACHE,
         Layout::File => 1,
     }
 }
@@ -54,7 +57,8 @@ pub(crate) fn cache_flag(layout: Layout) -> String {
     format!("--value-cache-bytes={}", cache_bytes(layout))
 }
 
-/// Whether the current checkpoint has this layout. A version file exists only after its first versions.
+/// Whether the newest versions are in this layout. It tests whether the checkpoint has a version file, which is
+/// created with its first versions, also during a move out of sled.
 pub(crate) fn is_in(layout: Layout, data_dir: &Path) -> bool {
     let current = || fs::read_to_string(data_dir.join("member/CURRENT")).unwrap();
     let before = current();
@@ -81,10 +85,10 @@ impl Plan {
 
     pub(crate) fn cache_bytes(self, round: u64) -> u64 {
         let caches: &[u64] = match self {
-            Plan::Stay(Layout::Sled) => &[0],
+            Plan::Stay(Layout::Sled) => &[DEFAULT_CACHE],
             Plan::Stay(Layout::File) => &[1, 20_000],
             // The load exceeds the limit that follows from a medium cache while the member runs.
-            Plan::Move => &[1, 0, 2_000_000, 0],
+            Plan::Move => &[1, DEFAULT_CACHE, 2_000_000, DEFAULT_CACHE],
         };
         caches[(round / Plan::ROUNDS_PER_CACHE) as usize % caches.len()]
     }
@@ -94,7 +98,8 @@ impl Plan {
         if round.is_multiple_of(Plan::ROUNDS_PER_CACHE) {
             return;
         }
-        let layout = if self.cache_bytes(round) == 0 { Layout::Sled } else { Layout::File };
+        let layout =
+            if self.cache_bytes(round) == DEFAULT_CACHE { Layout::Sled } else { Layout::File };
         until(&format!("the layout {layout:?}"), async || is_in(layout, data_dir).then_some(()))
             .await;
     }

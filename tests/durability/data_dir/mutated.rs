@@ -28,9 +28,9 @@ use kvorum::{Config, Server};
 use tempfile::TempDir;
 
 use crate::common::last_used;
+use crate::common::scratch::scratch;
 use crate::common::server;
 use crate::crash::layouts::{cache_bytes, in_each_layout, is_in};
-use crate::crash::scratch;
 use crate::data_dir::rig::{checkpoint, config, copy_dir, everything, hash, named, put, soon};
 
 /// Seeds of an ordinary run.

@@ -279,9 +279,9 @@ async fn damage_each_file(cache: &str, values: &str) {
             }
             assert!(found_leases == leases || missing.contains(&Missing::Leases), "{what}");
             let lost_head = missing.iter().any(|it| matches!(it, Missing::History(_)));
-            if has_all
-                && (place == 0 || place == 1 && at < FIRST_VERSION_BEFORE && found.is_empty())
-            {
+            let (is_removed, is_cut) = (place == 0, place == 1);
+            let is_cut_before_versions = is_cut && at < FIRST_VERSION_BEFORE && found.is_empty();
+            if has_all && (is_removed || is_cut_before_versions) {
                 assert!(found.is_empty() && found_compacted == -1, "{what}");
                 assert_reports_nothing_left(&rescued, &what);
             } else if lost_head {
@@ -289,7 +289,7 @@ async fn damage_each_file(cache: &str, values: &str) {
                 assert!(missing.contains(&Missing::History(rescued.revision)), "{what}");
                 assert_eq!(found_compacted, rescued.revision, "{what}");
                 // A file that was cut can end before the compact revision.
-                assert!(found_compacted >= compact_revision || has_all && place == 1, "{what}");
+                assert!(found_compacted >= compact_revision || has_all && is_cut, "{what}");
             } else {
                 assert_eq!(found_compacted, compact_revision, "{what}");
             }
