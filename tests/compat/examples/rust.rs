@@ -25,6 +25,8 @@ fn the_rust_service_stops_when_its_lock_is_lost() {
         let mut command = Command::new(env!("CARGO"));
         command.args(["test", "--locked", "--test", "example", "--target-dir"]);
         command.arg(kvorum.join("target")).env_remove("RUSTC_BOOTSTRAP");
+        // Outside the checkout, cargo does not find the profile with which they were built.
+        command.arg("--config").arg(kvorum.join(".cargo/config.toml"));
         command
     });
 }
