@@ -13,18 +13,18 @@ use crate::report::outcome;
 pub const USAGE: &str = "\
 kvorum-bench COMMAND [FLAGS]
 
-Sends load to a server that is already running.
+Sends load to a server that is already running. Each client first sends one request that is not measured.
 
   put              put random keys
-  range            get random keys
+  range            get random keys, which exist only after load or put
   load             put every key once
   keep-alive       renew a lease for each client
 
   --endpoint HOST:PORT (127.0.0.1:2379)
   --clients N      requests in flight (100)
   --connections N  connections that they share, at most one each (one for ten clients)
-  --seconds S      how long (10)
-  --total N        stop after this number of operations instead
+  --seconds S      how long (10); not for load
+  --total N        stop after this number of operations instead; not for load
   --keys N         the number of keys (10000; load: 100000)
   --val-size B     bytes of a value (256)";
 
@@ -37,12 +37,20 @@ pub async fn run(kind: Kind, flags: &[String]) -> Result<(), Failure> {
     }
     let endpoint = args.text("endpoint").unwrap_or_else(|| "127.0.0.1:2379".to_owned());
     let clients = args.count("clients")?.unwrap_or(100);
-    let duration = args.duration("seconds")?.unwrap_or(Duration::from_secs(10));
+    if endpoint.contains("://") {
+        return Err(format!("--endpoint is {endpoint:?}; give only HOST:PORT").into());
+    }
+    let duration = args.duration("seconds")?;
+    let total = args.number("total")?;
+    if kind == Kind::Load && (duration.is_some() || total.is_some()) {
+        return Err("load puts every key once; give --keys instead of --seconds or --total".into());
+    }
+    let duration = duration.unwrap_or(Duration::from_secs(10));
     let usual = Load::new(&endpoint, kind, clients, duration);
     let usual_keys = if kind == Kind::Load { 100_000 } else { USUAL_KEYS };
     let load = Load {
         conns: args.number("connections")?.unwrap_or(usual.conns).clamp(1, clients),
-        total: args.number("total")?.map(|total| total as u64),
+        total: total.map(|total| total as u64),
         keys: args.count("keys")?.unwrap_or(usual_keys),
         val_size: args.number("val-size")?.unwrap_or(VALUE_BYTES),
         ..usual
@@ -55,7 +63,8 @@ pub async fn run(kind: Kind, flags: &[String]) -> Result<(), Failure> {
         _ => None,
     };
     let outcome = workload::run(&load, pid.as_slice()).await;
-    let outcome = outcome.map_err(|error| format!("{endpoint}: {error}; check --endpoint"))?;
+    let outcome = outcome
+        .map_err(|error| format!("the load for --endpoint {endpoint} has failed: {error}"))?;
     println!("{}", outcome::render(&load, &outcome));
     if let Some(before) = before {
         let after = Counters::read(&endpoint).await;

@@ -43,9 +43,9 @@ impl Args {
         Ok(args)
     }
 
-    /// The arguments that are not flags.
+    /// The arguments that are not flags. Commas separate them too.
     pub fn words(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.words)
+        split(&std::mem::take(&mut self.words).join(","))
     }
 
     /// Whether a switch is on.
@@ -60,8 +60,7 @@ impl Args {
 
     /// A flag's texts, which commas separate.
     pub fn list(&mut self, name: &str) -> Vec<String> {
-        let text = self.text(name).unwrap_or_default();
-        text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned).collect()
+        split(&self.text(name).unwrap_or_default())
     }
 
     /// A flag's whole number.
@@ -102,4 +101,9 @@ impl Args {
         }
         Ok(())
     }
+}
+
+/// The parts of `text` between its commas.
+fn split(text: &str) -> Vec<String> {
+    text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned).collect()
 }

@@ -200,7 +200,8 @@ pub fn select(names: &[String], skipped: &[String]) -> Result<Vec<&'static Spec>
 
 /// The group with this name, or the groups of the set with this name.
 fn named(name: &str) -> Result<Vec<&'static Spec>, String> {
-    let is_named = |spec: &&Spec| match name {
+    let name = name.to_lowercase();
+    let is_named = |spec: &&Spec| match name.as_str() {
         "quick" => QUICK.contains(&spec.group),
         "tables" => TABLES.contains(&spec.group),
         "all" => true,

@@ -133,7 +133,7 @@ fn introduction(options: &Options, kvorum: &Program) -> String {
     let processors = std::thread::available_parallelism().map_or(0, usize::from);
     text += &format!("- Machine: {processors} x {model}, shared with the load generator\n");
     if options.scale != 1.0 {
-        text += &format!("- A trial with {} times the usual sizes\n", options.scale);
+        text += &format!("- A trial with {} times the sizes that the rows name\n", options.scale);
     }
     text
 }

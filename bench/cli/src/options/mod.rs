@@ -82,6 +82,13 @@ impl Request {
         if no_etcd && options.etcd.is_some() {
             return Err("--etcd and --no-etcd exclude each other; give one".to_owned());
         }
+        let needs_etcd = options.groups.iter().find(|spec| spec.baseline == Baseline::EtcdCompared);
+        if let Some(spec) = needs_etcd
+            && no_etcd
+            && options.assert
+        {
+            return Err(format!("--assert compares {} with etcd; leave out --no-etcd", spec.name));
+        }
         if !no_etcd && options.etcd.is_none() && options.wants_etcd() {
             options.etcd = find_etcd();
         }

@@ -27,6 +27,7 @@ fn names_select_each_group_once() {
     let selected = |line| groups::names(parse(line, None).unwrap().groups);
     assert_eq!(selected(""), "headline, calls");
     assert_eq!(selected("sled quick calls"), "sled, headline, calls");
+    assert_eq!(selected("Cluster,sled, idle"), "cluster, sled, idle");
     assert_eq!(selected("--skip calls"), "headline");
     assert_eq!(selected("tables sled --skip tables,idle"), "sled");
     assert_eq!(selected("all"), groups::names(&groups::GROUPS));
@@ -59,7 +60,7 @@ fn wrong_arguments_are_refused_with_their_cause() {
 #[test]
 fn assert_is_refused_if_a_limit_cannot_be_checked() {
     assert_refused("--assert", None, "compares headline with etcd;");
-    assert_refused("--assert --no-etcd", Some("3.7.5"), "compares headline with etcd;");
+    assert_refused("--assert --no-etcd", Some("3.7.5"), "with etcd; leave out --no-etcd");
     assert_refused("--assert", Some("3.4.23"), "not with etcd 3.4.23");
     assert_refused("calls --assert", Some("3.7.5"), "no limits");
     assert_refused("count --assert", Some("3.7.5"), "give --before");
