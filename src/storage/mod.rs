@@ -69,7 +69,7 @@ pub const KEY_MAX_BYTES: usize = 4096;
 const VERSION_FLAGS_BYTES: usize = 1;
 
 /// The type of a record. The numbers are part of the disk format: never change or reuse one. (The
-/// storage itself uses 0 and 255.)
+/// storage itself uses 0, 254 and 255.)
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Table {

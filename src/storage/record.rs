@@ -23,6 +23,8 @@ pub(super) const PIECE_BYTES: usize = 32 << 10;
 pub(super) const STORED_COUNT_MAX: u64 = 1 << 48;
 /// The table of the storage's own records.
 pub(super) const OWN_TABLE: u8 = 0;
+/// The table of keys without a meaning, which keep pieces and other records in different pages.
+pub(super) const FENCE_TABLE: u8 = 254;
 const PIECES_TABLE: u8 = 255;
 
 /// The size of a checksum.
@@ -78,6 +80,11 @@ pub(super) fn piece_key(stored_key: &[u8], number: u64) -> Vec<u8> {
     key
 }
 
+/// How the keys of the pieces begin, for all records whose stored keys begin with these bytes.
+pub(super) fn pieces_prefix(stored_key_prefix: &[u8]) -> Vec<u8> {
+    stored_key(PIECES_TABLE, stored_key_prefix)
+}
+
 /// Describes the pieces if the value is too long to be stored whole.
 pub(super) fn pieces_of(value: &[u8]) -> Option<Pieces> {
     (value.len() > PIECE_BYTES)
@@ -110,9 +117,18 @@ pub(super) fn decode_head<'a>(key: &[u8], stored: &'a [u8]) -> Option<Head<'a>> 
 
 /// Encodes `parts` with their checksum, to be stored under `key`.
 pub(super) fn seal(key: &[u8], parts: &[&[u8]]) -> Vec<u8> {
-    let value = parts.concat();
-    let checksum = crc32c::crc32c_append(crc32c::crc32c(key), &value);
-    [&checksum.to_le_bytes()[..], &value].concat()
+    let mut checksum = crc32c::crc32c(key);
+    let mut len = CHECKSUM_BYTES;
+    for part in parts {
+        checksum = crc32c::crc32c_append(checksum, part);
+        len += part.len();
+    }
+    let mut sealed = Vec::with_capacity(len);
+    sealed.extend_from_slice(&checksum.to_le_bytes());
+    for part in parts {
+        sealed.extend_from_slice(part);
+    }
+    sealed
 }
 
 /// Decodes what [`seal`] encoded for `key`; `None` if it is damaged.

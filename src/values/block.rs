@@ -46,16 +46,44 @@ pub(crate) fn encode(
 
 /// About the size of the blocks with these keys and values. Takes as long as encoding them.
 pub(crate) fn stored_bytes<'a>(records: impl Iterator<Item = (impl AsRef<[u8]>, &'a [u8])>) -> u64 {
-    let (mut bytes, mut content, mut records) = (0, Vec::new(), records.peekable());
-    while let Some((key, value)) = records.next() {
-        content.extend_from_slice(key.as_ref());
-        content.extend_from_slice(value);
-        if records.peek().is_none_or(|(_, next)| content.len() + next.len() > CONTENT_BYTES) {
-            bytes += encode(0, &content, true).map_or(content.len(), |(block, _)| block.len());
-            content.clear();
-        }
+    let mut size = StoredSize::default();
+    for (key, value) in records {
+        size.add(key.as_ref(), value);
     }
-    bytes as u64
+    size.finish()
+}
+
+/// Computes [`stored_bytes`] for records that arrive one at a time.
+#[derive(Default)]
+pub(crate) struct StoredSize {
+    /// The size of the full blocks.
+    bytes: u64,
+    /// The content of the next block.
+    content: Vec<u8>,
+}
+
+impl StoredSize {
+    pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) {
+        if self.content.len() + value.len() > CONTENT_BYTES {
+            self.end_block();
+        }
+        self.content.extend_from_slice(key);
+        self.content.extend_from_slice(value);
+    }
+
+    pub(crate) fn finish(mut self) -> u64 {
+        self.end_block();
+        self.bytes
+    }
+
+    fn end_block(&mut self) {
+        if self.content.is_empty() {
+            return;
+        }
+        let encoded = encode(0, &self.content, true);
+        self.bytes += encoded.map_or(self.content.len(), |(block, _)| block.len()) as u64;
+        self.content.clear();
+    }
 }
 
 /// The size of the block that begins with these bytes, and whether it is compressed.

@@ -1,24 +1,16 @@
 //! Builds one batch for sled, and the [`Progress`] after it.
 
-use bytes::Bytes;
-
 use super::database::Database;
-use super::envelope::{Envelope, Stamp, Summary};
+use super::encoded::{Encoded, wrap};
+use super::envelope::Stamp;
 use super::progress::{PROGRESS_KEY, Progress};
 use crate::storage::layout::RECORD_BYTES;
-use crate::storage::record::{
-    Head, OWN_TABLE, PIECE_BYTES, encode_head, piece_key, pieces_of, seal, stored_key,
-};
+use crate::storage::record::{Head, OWN_TABLE, encode_head, piece_key, stored_key};
 use crate::storage::version_file::VersionFile;
 use crate::storage::{StorageError, Table};
-use crate::values::block;
 
 /// The keys of the two values of [`VersionFile::encode`] in a checkpoint without envelopes.
 pub(super) const VERSION_FILE_KEYS: [&[u8]; 2] = [b"frozen", b"index"];
-
-/// Consecutive versions of a batch share one value in sled, under the key of the first, up to this size. Each of
-/// sled's inserts copies a page, and the copies are freed only after the batch.
-const GROUP_BYTES: usize = 8 << 10;
 
 /// A batch that is not applied yet.
 pub(super) struct Changes<'a> {
@@ -39,24 +31,6 @@ impl<'a> Changes<'a> {
         self.batch.insert(key, encode_head(key, &Head::Whole(value)));
     }
 
-    /// Adds versions, whose keys are greater than all existing ones.
-    pub(super) fn append_versions(&mut self, versions: Vec<(Bytes, Vec<u8>)>) {
-        let records = versions.iter().map(|(key, value)| (key, &value[..]));
-        self.progress.compressed_bytes += block::stored_bytes(records);
-        let mut groups: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
-        for (name, value) in versions {
-            let summary = Summary::encode(self.progress.total(Table::Mvcc).count, &value);
-            let key = stored_key(Table::Mvcc as u8, &name);
-            let (stored, _) = self.add(Table::Mvcc, &key, &summary, &value);
-            match groups.last_mut().filter(|(_, group)| group.len() + stored.len() <= GROUP_BYTES) {
-                Some((_, group)) => group.extend(stored),
-                None => groups.push((key, stored)),
-            }
-            self.progress.last_version = Some(name);
-        }
-        groups.into_iter().for_each(|(key, group)| self.batch.insert(key, group));
-    }
-
     /// Replaces or deletes a record.
     pub(super) fn set(
         &mut self,
@@ -66,18 +40,24 @@ impl<'a> Changes<'a> {
     ) -> Result<(), StorageError> {
         let key = stored_key(table as u8, key);
         let pieces_before = self.forget(table, &key)?;
-        let added = value.map(|value| self.add(table, &key, &[], value));
-        for number in added.as_ref().map_or(0, |(_, pieces)| *pieces)..pieces_before {
-            self.batch.remove(piece_key(&key, number));
-        }
-        if let Some((stored, _)) = added {
-            self.batch.insert(key, stored);
+        let mut pieces_after = 0;
+        if let Some(value) = value {
+            let encoded = Encoded::record(self.stamp(), &key, &[], value);
+            self.progress.add(table, encoded.checksum, key.len() + value.len());
+            self.batch.insert(&key[..], encoded.head);
+            for (key, piece) in encoded.pieces {
+                self.batch.insert(key, piece);
+                pieces_after += 1;
+            }
         } else if self.db.id.is_some() {
             // Without this envelope, a search would take an earlier copy for the record. A rewrite removes it.
             self.insert(&key, Vec::new());
             self.progress.bytes += RECORD_BYTES;
         } else {
-            self.batch.remove(key);
+            self.batch.remove(&key[..]);
+        }
+        for number in pieces_after..pieces_before {
+            self.batch.remove(piece_key(&key, number));
         }
         Ok(())
     }
@@ -116,35 +96,18 @@ impl<'a> Changes<'a> {
         Ok(pieces)
     }
 
-    /// Counts a new record, and adds its pieces. Returns what to store for its key, and the number of the pieces.
-    fn add(&mut self, table: Table, key: &[u8], summary: &[u8], value: &[u8]) -> (Vec<u8>, u64) {
-        let pieces = pieces_of(value);
-        let head = pieces.map_or(Head::Whole(value), Head::InPieces);
-        let (stored, checksum) = self.wrap(key, summary, encode_head(key, &head));
-        let mut total = self.progress.total(table);
-        total.add(checksum);
-        self.progress.set_total(table, total);
-        self.progress.bytes += (key.len() + value.len()) as u64;
-        let Some(pieces) = pieces else { return (stored, 0) };
-        for (number, piece) in (0..).zip(value.chunks(PIECE_BYTES)) {
-            let key = piece_key(key, number);
-            self.insert(&key, seal(&key, &[piece]));
-        }
-        (stored, pieces.count())
-    }
-
     fn put_own(&mut self, key: &[u8], value: &[u8]) {
         let key = stored_key(OWN_TABLE, key);
         self.insert(&key, encode_head(&key, &Head::Whole(value)));
     }
 
     fn insert(&mut self, key: &[u8], body: Vec<u8>) {
-        self.batch.insert(key, self.wrap(key, &[], body).0);
+        let (stored, _) = wrap(self.stamp(), key, &[], body);
+        self.batch.insert(key, stored);
     }
 
-    /// Returns the body in its envelope, and the checksum of that. Without envelopes, the checksum is 0.
-    fn wrap(&self, key: &[u8], summary: &[u8], body: Vec<u8>) -> (Vec<u8>, u32) {
-        let Some(id) = self.db.id else { return (body, 0) };
-        Envelope::encode(Stamp { id, write: self.progress.writes }, key, summary, &body)
+    /// The stamp for the envelopes of this batch, if the checkpoint has envelopes.
+    fn stamp(&self) -> Option<Stamp> {
+        self.db.id.map(|id| Stamp { id, write: self.progress.writes })
     }
 }

@@ -7,6 +7,15 @@
 //! can be opened again. (Panics must therefore unwind: a build with `panic = "abort"` would exit
 //! instead.)
 //!
+//! # Other servers in the process
+//!
+//! sled has one lock for the whole process. A batch takes it exclusively, and most other calls share it. So no call may
+//! wait for the disk while it holds that lock: see [`Database::flush`]. The exception is the read of an evicted page,
+//! which the operating system usually has in its cache.
+//!
+//! sled also has only seven threads that write for all databases. A server whose disk hangs must not take several of
+//! them, so it waits for a flush before it writes more.
+//!
 //! # An interrupted open
 //!
 //! sled's files `snap.*` only say where the pages are in `db`. Each open writes the next one as
@@ -25,6 +34,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use sled::{LogKind, PageId};
 
 use super::envelope::Envelope;
 use super::segments::SEGMENT_BYTES;
@@ -33,8 +43,11 @@ use crate::storage::failpoint::{self, Operation};
 use crate::storage::record::{Head, OWN_TABLE, decode_head, piece_key, unseal};
 use crate::storage::{Layout, StorageError};
 
-/// The size of sled's cache in bytes. A larger or smaller cache makes little difference.
-const CACHE_BYTES: u64 = 16 << 20;
+/// The size of sled's cache if it has the versions. Most of their pages exceed a shard's part of this, so they can be
+/// [evicted](super::cache). The pages of about 20,000 leases fit.
+const CACHE_BYTES_WITH_VERSIONS: u64 = 4 << 20;
+/// The size of sled's cache beside a version file.
+const CACHE_BYTES_BESIDE_FILE: u64 = 16 << 20;
 /// How often sled's thread reclaims space beside a version file, in milliseconds.
 const CLEAN_EVERY_MS: u64 = 500;
 /// How the name of sled's snapshot file ends until the file is complete.
@@ -43,6 +56,8 @@ const UNFINISHED_EXTENSION: &str = "generating";
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 /// How often a flush in progress is checked for a failed write.
 const FLUSH_POLL: Duration = Duration::from_millis(100);
+/// The page that the cancelled message of a flush names. sled ignores it, but has special rules for the pages 0 and 1.
+const UNUSED_PAGE: PageId = 2;
 
 /// A round of [`free_garbage`] frees up to 512 objects.
 const FREEING_ROUNDS: usize = 256;
@@ -63,6 +78,10 @@ impl Database {
     /// Opens the database, or creates it. Also returns whether it is empty. Waits up to two seconds
     /// if another process has it open.
     pub(super) fn open(dir: &Path, layout: Layout) -> Result<(Database, bool), StorageError> {
+        let (cache_bytes, clean_every_ms) = match layout {
+            Layout::Sled => (CACHE_BYTES_WITH_VERSIONS, None),
+            Layout::File => (CACHE_BYTES_BESIDE_FILE, Some(CLEAN_EVERY_MS)),
+        };
         let begun = Instant::now();
         loop {
             let open = || {
@@ -72,8 +91,8 @@ impl Database {
                 sled::Config::new()
                     .path(dir)
                     .segment_size(SEGMENT_BYTES)
-                    .cache_capacity(CACHE_BYTES)
-                    .flush_every_ms((layout == Layout::File).then_some(CLEAN_EVERY_MS))
+                    .cache_capacity(cache_bytes)
+                    .flush_every_ms(clean_every_ms)
                     .use_compression(false)
                     .open()
                     .and_then(|db| db.first().map(|first| (db.clone(), first.is_none())))
@@ -123,27 +142,44 @@ impl Database {
         Err(error)
     }
 
+    /// Like [`Database::call`], for a call that changes records.
+    pub(super) fn write(
+        &self,
+        write: impl FnOnce(&sled::Db) -> sled::Result<()>,
+    ) -> Result<(), StorageError> {
+        self.call("write", |db| {
+            failpoint::reach(Operation::Write)?;
+            write(db)
+        })
+    }
+
     /// Waits until sled has passed all writes to the operating system.
     ///
-    /// If the write of a batch's first record fails, sled notes the error, but does not wake a flush that
-    /// already waits. A second flush finds the error and wakes the first one.
+    /// sled's own `flush` holds the lock of the process while it waits. Its log can wait without that lock, but only
+    /// for a given position. So this appends a cancelled message, which readers of the log skip, and waits for that.
     pub(super) fn flush(&self) -> Result<(), StorageError> {
         self.call("flush", |db| {
+            let log = &db.context.pagecache.log;
+            let (end, _) = log.reserve(LogKind::Free, UNUSED_PAGE, &(), &sled::pin())?.abort()?;
             thread::scope(|scope| {
                 let (flushing, ended) = mpsc::sync_channel::<()>(0);
+                // If the write of a batch's first record fails, sled notes the error, but does not wake the waiting
+                // thread. A second waiter finds the error, and wakes the first one.
                 let wake = move || {
                     while ended.recv_timeout(FLUSH_POLL) == Err(mpsc::RecvTimeoutError::Timeout) {
                         if db.context.global_error().is_err() {
-                            let _ = db.flush();
+                            let _ = log.make_stable(end);
                         }
                     }
                 };
                 // A flush that succeeds does not need the thread.
                 let waker =
                     thread::Builder::new().name("sled-wake".to_owned()).spawn_scoped(scope, wake);
-                let flushed = db.flush();
+                let flushed = log.make_stable(end);
                 drop(flushing);
                 let _ = waker.map(thread::ScopedJoinHandle::join);
+                // This thread's garbage refers to sled's write buffer of 4 MiB. Other threads can free it after this.
+                sled::crossbeam_pin().flush();
                 flushed.map(drop)
             })
         })
@@ -152,6 +188,11 @@ impl Database {
     /// The position in sled's log up to which [`Database::flush`] has written, or a later one.
     pub(super) fn flushed_position(&self) -> Result<i64, StorageError> {
         Ok(self.usable()?.context.pagecache.log.stable_offset())
+    }
+
+    /// The number of segments that sled has filled and passed to the operating system.
+    pub(super) fn flushed_segments(&self) -> Result<i64, StorageError> {
+        Ok((self.flushed_position()? + 1) / SEGMENT_BYTES as i64)
     }
 
     pub(super) fn layout(&self) -> Layout {
@@ -243,7 +284,7 @@ impl Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
-        // sled flushes when it is closed, and could wait forever there. A failure sets `failed`.
+        // sled flushes when it is closed, and could wait forever there, with its lock. A failure sets `failed`.
         let _ = self.flush();
         let db = self.db.take();
         if self.has_panicked() {

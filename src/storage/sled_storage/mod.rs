@@ -1,8 +1,8 @@
 //! Storage on disk with sled 0.34.7, and the checks that make sled safe to use.
 //!
 //! - sled's `flush` writes data only to the operating system. [`Storage::sync`] flushes and then
-//!   syncs sled's file through a separate descriptor. That descriptor was opened before the first
-//!   write, so it reports every disk error.
+//!   syncs sled's file ([`syncer`]).
+//! - sled keeps in memory what it has written. [`cache`] evicts the versions.
 //! - sled may panic, or not close. [`database`] limits the consequences.
 //! - The checksum of each record ([`super::record`]) detects damage that sled misses. Record counts
 //!   detect lost records: each batch stores the number of records in each table. If sled opens an
@@ -12,21 +12,26 @@
 //! - sled would write values that are too large for its pages to files that it never syncs. Such
 //!   values are stored in pieces, and each sync checks that no such file exists.
 //! - sled reuses a segment of its file without syncing the pages that it has moved out of it. With the versions in
-//!   sled, its thread for that work is therefore off. Pages then move only during a batch, which is synced before
-//!   the next one, and a rewrite of the checkpoint frees the remaining space.
+//!   sled, its thread for that work is therefore off. Pages then move only during writes, which sync each full
+//!   segment, and a rewrite of the checkpoint frees the remaining space.
 //! - sled overwrites the data that follows damage when it opens its file. If it has the versions, the file is
 //!   therefore checked first ([`segments`]), and each record can be found without sled ([`envelope`]).
 //!
 //! A checkpoint has its versions in sled or in the version file: see [`super::layout`]. For the version file, sled
 //! stores its length, record count and last key. After an overflow, its versions follow those in sled.
 
+mod appender;
+mod cache;
 mod changes;
 mod database;
+mod encoded;
 mod envelope;
 mod progress;
 pub(super) mod salvage;
 mod search;
 mod segments;
+mod syncer;
+mod versions;
 
 use std::fs::{self, File};
 use std::io;
@@ -37,17 +42,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustix::io::Errno;
 
+use self::appender::Appender;
 use self::changes::{Changes, VERSION_FILE_KEYS};
 use self::database::Database;
 use self::envelope::Envelope;
 use self::progress::{PROGRESS_KEY, Progress, Total};
-use super::failpoint::{self, Operation};
+use self::syncer::Syncer;
 use super::record::{Head, OWN_TABLE, decode_head, stored_key};
 use super::sync_count::{LogEnd, SyncCount, Synced};
 use super::version_file::{self, ExtendError, VersionFile};
 use super::{
-    BATCH_MAX_BYTES, BATCH_MAX_CHANGES, Batch, Layout, Order, Placed, Storage, StorageError, Table,
-    Usage, Visit, VisitVersion, counted_bytes, in_order,
+    Batch, Layout, Order, Placed, Storage, StorageError, Table, Usage, Visit, VisitVersion,
+    counted_bytes,
 };
 use crate::invariant::invariant;
 use crate::os::{files, large_file};
@@ -75,17 +81,14 @@ const SYNC_COUNT_FILE: &str = "synced";
 pub struct SledStorage {
     db: Database,
     format: u32,
-    /// sled's file, for syncing.
-    file: File,
-    /// Whether a sync failed. The kernel reports lost pages only once.
-    sync_failed: bool,
+    syncer: Syncer,
     /// Whether the directory and its entry in the parent directory have been synced.
     names_synced: bool,
+    /// The state after the last batch, with the versions that were added to sled since.
     progress: Progress,
     /// The number of synced writes.
     sync_count: SyncCount,
-    /// The versions that the next batch adds to sled.
-    appended: Vec<(Bytes, Vec<u8>)>,
+    appender: Appender,
     /// Whether new versions go to the version file.
     uses_file: bool,
     /// The version file, if it exists.
@@ -124,8 +127,7 @@ impl SledStorage {
         let (db, is_empty) = Database::open(dir, layout)?;
         // On a full disk, sled has not noticed the error yet and would retry its writes forever.
         // `db.io` and `db.fail` prevent that.
-        let file =
-            File::open(dir.join("db")).map_err(|error| db.io("open the sled file", error))?;
+        let syncer = Syncer::open(&db)?;
         let count_path = dir.join(SYNC_COUNT_FILE);
         let sync_count = match SyncCount::open(&count_path)
             .map_err(|error| db.io("open write counter", error))?
@@ -142,13 +144,12 @@ impl SledStorage {
         let mut storage = SledStorage {
             db,
             format: FORMAT_FILE,
-            file,
-            sync_failed: false,
+            syncer,
             // 0 means that no sync has ever succeeded, so the names may not be durable.
             names_synced: sync_count.number() > 0,
             progress: Progress::default(),
             sync_count,
-            appended: Vec::new(),
+            appender: Appender::default(),
             uses_file: layout == Layout::File,
             version_file: None,
             version_file_grew: false,
@@ -304,10 +305,7 @@ impl SledStorage {
     }
 
     fn apply(&mut self, (batch, progress): (sled::Batch, Progress)) -> Result<(), StorageError> {
-        self.db.call("write", |db| {
-            failpoint::reach(Operation::Write)?;
-            db.apply_batch(batch)
-        })?;
+        self.db.write(|db| db.apply_batch(batch))?;
         database::free_garbage();
         self.progress = progress;
         self.version_file_grew = false;
@@ -322,11 +320,16 @@ impl SledStorage {
         to: &[u8],
         visit: &mut Visit<'_>,
     ) -> Result<ControlFlow<()>, StorageError> {
-        // The key of a version can be inside an earlier value.
-        let start = stored_key(table as u8, if table == Table::Mvcc { b"" } else { from });
-        let end = vec![(table as u8).saturating_add(1)];
-        let mut records = self.db.call("read", |db| Ok(db.range(start..end)))?;
+        let next_table = stored_key(table as u8 + 1, b"");
+        // The key of a version can be inside an earlier value, so their scan ignores `from`.
+        let keys = match (table, self.db.layout()) {
+            (Table::Mvcc, Layout::Sled) => versions::counted_keys(&self.progress),
+            (Table::Mvcc, Layout::File) => stored_key(table as u8, b"")..next_table,
+            _ => stored_key(table as u8, from)..next_table,
+        };
+        let mut records = self.db.call("read", |db| Ok(db.range(keys)))?;
         let mut seen = Total::default();
+        let mut cached_bytes = 0;
         while let Some((key, stored)) = self.db.call("read", |_| records.next().transpose())? {
             for (key, stored) in envelope::split(&key, &stored) {
                 let name = key.get(1..).unwrap_or_default();
@@ -335,6 +338,11 @@ impl SledStorage {
                 }
                 let Some((value, checksum)) = self.db.value_of(key, stored)? else { continue };
                 seen.add(checksum);
+                cached_bytes += value.len();
+                if table == Table::Mvcc && cached_bytes >= cache::EVICT_AFTER_BYTES {
+                    cache::evict_without_writing(&self.db)?;
+                    cached_bytes = 0;
+                }
                 if name >= from && visit(name, value).is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
@@ -349,27 +357,6 @@ impl SledStorage {
         } else {
             format!("table {table:?} has {} records instead of {}", seen.count, written.count)
         }))
-    }
-
-    /// Keeps versions for the next batch. A checkpoint without a head is not in use yet, and gets several small
-    /// batches instead.
-    fn append_to_sled(
-        &mut self,
-        records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
-        order: Order,
-    ) -> Result<(), StorageError> {
-        let (is_in_use, mut bytes) = (self.progress.total(Table::Head).count > 0, 0);
-        for record in in_order(records, order, self.last_version()) {
-            let (key, value) = record.inspect_err(|_| self.db.fail())?;
-            bytes += value.len();
-            self.appended.push((key, value));
-            if !is_in_use && (self.appended.len() >= BATCH_MAX_CHANGES || bytes >= BATCH_MAX_BYTES)
-            {
-                self.write(Batch::new())?;
-                bytes = 0;
-            }
-        }
-        Ok(())
     }
 
     /// The size of the files in its directory.
@@ -429,11 +416,14 @@ fn check_file(dir: &Path) -> Result<(), StorageError> {
 impl Storage for SledStorage {
     fn write(&mut self, batch: Batch) -> Result<(), StorageError> {
         batch.check()?;
+        self.syncer.wait_for_file_system();
+        // If the disk hangs, this waits with one of sled's threads, where the batch would take three.
+        self.db.flush()?;
+        self.syncer.sync_full_segments(&self.db)?;
         let mut changes = Changes::after(&self.db, &self.progress);
         for ((table, key), value) in batch.changes {
-            changes.set(table, &key, value.as_deref())?;
+            changes.set(table, &key, value.as_deref()).inspect_err(|_| self.db.fail())?;
         }
-        changes.append_versions(std::mem::take(&mut self.appended));
         if let Some(version_file) = self.version_file.as_ref().filter(|_| self.version_file_grew) {
             changes.register(version_file);
         }
@@ -468,7 +458,8 @@ impl Storage for SledStorage {
     ) -> Result<(), StorageError> {
         self.db.usable()?;
         if !self.uses_file {
-            return self.append_to_sled(records, order);
+            let SledStorage { appender, db, syncer, progress, .. } = self;
+            return appender.append(db, syncer, progress, records, order);
         }
         let mut records = records.peekable();
         let Some((first, _)) = records.peek() else { return Ok(()) };
@@ -485,7 +476,7 @@ impl Storage for SledStorage {
             Err(ExtendError::Io(source)) => {
                 let error = self.db.io("write the version file", source);
                 // A full disk did not affect any data that sled refers to.
-                self.sync_failed |= !error.is_full();
+                self.syncer.has_failed |= !error.is_full();
                 return Err(error);
             }
         }
@@ -509,8 +500,7 @@ impl Storage for SledStorage {
 
     fn last_version(&self) -> Option<Bytes> {
         let in_file = self.version_file.as_ref().map(|file| Bytes::copy_from_slice(file.last()));
-        let appended = self.appended.last().map(|(key, _)| key.clone());
-        in_file.max(appended).max(self.progress.last_version.clone())
+        in_file.max(self.progress.last_version.clone())
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
@@ -519,11 +509,7 @@ impl Storage for SledStorage {
             return Ok(());
         }
         let position = self.db.flushed_position()?;
-        if let Err(source) = failpoint::reach(Operation::Sync).and_then(|()| self.file.sync_data())
-        {
-            self.sync_failed = true;
-            return Err(self.db.io("sync", source));
-        }
+        self.syncer.sync(&self.db)?;
         let blobs = files::entries(&self.db.dir.join("blobs"))
             .map_err(|source| self.db.io("list the blobs directory", source))?;
         if !blobs.is_empty() {
@@ -532,12 +518,12 @@ impl Storage for SledStorage {
             return Err(self.db.io("sync", source));
         }
         if let Err(source) = self.sync_names() {
-            self.sync_failed = true;
+            self.syncer.has_failed = true;
             return Err(self.db.io("sync the directory", source));
         }
         let log = self.db.id.map(|id| LogEnd { id, position });
         if let Err(source) = self.sync_count.advance(Synced { writes: self.progress.writes, log }) {
-            self.sync_failed = true;
+            self.syncer.has_failed = true;
             return Err(self.db.io("sync write counter", source));
         }
         Ok(())
@@ -605,9 +591,7 @@ impl Storage for SledStorage {
     }
 
     fn may_be_reopened(&mut self) -> bool {
-        // This descriptor has been open since before the first write, so it reports every page that
-        // did not reach the disk.
-        !self.db.has_panicked() && !self.sync_failed && self.file.sync_data().is_ok()
+        !self.db.has_panicked() && self.syncer.is_all_durable()
     }
 
     fn size_uncompressed(&self) -> Result<u64, StorageError> {

@@ -67,6 +67,14 @@ impl Progress {
         self.checksums.insert(table as u32, total.checksum);
     }
 
+    /// Counts a new record with this checksum of its envelope, and this size of its key and value.
+    pub(super) fn add(&mut self, table: Table, checksum: u32, bytes: usize) {
+        let mut total = self.total(table);
+        total.add(checksum);
+        self.set_total(table, total);
+        self.bytes += bytes as u64;
+    }
+
     pub(super) fn encode_for(&self, layout: Layout) -> Vec<u8> {
         if layout == Layout::Sled {
             return self.encode_to_vec();

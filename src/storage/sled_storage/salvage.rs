@@ -80,6 +80,10 @@ impl Tables {
         }
         tables.version_count = Some(progress.total(Table::Mvcc).count);
         tables.last_version = progress.last_version.unwrap_or_default();
+        if !progress.version_file.is_empty() {
+            // Later versions in sled are from an interrupted write, and can lack pieces. The version file has them too.
+            tables.versions.retain(|found| found.key <= tables.last_version);
+        }
         tables.count_version_file(progress.version_file.first().map(Vec::as_slice));
         tables.is_latest = synced.is_some_and(|synced| progress.writes >= synced.writes);
         Ok(tables)

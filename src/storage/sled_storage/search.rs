@@ -1,6 +1,6 @@
 //! Finds the records of a checkpoint by their [envelopes](super::envelope), without sled. Changes nothing.
 //!
-//! sled's file has most records several times, and also earlier states of them. The state after a batch consists
+//! sled's file has many records several times, and also earlier states of them. The state after a batch consists
 //! of the last copy of each key up to that batch. Its [`Progress`] shows whether that has found the right ones.
 
 use std::collections::BTreeMap;
@@ -83,7 +83,12 @@ impl Copies {
     pub(super) fn is_complete(&self, table: Table, progress: &Progress) -> bool {
         let mut total = Total::default();
         for (key, copy) in self.records(table, progress.writes) {
-            if table == Table::Mvcc || self.value(key, copy, progress.writes).is_some() {
+            let counts = match table {
+                // Versions after the last one are from a batch that was never written.
+                Table::Mvcc => key.get(1..) <= progress.last_version.as_deref(),
+                _ => self.value(key, copy, progress.writes).is_some(),
+            };
+            if counts {
                 total.add(copy.checksum);
             }
         }

@@ -1,8 +1,17 @@
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use prost::Message as _;
 use tempfile::TempDir;
 
 use super::envelope::Stamp;
 use super::salvage::Tables;
 use super::*;
+use crate::pb::mvccpb::KeyValue;
+use crate::storage::failpoint::{Operation, PLAN};
 use crate::storage::record::{PIECE_BYTES, encode_head};
 
 fn write(storage: &mut SledStorage, user: &'static str, value: Option<&[u8]>) {
@@ -161,4 +170,153 @@ fn any_damage_to_synced_data_is_found_before_sled_changes_the_file() {
             assert!(fs::read(&path).unwrap() == damaged, "byte {at}");
         }
     }
+}
+
+/// Versions with these numbers, of which every hundredth is stored in pieces. Each `seed` gives other values.
+fn many_versions(
+    numbers: std::ops::Range<u32>,
+    seed: u8,
+) -> impl Iterator<Item = (Bytes, Vec<u8>)> {
+    numbers.map(move |number| {
+        let len = if number % 100 == 99 { 2 * PIECE_BYTES - 100 } else { 1_000 };
+        let value = vec![seed ^ number as u8; len].into();
+        let kv = KeyValue { key: "key".into(), value, ..KeyValue::default() };
+        (Bytes::copy_from_slice(&number.to_be_bytes()), [vec![0], kv.encode_to_vec()].concat())
+    })
+}
+
+fn commit(storage: &mut SledStorage, mut versions: impl Iterator<Item = (Bytes, Vec<u8>)>) {
+    storage.append_versions(&mut versions).unwrap();
+    write(storage, "last", None);
+}
+
+fn has_versions(storage: &SledStorage, expected: impl Iterator<Item = (Bytes, Vec<u8>)>) -> bool {
+    let mut found = Vec::new();
+    let scanned = storage.scan(Table::Mvcc, b"", b"", &mut |key, value| {
+        found.push((Bytes::copy_from_slice(key), value.to_vec()));
+        ControlFlow::Continue(())
+    });
+    scanned.unwrap();
+    found.into_iter().eq(expected)
+}
+
+#[test]
+fn the_versions_of_an_interrupted_write_do_not_count_and_are_replaced() {
+    for committed in [0, 100, 150] {
+        let dir = TempDir::new().unwrap();
+        let mut storage = SledStorage::open(dir.path()).unwrap();
+        commit(&mut storage, many_versions(0..committed, 0));
+        storage.append_versions(&mut many_versions(committed..600, 1)).unwrap();
+        drop(storage);
+
+        // This batch gets the number of the interrupted one.
+        let mut storage = SledStorage::open(dir.path()).unwrap();
+        write(&mut storage, "user", Some(b"password"));
+        assert!(has_versions(&storage, many_versions(0..committed, 0)));
+        assert!(Tables::search(dir.path()).unwrap().unwrap().is_complete(Table::Mvcc));
+
+        // Other batches group the same keys differently.
+        commit(&mut storage, many_versions(committed..committed + 3, 0));
+        commit(&mut storage, many_versions(committed + 3..300, 0));
+        drop(storage);
+        let storage = SledStorage::open(dir.path()).unwrap();
+        assert!(has_versions(&storage, many_versions(0..300, 0)));
+        assert!(Tables::search(dir.path()).unwrap().unwrap().is_complete(Table::Mvcc));
+        let pieces = storage.db.usable().unwrap().scan_prefix([255]).count();
+        assert_eq!(pieces, 3 * 2, "after {committed} committed versions");
+    }
+}
+
+#[test]
+fn after_an_overflow_a_rescue_ignores_what_an_interrupted_write_has_left_in_sled() {
+    let dir = TempDir::new().unwrap();
+    let mut storage = SledStorage::open(dir.path()).unwrap();
+    commit(&mut storage, many_versions(0..10, 0));
+    storage.append_versions(&mut many_versions(10..30, 1)).unwrap();
+    drop(storage);
+    let mut storage = SledStorage::open(dir.path()).unwrap();
+    storage.overflow();
+    commit(&mut storage, many_versions(10..20, 0));
+    assert!(has_versions(&storage, many_versions(0..20, 0)));
+    drop(storage);
+    let (tables, mut found) = (Tables::search(dir.path()).unwrap().unwrap(), Vec::new());
+    tables.versions(dir.path(), b"", &mut |it| found.push((it.key, it.follows_gap))).unwrap();
+    assert_eq!(found, Vec::from_iter(many_versions(0..20, 0).map(|(key, _)| (key, false))));
+}
+
+#[test]
+fn sled_writes_the_versions_of_a_large_batch_about_once() {
+    let dir = TempDir::new().unwrap();
+    let mut storage = SledStorage::open(dir.path()).unwrap();
+    commit(&mut storage, many_versions(0..4_000, 0));
+    let data_bytes: usize = many_versions(0..4_000, 0).map(|(_, value)| value.len()).sum();
+    let written_bytes = storage.db.flushed_position().unwrap() as usize;
+    assert!(written_bytes < data_bytes * 5 / 4, "{written_bytes} bytes for {data_bytes}");
+}
+
+#[test]
+fn a_long_append_syncs_each_segment_before_sled_can_reuse_another() {
+    let dir = TempDir::new().unwrap();
+    let mut storage = SledStorage::open(dir.path()).unwrap();
+    let syncs = Rc::new(Cell::new(0));
+    let counted = Rc::clone(&syncs);
+    PLAN.set(Some(Box::new(move |operation| {
+        counted.set(counted.get() + i64::from(operation == Operation::Sync));
+        None
+    })));
+    storage.append_versions(&mut many_versions(0..6_000, 0)).unwrap();
+    PLAN.set(None);
+    assert_eq!(storage.db.flushed_segments().unwrap(), 2);
+    assert_eq!(syncs.get(), 2);
+}
+
+#[test]
+fn versions_leave_the_cache_of_sled_after_they_were_written_or_read() {
+    let dir = TempDir::new().unwrap();
+    let mut storage = SledStorage::open(dir.path()).unwrap();
+    commit(&mut storage, many_versions(0..1_000, 0));
+    // A value that stays in the cache has the same address each time. These handles keep the addresses in use.
+    let read = |storage: &SledStorage| -> Vec<sled::IVec> {
+        let values = storage.db.usable().unwrap().scan_prefix([Table::Mvcc as u8]).values();
+        values.take(100).map(Result::unwrap).collect()
+    };
+    let cached = |before: &[sled::IVec], after: &[sled::IVec]| {
+        before.iter().zip(after).filter(|(one, other)| one.as_ptr() == other.as_ptr()).count()
+    };
+    let first = read(&storage);
+    assert_eq!(cached(&first, &read(&storage)), 100);
+
+    commit(&mut storage, many_versions(1_000..2_000, 0));
+    let second = read(&storage);
+    assert_eq!(cached(&first, &second), 0);
+
+    assert!(has_versions(&storage, many_versions(0..2_000, 0)));
+    assert_eq!(cached(&second, &read(&storage)), 0);
+}
+
+#[test]
+fn a_flush_that_waits_does_not_block_another_checkpoint() {
+    let (dir, other_dir) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let storage = SledStorage::open(dir.path()).unwrap();
+    let log = &storage.db.usable().unwrap().context.pagecache.log;
+    let reserve = || log.reserve(sled::LogKind::Free, 2, &(), &sled::pin()).unwrap();
+    thread::scope(|scope| {
+        // sled writes nothing after an open reservation, as with a disk that hangs.
+        let reservation = reserve();
+        let flush = scope.spawn(|| storage.db.flush());
+        let (done, finished) = mpsc::channel();
+        scope.spawn(move || {
+            for number in 0..20 {
+                let mut other = SledStorage::open(other_dir.path()).unwrap();
+                append(&mut other, number..number + 1);
+            }
+            done.send(()).unwrap();
+        });
+        let result = finished.recv_timeout(Duration::from_secs(60));
+        let was_waiting = !flush.is_finished();
+        drop(reservation);
+        assert!(result.is_ok(), "the other checkpoint has waited");
+        assert!(was_waiting);
+        flush.join().unwrap().unwrap();
+    });
 }

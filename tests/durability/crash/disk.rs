@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Once;
 
+use crate::common::scratch::memory_or_disk;
 use crate::common::wait::{PATIENCE, POLL};
 
 /// Images go to memory when it has more free space than this.
@@ -64,6 +65,12 @@ impl Disk {
         copy.mount_image()
     }
 
+    /// Makes all writes wait until the result is dropped.
+    pub(crate) fn freeze(&self) -> Frozen<'_> {
+        run(Command::new("fsfreeze").arg("--freeze").arg(self.path()));
+        Frozen(self)
+    }
+
     /// Where it is mounted.
     pub(crate) fn path(&self) -> PathBuf {
         self.directory.path().join("mnt")
@@ -73,10 +80,8 @@ impl Disk {
         static CLEANED: Once = Once::new();
         CLEANED.call_once(clean_up_after_others);
         let prefix = format!("{MARK}{}-", std::process::id());
-        // Memory, if there is enough: a loop device on it is faster, and as forgetful.
-        let space = rustix::fs::statvfs("/dev/shm");
-        let roomy = space.is_ok_and(|space| space.f_bavail * space.f_frsize > ROOMY_BYTES);
-        let place = if roomy { PathBuf::from("/dev/shm") } else { std::env::temp_dir() };
+        // A loop device in memory is faster, and loses the same data.
+        let place = memory_or_disk(ROOMY_BYTES);
         let directory = tempfile::Builder::new().prefix(&prefix).tempdir_in(place);
         let directory = directory.expect("a directory");
         let disk = Disk { directory, mounted: false };
@@ -112,6 +117,15 @@ impl Drop for Disk {
         if self.mounted {
             unmount(&self.path());
         }
+    }
+}
+
+/// See [`Disk::freeze`].
+pub(crate) struct Frozen<'a>(&'a Disk);
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        run(Command::new("fsfreeze").arg("--unfreeze").arg(self.0.path()));
     }
 }
 

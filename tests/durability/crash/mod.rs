@@ -25,6 +25,7 @@
 //! * [`damage`]: torn, changed, swapped and missing files.
 //! * [`every_file`]: a member that starts despite damage in any file also starts the next time.
 //! * [`full_disk`]: no space left, slowly or at once.
+//! * [`neighbours`]: a disk that hangs or is full, and the other servers of the process.
 //! * [`layouts`]: runs a test with the versions in sled, and in the version file.
 //! * [`history`]: the answers and events that clients got, and the comparison with them.
 
@@ -37,6 +38,7 @@ mod interrupted;
 mod killed;
 pub(crate) mod layouts;
 mod load;
+mod neighbours;
 mod orderly;
 mod power_cut;
 mod snapshot;

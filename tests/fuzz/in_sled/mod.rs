@@ -104,7 +104,8 @@ fn sled_search() {
 #[test]
 fn sled_file() {
     let sample = Sample::new(false);
-    let intact = Segment::decode(&fs::read(sample.member.checkpoint().join("db")).unwrap());
+    let file = fs::read(sample.member.checkpoint().join("db")).unwrap();
+    let intact = Segment::decode(&file).without_unsynced();
     run_within(BYTES_MAX_WITH_SLED, "sled_file", 200, |rng| {
         let (member, mut segment) = (sample.member.copy(), intact.clone());
         let (dir, mut expected) = (member.checkpoint(), segment.damage(rng));

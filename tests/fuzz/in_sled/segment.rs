@@ -12,6 +12,8 @@ pub(super) const SEGMENT_BYTES: usize = 4 << 20;
 const POSITION_MASK: u64 = i64::MAX as u64;
 /// sled's messages have the kinds below this number.
 const KINDS: usize = 12;
+/// The kind of a message that readers skip.
+const KIND_CANCELLED: u8 = 1;
 /// The kind of the message that fills the end of a segment.
 const KIND_CAP: u8 = 2;
 
@@ -56,6 +58,12 @@ impl Segment {
         let segment = Segment { positions, messages };
         assert!(segment.encode() == file, "the correction changes an intact file");
         segment
+    }
+
+    /// Removes the message that the closing of a checkpoint adds after its last sync.
+    pub(super) fn without_unsynced(mut self) -> Segment {
+        assert_eq!(self.messages.pop().unwrap().kind, KIND_CANCELLED);
+        self
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
