@@ -38,7 +38,7 @@ mod snapshot;
 mod usage;
 mod versions;
 
-// What the requests share: `space` checks the space for a write, `commit` has it committed, `read`
+// What the requests share: `space` checks the space for a write, `throttle` slows it, `commit` has it committed, `read`
 // waits until a read may run, `response_size` reserves memory for a response, `leader` sends a
 // request to the leader, and `spans` traces requests.
 mod commit;
@@ -47,6 +47,7 @@ mod read;
 mod response_size;
 mod space;
 mod spans;
+mod throttle;
 
 // Whom the requests are for, and what they may do.
 mod audit;
@@ -84,6 +85,7 @@ pub(crate) use audit::Audit;
 pub(crate) use caller::Credentials;
 pub use corruption::Inconsistent;
 pub use snapshot::Snapshot;
+pub(crate) use throttle::Throttle;
 pub(crate) use usage::Traffic;
 
 /// Maximum number of snapshot files that are saved at the same time. Each uses about 25 MiB of
@@ -157,6 +159,7 @@ pub(crate) struct Parts {
     pub(crate) proposer: Arc<Proposer>,
     /// A semaphore with `SAVES_MAX` permits.
     pub(crate) saves: Arc<Semaphore>,
+    pub(crate) throttle: Throttle,
     pub(crate) read_cache: Arc<ReadCache>,
     pub(crate) peers: Peers,
     pub(crate) hub: HubHandle,

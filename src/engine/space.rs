@@ -16,12 +16,9 @@ impl Engine {
     /// Checks that a write of this cost fits on the disk and into the quota. If it exceeds the
     /// quota, raises this member's NOSPACE alarm and refuses the write, as etcd does.
     pub(super) async fn reserve(&self, cost: u64) -> Result<(), Error> {
-        let patience = Instant::now() + self.request_timeout();
-        while self.parts.shared.shortage.is_behind() {
-            if Instant::now() >= patience {
-                return Err(Error::TooManyRequests);
-            }
-            tokio::time::sleep(PAUSE).await;
+        if self.parts.shared.shortage.is_throttled() {
+            // Boxed, so that the usual call stays small.
+            Box::pin(self.wait_for_checkpoint(cost)).await?;
         }
         let quota = u64::try_from(self.parts.limits.quota_bytes).unwrap_or(u64::MAX);
         if self.parts.shared.published.size_bytes().saturating_add(cost) <= quota {
@@ -37,6 +34,23 @@ impl Engine {
             self.raise_alarm(AlarmType::Nospace, this).await?;
         }
         Err(Error::NoSpace)
+    }
+
+    /// Delays a write of this cost while the checkpoint is far behind. Fails only at the limit of the backlog.
+    async fn wait_for_checkpoint(&self, cost: u64) -> Result<(), Error> {
+        let (shortage, now) = (&self.parts.shared.shortage, Instant::now());
+        let turn = self.parts.throttle.take_turn(cost, now);
+        while shortage.is_throttled() && Instant::now() < turn {
+            tokio::time::sleep(PAUSE.min(turn.saturating_duration_since(Instant::now()))).await;
+        }
+        let patience = now + self.request_timeout();
+        while shortage.is_behind() {
+            if Instant::now() >= patience {
+                return Err(Error::TooManyRequests);
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(())
     }
 
     /// Reserves the disk space for a write of this cost.

@@ -63,11 +63,16 @@ pub(crate) const REWRITE_FLOOR_BYTES: u64 = 32 << 20;
 /// Writers wait when more than this is applied but not yet in the checkpoint. The limit bounds the
 /// memory for these changes, the log's size, and the replay after a restart.
 pub(crate) const UNWRITTEN_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Large writes are throttled when more than this is applied but not yet in the checkpoint.
+const UNWRITTEN_BYTES_THROTTLED: usize = 32 << 20;
 /// While less than this is applied but not yet in the checkpoint, the checkpoint thread keeps up with
 /// the writes. With more writes, a slow rewrite would let the old checkpoint grow too much.
 /// Above it, a rewrite does not yield, and writes and frees files in larger steps, which is faster
 /// and delays puts more.
 const UNWRITTEN_BYTES_LOW: usize = 512 * 1024;
+/// A rewrite does not pause while more than this is applied but not yet in the checkpoint. A thread that keeps up
+/// has less, because a delta is due at 4 MiB.
+const UNWRITTEN_BYTES_BACKLOG: usize = 6 << 20;
 /// While the disks have space for a write of this size, a write that is too large is refused on its
 /// own, without refusing all others.
 const SMALL_WRITE_BYTES: u64 = 64 << 10;
@@ -249,6 +254,16 @@ impl Shortage {
     /// Whether writers have to wait for the checkpoint: [`UNWRITTEN_BYTES_MAX`].
     pub(crate) fn is_behind(&self) -> bool {
         self.unwritten_bytes() > UNWRITTEN_BYTES_MAX
+    }
+
+    /// Whether large writes are slowed for the checkpoint: [`UNWRITTEN_BYTES_THROTTLED`].
+    pub(crate) fn is_throttled(&self) -> bool {
+        self.unwritten_bytes() > UNWRITTEN_BYTES_THROTTLED
+    }
+
+    /// Whether the checkpoint thread has fallen behind the writes: [`UNWRITTEN_BYTES_BACKLOG`].
+    pub(super) fn has_backlog(&self) -> bool {
+        self.unwritten_bytes() > UNWRITTEN_BYTES_BACKLOG
     }
 
     /// Whether the checkpoint thread may work more slowly, to delay requests less: few changes wait for

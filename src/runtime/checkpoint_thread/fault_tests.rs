@@ -9,7 +9,7 @@ use std::{fs, iter};
 use bytes::Bytes;
 use tempfile::TempDir;
 
-use super::tests::Bench;
+use super::tests::{Bench, commits};
 use super::*;
 use crate::log::HardState;
 use crate::pb::etcdserverpb::{CompactionRequest, PutRequest};
@@ -274,6 +274,43 @@ fn a_failure_harms_nothing_in_the_version_file_or_during_a_move() {
             fail_each_operation(limits, work);
         }
     }
+}
+
+#[test]
+fn the_delta_that_exceeds_the_limit_is_written_only_to_the_new_checkpoint() {
+    let mut rig = Rig::with(ALL_IN_SLED);
+    rig.bench.thread.sled_limit = SledLimit::of_bytes(2_000);
+    ["first", "second", "third"].into_iter().for_each(|key| rig.put(key));
+    let before = commits(&rig.bench);
+    rig.write().unwrap();
+    assert_eq!(commits(&rig.bench), before);
+    assert_eq!(rig.bench.thread.storage.as_ref().unwrap().usage().layout, Layout::File);
+    assert_eq!(rig.bench.thread.durable_index, rig.leader.blocking_read().applied().index);
+    rig.restart().unwrap();
+}
+
+#[test]
+fn damage_that_a_write_finds_in_sled_is_repaired_from_memory() {
+    let mut rig = Rig::with(ALL_IN_SLED);
+    // The versions fill several pages, which sled does not have in memory after it was opened again.
+    let value = Bytes::from(vec![7; 20_000]);
+    for number in 0..100 {
+        let key = number.to_string().into();
+        rig.apply(Request::Put(PutRequest { key, value: value.clone(), ..PutRequest::default() }));
+    }
+    rig.write().unwrap();
+    rig.bench.thread.storage = None;
+    rig.bench.thread.reopen = true;
+    assert!(rig.bench.thread.has_storage().unwrap());
+    let before = rig.checkpoints();
+    let file = fs::File::options().write(true).open(before[0].join("db")).unwrap();
+    file.write_all_at(&vec![0xff; 3 << 20], 0).unwrap();
+
+    rig.put("new");
+    rig.write().unwrap();
+    assert_ne!(rig.checkpoints(), before);
+    assert_eq!(rig.bench.thread.durable_index, rig.leader.blocking_read().applied().index);
+    rig.restart().unwrap();
 }
 
 #[test]

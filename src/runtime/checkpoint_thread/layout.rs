@@ -31,6 +31,23 @@ impl CheckpointThread {
         }
     }
 
+    /// If this delta would exceed the limit, moves all versions to the version file of a new checkpoint, which then
+    /// includes the delta. Returns whether it has done that.
+    ///
+    /// The limit keeps this short. A rewrite in the background would write each later delta to both checkpoints.
+    pub(super) fn move_at_limit(&mut self, delta: &Delta) -> Result<bool, StorageError> {
+        if self.rewrite.is_some() || !self.overflows_with(delta) {
+            return Ok(false);
+        }
+        let Some(storage) = &mut self.storage else { return Ok(false) };
+        // After an earlier overflow, the data can have any size.
+        if storage.usage().has_overflowed {
+            return Ok(false);
+        }
+        storage.overflow();
+        Ok(self.rewrite_where_there_is_space()?.is_ok())
+    }
+
     /// Begins the rewrite that follows an overflow. Without space for it, the next delta tries again.
     pub(super) fn move_overflowed(&mut self) -> Result<(), StorageError> {
         let has_overflowed = self.storage.as_ref().is_some_and(|it| it.usage().has_overflowed);

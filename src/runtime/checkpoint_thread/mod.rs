@@ -278,6 +278,9 @@ impl CheckpointThread {
         if is_due && self.start_rewrite()? {
             return Ok(true);
         }
+        if self.move_at_limit(delta)? {
+            return Ok(true);
+        }
         let fits = |bytes| self.has_free(self.needed_bytes(bytes));
         let fits =
             fits(delta_bytes) || fits(records::new_stored_bytes(delta, self.durable_revision));
@@ -310,6 +313,10 @@ impl CheckpointThread {
                 Err(error) if error.is_full() => {
                     self.close_full_storage(&error);
                     Ok(false)
+                }
+                Err(error) if error.is_damage() => {
+                    self.replace_damaged(&error)?;
+                    Ok(self.durable_index >= delta.head.applied_index)
                 }
                 Err(error) => Err(error),
             };

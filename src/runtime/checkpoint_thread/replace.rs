@@ -18,11 +18,7 @@ impl CheckpointThread {
                 "the checkpoint is damaged and does not keep new writes, so it is rewritten. No data \
                  is lost. Check the disk"
             );
-            // Without space, the deltas wait, and each of them tries again.
-            self.start_rewrite()?;
-            if let Some(storage) = self.storage.take_if(|storage| !storage.is_usable()) {
-                self.closed_file = storage.kv_file();
-            }
+            self.replace_unusable()?;
         } else if storage.is_outdated() {
             tracing::info!(
                 "rewriting the checkpoint in the background, to compress it and add an index"
@@ -37,6 +33,26 @@ impl CheckpointThread {
         } else if self.limit_now().layout_after(usage) != usage.layout {
             // Without space for the move, both layouts work.
             let _ = self.begin_rewrite()?;
+        }
+        Ok(())
+    }
+
+    /// Handles damage that a write has found: sled reads evicted pages again. The state has all that sled had, so a
+    /// rewrite loses nothing.
+    pub(super) fn replace_damaged(&mut self, error: &StorageError) -> Result<(), StorageError> {
+        tracing::warn!(
+            %error,
+            "a part of the checkpoint cannot be read, so it is rewritten. No data is lost. Check the disk"
+        );
+        self.replace_unusable()
+    }
+
+    /// Rewrites the checkpoint, or begins that, and writes nothing more to the present one.
+    fn replace_unusable(&mut self) -> Result<(), StorageError> {
+        // Without space, the deltas wait, and each of them tries again.
+        self.start_rewrite()?;
+        if let Some(storage) = self.storage.take_if(|storage| !storage.is_usable()) {
+            self.closed_file = storage.kv_file();
         }
         Ok(())
     }

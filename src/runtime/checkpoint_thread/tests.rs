@@ -396,7 +396,7 @@ fn on_disk_bytes(bench: &Bench) -> u64 {
     bench.thread.storage.as_deref().expect("a store").size_compressed().expect("a size")
 }
 
-fn commits(bench: &Bench) -> u64 {
+pub(super) fn commits(bench: &Bench) -> u64 {
     bench.thread.shared.metrics.disk_backend_commit_duration_seconds.get_sample_count()
 }
 

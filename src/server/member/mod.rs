@@ -33,7 +33,7 @@ use super::{Hooks, StartError};
 use crate::auth::passwords::Passwords;
 use crate::auth::tokens::Tokens;
 use crate::config::{Config, Gate, MetricsLevel, parse_duration};
-use crate::engine::{Audit, Engine, Parts, SAVES_MAX, Versions};
+use crate::engine::{Audit, Engine, Parts, SAVES_MAX, Throttle, Versions};
 use crate::log::LogWithFaults;
 use crate::metrics::Metrics;
 use crate::os::boot_clock::BootClock;
@@ -181,6 +181,7 @@ impl Member {
             shared: shared.clone(),
             proposer: Arc::clone(&assembled.proposer),
             saves: Arc::new(Semaphore::new(SAVES_MAX)),
+            throttle: Throttle::default(),
             peers,
             hub: hub.clone(),
             hashes: assembled.hashes,
