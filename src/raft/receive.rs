@@ -52,6 +52,12 @@ impl Node {
             // Raft would forward the request, possibly in a loop between members.
             return Ok(());
         }
+        if message.get_msg_type() == MessageType::MsgReadIndex
+            && self.is_majority_with(message.from)
+        {
+            self.answer_read(message);
+            return Ok(());
+        }
         if message.get_msg_type() == MessageType::MsgRequestVote
             && message.term < self.raw.raft.term
         {
@@ -97,6 +103,34 @@ impl Node {
         }
         self.reset_election_timeout();
         Ok(())
+    }
+
+    /// Whether this member and one other member are a majority of the voters, as in a cluster of three.
+    fn is_majority_with(&self, other: u64) -> bool {
+        let raft = &self.raw.raft;
+        raft.prs().has_quorum(&[raft.id, other].into_iter().collect())
+    }
+
+    /// Answers a follower's request for a read index without the round of heartbeats that raft would send. The leader
+    /// and this follower must be a majority.
+    ///
+    /// That round proves that a majority was still in the leader's term after the read began. Here the leader is in
+    /// that term now, and the follower ignores the response if it is in a later term. So a response that the follower
+    /// accepts proves the same. No clock is involved.
+    fn answer_read(&mut self, mut request: eraftpb::Message) {
+        let raft = &mut self.raw.raft;
+        // Before a commit in its own term, a leader may not know all committed entries. The follower asks again.
+        if !raft.commit_to_current_term() {
+            return;
+        }
+        let mut response = eraftpb::Message::default();
+        response.set_msg_type(MessageType::MsgReadIndexResp);
+        response.from = raft.id;
+        response.to = request.from;
+        response.term = raft.term;
+        response.index = raft.raft_log.committed;
+        response.set_entries(request.take_entries());
+        raft.msgs.push(response);
     }
 
     /// Whether this member must first persist and apply what it already has. The leader sends

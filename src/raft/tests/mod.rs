@@ -12,6 +12,7 @@ mod from_disk_tests;
 mod hand_over_tests;
 mod last_voter_tests;
 mod random_turns_tests;
+mod read_tests;
 mod script_tests;
 mod slow_disk_tests;
 
