@@ -216,6 +216,12 @@ impl Log {
         *self.open_segments.lock() = sealed.chain([self.current.open()]).collect();
     }
 
+    fn want_spare(&self) {
+        let sealed_bytes: u64 = self.sealed.iter().map(|sealed| sealed.open.bytes).sum();
+        let log_bytes = sealed_bytes + self.current.capacity;
+        self.spares.want(log_bytes.next_multiple_of(SEGMENT_HEADER_BYTES));
+    }
+
     /// Recycles segments that were removed from `sealed`.
     fn retire(&self, segments: Vec<PathBuf>) {
         self.publish_segments();
@@ -278,7 +284,7 @@ impl Log {
 
         if end > capacity / 2 && !self.current.spare_wanted {
             self.current.spare_wanted = true;
-            self.spares.want();
+            self.want_spare();
         }
         self.current.end = end;
         self.current.capacity = capacity.max(end);
@@ -298,7 +304,7 @@ impl Log {
     fn roll(&mut self) -> Result<(), LogError> {
         let spare = self.spares.take();
         if spare.is_none() {
-            self.spares.want();
+            self.want_spare();
         }
         let Segment { sequence, end, .. } = self.current;
         let next = begin_segment(

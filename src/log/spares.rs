@@ -32,6 +32,9 @@ pub(super) const SPARES_MAX: usize = 2;
 /// Zeros are written in chunks of this size, and each chunk is synced. So stopping the thread waits
 /// for at most one chunk, or for freeing the space of one segment.
 const FILL_CHUNK_BYTES: u64 = SYNC_EVERY_BYTES;
+/// A new spare is at most this many times as large as the log. So a small store takes little disk space, and its first
+/// writes do not share the disk with many zeros. Only spares of the full size are reused.
+const GROWTH: u64 = 3;
 
 /// No spare is created if the disk has less free space than this number of segments.
 const FREE_SEGMENTS_MIN: u64 = 4;
@@ -55,8 +58,8 @@ struct Shared {
 struct State {
     ready: Vec<PathBuf>,
     retired: Vec<PathBuf>,
-    /// Whether to create a spare if none is ready.
-    wanted: bool,
+    /// The size of the spare to create if none is ready.
+    wanted_bytes: Option<u64>,
     busy: bool,
     stop: bool,
     /// The number for the name of the next spare.
@@ -103,9 +106,10 @@ impl Spares {
         self.shared.state.lock().ready.pop()
     }
 
-    /// Requests a spare, which will be needed soon.
-    pub(super) fn want(&self) {
-        self.shared.state.lock().wanted = true;
+    /// Requests a spare, which will be needed soon. `log_bytes` is the size of all segments so far.
+    pub(super) fn want(&self, log_bytes: u64) {
+        let bytes = log_bytes.saturating_mul(GROWTH).min(self.shared.segment_bytes);
+        self.shared.state.lock().wanted_bytes = Some(bytes);
         self.shared.changed.notify_all();
     }
 
@@ -119,7 +123,7 @@ impl Spares {
     #[cfg(test)]
     pub(super) fn settle(&self) -> usize {
         let mut state = self.shared.state.lock();
-        while state.busy || state.wanted || !state.retired.is_empty() {
+        while state.busy || state.wanted_bytes.is_some() || !state.retired.is_empty() {
             self.shared.changed.wait(&mut state);
         }
         state.ready.len()
@@ -147,7 +151,7 @@ pub(super) fn remove_unused(path: &Path) {
 
 enum Job {
     Recycle(Vec<PathBuf>),
-    Fill { number: u64 },
+    Fill { number: u64, bytes: u64 },
 }
 
 impl Shared {
@@ -163,8 +167,8 @@ impl Shared {
                         );
                     }
                 }
-                Job::Fill { number } => {
-                    if let Err(error) = self.fill(number) {
+                Job::Fill { number, bytes } => {
+                    if let Err(error) = self.fill(number, bytes) {
                         tracing::warn!(
                             %error,
                             "raft log: cannot prepare the next segment; writes continue, but may \
@@ -186,10 +190,12 @@ impl Shared {
                 state.busy = true;
                 return Some(Job::Recycle(std::mem::take(&mut state.retired)));
             }
-            if std::mem::take(&mut state.wanted) && state.ready.is_empty() {
+            if let Some(bytes) = state.wanted_bytes.take()
+                && state.ready.is_empty()
+            {
                 state.busy = true;
                 state.next_number += 1;
-                return Some(Job::Fill { number: state.next_number - 1 });
+                return Some(Job::Fill { number: state.next_number - 1, bytes });
             }
             state.busy = false;
             self.changed.notify_all();
@@ -232,10 +238,10 @@ impl Shared {
     }
 
     /// Creates a spare filled with zeros.
-    fn fill(&self, number: u64) -> Result<(), LogError> {
+    fn fill(&self, number: u64, bytes: u64) -> Result<(), LogError> {
         let temporary = self.dir.temporary(&format!("spare-{number:016x}"));
         let spare = self.dir.spare(number);
-        let made = self.write_zeros(&temporary).and_then(|whole| {
+        let made = self.write_zeros(&temporary, bytes).and_then(|whole| {
             if whole {
                 fs::rename(&temporary, &spare)
                     .map_err(|e| LogError::io("rename", &temporary, e))?;
@@ -252,7 +258,7 @@ impl Shared {
     }
 
     /// Returns `false` if the thread was stopped before the end.
-    fn write_zeros(&self, path: &Path) -> Result<bool, LogError> {
+    fn write_zeros(&self, path: &Path, bytes: u64) -> Result<bool, LogError> {
         let failed = |e| LogError::io("write", path, e);
         // The writer, the checkpoint and clients need the remaining space more than a spare does.
         let enough_bytes = self.segment_bytes.saturating_mul(FREE_SEGMENTS_MIN);
@@ -260,8 +266,8 @@ impl Shared {
             return Err(failed(io::ErrorKind::StorageFull.into()));
         }
         let mut file: File = self.dir.create(path)?;
-        let zeros = vec![0; usize::try_from(FILL_CHUNK_BYTES.min(self.segment_bytes)).unwrap_or(0)];
-        let mut left = self.segment_bytes;
+        let zeros = vec![0; usize::try_from(FILL_CHUNK_BYTES.min(bytes)).unwrap_or(0)];
+        let mut left = bytes;
         while left > 0 {
             if self.state.lock().stop {
                 return Ok(false);

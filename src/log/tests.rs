@@ -195,6 +195,20 @@ fn a_new_log_is_small() {
 }
 
 #[test]
+fn segments_grow_with_the_log_up_to_their_full_size() {
+    let dir = scratch();
+    let options = Options { segment_bytes: 8 << 20, fsync: false, ..options(dir.path()) };
+    let (mut log, _) = Log::open(options).unwrap();
+    for index in 1..=50 {
+        log.append(&entries(index, 1, 1, 100_000), None).unwrap();
+        log.sync().unwrap();
+        log.spares.settle();
+    }
+    let mib = |path: &PathBuf| fs::metadata(path).unwrap().len() >> 20;
+    assert_eq!(names(dir.path(), "segment").iter().map(mib).collect::<Vec<_>>(), [1, 3, 8]);
+}
+
+#[test]
 fn a_conflict_replaces_the_suffix() {
     let dir = scratch();
     let (mut log, _) = open(dir.path());
