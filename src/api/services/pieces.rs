@@ -245,7 +245,8 @@ impl http_body::Body for OneMessage {
                 Frame::data(data)
             }
             OneMessage::Trailers => {
-                let mut trailers = HeaderMap::with_capacity(1);
+                // The listener adds `grpc-message`.
+                let mut trailers = HeaderMap::with_capacity(2);
                 trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
                 Frame::trailers(trailers)
             }
