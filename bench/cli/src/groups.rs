@@ -16,6 +16,7 @@ pub enum Group {
     Million,
     BeyondMemory,
     Sled,
+    Churn,
     SlidingWindow,
     EmptyServer,
     Failover,
@@ -61,7 +62,7 @@ const fn spec(group: Group, name: &'static str, subject: &'static str) -> Spec {
 }
 
 /// All groups, in the order in which `all` runs them.
-pub static GROUPS: [Spec; 23] = [
+pub static GROUPS: [Spec; 24] = [
     Spec {
         seconds: 1.0,
         ..spec(Group::Headline, "headline", "puts, gets and memory of one member and of three")
@@ -88,11 +89,10 @@ pub static GROUPS: [Spec; 23] = [
         rounds: 1,
         ..spec(Group::BeyondMemory, "beyond-memory", "4 GiB with 512 MiB of memory; needs a cgroup")
     },
+    Spec { rounds: 1, ..spec(Group::Sled, "sled", "stores below and above the limit for sled") },
     Spec {
-        baseline: Baseline::EtcdShown,
-        has_limits: false,
         rounds: 1,
-        ..spec(Group::Sled, "sled", "stores below and above the limit for sled")
+        ..spec(Group::Churn, "churn", "memory and disk of a small control plane in half an hour")
     },
     Spec {
         baseline: Baseline::EtcdShown,

@@ -1,7 +1,8 @@
 //! The limits that kvorum must keep in each group.
 //!
 //! A limit is not a goal. A multiple of etcd's rate, processor time or memory is about a quarter worse than the
-//! worst result on the machines that were tried. Make it stricter when kvorum becomes faster.
+//! worst result on the machines that were tried, but it never accepts a result that is worse than etcd's. Make it
+//! stricter when kvorum becomes faster.
 
 use kvorum_bench_cli::groups::{COUNT_ROWS, Group};
 use kvorum_bench_cli::options::Options;
@@ -11,8 +12,8 @@ use crate::report::figures::Aspect::{self, Amount, Cpu, P50, P99, Rate};
 use crate::report::slowdown;
 use crate::scenarios::test_clusters::{self, Way};
 use crate::scenarios::{
-    beyond_memory, catchup, count, failover, headline, idle, kubernetes, lists, million,
-    one_client, rolling, single, slow_disk, state_reset, throughput, window,
+    beyond_memory, catchup, ceiling, churn, count, failover, headline, idle, kubernetes, lists,
+    million, one_client, rolling, single, sled, slow_disk, state_reset, throughput, window,
 };
 use crate::servers::counter::INSTRUCTIONS;
 
@@ -51,11 +52,14 @@ type RunLimits = (f64, f64);
 // The limits that `headline` shares with the longer groups.
 const GET_1: RunLimits = (1.8, 0.45);
 const GET_100: RunLimits = (1.3, 0.55);
-const PUT_1: RunLimits = (0.9, 0.85);
+const PUT_1: RunLimits = (1.0, 0.85);
 const PUT_1_NO_FSYNC: RunLimits = (1.3, 0.7);
 const PUT_100: RunLimits = (1.1, 0.65);
 const CLUSTER_PUT_100: RunLimits = (1.5, 0.55);
-const CLUSTER_MEMORY: Limit = AtMost(1.25);
+const CLUSTER_MEMORY: Limit = AtMost(1.0);
+
+/// A peak at the end of a long run, as a multiple of an earlier one.
+const NO_GROWTH: Limit = Below(1.15);
 
 /// The targets of a group.
 pub fn of(group: Group, options: &Options) -> Vec<Target> {
@@ -68,6 +72,7 @@ pub fn of(group: Group, options: &Options) -> Vec<Target> {
         targets.push(Target::new(name, aspect, limit));
     }
     match group {
+        Group::Sled => targets.extend(of_stores()),
         Group::TestClusters => targets.extend(of_test_clusters()),
         // The system calls depend on the sizes of batches, so they have no limit.
         Group::Count => {
@@ -106,13 +111,13 @@ fn of_runs(group: Group) -> Vec<(&'static str, RunLimits)> {
         Group::Requests => vec![
             (single::GET_100, GET_100),
             (single::MIX, (2.0, 0.45)),
-            (single::RENEWALS, (0.85, 1.25)),
+            (single::RENEWALS, (1.0, 1.0)),
             (single::WATCHED, (2.0, 0.45)),
         ],
         Group::Cluster => {
             let mut runs = vec![
-                (throughput::PUT_1, (0.9, 0.85)),
-                (throughput::PUT_1_LEADER, (0.8, 1.0)),
+                (throughput::PUT_1, (1.0, 0.85)),
+                (throughput::PUT_1_LEADER, (1.0, 1.0)),
                 (throughput::PUT_100, CLUSTER_PUT_100),
             ];
             runs.extend(throughput::OTHER_PUTS.map(|name| (name, (1.0, 1.0))));
@@ -136,7 +141,7 @@ fn of_figures(group: Group) -> Vec<(&'static str, Aspect, Limit)> {
                 figures.push((size.first, Rate, AtLeast(1.2)));
                 figures.push((size.memory, Amount, AtMost(1.0)));
             }
-            figures.push((lists::COMPRESSED, Rate, AtLeast(0.85)));
+            figures.push((lists::COMPRESSED, Rate, AtLeast(1.0)));
             figures.push((lists::REWRITTEN, Rate, AtLeast(1.3)));
             figures
         }
@@ -162,7 +167,7 @@ fn of_figures(group: Group) -> Vec<(&'static str, Aspect, Limit)> {
             (kubernetes::MEMORY, Amount, AtMost(0.3)),
         ],
         Group::Million => vec![
-            (million::LOADING, Amount, AtLeast(0.95)),
+            (million::LOADING, Amount, AtLeast(1.0)),
             (million::GETS, Rate, AtLeast(1.1)),
             (million::MEMORY_LOADED, Amount, AtMost(0.65)),
             (million::MEMORY_STARTED, Amount, AtMost(0.3)),
@@ -176,12 +181,18 @@ fn of_figures(group: Group) -> Vec<(&'static str, Aspect, Limit)> {
             (beyond_memory::GET, Rate, AtLeast(1.5)),
             (beyond_memory::HOT_AFTER, Rate, AtLeast(1.5)),
         ],
-        Group::SlidingWindow => {
-            vec![(window::DISK_MOST, Amount, Below(4.0)), (window::GROWTH, Amount, Below(1.15))]
-        }
+        Group::Churn => vec![
+            (churn::PEAK_MEMORY, Amount, AtMost(1.0)),
+            (ceiling::MEMORY_GROWTH, Amount, NO_GROWTH),
+            (ceiling::DISK_GROWTH, Amount, NO_GROWTH),
+        ],
+        Group::SlidingWindow => vec![
+            (window::DISK_MOST, Amount, Below(4.0)),
+            (ceiling::MEMORY_GROWTH, Amount, NO_GROWTH),
+        ],
         Group::Failover => vec![
-            (failover::MEDIAN, Amount, AtMost(1.1)),
-            (failover::P90, Amount, AtMost(1.1)),
+            (failover::MEDIAN, Amount, AtMost(1.0)),
+            (failover::P90, Amount, AtMost(1.0)),
             (failover::HALVED, Amount, Below(1.0)),
         ],
         Group::Rolling => vec![(rolling::FAILED, Amount, NotAbove)],
@@ -204,6 +215,27 @@ fn of_figures(group: Group) -> Vec<(&'static str, Aspect, Limit)> {
         }
         _ => Vec::new(),
     }
+}
+
+/// Disk space has no limit, because sled needs more than etcd.
+fn of_stores() -> Vec<Target> {
+    let mut targets = Vec::new();
+    for (stores, memory) in [(&sled::IN_SLED, 1.0), (&sled::MOVED, 0.75)] {
+        let limits = [
+            (sled::LOAD_RATE, AtLeast(1.2)),
+            (sled::LOAD_CPU, AtMost(0.8)),
+            (sled::PEAK_MEMORY, AtMost(memory)),
+            (sled::MEMORY, AtMost(memory)),
+            (sled::MEMORY_STARTED, AtMost(memory)),
+            (sled::ONE_CLIENT, AtLeast(1.0)),
+        ];
+        for store in stores {
+            for (what, limit) in limits {
+                targets.push(Target::new(&store.figure(what), Amount, limit));
+            }
+        }
+    }
+    targets
 }
 
 /// A harness that replaces etcd in tests must be as fast as each way to start etcd. The program with its default

@@ -7,6 +7,8 @@ pub mod authenticate;
 pub mod beyond_memory;
 pub mod calls;
 pub mod catchup;
+pub mod ceiling;
+pub mod churn;
 pub mod count;
 pub mod failover;
 pub mod headline;
@@ -80,6 +82,7 @@ pub async fn measure(
         Group::Million => million::measure(plan, side, round == 0, figures).await,
         Group::BeyondMemory => beyond_memory::measure(plan, side, figures).await,
         Group::Sled => sled::measure(plan, side, figures).await,
+        Group::Churn => churn::measure(plan, side, figures).await,
         Group::SlidingWindow => window::measure(plan, side, figures).await,
         Group::EmptyServer => physical::measure(plan, figures).await,
         Group::Failover => failover::measure(plan, side, figures).await,

@@ -206,3 +206,17 @@ fn the_command_line_knows_which_groups_have_limits_and_need_a_baseline() {
         );
     }
 }
+
+#[test]
+fn no_limit_accepts_a_result_that_is_worse_than_that_of_etcd() {
+    for spec in GROUPS.iter().filter(|spec| spec.baseline == Baseline::EtcdCompared) {
+        for target in targets::of(spec.group, &options()) {
+            let accepts_worse = match target.limit {
+                Limit::AtLeast(times) => times < 1.0,
+                Limit::AtMost(times) => times > 1.0,
+                Limit::NotAbove | Limit::Below(_) | Limit::Works => false,
+            };
+            assert!(!accepts_worse, "{}: {}", spec.name, target.name);
+        }
+    }
+}
