@@ -36,7 +36,8 @@ impl Engine {
         Err(Error::NoSpace)
     }
 
-    /// Delays a write of this cost while the checkpoint is far behind. Fails only at the limit of the backlog.
+    /// Delays a write of this cost while the checkpoint is far behind. Fails only if the checkpoint stays
+    /// beyond its hard limit.
     async fn wait_for_checkpoint(&self, cost: u64) -> Result<(), Error> {
         let (shortage, now) = (&self.parts.shared.shortage, Instant::now());
         let turn = self.parts.throttle.take_turn(cost, now);

@@ -1,8 +1,11 @@
 //! Slows large writes while the checkpoint is far behind.
 //!
 //! A write stays in memory until the checkpoint has it. A bulk load can be faster than the checkpoint, and would then
-//! fill the memory up to the limit at which writes fail. So while the backlog is large, all large writes share a fixed
-//! rate. A load below that rate is never delayed, and no write fails because of the throttle.
+//! fill the memory up to the limit at which writes fail. So while the backlog is large, large writes take turns at a
+//! fixed rate.
+//!
+//! No write must fail because of the throttle, so its delay has a limit. Clients that together have more than a second
+//! of that rate in flight therefore exceed it. The hard limit of the backlog still holds for them.
 
 use std::time::{Duration, Instant};
 

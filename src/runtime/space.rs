@@ -70,9 +70,9 @@ const UNWRITTEN_BYTES_THROTTLED: usize = 32 << 20;
 /// Above it, a rewrite does not yield, and writes and frees files in larger steps, which is faster
 /// and delays puts more.
 const UNWRITTEN_BYTES_LOW: usize = 512 * 1024;
-/// A rewrite does not pause while more than this is applied but not yet in the checkpoint. A thread that keeps up
-/// has less, because a delta is due at 4 MiB.
-const UNWRITTEN_BYTES_BACKLOG: usize = 6 << 20;
+/// A rewrite does not pause while more than this is applied but not yet in the checkpoint. A delta is due at 4 MiB, so
+/// the next one is late then.
+const UNWRITTEN_BYTES_LATE: usize = 6 << 20;
 /// While the disks have space for a write of this size, a write that is too large is refused on its
 /// own, without refusing all others.
 const SMALL_WRITE_BYTES: u64 = 64 << 10;
@@ -261,9 +261,9 @@ impl Shortage {
         self.unwritten_bytes() > UNWRITTEN_BYTES_THROTTLED
     }
 
-    /// Whether the checkpoint thread has fallen behind the writes: [`UNWRITTEN_BYTES_BACKLOG`].
-    pub(super) fn has_backlog(&self) -> bool {
-        self.unwritten_bytes() > UNWRITTEN_BYTES_BACKLOG
+    /// Whether changes that are due for the checkpoint have to wait: [`UNWRITTEN_BYTES_LATE`].
+    pub(super) fn is_next_delta_late(&self) -> bool {
+        self.unwritten_bytes() > UNWRITTEN_BYTES_LATE
     }
 
     /// Whether the checkpoint thread may work more slowly, to delay requests less: few changes wait for

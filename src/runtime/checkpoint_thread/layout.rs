@@ -44,6 +44,8 @@ impl CheckpointThread {
         if storage.usage().has_overflowed {
             return Ok(false);
         }
+        // This makes the rewrite choose the version file. If it has no space, the delta goes to the version file of
+        // the present checkpoint.
         storage.overflow();
         Ok(self.rewrite_where_there_is_space()?.is_ok())
     }
@@ -71,6 +73,7 @@ impl CheckpointThread {
         self.mark_if_ahead(&mut delta);
         let Some(storage) = self.storage.as_deref_mut() else { return Ok(()) };
         match records::write(storage, &delta, self.durable_revision) {
+            Err(error) if error.is_damage() => self.replace_damaged(&error),
             Err(error) if !error.is_full() => Err(error),
             _ => Ok(()),
         }

@@ -5,8 +5,8 @@
 //!
 //! ```text
 //! apply thread ── delta (all changes up to index A) ──▶ checkpoint thread
-//!                    versions that do not fit into sled, to a file │ write
-//!                    one batch: versions, leases, head with A      │ write (atomic)
+//!                    versions, to sled or to the version file      │ write
+//!                    one batch: last version, leases, head with A  │ write (atomic)
 //!                    the store's file                              │ fsync  → A is durable
 //! log thread   ◀── truncate to the last snapshot ≤ A − catch-up ──┘
 //! ```
@@ -15,8 +15,8 @@
 //! the delta, is written to a new checkpoint, and the old one is deleted: see `rewrite`.
 //!
 //! Invariants:
-//! * The head is written in one batch with all data in sled. After a crash before that batch, the versions
-//!   that were added to the version file are not part of the checkpoint.
+//! * The head is written in one batch with all data other than versions. After a crash before that batch, the versions
+//!   that were added for it are not part of the checkpoint.
 //! * Versions removed by compaction stay in the checkpoint, and each start compacts them again,
 //!   until the checkpoint is rewritten without them.
 //! * The log is truncated only up to entries that a durable checkpoint includes.
@@ -316,7 +316,15 @@ impl CheckpointThread {
                 }
                 Err(error) if error.is_damage() => {
                     self.replace_damaged(&error)?;
-                    Ok(self.durable_index >= delta.head.applied_index)
+                    if self.durable_index >= delta.head.applied_index {
+                        return Ok(true);
+                    }
+                    if self.storage.is_none() {
+                        return Ok(false);
+                    }
+                    // An earlier rewrite has ended before this delta. Without one, the next call does not get here.
+                    let delta_bytes = records::new_bytes(delta, self.durable_revision);
+                    self.write_where_there_is_space(delta, delta_bytes)
                 }
                 Err(error) => Err(error),
             };

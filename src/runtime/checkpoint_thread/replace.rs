@@ -1,7 +1,8 @@
 //! Finds out that the checkpoint is outdated or damaged, and rewrites it. The member serves meanwhile.
 //!
 //! A rewrite reads exactly the versions that clients can still read. So damage in compacted versions
-//! disappears with it, and other damage ends it with an error that stops the member.
+//! disappears with it, and so does damage in sled, whose data is in memory. Other damage ends it with an error that
+//! stops the member.
 
 use super::CheckpointThread;
 use crate::snapshot::records;
@@ -53,6 +54,8 @@ impl CheckpointThread {
         self.start_rewrite()?;
         if let Some(storage) = self.storage.take_if(|storage| !storage.is_usable()) {
             self.closed_file = storage.kv_file();
+            // sled would overwrite the data after the damage, which a rescue may still need.
+            self.reopen = false;
         }
         Ok(())
     }

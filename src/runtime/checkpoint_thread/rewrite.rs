@@ -292,7 +292,7 @@ impl CheckpointThread {
         let (mut pace, mut is_complete) = (Pace::begin(records.yielded()), false);
         // Do not pause while other work waits for this thread.
         let is_awaited =
-            || self.shared.shortage.has_backlog() || *self.shared.published.stopped.borrow();
+            || self.shared.shortage.is_next_delta_late() || *self.shared.published.stopped.borrow();
         let run_bytes = RUN_BYTES.min(step_bytes as usize).max(1);
         let (mut runs_left, mut has_runs) = ((step_bytes as usize / run_bytes).max(1), self.sorts);
         while has_runs && runs_left > 0 {
@@ -352,7 +352,7 @@ fn no_space(needed_bytes: u64) -> Error {
 }
 
 /// Makes a rewrite pause for as long as it works, so that client requests have the disk and a
-/// processor to themselves half of the time. It does not pause while it has a backlog, which would then grow.
+/// processor to themselves half of the time. It does not pause while a delta is late, because the backlog would grow.
 struct Pace {
     bytes: usize,
     since: Instant,
