@@ -219,6 +219,7 @@ impl Log {
     fn want_spare(&self) {
         let sealed_bytes: u64 = self.sealed.iter().map(|sealed| sealed.open.bytes).sum();
         let log_bytes = sealed_bytes + self.current.capacity;
+        // A segment that has grown for a large write can have any size, but a spare consists of whole pages.
         self.spares.want(log_bytes.next_multiple_of(SEGMENT_HEADER_BYTES));
     }
 

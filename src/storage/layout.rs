@@ -7,8 +7,9 @@
 //!      └──────── a start or a rewrite finds less than half of it ──────┘
 //! ```
 //!
-//! Versions in sled stay in memory, and take several times their size on disk. So versions that would exceed the
-//! limit go to the version file at once, also if there is no space for a rewrite.
+//! Versions in sled stay in memory, and can take several times their size on disk. So versions that would exceed the
+//! limit go to the version file at once. Usually a rewrite moves all versions at that moment. Without space for it,
+//! only the new ones go there.
 
 use std::path::Path;
 

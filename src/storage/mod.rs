@@ -224,7 +224,7 @@ pub trait Storage: Send {
 
     /// Appends records to [`Table::Mvcc`], which never change. Their keys must be in order and
     /// greater than all existing ones. The iterator may be slow. They may become visible only with the next
-    /// batch. If [`Table::Head`] has a record, that batch writes all of them or none.
+    /// batch. They survive a crash only together with that batch.
     ///
     /// # Errors
     /// An I/O error; `VersionOrder` if the keys are not in order.

@@ -69,3 +69,25 @@ fn a_follower_ignores_the_answer_of_a_leader_that_it_has_helped_to_replace() {
     three.settle();
     assert_eq!(three.reads, []);
 }
+
+#[test]
+fn a_new_leader_answers_no_follower_before_it_has_committed_in_its_term() {
+    let configuration = Configuration { voters: vec![1, 2, 3], learners: vec![] };
+    let mut three = Cluster::of([1, 2, 3].map(|id| of_a_new_cluster(id, configuration.clone())));
+    // Votes and heartbeats arrive, but no entries.
+    for id in [1, 2, 3].into_iter().cycle().take(150) {
+        three.node(id).tick();
+        while let Some(effects) = three.node(id).effects().unwrap() {
+            if let Some(append) = effects.append {
+                three.node(id).persisted(append.number);
+            }
+            for message in effects.messages.iter().filter(|message| message.kind == Kind::Urgent) {
+                three.node(message.to).step(&message.bytes).unwrap();
+            }
+        }
+    }
+    three.cut_off = vec![1, 2, 3];
+    three.settle();
+    let leader = *three.nodes.iter().find(|(_, node)| node.role.is_leader).unwrap().0;
+    assert!(ask(&mut three, 1 + leader % 3, leader).is_empty());
+}

@@ -119,7 +119,7 @@ pub fn auth_table(of: AuthTable) -> Table {
 /// lacks those that compaction removed in the meantime. Writing them again would be wrong: a crash
 /// between such a version and its tombstone would bring a deleted key back.
 ///
-/// Versions in sled, leases and head are written together in one batch, whatever its size. Otherwise the log could be
+/// One batch, whatever its size, commits the versions together with the leases and the head. Otherwise the log could be
 /// replayed on a state whose leases are already gone, and their keys would remain.
 ///
 /// # Errors

@@ -70,13 +70,13 @@ impl Appender {
             self.cached_bytes += value.len();
             syncer.sync_full_segments(db)?;
             db.write(|db| db.insert(key, value).map(drop))?;
-        }
-        if self.cached_bytes >= cache::EVICT_AFTER_BYTES {
-            // To read an evicted page that is not flushed, sled would wait for the disk while it holds its lock.
-            db.flush()?;
-            syncer.sync_full_segments(db)?;
-            cache::evict(db)?;
-            self.cached_bytes = 0;
+            if self.cached_bytes >= cache::EVICT_AFTER_BYTES {
+                // To read an evicted page that is not flushed, sled would wait for the disk while it holds its lock.
+                db.flush()?;
+                syncer.sync_full_segments(db)?;
+                cache::evict(db)?;
+                self.cached_bytes = 0;
+            }
         }
         Ok(())
     }

@@ -9,12 +9,12 @@
 //!
 //! # Other servers in the process
 //!
-//! sled has one lock for the whole process. A batch takes it exclusively, and most other calls share it. So no call may
-//! wait for the disk while it holds that lock: see [`Database::flush`]. The exception is the read of an evicted page,
-//! which the operating system usually has in its cache.
+//! sled has one lock for the whole process. A batch takes it exclusively, and most other calls share it. So a call
+//! should not wait for the disk while it holds that lock: see [`Database::flush`]. sled still does so when it needs a
+//! page that it has evicted. It reads the page, and first waits for its write if that is still in progress.
 //!
-//! sled also has only seven threads that write for all databases. A server whose disk hangs must not take several of
-//! them, so it waits for a flush before it writes more.
+//! Seven threads write for all databases. sled means to start more when they are busy, but its count of idle threads
+//! underflows. A server whose disk hangs must not take several of them, so it waits for a flush before it writes more.
 //!
 //! # An interrupted open
 //!
@@ -160,7 +160,8 @@ impl Database {
     pub(super) fn flush(&self) -> Result<(), StorageError> {
         self.call("flush", |db| {
             let log = &db.context.pagecache.log;
-            let (end, _) = log.reserve(LogKind::Free, UNUSED_PAGE, &(), &sled::pin())?.abort()?;
+            let (position, _) =
+                log.reserve(LogKind::Free, UNUSED_PAGE, &(), &sled::pin())?.abort()?;
             thread::scope(|scope| {
                 let (flushing, ended) = mpsc::sync_channel::<()>(0);
                 // If the write of a batch's first record fails, sled notes the error, but does not wake the waiting
@@ -168,14 +169,14 @@ impl Database {
                 let wake = move || {
                     while ended.recv_timeout(FLUSH_POLL) == Err(mpsc::RecvTimeoutError::Timeout) {
                         if db.context.global_error().is_err() {
-                            let _ = log.make_stable(end);
+                            let _ = log.make_stable(position);
                         }
                     }
                 };
                 // A flush that succeeds does not need the thread.
                 let waker =
                     thread::Builder::new().name("sled-wake".to_owned()).spawn_scoped(scope, wake);
-                let flushed = log.make_stable(end);
+                let flushed = log.make_stable(position);
                 drop(flushing);
                 let _ = waker.map(thread::ScopedJoinHandle::join);
                 // This thread's garbage refers to sled's write buffer of 4 MiB. Other threads can free it after this.

@@ -417,7 +417,8 @@ impl Storage for SledStorage {
     fn write(&mut self, batch: Batch) -> Result<(), StorageError> {
         batch.check()?;
         self.syncer.wait_for_file_system();
-        // If the disk hangs, this waits with one of sled's threads, where the batch would take three.
+        // If the disk hangs, this flush blocks one of sled's threads. Without it, three would block: for the earlier
+        // inserts, for the start of the batch, and for its rest.
         self.db.flush()?;
         self.syncer.sync_full_segments(&self.db)?;
         let mut changes = Changes::after(&self.db, &self.progress);

@@ -85,7 +85,9 @@ impl Copies {
         for (key, copy) in self.records(table, progress.writes) {
             let counts = match table {
                 // Versions after the last one are from a batch that was never written.
-                Table::Mvcc => key.get(1..) <= progress.last_version.as_deref(),
+                Table::Mvcc => {
+                    progress.last_version.as_ref().is_some_and(|last| key.slice(1..) <= last)
+                }
                 _ => self.value(key, copy, progress.writes).is_some(),
             };
             if counts {

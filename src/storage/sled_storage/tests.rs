@@ -255,7 +255,7 @@ fn sled_writes_the_versions_of_a_large_batch_about_once() {
 }
 
 #[test]
-fn a_long_append_syncs_each_segment_before_sled_can_reuse_another() {
+fn a_long_append_syncs_each_full_segment() {
     let dir = TempDir::new().unwrap();
     let mut storage = SledStorage::open(dir.path()).unwrap();
     let syncs = Rc::new(Cell::new(0));

@@ -91,35 +91,43 @@ impl Encoder {
 /// Delays the values of ascending keys until sled has split their pages.
 ///
 /// sled writes a whole page again when it splits the page, and after every tenth change. That would write each value
-/// three times. So a key is inserted with an empty value first, and gets its value when a page of keys follows it.
+/// three times. So once more than a page of keys has arrived, each key is inserted with an empty value first. It gets
+/// its value when a page of keys follows it.
 #[derive(Default)]
 struct Window {
     /// The inserts that sled does not have yet.
     waiting: VecDeque<Insert>,
-    /// How many of them sled has with an empty value.
-    placeholders: usize,
+    /// Whether sled has their keys with empty values.
+    has_placeholders: bool,
 }
 
 impl Window {
     /// Adds an insert, and passes those that are due to `ready`.
     fn push(&mut self, insert: Insert, ready: &mut Vec<Insert>) {
+        if self.has_placeholders {
+            ready.push(placeholder(&insert));
+        }
         self.waiting.push_back(insert);
         // For fewer keys, the empty values would cause more rewrites of the page than they save.
         if self.waiting.len() <= PAGE_KEYS_MAX + 1 {
             return;
         }
-        for (key, _) in self.waiting.range(self.placeholders..) {
-            ready.push((key.clone(), IVec::default()));
+        if !self.has_placeholders {
+            ready.extend(self.waiting.iter().map(placeholder));
+            self.has_placeholders = true;
         }
         ready.extend(self.waiting.pop_front());
-        self.placeholders = self.waiting.len();
     }
 }
 
-/// A page of keys before the first piece. sled ignores an insert that changes nothing.
+fn placeholder((key, _): &Insert) -> Insert {
+    (key.clone(), IVec::default())
+}
+
+/// A page of keys that separates the pieces from the other records.
 ///
-/// Without them, the first pieces would share a page with the last versions, and sled would write these pieces again at
-/// each split of that page.
+/// Without these keys, the first pieces would share a page with the last versions, and sled would write those pieces
+/// again at each split of that page. Each append of pieces repeats the inserts, which sled then ignores.
 fn fence() -> impl Iterator<Item = Insert> {
     (0..PAGE_KEYS_MAX as u8).map(|number| (stored_key(FENCE_TABLE, &[number]), IVec::default()))
 }

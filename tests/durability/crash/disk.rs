@@ -2,8 +2,9 @@
 //! failure would leave them. Needs root and loop devices.
 
 use std::fs::{self, File};
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::sync::Once;
 
 use crate::common::scratch::memory_or_disk;
@@ -66,9 +67,16 @@ impl Disk {
     }
 
     /// Makes all writes wait until the result is dropped.
-    pub(crate) fn freeze(&self) -> Frozen<'_> {
-        run(Command::new("fsfreeze").arg("--freeze").arg(self.path()));
-        Frozen(self)
+    pub(crate) fn freeze(&self) -> Frozen {
+        // A process that waits for a frozen disk cannot be killed. So a child thaws it, at the latest after a time.
+        let script =
+            r#"fsfreeze --freeze "$0" && echo && timeout 100 cat; fsfreeze --unfreeze "$0""#;
+        let mut command = Command::new("sh");
+        command.args(["-c", script]).arg(self.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut frozen = Frozen(command.spawn().expect("a shell"));
+        let output = frozen.0.stdout.as_mut().expect("a pipe");
+        output.read_exact(&mut [0]).expect("the disk is frozen");
+        frozen
     }
 
     /// Where it is mounted.
@@ -121,11 +129,12 @@ impl Drop for Disk {
 }
 
 /// See [`Disk::freeze`].
-pub(crate) struct Frozen<'a>(&'a Disk);
+pub(crate) struct Frozen(Child);
 
-impl Drop for Frozen<'_> {
+impl Drop for Frozen {
     fn drop(&mut self) {
-        run(Command::new("fsfreeze").arg("--unfreeze").arg(self.0.path()));
+        // This closes the child's input first.
+        let _ = self.0.wait();
     }
 }
 

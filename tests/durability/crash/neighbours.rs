@@ -7,14 +7,16 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum::storage::{Batch, Layout, SledStorage, Storage, StorageError, Table};
 use kvorum::{Config, Server};
+use tokio::time::timeout;
 
 use crate::common::scratch::scratch;
 use crate::common::wait::{PATIENCE, soon, until};
-use crate::crash::disk::Disk;
+use crate::crash::disk::{Disk, Frozen};
 use crate::crash::layouts::{cache_bytes, in_each_layout};
 
 /// More than sled has threads.
@@ -39,6 +41,19 @@ fn blocked_checkpoint_threads() -> usize {
     count
 }
 
+/// Freezes the disk between a write to each server and its checkpoint, which follows after a second. Returns `None` if
+/// the freeze came too late for that.
+async fn freeze(disk: &Disk, servers: &[Server]) -> Option<Frozen> {
+    for server in servers {
+        server.client().put("key", "value").await.unwrap();
+    }
+    let frozen = disk.freeze();
+    let all_hang = || blocked_checkpoint_threads() >= servers.len();
+    let hung = until("the checkpoints", async || all_hang().then_some(()));
+    timeout(Duration::from_secs(5), hung).await.ok()?;
+    Some(frozen)
+}
+
 in_each_layout!(a_frozen_disk_blocks_no_other_server, as root);
 async fn a_frozen_disk_blocks_no_other_server(layout: Layout) {
     let (disk, other_dir) = (Disk::ext4(2 << 30), scratch());
@@ -48,12 +63,7 @@ async fn a_frozen_disk_blocks_no_other_server(layout: Layout) {
     }
     let other = start(other_dir.path(), layout).await;
 
-    // A checkpoint follows a write after a second. If the freeze comes too late for one, the test is weaker.
-    for server in &hanging {
-        server.client().put("key", "value").await.unwrap();
-    }
-    let frozen = disk.freeze();
-    until("a checkpoint to hang", async || (blocked_checkpoint_threads() > 0).then_some(())).await;
+    let frozen = until("all checkpoints to hang", async || freeze(&disk, &hanging).await).await;
 
     let restarts = async {
         let mut other = other;
