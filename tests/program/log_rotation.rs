@@ -63,11 +63,13 @@ fn a_log_whose_directory_is_gone_costs_nothing_but_the_log() {
     cause_a_line(&server);
     let log = moved.join("log");
     until_blocking("the line in the old file", || (lines(&log) == 2).then_some(()));
-    let text = fs::read_to_string(&log).unwrap();
-    assert_eq!(text.matches("cannot begin a new log file").count(), 1, "{text}");
+    // The warning follows the line that has caused it.
+    let warnings = |path: &Path| fs::read_to_string(path).unwrap().matches("cannot begin").count();
+    until_blocking("the warning", || (warnings(&log) > 0).then_some(()));
     fs::rename(&moved, &logs).unwrap();
     cause_a_line(&server);
     until_blocking("one more line", || (lines(&logs.join("log")) == 3).then_some(()));
+    assert_eq!(warnings(&logs.join("log")), 1);
 }
 
 #[test]
