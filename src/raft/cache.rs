@@ -26,9 +26,9 @@ use crate::log::{Entry, HardState, Mark};
 /// In a cluster, applied entries are dropped when the cache exceeds this size in bytes.
 /// A follower that needs dropped entries is sent a snapshot.
 const APPLIED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The same limit for a single-member cluster. No member needs to catch up, but these entries can
-/// help one that is about to join.
-pub const APPLIED_BYTES_MAX_ALONE: usize = 4 * 1024 * 1024;
+/// The same limit for a single-member cluster. Its entries are second copies of the values, and nobody needs them: a
+/// member that joins gets a snapshot.
+pub const APPLIED_BYTES_MAX_ALONE: usize = 256 * 1024;
 
 /// The same limit while a member needs entries that are only on disk. Raft sends all entries in memory at
 /// once when the member reaches them, and the queue for that member must have room for them.

@@ -220,12 +220,12 @@ fn applied_entries_are_kept_up_to_a_size() {
     let mut node = empty();
     lead(&mut node);
     for _ in 0..6 {
-        node.propose(vec![0; 1023 * 1024].into()).expect("leader");
+        node.propose(vec![0; 63 * 1024].into()).expect("leader");
         settle(&mut node);
     }
     let first = raft::Storage::first_index(node.raw.store()).expect("a first index");
     let last = raft::Storage::last_index(node.raw.store()).expect("a last index");
-    assert_eq!(last + 1 - first, 4, "4 MiB");
+    assert_eq!(last + 1 - first, 4, "256 KiB");
 }
 
 /// The members of a cluster, and the messages in transit.
