@@ -35,7 +35,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::Future as _;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -59,6 +59,7 @@ use tower::Service as _;
 use super::http::clean_path::redirect;
 use super::http::is_websocket;
 use super::intercept::grpc_timeout;
+use crate::invariant::Must as _;
 use crate::os::task;
 use crate::transport::half_closed::Endless;
 use crate::transport::listener::Connection;
@@ -141,9 +142,27 @@ const ROUTES: [(&str, &str, &str); 51] = [
 ///
 /// # Errors
 ///
-/// If the descriptors that are built into the program cannot be decoded.
+/// None. The descriptors that are built into the program are decoded at the first request.
 pub fn router(grpc: Router, max_message_bytes: usize) -> Result<Router, DescriptorError> {
-    let pool = DescriptorPool::decode(crate::pb::DESCRIPTORS)?;
+    let max_object_bytes = max_message_bytes.saturating_mul(2);
+    let gateway =
+        Arc::new(Gateway { grpc, routes: LazyLock::new(calls_by_path), max_object_bytes });
+    let router = Router::new()
+        .route(
+            "/v3",
+            any(|method: Method, uri: Uri| async move { redirect(&method, &uri, "/v3/") }),
+        )
+        .route("/v3/", any(serve))
+        .route("/v3/{*path}", any(serve))
+        .route("/v3beta/", any(serve))
+        .route("/v3beta/{*path}", any(serve));
+    Ok(router.with_state(gateway))
+}
+
+/// The method for each path.
+fn calls_by_path() -> BTreeMap<&'static str, Arc<Call>> {
+    let pool =
+        DescriptorPool::decode(crate::pb::DESCRIPTORS).must("the built-in descriptors are valid");
     let mut routes = BTreeMap::new();
     for (path, service, method) in ROUTES {
         let service = pool.get_service_by_name(service);
@@ -159,23 +178,13 @@ pub fn router(grpc: Router, max_message_bytes: usize) -> Result<Router, Descript
         };
         routes.insert(path, Arc::new(call));
     }
-    let max_object_bytes = max_message_bytes.saturating_mul(2);
-    let gateway = Arc::new(Gateway { grpc, routes, max_object_bytes });
-    let router = Router::new()
-        .route(
-            "/v3",
-            any(|method: Method, uri: Uri| async move { redirect(&method, &uri, "/v3/") }),
-        )
-        .route("/v3/", any(serve))
-        .route("/v3/{*path}", any(serve))
-        .route("/v3beta/", any(serve))
-        .route("/v3beta/{*path}", any(serve));
-    Ok(router.with_state(gateway))
+    routes
 }
 
 struct Gateway {
     grpc: Router,
-    routes: BTreeMap<&'static str, Arc<Call>>,
+    /// The descriptors take over a MiB, and most servers get no JSON request.
+    routes: LazyLock<BTreeMap<&'static str, Arc<Call>>>,
     max_object_bytes: usize,
 }
 
