@@ -27,7 +27,7 @@ pub(super) struct Appender {
 }
 
 impl Appender {
-    /// Inserts versions, and counts them in `progress`. After an error, the database cannot be used.
+    /// Inserts versions durably, and counts them in `progress`. After an error, the database cannot be used.
     pub(super) fn append(
         &mut self,
         db: &Database,
@@ -56,7 +56,10 @@ impl Appender {
             self.insert(db, syncer, encoder.take_ready())?;
         }
         progress.compressed_bytes += compressed.finish();
-        self.insert(db, syncer, encoder.finish())
+        self.insert(db, syncer, encoder.finish())?;
+        // Otherwise the next batch would flush these inserts, and then rely on them without a sync.
+        db.flush()?;
+        syncer.sync_flushed(db)
     }
 
     /// Passes inserts to sled, and frees the memory that sled has needed for the earlier ones.
@@ -68,12 +71,12 @@ impl Appender {
     ) -> Result<(), StorageError> {
         for (key, value) in inserts {
             self.cached_bytes += value.len();
-            syncer.sync_full_segments(db)?;
+            syncer.sync_flushed(db)?;
             db.write(|db| db.insert(key, value).map(drop))?;
             if self.cached_bytes >= cache::EVICT_AFTER_BYTES {
                 // To read an evicted page that is not flushed, sled would wait for the disk while it holds its lock.
                 db.flush()?;
-                syncer.sync_full_segments(db)?;
+                syncer.sync_flushed(db)?;
                 cache::evict(db)?;
                 self.cached_bytes = 0;
             }
@@ -91,7 +94,7 @@ fn remove_uncounted(
     for range in versions::uncounted_keys(progress) {
         let mut keys = db.call("read", |db| Ok(db.range(range).keys()))?;
         while let Some(key) = db.call("read", |_| keys.next().transpose())? {
-            syncer.sync_full_segments(db)?;
+            syncer.sync_flushed(db)?;
             db.write(|db| db.remove(key).map(drop))?;
         }
     }

@@ -14,7 +14,7 @@
 //! page that it has evicted. It reads the page, and first waits for its write if that is still in progress.
 //!
 //! Seven threads write for all databases. sled means to start more when they are busy, but its count of idle threads
-//! underflows. A server whose disk hangs must not take several of them, so it waits for a flush before it writes more.
+//! underflows. A server whose disk hangs takes one or two of them, because it waits for a flush before it writes more.
 //!
 //! # An interrupted open
 //!
@@ -189,11 +189,6 @@ impl Database {
     /// The position in sled's log up to which [`Database::flush`] has written, or a later one.
     pub(super) fn flushed_position(&self) -> Result<i64, StorageError> {
         Ok(self.usable()?.context.pagecache.log.stable_offset())
-    }
-
-    /// The number of segments that sled has filled and passed to the operating system.
-    pub(super) fn flushed_segments(&self) -> Result<i64, StorageError> {
-        Ok((self.flushed_position()? + 1) / SEGMENT_BYTES as i64)
     }
 
     pub(super) fn layout(&self) -> Layout {

@@ -12,8 +12,8 @@
 //! - sled would write values that are too large for its pages to files that it never syncs. Such
 //!   values are stored in pieces, and each sync checks that no such file exists.
 //! - sled reuses a segment of its file without syncing the pages that it has moved out of it. With the versions in
-//!   sled, its thread for that work is therefore off. Pages then move only during writes, which sync each full
-//!   segment, and a rewrite of the checkpoint frees the remaining space.
+//!   sled, its thread for that work is therefore off. Pages then move only during writes, between which the file
+//!   is synced, and a rewrite of the checkpoint frees the remaining space.
 //! - sled overwrites the data that follows damage when it opens its file. If it has the versions, the file is
 //!   therefore checked first ([`segments`]), and each record can be found without sled ([`envelope`]).
 //!
@@ -417,10 +417,6 @@ impl Storage for SledStorage {
     fn write(&mut self, batch: Batch) -> Result<(), StorageError> {
         batch.check()?;
         self.syncer.wait_for_file_system();
-        // If the disk hangs, this flush blocks one of sled's threads. Without it, three would block: for the earlier
-        // inserts, for the start of the batch, and for its rest.
-        self.db.flush()?;
-        self.syncer.sync_full_segments(&self.db)?;
         let mut changes = Changes::after(&self.db, &self.progress);
         for ((table, key), value) in batch.changes {
             changes.set(table, &key, value.as_deref()).inspect_err(|_| self.db.fail())?;

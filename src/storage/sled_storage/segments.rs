@@ -78,7 +78,13 @@ pub(super) fn check(dir: &Path, synced: i64) -> io::Result<Option<String>> {
         return Ok(Some(format!("the database file `db` is invalid at byte {offset}")));
     }
     let has_end = segments.iter().any(|segment| segment.end() > written);
-    Ok((!has_end).then(|| "the database file `db` is missing or incomplete".to_owned()))
+    // sled begins its recovery at the position that the last header names. If a power cut has lost that segment, sled
+    // finds no data at all.
+    let has_start = written == synced || segments.iter().any(|segment| segment.contains(written));
+    if has_end && has_start {
+        return Ok(None);
+    }
+    Ok(Some("the database file `db` is missing or incomplete".to_owned()))
 }
 
 fn is_unused(segment: &[u8]) -> bool {
@@ -86,16 +92,16 @@ fn is_unused(segment: &[u8]) -> bool {
 }
 
 /// A segment with an intact header.
-struct Segment {
+pub(super) struct Segment {
     offset: u64,
     position: i64,
-    written_before: i64,
+    pub(super) written_before: i64,
     /// The size of its header and of the intact messages that follow that.
     intact_bytes: usize,
 }
 
 impl Segment {
-    fn read(offset: u64, bytes: &[u8]) -> Option<Segment> {
+    pub(super) fn read(offset: u64, bytes: &[u8]) -> Option<Segment> {
         let (header, mut messages) = bytes.split_at_checked(SEG_HEADER_LEN)?;
         let (written, mut fields) = header.split_first_chunk()?;
         if checksum([fields, &[]]) != u32::from_le_bytes(*written) {
@@ -114,8 +120,12 @@ impl Segment {
         Some(Segment { offset, position, written_before, intact_bytes })
     }
 
+    fn contains(&self, position: i64) -> bool {
+        (self.position..self.end()).contains(&position)
+    }
+
     /// The position in the log after its intact bytes.
-    fn end(&self) -> i64 {
+    pub(super) fn end(&self) -> i64 {
         self.position.saturating_add(self.intact_bytes as i64)
     }
 }

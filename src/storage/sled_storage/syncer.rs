@@ -11,8 +11,8 @@ use crate::storage::failpoint::{self, Operation};
 #[derive(Debug)]
 pub(super) struct Syncer {
     file: File,
-    /// The number of the segments of sled's log that are full and synced.
-    synced_segments: i64,
+    /// The position in sled's log up to which it is synced.
+    synced_position: i64,
     /// Whether a sync of any file of the checkpoint has failed. The kernel reports lost pages only once.
     pub(super) has_failed: bool,
 }
@@ -22,28 +22,33 @@ impl Syncer {
     pub(super) fn open(db: &Database) -> Result<Syncer, StorageError> {
         let file =
             File::open(db.dir.join("db")).map_err(|error| db.io("open the sled file", error))?;
-        Ok(Syncer { file, synced_segments: db.flushed_segments()?, has_failed: false })
+        Ok(Syncer { file, synced_position: db.flushed_position()?, has_failed: false })
     }
 
     /// Makes durable what sled has passed to the operating system.
     pub(super) fn sync(&mut self, db: &Database) -> Result<(), StorageError> {
-        let segments = db.flushed_segments()?;
+        let position = db.flushed_position()?;
         if let Err(source) = failpoint::reach(Operation::Sync).and_then(|()| self.file.sync_data())
         {
             self.has_failed = true;
             return Err(db.io("sync", source));
         }
-        self.synced_segments = segments;
+        self.synced_position = position;
         Ok(())
     }
 
-    /// Syncs the file if sled has filled a segment since the last sync. Call it between any two writes.
+    /// Syncs the file if sled has flushed anything since the last sync. Call it before each write to a checkpoint that
+    /// is in use.
     ///
-    /// While sled writes, it moves pages out of old segments. It overwrites such a segment two segments later, and
-    /// assumes that the moved pages are durable by then. A batch counts as one write, however long it is: sled keeps
-    /// the old segments until its end.
-    pub(super) fn sync_full_segments(&mut self, db: &Database) -> Result<(), StorageError> {
-        if db.flushed_segments()? > self.synced_segments {
+    /// A write assumes that all flushed data is durable, in two ways:
+    ///
+    /// - It can begin a segment, whose header has the flushed position. If a power cut keeps that header but loses the
+    ///   segment of that position, sled opens as an empty database and overwrites its file.
+    /// - It can overwrite an old segment whose pages were moved to flushed ones.
+    ///
+    /// A batch counts as one write, however long it is: the flushed position does not move until its end.
+    pub(super) fn sync_flushed(&mut self, db: &Database) -> Result<(), StorageError> {
+        if db.flushed_position()? > self.synced_position {
             self.sync(db)?;
         }
         Ok(())

@@ -1,5 +1,4 @@
 use std::cell::Cell;
-use std::rc::Rc;
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
@@ -254,20 +253,55 @@ fn sled_writes_the_versions_of_a_large_batch_about_once() {
     assert!(written_bytes < data_bytes * 5 / 4, "{written_bytes} bytes for {data_bytes}");
 }
 
+/// The highest position that a header in sled's file names as written, and the end of the log in that file.
+fn named_and_end(dir: &Path) -> (i64, i64) {
+    let (mut named, mut end) = (-1, 0);
+    let read = segments::for_each(dir, &mut |offset, bytes| {
+        if let Some(segment) = segments::Segment::read(offset, bytes) {
+            named = named.max(segment.written_before);
+            end = end.max(segment.end());
+        }
+    });
+    read.unwrap();
+    (named, end)
+}
+
 #[test]
-fn a_long_append_syncs_each_full_segment() {
+fn no_header_names_a_position_that_is_not_synced() {
     let dir = TempDir::new().unwrap();
     let mut storage = SledStorage::open(dir.path()).unwrap();
-    let syncs = Rc::new(Cell::new(0));
-    let counted = Rc::clone(&syncs);
+    commit(&mut storage, many_versions(0..10, 0));
+    let (path, synced_end) = (dir.path().to_owned(), Cell::new(named_and_end(dir.path()).1));
     PLAN.set(Some(Box::new(move |operation| {
-        counted.set(counted.get() + i64::from(operation == Operation::Sync));
+        if operation == Operation::Sync {
+            let (named, end) = named_and_end(&path);
+            let synced_end = synced_end.replace(end);
+            assert!(named < synced_end, "{named} is named, and the log is synced to {synced_end}");
+        }
         None
     })));
-    storage.append_versions(&mut many_versions(0..6_000, 0)).unwrap();
+    commit(&mut storage, many_versions(10..6_000, 0));
     PLAN.set(None);
-    assert_eq!(storage.db.flushed_segments().unwrap(), 2);
-    assert_eq!(syncs.get(), 2);
+    assert!(named_and_end(dir.path()).0 > segments::SEGMENT_BYTES as i64);
+}
+
+#[test]
+fn a_lost_segment_after_the_last_batch_is_found_before_sled_empties_the_file() {
+    let dir = TempDir::new().unwrap();
+    let mut storage = SledStorage::open(dir.path()).unwrap();
+    commit(&mut storage, many_versions(0..100, 0));
+    storage.append_versions(&mut many_versions(100..6_000, 0)).unwrap();
+    drop(storage);
+    // A power cut has kept the third segment, but not the second.
+    let path = dir.path().join("db");
+    let mut file = fs::read(&path).unwrap();
+    file[segments::SEGMENT_BYTES..2 * segments::SEGMENT_BYTES].fill(0);
+    fs::write(&path, &file).unwrap();
+
+    assert!(SledStorage::open(dir.path()).unwrap_err().is_damage());
+    assert!(fs::read(&path).unwrap() == file);
+    let tables = Tables::search(dir.path()).unwrap().unwrap();
+    assert!(tables.is_latest && tables.is_complete(Table::Mvcc));
 }
 
 #[test]

@@ -100,8 +100,9 @@ fn write_until_full(disk: &Path, bytes: usize) -> StorageError {
     let mut file = fs::File::create(&ballast).unwrap();
     while file.write_all(&[0; 4096]).is_ok() {}
     let error = (1..).find_map(|number| write_version(&mut storage, number, bytes).err());
-    drop((storage, file));
-    fs::remove_file(ballast).unwrap();
+    drop(storage);
+    // Removing the file would not free its space while a new child of another test still has its descriptor.
+    file.set_len(0).unwrap();
     fs::remove_dir_all(dir).unwrap();
     error.unwrap()
 }
