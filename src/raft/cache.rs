@@ -6,7 +6,8 @@
 //! The cache holds all entries that are not yet applied; the engine's admission control limits
 //! their size. It also keeps the last applied entries for members that are slightly behind: at most
 //! `--snapshot-catchup-entries`, or more if a member needs the entries after a snapshot that it is
-//! receiving, has just received, or may resume. [`APPLIED_BYTES_MAX`] limits their size in memory.
+//! receiving, has just received, or may resume. [`APPLIED_BYTES_MAX`] limits their size in memory, and
+//! [`REPLICATED_BYTES_MAX`] that of the entries that all members have.
 //!
 //! Entries that such a member needs beyond that size stay in the log on disk. The cache knows only
 //! their terms and sizes ([`OnDisk`]), and `from_disk` sends them. Any other member that is further
@@ -26,9 +27,9 @@ use crate::log::{Entry, HardState, Mark};
 /// In a cluster, applied entries are dropped when the cache exceeds this size in bytes.
 /// A follower that needs dropped entries is sent a snapshot.
 const APPLIED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The same limit for a single-member cluster. Its entries are second copies of the values, and nobody needs them: a
-/// member that joins gets a snapshot.
-pub const APPLIED_BYTES_MAX_ALONE: usize = 256 * 1024;
+/// The same limit for entries that all members have, and so for all entries of a single member. They are second
+/// copies of the values, and nobody needs them: a member that joins gets a snapshot.
+pub const REPLICATED_BYTES_MAX: usize = 256 * 1024;
 
 /// The same limit while a member needs entries that are only on disk. Raft sends all entries in memory at
 /// once when the member reaches them, and the queue for that member must have room for them.
@@ -38,7 +39,7 @@ const GROUP_BYTES: u64 = 1024 * 1024;
 
 /// The limit for applied entries in a cluster with so many members, in bytes.
 pub fn applied_bytes_max(members: usize) -> usize {
-    if members <= 1 { APPLIED_BYTES_MAX_ALONE } else { APPLIED_BYTES_MAX }
+    if members <= 1 { REPLICATED_BYTES_MAX } else { APPLIED_BYTES_MAX }
 }
 
 /// The entries up to [`LogCache::start`] that can be read from the log on disk.
@@ -85,6 +86,8 @@ pub struct LogCache {
     pub(super) bytes: usize,
     entries: VecDeque<eraftpb::Entry>,
     pub(super) on_disk: OnDisk,
+    /// All members have the committed entries up to this index, as far as this one knows.
+    pub(super) replicated: u64,
     pub(super) hard_state: HardState,
     pub(super) configuration: ConfState,
     /// Snapshots that are ready to send, by receiving member.
@@ -109,6 +112,7 @@ impl LogCache {
             bytes,
             entries,
             on_disk: OnDisk::default(),
+            replicated: 0,
             hard_state,
             configuration,
             offers: BTreeMap::new(),
@@ -196,10 +200,13 @@ impl LogCache {
         let ConfState { voters, learners, .. } = &self.configuration;
         let bytes_max = applied_bytes_max(voters.len() + learners.len());
         let needed_after = needed_after.unwrap_or(u64::MAX);
+        let replicated = self.replicated.min(needed_after);
         loop {
+            let forget =
+                if self.bytes > REPLICATED_BYTES_MAX { forget.max(replicated) } else { forget };
             let disk = &mut self.on_disk;
             while let Some(Group { last, bytes, .. }) = disk.groups.front()
-                && (last.index <= forget
+                && (last.index <= forget.max(replicated)
                     || disk.bytes > disk.bytes_max
                     || last.index <= needed_after
                         && disk.bytes + self.bytes as u64 > bytes_max as u64)

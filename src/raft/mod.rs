@@ -56,7 +56,7 @@ use raft::{Config as RaftConfig, RawNode, StateRole};
 
 use crate::advice::re_add;
 use crate::log::{Entry, HardState, Mark};
-pub use cache::{APPLIED_BYTES_MAX_ALONE, LogCache, applied_bytes_max};
+pub use cache::{LogCache, REPLICATED_BYTES_MAX, applied_bytes_max};
 pub use change::{Change, change_entry, is_change};
 use committed::Committed;
 use election::ElectionTimeout;

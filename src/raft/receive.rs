@@ -86,6 +86,7 @@ impl Node {
         let is_probed_already = self.is_probed(from);
         self.note_answer(from, kind);
         self.note_receipt(&message);
+        self.note_replicated(&message);
         let said_before = self.raw.raft.msgs.len();
         // Raft returns an error for messages from members it does not know (yet, or any more).
         let _ = self.raw.step(message);

@@ -1,8 +1,13 @@
 //! Decides which applied entries are kept for members that are behind.
+//!
+//! A follower keeps them too, because it may become the leader. So that it need not keep entries that nobody lacks,
+//! each heartbeat has the last committed entry that all members have. That is in the field `index`, which raft does
+//! not use in heartbeats.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft::{ProgressState, SnapshotStatus};
+use raft::eraftpb::{Message, MessageType};
+use raft::{ProgressState, SnapshotStatus, StateRole};
 
 use super::{Configuration, Node};
 use crate::invariant::invariant;
@@ -100,7 +105,25 @@ impl Node {
         (is_needed && cache.on_disk.bytes_max > 0).then(|| cache.log_start())
     }
 
+    /// Adds the index that all members have to a message, if it is a heartbeat.
+    pub(super) fn add_replicated(&self, message: &mut Message) {
+        if message.get_msg_type() == MessageType::MsgHeartbeat {
+            message.index = self.raw.store().replicated;
+        }
+    }
+
+    /// Takes the index that all members have from a message, if it is a heartbeat of a current leader.
+    pub(super) fn note_replicated(&mut self, message: &Message) {
+        if message.get_msg_type() == MessageType::MsgHeartbeat && message.term >= self.term() {
+            self.raw.mut_store().replicated = message.index;
+        }
+    }
+
     fn forget_applied(&mut self) {
+        if self.raw.raft.state == StateRole::Leader {
+            let matched = self.raw.raft.prs().iter().map(|(_, progress)| progress.matched);
+            self.raw.mut_store().replicated = matched.fold(self.committed(), u64::min);
+        }
         let applied = self.raw.raft.raft_log.applied;
         let last = applied.saturating_sub(self.retention.catch_up_entries);
         let (members, cache) = (self.raw.raft.prs(), self.raw.store());

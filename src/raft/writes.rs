@@ -161,7 +161,8 @@ impl Node {
         // lead again in the same term, and a learner would receive two entries with the same index
         // and term.
         for (batch, waits_for) in [(now, self.writes.promised), (later, self.writes.unpersisted)] {
-            for message in batch {
+            for mut message in batch {
+                self.add_replicated(&mut message);
                 if waits_for == 0 || self.forgets_to_hold() {
                     messages.push(self.writes.encode(&message));
                 } else {

@@ -228,6 +228,46 @@ fn applied_entries_are_kept_up_to_a_size() {
     assert_eq!(last + 1 - first, 4, "256 KiB");
 }
 
+#[test]
+fn members_keep_many_applied_entries_only_while_one_of_them_lacks_these() {
+    let configuration = Configuration { voters: vec![1, 2, 3], learners: vec![] };
+    let start =
+        |id| Start { catch_up_entries: 5000, ..of_a_new_cluster(id, configuration.clone()) };
+    let mut three = Cluster::of([1, 2, 3].map(start));
+    let leader = three.elect();
+    let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+    let (follower, behind) = (others[0], others[1]);
+    let write = |three: &mut Cluster| {
+        for _ in 0..20 {
+            three.node(leader).propose(vec![0; 63 * 1024].into()).unwrap();
+            three.settle();
+        }
+    };
+    let kept = |three: &mut Cluster, id| {
+        for _ in 0..3 {
+            // The raft thread does this at each tick.
+            three.nodes.values_mut().for_each(|node| node.keep_on_disk_at_most(1 << 30));
+            three.tick();
+        }
+        let node = three.node(id);
+        node.committed() - node.log_start()
+    };
+
+    write(&mut three);
+    assert_eq!([1, 2, 3].map(|id| kept(&mut three, id)), [4; 3], "256 KiB");
+
+    three.cut_off = vec![behind];
+    write(&mut three);
+    assert_eq!([leader, follower].map(|id| kept(&mut three, id)), [20; 2]);
+
+    // The follower becomes the leader, and has what the third member lacks.
+    three.cut_off = vec![leader];
+    assert_eq!(three.elect(), follower);
+    three.tick();
+    assert_eq!(three.node(behind).committed(), three.node(follower).committed());
+    assert!(three.wanted.is_empty(), "no snapshot is needed");
+}
+
 /// The members of a cluster, and the messages in transit.
 struct Cluster {
     nodes: BTreeMap<u64, Node>,
@@ -865,7 +905,7 @@ fn the_log_behind_a_snapshot_is_kept_until_the_member_has_it() {
     all.assert_catches_up();
     all.write(20);
     let last = all.leader().committed();
-    assert_eq!(all.leader().log_start(), last - 5, "it has it");
+    assert_eq!(all.leader().log_start(), last - 2, "it has it, so only 256 KiB are kept");
 }
 
 #[test]

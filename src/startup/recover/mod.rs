@@ -62,7 +62,7 @@ use super::{rescue, stage};
 use crate::etcd_files::marker;
 use crate::log::{self, HardState, Identity, Log, LogError, LogStore, Mark, Recovered};
 use crate::pb::kvorumpb::MembersResponse;
-use crate::raft::{APPLIED_BYTES_MAX_ALONE, Configuration, Start};
+use crate::raft::{Configuration, REPLICATED_BYTES_MAX, Start};
 use crate::runtime::file_watch;
 use crate::runtime::stop_file::StopFile;
 use crate::snapshot::records;
@@ -386,7 +386,7 @@ fn read_end(log: &Log, recovered: &mut Recovered, applied: u64) -> Result<(), Lo
     let mut bytes = 0;
     log::read_last(log, &mut recovered.unread, &mut recovered.entries, |span| {
         bytes += span.weight();
-        span.last.index > committed || bytes <= APPLIED_BYTES_MAX_ALONE
+        span.last.index > committed || bytes <= REPLICATED_BYTES_MAX
     })
 }
 
