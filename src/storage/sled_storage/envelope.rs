@@ -140,11 +140,12 @@ impl<'a> Summary<'a> {
     pub(super) fn encode(number: u64, record: &[u8]) -> Vec<u8> {
         let parts = around_value(record);
         let (before, after) = parts.unwrap_or((record, &[]));
-        let start = [&number.to_le_bytes()[..], &[u8::from(parts.is_some())]].concat();
+        let number = &number.to_le_bytes()[..];
+        let lacks_value = &[u8::from(parts.is_some())][..];
         if before.len() + after.len() > DESCRIBED_BYTES_MAX {
-            return start;
+            return [number, lacks_value].concat();
         }
-        [&start, before, after].concat()
+        [number, lacks_value, before, after].concat()
     }
 
     pub(super) fn decode(mut encoded: &'a [u8]) -> Option<Summary<'a>> {
