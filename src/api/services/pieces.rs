@@ -123,9 +123,12 @@ impl<M: InPieces> Sent for M {
         if len >= LARGE_BYTES {
             return put_prefix(frame, len).map(|()| Some(self.pieces()));
         }
-        frame.reserve(PREFIX_BYTES + len);
-        put_prefix(frame, len)?;
-        self.encode_raw(frame);
+        let start = frame.len();
+        frame.resize(start + PREFIX_BYTES + len, 0);
+        // prost writes numbers byte by byte, and `BytesMut` takes a function call for each byte.
+        let (_, mut space) = frame.split_at_mut(start);
+        put_prefix(&mut space, len)?;
+        self.encode_raw(&mut space);
         Ok(None)
     }
 
