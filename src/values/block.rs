@@ -26,8 +26,6 @@ const COMPRESSED: u32 = 1 << 31;
 const SAVED_PART_MIN: usize = 4;
 /// LZ4 cannot shrink data by a larger factor. This limits the memory for an invalid length.
 const RATIO_MAX: usize = 256;
-/// [`StoredSize::sampled`] compresses about one of this many bytes.
-const SAMPLE_EVERY: u64 = 8;
 
 /// Encodes the block at `offset`. Also returns whether it is compressed.
 pub(crate) fn encode(
@@ -48,7 +46,7 @@ pub(crate) fn encode(
 
 /// About the size of the blocks with these keys and values. Takes as long as encoding them.
 pub(crate) fn stored_bytes<'a>(records: impl Iterator<Item = (impl AsRef<[u8]>, &'a [u8])>) -> u64 {
-    let mut size = StoredSize::exact();
+    let mut size = StoredSize::default();
     for (key, value) in records {
         size.add(key.as_ref(), value);
     }
@@ -56,39 +54,15 @@ pub(crate) fn stored_bytes<'a>(records: impl Iterator<Item = (impl AsRef<[u8]>, 
 }
 
 /// Computes [`stored_bytes`] for records that arrive one at a time.
+#[derive(Default)]
 pub(crate) struct StoredSize {
-    /// About one of this many bytes is compressed. The others are assumed to shrink by the same ratio.
-    sample_every: u64,
-    /// The size of the content of all blocks.
-    content_bytes: u64,
-    /// The size of the content of the samples.
-    sampled_bytes: u64,
-    /// The size of the samples as blocks.
-    encoded_bytes: u64,
+    /// The size of the full blocks.
+    bytes: u64,
     /// The content of the next block.
     content: Vec<u8>,
 }
 
 impl StoredSize {
-    fn exact() -> StoredSize {
-        StoredSize::new(1)
-    }
-
-    /// Estimates the size from some of the blocks, which takes a fraction of the time.
-    pub(crate) fn sampled() -> StoredSize {
-        StoredSize::new(SAMPLE_EVERY)
-    }
-
-    fn new(sample_every: u64) -> StoredSize {
-        StoredSize {
-            sample_every,
-            content_bytes: 0,
-            sampled_bytes: 0,
-            encoded_bytes: 0,
-            content: Vec::new(),
-        }
-    }
-
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) {
         if self.content.len() + value.len() > CONTENT_BYTES {
             self.end_block();
@@ -99,25 +73,15 @@ impl StoredSize {
 
     pub(crate) fn finish(mut self) -> u64 {
         self.end_block();
-        if self.sampled_bytes == 0 {
-            return 0;
-        }
-        let scaled = u128::from(self.encoded_bytes) * u128::from(self.content_bytes);
-        (scaled / u128::from(self.sampled_bytes)) as u64
+        self.bytes
     }
 
     fn end_block(&mut self) {
-        let len = self.content.len();
-        if len == 0 {
+        if self.content.is_empty() {
             return;
         }
-        // A large value can outweigh many usual blocks, so the samples are chosen by size and not by number.
-        if self.sampled_bytes * self.sample_every < self.content_bytes + len as u64 {
-            let encoded = encode(0, &self.content, true);
-            self.encoded_bytes += encoded.map_or(len, |(block, _)| block.len()) as u64;
-            self.sampled_bytes += len as u64;
-        }
-        self.content_bytes += len as u64;
+        let encoded = encode(0, &self.content, true);
+        self.bytes += encoded.map_or(self.content.len(), |(block, _)| block.len()) as u64;
         self.content.clear();
     }
 }

@@ -176,17 +176,3 @@ fn lists_that_share_blocks_decompress_them_twice_within_a_limit() {
         small.free_unread();
     }
 }
-
-#[test]
-fn a_sampled_size_is_near_the_exact_one() {
-    let mut random = crate::random::Rng::new(7);
-    let half_noise = (0..3_000).map(|_| [random.noise(500), vec![0; 500]].concat()).collect();
-    let large_after_small = vec![vec![0; 30_000], vec![0; 30_000], random.noise(1_000_000)];
-    for values in [Vec::new(), vec![random.noise(10)], half_noise, large_after_small] {
-        let exact = block::stored_bytes(values.iter().map(|value| (b"key", &value[..])));
-        let mut sampled = block::StoredSize::sampled();
-        values.iter().for_each(|value| sampled.add(b"key", value));
-        let sampled = sampled.finish();
-        assert!(sampled.abs_diff(exact) <= exact / 20, "{sampled} instead of {exact}");
-    }
-}

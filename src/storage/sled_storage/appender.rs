@@ -48,7 +48,7 @@ impl Appender {
         let id = db.id.must("a checkpoint that has its versions in sled has an ID");
         let stamp = Stamp { id, write: progress.writes.saturating_add(1) };
         let mut encoder = Encoder::default();
-        let mut compressed = StoredSize::sampled();
+        let mut compressed = StoredSize::default();
         for record in records {
             let (key, value) = record.inspect_err(|_| db.fail())?;
             compressed.add(&key, &value);
