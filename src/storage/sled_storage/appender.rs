@@ -57,7 +57,7 @@ impl Appender {
         }
         progress.compressed_bytes += compressed.finish();
         self.insert(db, syncer, encoder.finish())?;
-        // Otherwise the next batch would flush these inserts, and then rely on them without a sync.
+        // A batch begins by flushing sled's buffer, and would then rely on these inserts without a sync.
         db.flush()?;
         syncer.sync_flushed(db)
     }

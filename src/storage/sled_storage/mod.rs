@@ -95,6 +95,8 @@ pub struct SledStorage {
     version_file: Option<VersionFile>,
     /// Whether the version file has records that are not yet registered in sled.
     version_file_grew: bool,
+    /// Whether a batch was written since the last sync.
+    has_unsynced_batch: bool,
     /// Whether the next sync only passes the data to the operating system.
     pub(crate) skips_next_sync: bool,
 }
@@ -153,6 +155,7 @@ impl SledStorage {
             uses_file: layout == Layout::File,
             version_file: None,
             version_file_grew: false,
+            has_unsynced_batch: false,
             skips_next_sync: false,
         };
         if is_empty && storage.sync_count.number() == 0 {
@@ -309,6 +312,7 @@ impl SledStorage {
         database::free_garbage();
         self.progress = progress;
         self.version_file_grew = false;
+        self.has_unsynced_batch = true;
         Ok(())
     }
 
@@ -417,6 +421,13 @@ impl Storage for SledStorage {
     fn write(&mut self, batch: Batch) -> Result<(), StorageError> {
         batch.check()?;
         self.syncer.wait_for_file_system();
+        // A batch begins by flushing what is in sled's buffer, and then relies on it without a sync. That can be an
+        // earlier batch or, beside a version file, pages that sled's own thread has moved. This flush also keeps a
+        // hanging disk from taking one more of sled's threads for each batch.
+        if self.has_unsynced_batch || self.db.layout() == Layout::File {
+            self.db.flush()?;
+        }
+        self.syncer.sync_flushed(&self.db)?;
         let mut changes = Changes::after(&self.db, &self.progress);
         for ((table, key), value) in batch.changes {
             changes.set(table, &key, value.as_deref()).inspect_err(|_| self.db.fail())?;
@@ -502,6 +513,7 @@ impl Storage for SledStorage {
 
     fn sync(&mut self) -> Result<(), StorageError> {
         self.db.flush()?;
+        self.has_unsynced_batch = false;
         if std::mem::take(&mut self.skips_next_sync) {
             return Ok(());
         }

@@ -69,7 +69,9 @@ pub(super) fn check(dir: &Path, synced: i64) -> io::Result<Option<String>> {
         None if is_unused(bytes) => {}
         None => without_header = Some(offset),
     })?;
-    let written = segments.iter().map(|segment| segment.written_before).fold(synced, i64::max);
+    // It is -1 in the first segment.
+    let named = segments.iter().map(|segment| segment.written_before).fold(-1, i64::max);
+    let written = named.max(synced);
     let is_cut =
         |segment: &&Segment| segment.intact_bytes < SEGMENT_BYTES && segment.end() <= written;
     let cut =
@@ -78,9 +80,9 @@ pub(super) fn check(dir: &Path, synced: i64) -> io::Result<Option<String>> {
         return Ok(Some(format!("the database file `db` is invalid at byte {offset}")));
     }
     let has_end = segments.iter().any(|segment| segment.end() > written);
-    // sled begins its recovery at the position that the last header names. If a power cut has lost that segment, sled
-    // finds no data at all.
-    let has_start = written == synced || segments.iter().any(|segment| segment.contains(written));
+    // sled begins its recovery at the position that the last header names. If that segment is lost, sled finds no data
+    // at all.
+    let has_start = named < 0 || segments.iter().any(|segment| segment.contains(named));
     if has_end && has_start {
         return Ok(None);
     }

@@ -37,8 +37,7 @@ impl Syncer {
         Ok(())
     }
 
-    /// Syncs the file if sled has flushed anything since the last sync. Call it before each write to a checkpoint that
-    /// is in use.
+    /// Syncs the file if sled has flushed anything since the last sync. Call it before each write.
     ///
     /// A write assumes that all flushed data is durable, in two ways:
     ///

@@ -281,27 +281,43 @@ fn no_header_names_a_position_that_is_not_synced() {
         None
     })));
     commit(&mut storage, many_versions(10..6_000, 0));
+    let after_versions = named_and_end(dir.path()).0;
+    for number in 0..3_u32 {
+        let mut batch = Batch::new();
+        for key in 0..3_000 {
+            batch.put(Table::Lease, (number * 3_000 + key).to_be_bytes().to_vec(), vec![7; 300]);
+        }
+        storage.write(batch).unwrap();
+    }
+    storage.sync().unwrap();
     PLAN.set(None);
-    assert!(named_and_end(dir.path()).0 > segments::SEGMENT_BYTES as i64);
+    assert!(after_versions > segments::SEGMENT_BYTES as i64);
+    assert!(named_and_end(dir.path()).0 > after_versions + segments::SEGMENT_BYTES as i64);
 }
 
 #[test]
-fn a_lost_segment_after_the_last_batch_is_found_before_sled_empties_the_file() {
-    let dir = TempDir::new().unwrap();
-    let mut storage = SledStorage::open(dir.path()).unwrap();
-    commit(&mut storage, many_versions(0..100, 0));
-    storage.append_versions(&mut many_versions(100..6_000, 0)).unwrap();
-    drop(storage);
-    // A power cut has kept the third segment, but not the second.
-    let path = dir.path().join("db");
-    let mut file = fs::read(&path).unwrap();
-    file[segments::SEGMENT_BYTES..2 * segments::SEGMENT_BYTES].fill(0);
-    fs::write(&path, &file).unwrap();
+fn a_lost_segment_is_found_before_sled_empties_the_file() {
+    for is_committed in [false, true] {
+        let dir = TempDir::new().unwrap();
+        let mut storage = SledStorage::open(dir.path()).unwrap();
+        commit(&mut storage, many_versions(0..100, 0));
+        if is_committed {
+            commit(&mut storage, many_versions(100..6_000, 0));
+        } else {
+            storage.append_versions(&mut many_versions(100..6_000, 0)).unwrap();
+        }
+        drop(storage);
+        // The disk has kept the third segment, but not the second.
+        let path = dir.path().join("db");
+        let mut file = fs::read(&path).unwrap();
+        file[segments::SEGMENT_BYTES..2 * segments::SEGMENT_BYTES].fill(0);
+        fs::write(&path, &file).unwrap();
 
-    assert!(SledStorage::open(dir.path()).unwrap_err().is_damage());
-    assert!(fs::read(&path).unwrap() == file);
-    let tables = Tables::search(dir.path()).unwrap().unwrap();
-    assert!(tables.is_latest && tables.is_complete(Table::Mvcc));
+        assert!(SledStorage::open(dir.path()).unwrap_err().is_damage());
+        assert!(fs::read(&path).unwrap() == file);
+        let tables = Tables::search(dir.path()).unwrap().unwrap();
+        assert_eq!(tables.is_latest && tables.is_complete(Table::Mvcc), !is_committed);
+    }
 }
 
 #[test]
