@@ -27,12 +27,12 @@ use crate::log::{Entry, HardState, Mark};
 /// In a cluster, applied entries are dropped when the cache exceeds this size in bytes.
 /// A follower that needs dropped entries is sent a snapshot.
 const APPLIED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The same limit for entries that all members have, and so for all entries of a single member. They are second
+/// Entries that all members have, and so all entries of a single member, are dropped above this size. They are second
 /// copies of the values, and nobody needs them: a member that joins gets a snapshot.
 pub const REPLICATED_BYTES_MAX: usize = 256 * 1024;
 
-/// The same limit while a member needs entries that are only on disk. Raft sends all entries in memory at
-/// once when the member reaches them, and the queue for that member must have room for them.
+/// Replaces [`APPLIED_BYTES_MAX`] while a member needs entries that are only on disk. Raft sends all entries in memory
+/// at once when the member reaches them, and the queue for that member must have room for them.
 const APPLIED_BYTES_MAX_WITH_DISK: usize = 16 * 1024 * 1024;
 /// Entries that are only on disk are given up in groups of this size, in bytes.
 const GROUP_BYTES: u64 = 1024 * 1024;
@@ -195,18 +195,17 @@ impl LogCache {
     }
 
     /// Drops applied entries (those before `applied`) up to `forget`, and more if the cache exceeds
-    /// its size limit. Of these, it keeps the ones after `needed_after` on disk, within that limit.
+    /// its size limits. Of these, it keeps the ones after `needed_after` on disk, within that limit.
     pub(super) fn forget_applied(&mut self, applied: u64, forget: u64, needed_after: Option<u64>) {
         let ConfState { voters, learners, .. } = &self.configuration;
         let bytes_max = applied_bytes_max(voters.len() + learners.len());
         let needed_after = needed_after.unwrap_or(u64::MAX);
-        let replicated = self.replicated.min(needed_after);
+        // No member needs the entries up to this index.
+        let unneeded = self.replicated.min(needed_after);
         loop {
-            let forget =
-                if self.bytes > REPLICATED_BYTES_MAX { forget.max(replicated) } else { forget };
             let disk = &mut self.on_disk;
             while let Some(Group { last, bytes, .. }) = disk.groups.front()
-                && (last.index <= forget.max(replicated)
+                && (last.index <= forget.max(unneeded)
                     || disk.bytes > disk.bytes_max
                     || last.index <= needed_after
                         && disk.bytes + self.bytes as u64 > bytes_max as u64)
@@ -218,7 +217,8 @@ impl LogCache {
             let is_full =
                 self.bytes > if needs_disk { APPLIED_BYTES_MAX_WITH_DISK } else { bytes_max };
             let leaves = |first: &&eraftpb::Entry| {
-                first.index < applied && (first.index <= forget || is_full)
+                let is_spare = first.index <= unneeded && self.bytes > REPLICATED_BYTES_MAX;
+                first.index < applied && (first.index <= forget || is_spare || is_full)
             };
             let Some(first) = self.entries.front().filter(leaves) else { return };
             let mark = Mark { index: first.index, term: first.term };

@@ -119,11 +119,17 @@ impl Node {
         }
     }
 
-    fn forget_applied(&mut self) {
+    /// On the leader, computes the index that all members have. It falls when a member is added, and after an
+    /// election until each member has answered.
+    fn update_replicated(&mut self) {
         if self.raw.raft.state == StateRole::Leader {
             let matched = self.raw.raft.prs().iter().map(|(_, progress)| progress.matched);
             self.raw.mut_store().replicated = matched.fold(self.committed(), u64::min);
         }
+    }
+
+    fn forget_applied(&mut self) {
+        self.update_replicated();
         let applied = self.raw.raft.raft_log.applied;
         let last = applied.saturating_sub(self.retention.catch_up_entries);
         let (members, cache) = (self.raw.raft.prs(), self.raw.store());

@@ -253,7 +253,7 @@ pub(crate) fn assemble(
     })
 }
 
-/// Reads as many of the last entries as a running member keeps for members that are behind.
+/// Reads as many of the last entries as a running member keeps while another one is behind.
 fn read_for_followers(
     start: &mut Start,
     log: &dyn LogStore,
