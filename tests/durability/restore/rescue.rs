@@ -7,6 +7,7 @@ use kvorum::etcd_files::decode::{self, DecodeError};
 use kvorum::etcd_files::file::SnapshotFile;
 use kvorum::mvcc::Revision;
 use kvorum::startup::rescue::{Missing, Rescued, rescue};
+use kvorum::storage::Table;
 
 use super::*;
 
@@ -14,8 +15,6 @@ use super::*;
 const PLACES_PER_FILE: usize = 6;
 /// The length of a run of zeros, in bytes.
 const SECTOR_BYTES: usize = 512;
-/// sled's file has the key of its first version before this offset.
-const FIRST_VERSION_BEFORE: usize = 4096;
 
 type Records = BTreeMap<Revision, (bool, Bytes)>;
 
@@ -206,6 +205,19 @@ fn assert_reports_nothing_left(rescued: &Rescued, what: &str) {
     assert!(rescued.missing.iter().any(lacks_all), "{what}");
 }
 
+/// The length that sled's file needs to show its first version. The pieces of large values can come before that.
+/// `src/storage/sled_storage/envelope.rs` has the format.
+fn first_version_end(file: &[u8]) -> usize {
+    const FIXED_BYTES: usize = 32;
+    const CHECKSUM_BYTES: usize = 4;
+    let is_version =
+        |start: &[u8]| start.starts_with(b"\xd7kv") && start[FIXED_BYTES] == Table::Mvcc as u8;
+    let start = file.windows(FIXED_BYTES + 1).position(is_version).unwrap();
+    let length = |at: usize| usize::from(u16::from_le_bytes([file[at], file[at + 1]]));
+    let (key_bytes, summary_bytes) = (length(start + 24), length(start + 26));
+    start + FIXED_BYTES + key_bytes + summary_bytes + CHECKSUM_BYTES
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn after_any_damage_nothing_is_wrong_and_all_that_is_absent_is_reported() {
@@ -280,8 +292,7 @@ async fn damage_each_file(cache: &str, values: &str) {
             assert!(found_leases == leases || missing.contains(&Missing::Leases), "{what}");
             let lost_head = missing.iter().any(|it| matches!(it, Missing::History(_)));
             let (is_removed, is_cut) = (place == 0, place == 1);
-            let is_cut_before_versions = is_cut && at < FIRST_VERSION_BEFORE && found.is_empty();
-            if has_all && (is_removed || is_cut_before_versions) {
+            if has_all && (is_removed || is_cut && at < first_version_end(&intact)) {
                 assert!(found.is_empty() && found_compacted == -1, "{what}");
                 assert_reports_nothing_left(&rescued, &what);
             } else if lost_head {
