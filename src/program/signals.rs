@@ -11,17 +11,23 @@
 //! `SendSIGHUP=` sends SIGHUP after SIGTERM. Only a signal after that second means that the user
 //! does not want to wait for the shutdown.
 //!
-//! Other signals keep their default action. Rust ignores SIGPIPE, so a closed log pipe does not
+//! etcd ignores the signals in [`IGNORED`], as Go programs do, and so does this one. Other signals keep their default
+//! action. Rust ignores SIGPIPE, so a closed log pipe does not
 //! stop the program.
 
 use std::future::pending;
 use std::io;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal as Raw;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The name of SIGINT.
 pub(crate) const INTERRUPT: &str = "interrupt";
+
+/// Their default action ends the process. Log rotation sends the first two, and resource limits the last two.
+const IGNORED: [Raw; 8] =
+    [Raw::USR1, Raw::USR2, Raw::ALARM, Raw::VTALARM, Raw::PROF, Raw::IO, Raw::XCPU, Raw::XFSZ];
 
 /// Signals within this time after the first one count as the same request.
 const REPEATS: Duration = Duration::from_secs(1);
@@ -38,6 +44,10 @@ pub(crate) struct Signals {
 impl Signals {
     /// Must be called within a tokio runtime.
     pub(crate) fn listen() -> io::Result<Signals> {
+        for ignored in IGNORED {
+            // tokio never removes its handler.
+            drop(signal(SignalKind::from_raw(ignored.as_raw()))?);
+        }
         // Without /proc it is unknown whether SIGHUP is ignored. Then SIGHUP ends the process at
         // once, as it ends etcd.
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();

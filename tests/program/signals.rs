@@ -26,6 +26,14 @@ fn signals_that_arrive_together_are_one_request_for_an_orderly_shutdown() {
     assert!(!log.contains("received a second signal"), "{log}");
 }
 
+#[test]
+fn the_signals_that_etcd_ignores_end_nothing() {
+    let mut server = TestServer::start(&kvorum(), &[]);
+    send(&server, &[Signal::USR1, Signal::USR2, Signal::ALARM, Signal::XCPU, Signal::XFSZ]);
+    server.wait_until_healthy();
+    assert_eq!(server.terminate().code(), Some(0));
+}
+
 /// A server that a shell starts with this command before the program's name.
 fn start_with(command: &str) -> TestServer {
     let directory = tempfile::tempdir().unwrap();
