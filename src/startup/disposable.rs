@@ -41,7 +41,13 @@ impl OnDisk<'_> {
         if parts.iter().filter(|is_there| !**is_there).count() < MISSING_MIN {
             return Ok(Vec::new());
         }
-        Ok(checkpoints.into_iter().chain(segments).chain(parts[0].then_some(current)).collect())
+        let mut remains = self.own_leftovers()?;
+        remains.extend(checkpoints);
+        remains.extend(segments);
+        if current.exists() {
+            remains.push(current);
+        }
+        Ok(remains)
     }
 
     /// Removes the [remains](Self::remains). The data directory must be locked.

@@ -104,6 +104,32 @@ pub enum OpenError {
         /// What was found.
         problem: String,
     },
+    /// Put the rest of the directory back, or restore a snapshot.
+    #[error(
+        "{found} is left of a member, but its checkpoint and its raft log are missing, so this start would serve an \
+         empty store. Unlike in etcd, member/snap has no keys: put the whole directory {member_dir} back, or \
+         {RESTORE}. A member of a running cluster can get the data with --join. To start empty, move {member_dir} away",
+        found = found.display(), member_dir = member_dir.display()
+    )]
+    Incomplete {
+        /// One of the files.
+        found: PathBuf,
+        /// The directory `member`.
+        member_dir: PathBuf,
+    },
+    /// Correct `--data-dir`, or move the files.
+    #[error(
+        "{found} belongs to a member, but there is none in {member_dir}, so this start would serve an empty store. \
+         Set --data-dir to the directory that contains the directory `member`, or move the member's files to \
+         {member_dir}. To start empty, use another --data-dir",
+        found = found.display(), member_dir = member_dir.display()
+    )]
+    Misplaced {
+        /// One of the files.
+        found: PathBuf,
+        /// The directory `member`.
+        member_dir: PathBuf,
+    },
     /// Choose a checkpoint: `CURRENT` is damaged or missing, and there are several.
     #[error("{0}. Or {RESTORE}")]
     Choose(String),

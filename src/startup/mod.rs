@@ -26,6 +26,7 @@ pub(crate) mod import;
 #[cfg(test)]
 mod install_tests;
 pub mod join;
+mod leftovers;
 mod overwritten;
 pub mod recover;
 pub(crate) mod repair;

@@ -18,7 +18,7 @@ use crate::peer::{directories, proofs};
 use crate::runtime::stop_file::StopFile;
 use crate::storage::DiskGenerations;
 
-const LIST: &str = "restored";
+pub(super) const LIST: &str = "restored";
 /// The checksum of a file covers this many bytes. They include the first record that a member appends to its log.
 const CHECKED_BYTES: u64 = 64 * 1024;
 

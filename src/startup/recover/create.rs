@@ -51,6 +51,9 @@ impl OnDisk<'_> {
         let begun = if has_log { Some(self.begun_log(checkpoint, bootstrap)?) } else { None };
         let mut state = first_state(bootstrap, self.data_dir)?;
         let snapshot = initial_snapshot(bootstrap)?;
+        if !bootstrap.joins && snapshot.is_none() {
+            self.refuse_signs_of_data()?;
+        }
         let mark = if snapshot.is_some() { RESTORED } else { state.applied() };
         let make = |dir: &Path, flag| {
             let made = files::create_directory_durably(dir, self.fsync, SYNCED_MIN);

@@ -30,6 +30,7 @@
 //! | `CURRENT`, but no log                          | the log had acknowledged entries          |
 //! | a log with entries or a vote, but no `CURRENT` | the checkpoint may have earlier entries   |
 //! | a checkpoint, but neither `CURRENT` nor a log  | the log had acknowledged entries          |
+//! | other files of a member, or misplaced ones     | the store would be empty                  |
 //! | a log of another member or cluster             | the log or the checkpoint is misplaced    |
 //! | a log that ends before the applied index       | the missing entries were acknowledged     |
 //! | a log that starts after the applied index      | the checkpoint is an old copy             |
@@ -207,6 +208,32 @@ pub fn is_first_start(place: &Place) -> Result<bool, OpenError> {
     let Place::Disk { data_dir, wal_dir, fsync } = place else { return Ok(true) };
     let disk = OnDisk::of(data_dir, wal_dir.as_deref(), *fsync);
     Ok(DiskGenerations::is_new(&disk.member_dir)? || !disk.remains()?.is_empty())
+}
+
+/// Checks that [`open`] can create an empty store in a directory without data. Changes nothing.
+///
+/// # Errors
+/// [`OpenError::Incomplete`], [`OpenError::Misplaced`], or an I/O error.
+pub(crate) fn refuse_signs_of_data(place: &Place) -> Result<(), OpenError> {
+    let Place::Disk { data_dir, wal_dir, fsync } = place else { return Ok(()) };
+    OnDisk::of(data_dir, wal_dir.as_deref(), *fsync).refuse_signs_of_data()
+}
+
+/// Checks that this process may create the files of a member. Changes nothing.
+///
+/// # Errors
+/// [`OpenError::Directory`].
+pub(crate) fn check_writable(place: &Place) -> Result<(), OpenError> {
+    let Place::Disk { data_dir, wal_dir, .. } = place else { return Ok(()) };
+    for (dir, flag) in [(Some(data_dir), "data-dir"), (wal_dir.as_ref(), "wal-dir")] {
+        let Some(dir) = dir else { continue };
+        let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+        // With the dot, the check fails if the path is not a directory.
+        rustix::fs::access(existing.join("."), rustix::fs::Access::WRITE_OK).map_err(|error| {
+            OpenError::Directory { path: dir.clone(), flag, error: error.into() }
+        })?;
+    }
+    Ok(())
 }
 
 /// Checks that the data directory is a directory or does not exist yet.

@@ -77,8 +77,9 @@ fn lose_current(dir: &Path) {
 /// Leaves the same files as a crash before the log was created.
 fn lose_log_too(dir: &Path) {
     lose_current(dir);
-    fs::remove_dir_all(dir.join("member/wal")).expect("is there");
-    fs::remove_dir_all(dir.join("member/ckpt-1")).expect("is there");
+    for name in ["wal", "ckpt-1", "snap"] {
+        fs::remove_dir_all(dir.join("member").join(name)).expect("is there");
+    }
 }
 
 fn log_dir(dir: &Path) -> PathBuf {

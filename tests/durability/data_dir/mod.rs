@@ -13,6 +13,7 @@
 //! * [`in_sled`]: the versions are in sled up to a limit, and are found there after damage.
 //! * [`lost_files`]: other programs remove, replace or truncate the files of a running member.
 //! * [`long_log`]: a start applies a long log with little memory.
+//! * [`parts`]: a directory with only a part of a member is refused.
 //! * [`sorted`]: a rewrite sorts the version file by key, and changes no result.
 
 mod current;
@@ -23,6 +24,7 @@ mod in_sled;
 mod long_log;
 mod lost_files;
 mod mutated;
+mod parts;
 mod repair;
 mod rig;
 mod sorted;
