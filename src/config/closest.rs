@@ -1,13 +1,14 @@
 //! Finds the closest known name for a misspelled one.
 
 /// Returns the name with the fewest different letters, if there are only a few. A prefix of a name
-/// counts as one wrong letter. Case does not matter, and neither do `-` and `_` between words.
+/// counts as one wrong letter. Case does not matter, and neither do `-` and `_` between words. Never
+/// returns `written` itself: a known name that was refused has another mistake than its spelling.
 pub fn closest<'a>(written: &str, names: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let letters = |name: &str| -> String {
         let letters = name.chars().filter(|c| c.is_alphanumeric() || *c == '.');
         letters.flat_map(char::to_lowercase).collect()
     };
-    let written = letters(written);
+    let (exact, written) = (written, letters(written));
     // At most a third of the letters may be wrong. Otherwise all short names would match.
     let most = written.chars().count() / 3;
     let distance = |name: &str| {
@@ -17,7 +18,7 @@ pub fn closest<'a>(written: &str, names: impl IntoIterator<Item = &'a str>) -> O
     };
     let distances = names.into_iter().map(|name| (distance(name), name));
     let (least, name) = distances.min_by_key(|(distance, _)| *distance)?;
-    (least <= most).then_some(name)
+    (least <= most && name != exact).then_some(name)
 }
 
 #[cfg(test)]
@@ -35,6 +36,7 @@ mod tests {
             ("listen-clients-url", Some("listen-client-urls")),
             ("listen-peer-url", Some("listen-peer-urls")),
             ("listen-client", Some("listen-client-urls")),
+            ("data-dir", None),
             ("x", None),
             ("", None),
             ("something-else", None),

@@ -199,7 +199,7 @@ pub(super) fn check_variables(given: &Arguments) {
             && !known.iter().any(|known| *known == name)
         {
             let rests = known.iter().filter_map(|known| known.strip_prefix("ETCDCTL_"));
-            let meant = closest(name.to_uppercase().trim_start_matches("ETCDCTL_"), rests);
+            let meant = closest(name.to_lowercase().trim_start_matches("etcdctl_"), rests);
             let meant =
                 meant.map(|meant| format!("; did you mean ETCDCTL_{meant}?")).unwrap_or_default();
             format!(
