@@ -11,7 +11,7 @@ use super::known::Known;
 use super::report::{Notice, Origin, Problem};
 use super::secrets::{shown, without_users};
 use super::tidy::{self, parse_bool};
-use super::url::HAS_USER;
+use super::url::{HAS_USER, without_final_slashes};
 use super::value::Invalid;
 
 /// Allow lists. An empty list admits everyone, so a value that only looks empty is an error.
@@ -39,6 +39,24 @@ impl Builder {
     /// Adds a warning about a probable mistake.
     pub(super) fn advise(&mut self, flag: &str, message: String) {
         self.notices.push(Notice::Advice { warning: true, flag: flag.to_owned(), message });
+    }
+
+    /// Warns if a flag is empty whose default makes a member without data start with an empty store. An unset variable
+    /// in a script or a template gives such a value.
+    pub(super) fn warn_of_empty(&mut self, flag: &str, origin: &Origin) {
+        let is_variable = matches!(origin, Origin::Environment(_));
+        let instead = match flag {
+            "join" => "joining one",
+            "initial-snapshot" => "restoring a snapshot",
+            // The sample file of etcd has these keys without values.
+            "initial-cluster" | "initial-cluster-state" if is_variable => "joining one",
+            _ => return,
+        };
+        let message = format!(
+            "--{flag} is empty ({origin}), so a member without data may create an empty cluster instead of \
+             {instead}; set the value, or remove the setting"
+        );
+        self.advise(flag, message);
     }
 
     /// Removes the characters that editors and shells add around a value.
@@ -116,6 +134,16 @@ impl Builder {
         origin: Origin,
     ) -> Result<(), Rejected> {
         let Some(field) = flag.field else { return Ok(()) };
+        let urls;
+        let text = if flag.name == "join" {
+            urls = without_final_slashes(text);
+            &urls
+        } else {
+            text
+        };
+        if text.is_empty() {
+            self.warn_of_empty(flag.name, &origin);
+        }
         let value = field(&mut self.config);
         // A field with its own list of words checks the value in `set`.
         if value.words().is_none()

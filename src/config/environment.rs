@@ -92,6 +92,7 @@ impl Builder {
             }
             let value = &self.tidy(name, value.clone(), &origin);
             if value.is_empty() {
+                self.warn_of_empty(name, &origin);
                 continue;
             }
             used.insert(variable.clone());
@@ -121,9 +122,11 @@ impl Builder {
                     let variable = format!("{variable}={HIDDEN}");
                     self.notices.push(Notice::EnvironmentUnknown { variable });
                 }
-                let name = variable.get("ETCD_".len()..).unwrap_or_default();
-                if let Some(close) = closest(name, flag::all().map(|flag| flag.name)) {
-                    let close = flag::env_name(close);
+                // In capitals, it differs from the name of its flag, which `closest` would not return.
+                let name = variable.get("ETCD_".len()..).unwrap_or_default().to_uppercase();
+                let close = closest(&name, flag::all().map(|flag| flag.name)).map(flag::env_name);
+                // A variable with the right name is unused if it is empty.
+                if let Some(close) = close.filter(|close| close != variable) {
                     self.advise(
                         "",
                         format!("ignored environment variable {variable}; did you mean {close}?"),

@@ -282,8 +282,8 @@ flags! {
         /// data directory holds a member.
         "initial-cluster" initial_cluster: BTreeMap<String, Vec<Url>> = BTreeMap::from([(DEFAULT_NAME.to_owned(), urls(PEER_URL))]),
             Same, Works;
-        /// 'new' to make a cluster, 'existing' to join one. Ignored once the data directory
-        /// holds a member.
+        /// 'new' to make a cluster, 'existing' to join one after `member add`, or 'auto' to make it if all
+        /// nodes are empty and to join it otherwise. Ignored once the data directory holds a member.
         "initial-cluster-state" initial_cluster_state: ClusterState = ClusterState::New, Same, Works;
         /// Distinguishes clusters made from the same `--initial-cluster`: their ids differ.
         "initial-cluster-token" initial_cluster_token: String = "etcd-cluster".to_owned(), Same, Works;
@@ -529,7 +529,7 @@ flags! {
         /// Peer URLs of members of a running cluster. A member without data joins that cluster, or replaces
         /// its earlier member there, and never creates a new cluster. The flag can stay for later starts.
         "join" join: Vec<Url> = Vec::new(), Same, Works;
-        /// A user with the role root, as name:password, for --join to a cluster with authentication.
+        /// A user with the role root, as name:password, to join a cluster with authentication.
         "join-user" join_user: String = String::new(), Same, Works;
         /// Accepted, and not needed: the data directory of a stopped etcd is opened without it.
         "import-etcd-data" import_etcd_data: bool = false, Same,

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use super::flag::{Config, DEFAULT_NAME};
 use super::report::{ConfigErrors, Origin, Problem};
 use super::secrets::{shown, without_users};
-use super::tidy::items;
-use super::url::{HAS_USER, Url, parse_list};
-use super::value::Value as _;
+use super::tidy::strip;
+use super::url::{HAS_USER, Url, parse_list, without_final_slashes};
+use super::value::{ClusterState, Value as _};
 
 impl Config {
     /// For programs and tests that need a server without files. Keeps everything in memory, and
@@ -93,8 +93,7 @@ impl Config {
     /// `peer_urls` is empty or cannot be parsed.
     pub fn join(self, peer_urls: impl AsRef<str>) -> Result<Config, ConfigErrors> {
         let given = peer_urls.as_ref();
-        // Those of `Server::peer_urls` end with a slash.
-        let urls = Vec::from_iter(items(given).map(|url| url.trim_end_matches('/'))).join(",");
+        let urls = without_final_slashes(strip(given));
         let parsed = match &*urls {
             _ if without_users(given) != given => Err(HAS_USER.to_owned()),
             "" => Err("there is no URL to join".to_owned()),
@@ -102,6 +101,20 @@ impl Config {
         };
         let fix = "give the peer URL of a running member, like http://10.0.0.1:2380";
         Ok(Config { join: parsed.map_err(|message| wrong("join", given, message, fix))?, ..self })
+    }
+
+    /// Creates the cluster if none of its members has data, and otherwise joins it: `--initial-cluster-state=auto`.
+    ///
+    /// ```
+    /// let members = "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380";
+    /// let config = kvorum::Config::member("a", "data", members)?.create_or_join();
+    /// # Ok::<(), kvorum::config::ConfigErrors>(())
+    /// ```
+    ///
+    /// The first start waits for all members. One that has lost its directory replaces its earlier member.
+    #[must_use]
+    pub fn create_or_join(self) -> Config {
+        Config { initial_cluster_state: ClusterState::Auto, ..self }
     }
 
     /// Starts with the data of a [backup](crate::Client::save_snapshot), if the member has no data and joins no cluster.

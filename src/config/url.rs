@@ -239,6 +239,14 @@ pub(super) fn parse_list(text: &str) -> Result<Vec<Url>, String> {
     Ok(urls)
 }
 
+/// Removes the slash at the end of each URL of `--join`. These URLs are copied from logs and from `Server::peer_urls`,
+/// which have one.
+pub(super) fn without_final_slashes(text: &str) -> String {
+    let urls = Vec::from_iter(items(text).map(|url| url.trim_end_matches('/')));
+    // A text of only commas stays an error.
+    if urls.is_empty() { text.to_owned() } else { urls.join(",") }
+}
+
 /// Formats the list in the syntax of a flag.
 pub(super) fn join(urls: &[Url]) -> String {
     urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",")

@@ -337,6 +337,8 @@ choices! {
     New = "new",
     /// Joins an existing cluster.
     Existing = "existing",
+    /// Joins the cluster of the other members if they have one, and creates it if none of them has data.
+    Auto = "auto",
 }
 
 choices! {

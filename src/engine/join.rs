@@ -41,7 +41,15 @@ impl Engine {
             Some(member) => self.is_gone(&members, member.id).await,
             None => false,
         };
-        Ok(match join::next_step(&members, &node, max_learners, is_gone) {
+        let step = join::next_step(&members, &node, max_learners, is_gone);
+        // An earlier kvorum sends no proof.
+        if matches!(step, Step::Add(_) | Step::Remove(_))
+            && !node.proof.is_empty()
+            && let Err(reason) = self.peers().reach_node(&node.peer_urls, &node.proof).await
+        {
+            return Ok(Outcome::Unreachable(reason));
+        }
+        Ok(match step {
             Step::Add(max_learners) => {
                 let request = MemberAddRequest { peer_ur_ls: node.peer_urls, is_learner: true };
                 let added = client.add_within(request, max_learners).await?;

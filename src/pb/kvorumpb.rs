@@ -271,12 +271,15 @@ pub struct JoinRequest {
     /// Unless 0, the caller has the data of this member. It only asks for the cluster, and whether it was removed.
     #[prost(fixed64, tag = "5")]
     pub existing: u64,
+    /// Unless empty, the caller confirms these bytes at its peer URLs. The receiver asks before it changes the members.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub proof: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JoinResponse {
     #[prost(message, optional, tag = "5")]
     pub cluster: ::core::option::Option<MembersResponse>,
-    #[prost(oneof = "join_response::Outcome", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "join_response::Outcome", tags = "1, 2, 3, 4, 6")]
     pub outcome: ::core::option::Option<join_response::Outcome>,
 }
 /// Nested message and enum types in `JoinResponse`.
@@ -294,6 +297,9 @@ pub mod join_response {
         /// Why the caller cannot join, and what to do.
         #[prost(string, tag = "4")]
         Refused(::prost::alloc::string::String),
+        /// Why the proof was not confirmed. The caller asks again.
+        #[prost(string, tag = "6")]
+        Unreachable(::prost::alloc::string::String),
     }
 }
 /// A member for which a joining node has to wait.
@@ -832,7 +838,8 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("kvorumpb.Peer", "RollingHashes"));
             self.inner.unary(req, path, codec).await
         }
-        /// Who belongs to the cluster, for one that is about to join.
+        /// Who belongs to the cluster, for one that is about to join. A node that waits to create a cluster answers without
+        /// members, and with the cluster ID and the applied index that it would begin with.
         pub async fn members(
             &mut self,
             request: impl tonic::IntoRequest<super::MembersRequest>,
@@ -1016,7 +1023,8 @@ pub mod peer_server {
             tonic::Response<super::RollingHashesResponse>,
             tonic::Status,
         >;
-        /// Who belongs to the cluster, for one that is about to join.
+        /// Who belongs to the cluster, for one that is about to join. A node that waits to create a cluster answers without
+        /// members, and with the cluster ID and the applied index that it would begin with.
         async fn members(
             &self,
             request: tonic::Request<super::MembersRequest>,

@@ -3,6 +3,7 @@
 use std::error::Error as _;
 use std::io;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -10,7 +11,7 @@ use tonic::{Code, Status};
 use super::{ACCEPT_TIMEOUT, Peers};
 use crate::error::causes;
 use crate::pb::kvorumpb::peer_client::PeerClient;
-use crate::pb::kvorumpb::{MembersRequest, ProbeRequest, RollingHashesRequest};
+use crate::pb::kvorumpb::{ConfirmRequest, MembersRequest, ProbeRequest, RollingHashesRequest};
 
 impl Peers {
     /// False only if this member knows the other one, has no connection to it, and cannot open one.
@@ -50,6 +51,32 @@ impl Peers {
         let (mut client, limit) =
             (PeerClient::new(channel), self.shared.timeouts.exchange(ACCEPT_TIMEOUT));
         timeout(limit, client.members(MembersRequest::default())).await.is_err()
+    }
+
+    /// Checks that one of these URLs leads to the node that has sent `proof` with its request to join.
+    ///
+    /// # Errors
+    /// What was found at each URL.
+    pub(crate) async fn reach_node(&self, urls: &[String], proof: &Bytes) -> Result<(), String> {
+        let results = join_all(urls.iter().map(|url| self.reach_node_at(url, proof))).await;
+        let mut errors = Vec::new();
+        for (url, result) in urls.iter().zip(results) {
+            let Err(error) = result else { return Ok(()) };
+            errors.push(format!("{url}: {error}"));
+        }
+        Err(errors.join("; "))
+    }
+
+    async fn reach_node_at(&self, url: &str, proof: &Bytes) -> Result<(), String> {
+        let channel = (self.shared.connector)(url).map_err(|error| error.to_string())?;
+        let mut client = PeerClient::new(channel);
+        let limit = self.shared.timeouts.exchange(ACCEPT_TIMEOUT);
+        match timeout(limit, client.confirm(ConfirmRequest { proof: proof.clone() })).await {
+            Ok(Ok(answer)) if answer.get_ref().is_own => Ok(()),
+            Ok(Ok(_)) => Err("another server answers there".to_owned()),
+            Ok(Err(status)) => Err(super::refusal::reason(&status)),
+            Err(_) => Err(format!("no answer within {limit:?}")),
+        }
     }
 
     /// The result of [`Peers::may_run`] on `voter`, if it answers.

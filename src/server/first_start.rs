@@ -16,7 +16,7 @@
 //! peers' connections are refused, so they know that it is not ready.
 //!
 //! A member that calls its peers earlier, to repair or check its data, listens meanwhile only to confirm
-//! that these calls are its own.
+//! that these calls are its own. A node that adds itself to a cluster listens from its first call on.
 //!
 //! Sockets that the server was given listen from the beginning. A new member closes the connections that
 //! arrive there while it asks.
@@ -26,6 +26,7 @@ use std::fs;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
+use axum::Router;
 use futures_util::future::join_all;
 
 use super::StartError;
@@ -35,7 +36,7 @@ use crate::config::Config;
 use crate::engine::Engine;
 use crate::os::runtime::WeakRuntime;
 use crate::peer::identity::Secret;
-use crate::transport::listener::{Listener, refuse, serve};
+use crate::transport::listener::{self, Listener, refuse, serve};
 
 /// The peer listeners, bound on demand.
 pub(super) struct PeerListeners<'a> {
@@ -100,6 +101,27 @@ impl<'a> PeerListeners<'a> {
         tokio::select! {
             answer = question => Ok(answer),
             never = refusals => match never {},
+        }
+    }
+
+    /// Waits for `calls` to other nodes, and serves `router` meanwhile. The listeners must be bound, and stay so.
+    pub(super) async fn serve_during<T>(
+        &self,
+        router: Router,
+        calls: impl Future<Output = T>,
+    ) -> T {
+        let serve = |listener| {
+            let options = peer_serve_options(self.config);
+            listener::run(listener, router.clone().into(), options, std::future::pending())
+        };
+        let serving = async {
+            join_all(self.bound().iter().map(serve)).await;
+            // There were no listeners.
+            std::future::pending::<Infallible>().await
+        };
+        tokio::select! {
+            answer = calls => answer,
+            never = serving => match never {},
         }
     }
 

@@ -225,7 +225,8 @@ impl Server {
     /// time out, serializable reads can be stale, and clients on sockets and on
     /// [`Server::channel`] wait.
     ///
-    /// A member that joins a running cluster still needs that cluster for its first start.
+    /// A member that joins a running cluster still needs that cluster for its first start. With
+    /// [`ClusterState::Auto`](crate::config::ClusterState::Auto), the first start of a new cluster needs all members.
     ///
     /// # Errors
     /// The same as [`Server::start`].

@@ -6,6 +6,7 @@
 //! |--------------------|----------------------------------------|-----------------------|
 //! | data of a member   | load the checkpoint and the raft log   | [`recover`]           |
 //! | empty              | create a cluster or join a running one | [`recover`], [`join`] |
+//! | a part of a member | refuse to create an empty store        | `leftovers`         |
 //! | data of an etcd    | convert it                             | `import`            |
 //! | damaged `CURRENT`  | write it again                         | `current`           |
 //! | damaged checkpoint | replace it with the state of a peer    | `repair`            |
@@ -15,6 +16,7 @@
 //!
 //! `assemble` then creates the parts of the running member.
 
+pub(crate) mod auto;
 pub mod claim;
 pub(crate) mod current;
 pub mod defragment;

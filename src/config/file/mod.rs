@@ -90,6 +90,7 @@ impl Builder {
         if let Yaml::Scalar(Scalar { text, is_plain: true }) = value
             && scalar::is_null(text)
         {
+            self.warn_of_empty(key, &origin);
             return;
         }
         let Some(known) = known(key) else {
@@ -100,6 +101,7 @@ impl Builder {
         if matches!(value, Yaml::Scalar(Scalar { text, .. }) if text.is_empty())
             && !matches!(name, "initial-cluster" | "auto-compaction-mode")
         {
+            self.warn_of_empty(name, &origin);
             return;
         }
         let written = written(value);
@@ -166,7 +168,7 @@ impl Builder {
         let levels = |key: &str| key.matches('.').count();
         let keys = flag::all().filter_map(Flag::yaml_path);
         let keys = keys.filter(|other| levels(other) == levels(key));
-        if let Some(close) = elsewhere.or_else(|| closest(key, keys)) {
+        if let Some(close) = elsewhere.or_else(|| closest(key, keys)).filter(|close| close != key) {
             let message = format!(
                 "line {line}: ignored unknown key {key}, as in etcd; did you mean {close}?"
             );

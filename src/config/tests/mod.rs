@@ -1,6 +1,7 @@
 //! Tables of command lines, environments and files, with the expected results.
 
 mod fuzz_tests;
+mod join_tests;
 
 use std::ffi::OsString;
 use std::io;
@@ -258,7 +259,7 @@ fn the_syntax_is_that_of_gos_flag_package() {
         ),
         (
             &["--initial-cluster-state=old"],
-            "invalid value \"old\" for flag -initial-cluster-state: invalid value (expected new or existing)",
+            "invalid value \"old\" for flag -initial-cluster-state: invalid value (expected new or existing or auto)",
             2,
         ),
         (&["serve"], "\"serve\" is not a valid flag. See 'kvorum --help'.", 1),

@@ -125,16 +125,31 @@ impl Check<'_> {
                 "give it a fixed peer URL, in Rust with Config::member",
             );
         }
-        if !config.join_user.is_empty() && !config.join_user.contains(':') {
-            self.problem("join-user", "--join-user has no password", "write it as name:password");
+    }
+
+    fn auto(&mut self) {
+        let config = self.config;
+        if !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty() {
+            self.problem(
+                "initial-cluster-state",
+                "--initial-cluster-state=auto needs the list of all nodes, and discovery may find only some",
+                "list them in --initial-cluster, or set --initial-cluster-state=new",
+            );
         }
     }
 
     pub(super) fn cluster(&mut self) {
-        if !self.config.join.is_empty() {
-            self.join();
-        }
         let config = self.config;
+        let is_auto = config.initial_cluster_state == ClusterState::Auto;
+        if !config.join.is_empty() {
+            self.join();
+        } else if is_auto {
+            self.auto();
+        }
+        let may_join = is_auto || !config.join.is_empty();
+        if may_join && !config.join_user.is_empty() && !config.join_user.contains(':') {
+            self.problem("join-user", "--join-user has no password", "write it as name:password");
+        }
         let sources = [
             !config.initial_cluster.is_empty(),
             !config.discovery_srv.is_empty(),

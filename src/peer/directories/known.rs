@@ -163,6 +163,12 @@ impl Known {
         !conflicts.is_empty() && !conflicts.contains(&caller) && self.stored.ids.overlaps(theirs)
     }
 
+    /// Whether another member with the same cluster ID belongs to another cluster, because one of the two was restored
+    /// or created again.
+    pub(crate) fn is_unrelated(&self, theirs: &DirectoryIds) -> bool {
+        !self.stored.ids.conflicts(theirs).is_empty() && !self.stored.ids.overlaps(theirs)
+    }
+
     /// Whether `new` changes what other members rely on, so that it must be on disk before it is used.
     pub(super) fn must_be_durable(&self, new: &Stored) -> bool {
         self.stored.usage != new.usage || !self.stored.ids.conflicts(&new.ids).is_empty()

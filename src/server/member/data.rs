@@ -4,6 +4,7 @@
 //! and then its peers for the member list. Only then is anything written.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use super::settings::random;
 use crate::config::{ClusterState, Config, Url};
@@ -19,10 +20,13 @@ use crate::server::discovery::registry::Registry;
 #[cfg(feature = "discovery")]
 use crate::server::discovery::srv;
 use crate::server::first_start::PeerListeners;
-use crate::server::join::{Join, set_aside};
+use crate::server::join::{
+    Added, Calls, EmptyNode, Outcome, be_added, create_or_join, set_aside, was_removed,
+};
 use crate::server::sockets::{advertised_peer_urls, own_peer_urls, peer_timeouts};
 use crate::server::{StartError, discovery, own_urls, repair};
 use crate::snapshot::transfer::RESUME_MAX;
+use crate::startup::auto::Founder;
 use crate::startup::error::OpenError;
 use crate::startup::join;
 use crate::startup::recover::{self, Bootstrap, Place, Recovery};
@@ -60,9 +64,14 @@ pub(super) async fn open(
     connector: &Connector,
     listeners: &mut PeerListeners<'_>,
 ) -> Result<Recovery, StartError> {
-    let mut recovery = match config.join.is_empty() {
-        true => open_by_flags(config, place, found, connector, listeners).await?,
-        false => open_or_join(config, place, connector, listeners).await?,
+    let calls = Calls { config, connector };
+    let mut recovery = if !config.join.is_empty() {
+        open_or_join(calls, place, listeners).await?
+    } else if config.initial_cluster_state == ClusterState::Auto && config.initial_cluster.len() > 1
+    {
+        open_create_or_join(calls, place, listeners).await?
+    } else {
+        open_by_flags(config, place, found, connector, listeners).await?
     };
     let Recovery { state, start, identity, is_new, .. } = &mut recovery;
     warn_of_flags(config, state, *is_new);
@@ -136,40 +145,109 @@ async fn open_by_flags(
 
 /// For a member with `--join`.
 async fn open_or_join(
-    config: &Config,
+    calls: Calls<'_>,
     place: Place,
-    connector: &Connector,
     listeners: &mut PeerListeners<'_>,
 ) -> Result<Recovery, StartError> {
-    let (cluster, timeouts) = (Join { config, connector }, peer_timeouts(config));
+    if let Some(recovery) = open_returning(calls, &place, listeners).await? {
+        return Ok(recovery);
+    }
+    let peer_urls = prepare_join(calls.config, &place, listeners).await?;
+    let (node, urls) = (EmptyNode::new(None)?, calls.others());
+    let added = be_added(calls, &urls, &node, &peer_urls);
+    let added = listeners.serve_during(node.router(), added).await?;
+    open_added(calls, place, added, listeners).await
+}
+
+/// For a member with `--initial-cluster-state=auto`.
+async fn open_create_or_join(
+    calls: Calls<'_>,
+    place: Place,
+    listeners: &mut PeerListeners<'_>,
+) -> Result<Recovery, StartError> {
+    if let Some(recovery) = open_returning(calls, &place, listeners).await? {
+        return Ok(recovery);
+    }
+    let Calls { config, connector } = calls;
+    let bootstrap = bootstrap(config);
+    check_own_urls(config, &bootstrap).await?;
+    let founder = founder(&bootstrap)?;
+    // A node whose directory shows signs of data may join, but must not tell the others that it has none.
+    let signs = {
+        let place = place.clone();
+        blocking(move || recover::refuse_signs_of_data(&place)).await?
+    };
+    let may_create = signs.is_ok() || bootstrap.initial_snapshot.is_some();
+    let node = EmptyNode::new(may_create.then(|| founder.answer()))?;
+    let peer_urls = prepare_join(config, &place, listeners).await?;
+    let outcome = create_or_join(calls, founder, &node, &peer_urls);
+    match listeners.serve_during(node.router(), outcome).await? {
+        Outcome::Create => {
+            repair::open(place, bootstrap, connector, peer_timeouts(config), listeners).await
+        }
+        Outcome::Joined(added) => open_added(calls, place, added, listeners).await,
+    }
+}
+
+/// The member that this node has in a new cluster.
+fn founder(bootstrap: &Bootstrap) -> Result<Founder, OpenError> {
+    let first = recover::first_state(bootstrap, Path::new(""))?;
+    let start = if bootstrap.initial_snapshot.is_some() { RESTORED } else { BOOTSTRAP };
+    Ok(Founder { identity: recover::identity(&first), first_index: start.index })
+}
+
+/// Opens the data of a node that adds itself to its cluster. Returns `None` if there is none, or only that of an
+/// interrupted join whose learner was removed.
+async fn open_returning(
+    calls: Calls<'_>,
+    place: &Place,
+    listeners: &mut PeerListeners<'_>,
+) -> Result<Option<Recovery>, StartError> {
+    let Calls { config, connector } = calls;
+    // A joining member without the member list is never created.
     let mut bootstrap = Bootstrap { joins: true, ..bootstrap(config) };
     // The repair of a damaged checkpoint asks these members.
-    let others = cluster.others().map(|url| (url.to_string(), vec![url.to_string()]));
+    let others = calls.others().into_iter().map(|url| (url.to_string(), vec![url.to_string()]));
     bootstrap.initial_cluster.extend(others);
-    match repair::open(place.clone(), bootstrap.clone(), connector, timeouts, listeners).await {
-        // The directory has no data.
-        Err(StartError::Open(OpenError::NoPeerAnswered)) => {}
-        opened => {
-            let recovery = opened?;
-            let id = recovery.identity.member_id;
-            if recovery.state.members().records().len() == 1 {
-                cluster.check_cluster(recovery.identity).await?;
-            }
-            let is_interrupted = recovery.state.members().get(id).is_some_and(is_joining);
-            // A separate log cannot be moved in the same step, and a forced member must keep its data.
-            let may_move = config.wal_dir.is_none() && !config.force_new_cluster;
-            if !(is_interrupted && may_move && cluster.was_removed(id).await) {
-                return Ok(recovery);
-            }
-            blocking(move || drop(recovery)).await?;
-        }
+    let opened =
+        repair::open(place.clone(), bootstrap, connector, peer_timeouts(config), listeners);
+    let recovery = match opened.await {
+        Err(StartError::Open(OpenError::NoPeerAnswered)) => return Ok(None),
+        opened => opened?,
+    };
+    let id = recovery.identity.member_id;
+    let is_interrupted = recovery.state.members().get(id).is_some_and(is_joining);
+    // A separate log cannot be moved in the same step, and a forced member must keep its data.
+    let may_move = config.wal_dir.is_none() && !config.force_new_cluster;
+    if is_interrupted && may_move && was_removed(calls, id).await {
+        blocking(move || drop(recovery)).await?;
+        return Ok(None);
     }
-    // A node whose port is in use changes nothing in the cluster.
+    Ok(Some(recovery))
+}
+
+/// Does what can fail on this machine, so that such a node changes nothing in the cluster. Returns its peer URLs.
+async fn prepare_join(
+    config: &Config,
+    place: &Place,
+    listeners: &mut PeerListeners<'_>,
+) -> Result<Vec<String>, StartError> {
+    let place = place.clone();
+    blocking(move || recover::check_writable(&place)).await??;
     listeners.bind()?;
+    Ok(advertised_peer_urls(config, listeners.bound()))
+}
+
+/// Creates the data of the learner that the cluster has added.
+async fn open_added(
+    Calls { config, connector }: Calls<'_>,
+    place: Place,
+    Added { id, cluster }: Added,
+    listeners: &mut PeerListeners<'_>,
+) -> Result<Recovery, StartError> {
     set_aside(config).await?;
-    let added = cluster.be_added(advertised_peer_urls(config, listeners.bound()));
-    let (id, members) = listeners.refuse_during(added).await??;
-    repair::open(place, bootstrap.as_added(id, members), connector, timeouts, listeners).await
+    let bootstrap = bootstrap(config).as_added(id, cluster);
+    repair::open(place, bootstrap, connector, peer_timeouts(config), listeners).await
 }
 
 /// Reads the IDs of the members' data directories, or gives an ID to a new or restored directory.
@@ -219,7 +297,8 @@ async fn find_cluster(config: &Config, bootstrap: &mut Bootstrap) -> Result<(), 
 
 /// Warns about flags that do not have the effect that the operator may expect.
 fn warn_of_flags(config: &Config, state: &StateMachine, is_new: bool) {
-    let joins = config.initial_cluster_state == ClusterState::Existing || !config.join.is_empty();
+    // Only a joining member starts without the first entry.
+    let joins = state.applied().index == 0;
     if config.initial_snapshot.is_some() && (joins || !is_new) {
         tracing::warn!(
             data_dir = %config.data_dir.display(),
@@ -227,11 +306,7 @@ fn warn_of_flags(config: &Config, state: &StateMachine, is_new: bool) {
              the file, use a new --data-dir and --initial-cluster-state=new"
         );
     }
-    if is_new
-        && config.join.is_empty()
-        && config.force_new_cluster
-        && config.initial_snapshot.is_none()
-    {
+    if is_new && !joins && config.force_new_cluster && config.initial_snapshot.is_none() {
         tracing::warn!(
             data_dir = %config.data_dir.display(),
             "--force-new-cluster creates an empty cluster because the data directory has no data. \
@@ -278,7 +353,7 @@ fn warn_of_other_cluster(config: &Config, members: &Members) {
     let records = members.records();
     // For a member that joined, `--initial-cluster` may have other host names for the same
     // addresses.
-    let joined = config.initial_cluster_state == ClusterState::Existing;
+    let joined = config.initial_cluster_state != ClusterState::New;
     let is_known = |told: &MemberRecord| {
         let is_same = |known: &MemberRecord| {
             let has = |url: &String| known.peer_urls.contains(url);

@@ -57,6 +57,7 @@ use crate::runtime::raft_thread::RaftThread;
 use crate::runtime::shared::Shared;
 use crate::runtime::space;
 use crate::runtime::{lag_watch, space_watch};
+use crate::server::join;
 use crate::startup::recover::{Place, Recovery};
 use crate::trace::{Export, Tracer};
 use crate::values::ReadCache;
@@ -100,10 +101,17 @@ impl Member {
         };
         let metrics = blocking(build).await??;
         let limits = limits(config);
+        // A wrong option must not leave a member in the cluster, or data on the disk.
+        let token_ttl = Duration::from_secs(config.auth_token_ttl);
+        let tokens = Tokens::load(&config.auth_token, token_ttl, parse_duration)?;
         let recovery =
             data::open(config, place.clone(), found, &limits, &connector, listeners).await?;
         let Recovery { state, start, log, storage, generations, is_new, .. } = recovery;
         let known = data::directories(config, &place, &state, is_new, &start).await?;
+        if !is_new && !config.join.is_empty() {
+            let calls = join::Calls { config, connector: &connector };
+            join::check_cluster(calls, state.member_id(), state.members(), &known).await?;
+        }
         let member_dir = place.member_dir();
         let proofs = blocking(move || Proofs::open(member_dir.as_deref(), is_new)).await?;
         let recovered_commit = start.hard_state.commit;
@@ -195,11 +203,7 @@ impl Member {
                 seen: Mutex::default(),
             },
             traffic: Arc::default(),
-            tokens: Tokens::load(
-                &config.auth_token,
-                Duration::from_secs(config.auth_token_ttl),
-                parse_duration,
-            )?,
+            tokens,
             passwords: Passwords::new(config.bcrypt_cost),
             client_cert_auth: config.client_cert_auth,
             audit: Audit::default(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use super::Member;
-use crate::config::Config;
+use crate::config::{ClusterState, Config};
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::runtime::fatal::FatalCell;
@@ -70,7 +70,7 @@ impl Readiness {
         config: &Config,
         advertised: Advertised,
     ) -> Result<(), StartError> {
-        if !config.join.is_empty() {
+        if !config.join.is_empty() || config.initial_cluster_state == ClusterState::Auto {
             join::become_voter(&self.engine).await;
         }
         let mut role = self.published.role.subscribe();

@@ -38,8 +38,9 @@ pub(crate) fn obstacle<'a>(
 ) -> Option<&'a MemberRecord> {
     let is_full = learners(members) >= max_learners;
     let find = |is_it: &dyn Fn(&MemberRecord) -> bool| members.iter().find(|member| is_it(member));
-    find(&|member| has_url(member, node))
-        .or_else(|| find(&|member| has_name(member, node)))
+    // A member with the node's name at another URL may still run. That must be known before anything is removed.
+    find(&|member| has_name(member, node) && !has_url(member, node))
+        .or_else(|| find(&|member| has_url(member, node)))
         .or_else(|| find(&|member| is_full && is_joining(member)))
 }
 
@@ -50,23 +51,15 @@ pub(crate) fn next_step(
     max_learners: u64,
     is_gone: bool,
 ) -> Step {
+    if let Some(reason) = refusal(members, node, max_learners) {
+        return Step::Refuse(reason);
+    }
     let Some(member @ &MemberRecord { id, ref name, ref peer_urls, .. }) =
         obstacle(members, node, max_learners)
     else {
-        return match learners(members) {
-            count if count < max_learners => Step::Add(max_learners),
-            _ => Step::Refuse(
-                "the cluster has as many learners as --max-learners allows; promote or remove one"
-                    .to_owned(),
-            ),
-        };
+        return Step::Add(max_learners);
     };
     let (has_url, urls) = (has_url(member, node), peer_urls.join(","));
-    if has_url && !name.is_empty() && *name != node.name {
-        return Step::Refuse(format!(
-            "the member {name:?} has the peer URL {urls}; use another URL, or that name to replace it"
-        ));
-    }
     let is_overdue = node.overdue == Some(Obstacle { id, is_gone });
     // At another URL, the member may only be restarting.
     if is_gone && (has_url || is_overdue) {
@@ -80,6 +73,31 @@ pub(crate) fn next_step(
     } else {
         Step::Add(max_learners.saturating_add(EXTRA_LEARNERS_MAX))
     }
+}
+
+/// Why the node could not be added even after the removal of its earlier member and of all other joins.
+fn refusal(members: &[MemberRecord], node: &JoinRequest, max_learners: u64) -> Option<String> {
+    let mut staying_learners = 0;
+    for member in members {
+        let MemberRecord { name, peer_urls, is_learner, .. } = member;
+        if has_url(member, node) && !name.is_empty() && *name != node.name {
+            let urls = peer_urls.join(",");
+            return Some(format!(
+                "the member {name:?} has the peer URL {urls}; use another URL, or that name to replace it"
+            ));
+        }
+        let may_leave = is_joining(member) || has_url(member, node) || has_name(member, node);
+        if *is_learner && !may_leave {
+            staying_learners += 1;
+        }
+    }
+    if staying_learners < max_learners {
+        return None;
+    }
+    Some(
+        "the cluster has as many learners as --max-learners allows; promote or remove one"
+            .to_owned(),
+    )
 }
 
 fn learners(members: &[MemberRecord]) -> u64 {
@@ -134,6 +152,29 @@ mod tests {
             };
             let step = format!("{:?}", next_step(&members(), &node, 1, is_gone));
             assert!(step.contains(expected), "{node:?}, gone: {is_gone}: {step}");
+        }
+    }
+
+    #[test]
+    fn no_member_is_removed_for_a_node_that_would_then_be_refused() {
+        let node = |urls: &[&str]| JoinRequest {
+            name: "b".into(),
+            has_own_name: true,
+            peer_urls: urls.iter().map(|url| (*url).to_owned()).collect(),
+            ..Default::default()
+        };
+        let mut with_learner = members();
+        with_learner[3].name = "learner".into();
+        let mut with_twin = members();
+        with_twin[2].name = "b".into();
+        for (members, urls, max_learners, expected) in [
+            (with_learner, &["2"][..], 1, "as many learners"),
+            (members(), &["2"], 0, "as many learners"),
+            (members(), &["2", "3"], 1, "has the peer URL 3"),
+            (with_twin, &["2"], 1, "WaitFor(3)"),
+        ] {
+            let step = format!("{:?}", next_step(&members, &node(urls), max_learners, true));
+            assert!(step.contains(expected), "{step}");
         }
     }
 

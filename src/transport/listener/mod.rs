@@ -32,6 +32,7 @@ mod socket;
 mod tests;
 mod unread;
 
+use std::borrow::Borrow;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -156,12 +157,12 @@ pub fn serve(
 
 /// [`serve`] in the task of the caller. Dropping the future drops all connections.
 pub(crate) async fn run(
-    listener: Listener,
+    listener: impl Borrow<Listener> + Send,
     routes: Routes,
     options: ServeOptions,
     shutdown: impl Future<Output = ()> + Send,
 ) {
-    let url = listener.local_url().clone();
+    let url = listener.borrow().local_url().clone();
     let (stop, stopped) = watch::channel(false);
     let shared = Arc::new(Shared::new(routes, options, stopped));
     let slots = Arc::new(Semaphore::new(shared.options.max_connections));
@@ -176,7 +177,7 @@ pub(crate) async fn run(
                 report(ended);
                 continue;
             }
-            accepted = accept(&listener, &slots) => accepted,
+            accepted = accept(listener.borrow(), &slots) => accepted,
         };
         match accepted {
             Ok((stream, addresses, slot)) => {
@@ -192,7 +193,7 @@ pub(crate) async fn run(
                     None => stream,
                     Some(gate) => Box::new(Gated::new(stream, gate).reading()),
                 };
-                let (shared, security) = (Arc::clone(&shared), listener.security.clone());
+                let (shared, security) = (Arc::clone(&shared), listener.borrow().security.clone());
                 connections.spawn(task::boxed(async move {
                     shared.connection(stream, addresses, security).await;
                     drop(slot);

@@ -106,6 +106,24 @@ async fn a_join_never_creates_a_cluster() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_node_with_the_same_cluster_id_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let first = node(directory.path(), "a");
+    let a = start(first.clone()).await.unwrap();
+    let b = start(node(directory.path(), "b").join(&a.peer_urls()[0]).unwrap()).await.unwrap();
+    let backup = directory.path().join("backup.db");
+    a.client().save_snapshot(&backup).await.unwrap();
+    a.shutdown().await.unwrap();
+
+    let data_dir = directory.path().join("restored");
+    let restored = Config { data_dir, initial_snapshot: Some(backup), ..first };
+    start(restored.clone()).await.unwrap().shutdown().await.unwrap();
+    let restored = Config { initial_snapshot: None, ..restored };
+    let error = start(restored.join(&b.peer_urls()[0]).unwrap()).await.err().unwrap();
+    assert!(error.contains("another cluster"), "{error}");
+}
+
 #[tokio::test]
 async fn the_peer_port_is_no_way_around_client_certificates() {
     let (directory, cluster) = (

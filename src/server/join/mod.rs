@@ -1,0 +1,23 @@
+//! The side of the node in `--join` and `--initial-cluster-state=auto`. [`crate::state::reconfig::join`] has the rules
+//! of the cluster.
+//!
+//! ```text
+//! serve the peer port ─▶ be added as a learner ─▶ create the data ─▶ catch up ─▶ be promoted ─▶ publish the name
+//!    (`empty_node`)          (`request`)                                         (`promotion`)
+//! ```
+//!
+//! `auto` decides whether a node joins at all. `returning` has the checks of a node that has data.
+
+mod auto;
+mod calls;
+mod empty_node;
+mod promotion;
+mod request;
+mod returning;
+
+pub(super) use self::auto::{Outcome, create_or_join};
+pub(super) use self::calls::Calls;
+pub(super) use self::empty_node::EmptyNode;
+pub(super) use self::promotion::become_voter;
+pub(super) use self::request::{Added, be_added};
+pub(super) use self::returning::{check_cluster, set_aside, was_removed};

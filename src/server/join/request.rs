@@ -1,0 +1,250 @@
+//! Has a node added as a learner. The node first checks what would make its start fail afterwards, because the cluster
+//! may remove an earlier member for it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Status};
+
+use super::calls::{Calls, PAUSE, SILENCE_MAX};
+use super::empty_node::EmptyNode;
+use crate::config::{Config, DEFAULT_NAME, Url};
+use crate::error::Error;
+use crate::invariant::Must as _;
+use crate::pb::etcdserverpb::AuthenticateRequest;
+use crate::pb::kvorumpb::join_response::Outcome;
+use crate::pb::kvorumpb::{JoinRequest, JoinResponse, MemberRecord, MembersResponse, Obstacle};
+use crate::peer::refusal;
+use crate::server::StartError;
+use crate::server::sockets::peer_timeouts;
+use crate::startup::error::OpenError;
+use crate::startup::join::check_version;
+use crate::version::ETCD_STORAGE_VERSION;
+
+/// How long a node waits for another join, or for a member with its name at another URL.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// The time for one step, in which the member asks all voters.
+const STEP_MAX: Duration = Duration::from_secs(20);
+/// So many different errors are logged, and named if the join fails.
+const ERRORS_MAX: usize = 16;
+
+const CHECK_MEMBERS: &str = "Check that its members run, that these are their peer URLs with the right one of http \
+    and https, and the peer certificates";
+const CHECK_OWN_URL: &str = "Set --initial-advertise-peer-urls to a URL at which the members reach this node, and \
+    check --listen-peer-urls and the peer certificates";
+const CHECK_THEIR_URLS: &str = "Give the members URLs that other machines can reach, with `etcdctl member update ID \
+    --peer-urls=URL`";
+
+/// The learner that the cluster has added for a node.
+pub(in crate::server) struct Added {
+    pub(in crate::server) id: u64,
+    /// The cluster with it.
+    pub(in crate::server) cluster: MembersResponse,
+}
+
+/// Why a node was not added. The text names the next step.
+pub(in crate::server) enum NotAdded {
+    Refused(String),
+    /// All attempts have failed for [`SILENCE_MAX`], and a later one could still succeed.
+    Stalled(String),
+}
+
+impl From<NotAdded> for StartError {
+    fn from(error: NotAdded) -> StartError {
+        let (NotAdded::Refused(reason) | NotAdded::Stalled(reason)) = error;
+        OpenError::CorrectFlags(format!("cannot join the cluster: {reason}")).into()
+    }
+}
+
+/// Why one attempt has failed.
+enum Failure {
+    Final(String),
+    Temporary { error: String, advice: &'static str },
+}
+
+impl From<Status> for Failure {
+    fn from(status: Status) -> Failure {
+        let error = match refusal::error(&status) {
+            Some(
+                error @ (Error::UserEmpty
+                | Error::AuthFailed
+                | Error::NoPasswordUser
+                | Error::PermissionDenied),
+            ) => {
+                return Failure::Final(format!(
+                    "{error}; it has authentication, so set --join-user (in Rust, Config::join_user) to \
+                     name:password of a user with the role root"
+                ));
+            }
+            Some(error @ Error::MemberBadUrls) => {
+                return Failure::Final(format!("{error}; check this member's peer URL"));
+            }
+            Some(error @ Error::UnhealthyCluster) => {
+                format!(
+                    "{error} (a member is down or has just started; to replace it, use its name)"
+                )
+            }
+            Some(error @ (Error::Timeout | Error::NoLeader)) => {
+                format!("{error} (a join needs a majority of the members)")
+            }
+            _ if status.code() == Code::Unimplemented => {
+                "this is a client port, or an earlier kvorum, which needs `etcdctl member add`"
+                    .to_owned()
+            }
+            _ => refusal::reason(&status),
+        };
+        Failure::Temporary { error, advice: CHECK_MEMBERS }
+    }
+}
+
+/// Asks the members at `urls` in turn to add `node`, whose own URLs are `peer_urls`.
+pub(in crate::server) async fn be_added(
+    calls: Calls<'_>,
+    urls: &[Url],
+    node: &EmptyNode,
+    peer_urls: &[String],
+) -> Result<Added, NotAdded> {
+    let mut urls = urls.iter().cycle();
+    let Some(mut url) = urls.next() else {
+        return Err(NotAdded::Refused(
+            "the only URL to join is this member's own; add that of another member, or leave out the setting to \
+             create a new cluster"
+                .to_owned(),
+        ));
+    };
+    let mut joiner =
+        Joiner { calls, request: request(calls.config, node, peer_urls), is_checked: false };
+    let (mut errors, mut advices) = (BTreeSet::new(), BTreeSet::new());
+    let mut answered = Instant::now();
+    let (mut awaited, mut awaited_since) = (None, answered);
+    loop {
+        joiner.request.overdue = awaited.filter(|_| awaited_since.elapsed() >= PATIENCE);
+        match joiner.step(url).await {
+            Ok(Step::Added(added)) => return Ok(added),
+            Ok(Step::Removed(id)) => {
+                answered = Instant::now();
+                let member = format!("{id:x}");
+                tracing::warn!(member, "removed an unreachable member, to join in its place");
+            }
+            Ok(Step::WaitsFor(obstacle)) => {
+                answered = Instant::now();
+                if awaited != Some(obstacle) {
+                    let member = format!("{:x}", obstacle.id);
+                    tracing::info!(member, "waiting for another member before the join");
+                    (awaited, awaited_since) = (Some(obstacle), answered);
+                }
+            }
+            Err(Failure::Final(reason)) => return Err(NotAdded::Refused(reason)),
+            Err(Failure::Temporary { error, advice }) => {
+                let error = format!("{url}: {error}");
+                if errors.len() < ERRORS_MAX && errors.insert(error.clone()) {
+                    tracing::info!(error, fix = advice, "cannot join the cluster yet; retrying");
+                    advices.insert(advice);
+                }
+                url = urls.next().must("a cycle of URLs has no end");
+            }
+        }
+        if answered.elapsed() >= peer_timeouts(calls.config).nested(SILENCE_MAX) {
+            let errors = Vec::from_iter(errors).join("; ");
+            let advice = Vec::from_iter(advices).join(". ");
+            return Err(NotAdded::Stalled(format!("{errors}. {advice}")));
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+fn request(config: &Config, node: &EmptyNode, peer_urls: &[String]) -> JoinRequest {
+    let login = config.join_user.split_once(':').map(|(name, password)| AuthenticateRequest {
+        name: name.to_owned(),
+        password: password.to_owned(),
+    });
+    JoinRequest {
+        name: config.name.clone(),
+        has_own_name: !["", DEFAULT_NAME].contains(&config.name.as_str()),
+        peer_urls: peer_urls.to_vec(),
+        login,
+        proof: node.proof.clone(),
+        ..JoinRequest::default()
+    }
+}
+
+/// What a member has done for the node.
+enum Step {
+    Added(Added),
+    Removed(u64),
+    WaitsFor(Obstacle),
+}
+
+struct Joiner<'a> {
+    calls: Calls<'a>,
+    request: JoinRequest,
+    /// Whether [`Joiner::check_cluster`] has passed.
+    is_checked: bool,
+}
+
+impl Joiner<'_> {
+    /// Asks the member at `url` for the next membership change.
+    async fn step(&mut self, url: &Url) -> Result<Step, Failure> {
+        if !self.is_checked {
+            self.check_cluster(url).await?;
+            self.is_checked = true;
+        }
+        let JoinResponse { outcome, cluster } =
+            self.calls.join(url, self.request.clone(), STEP_MAX).await?;
+        match (outcome, cluster) {
+            (Some(Outcome::Added(id)), Some(cluster)) => Ok(Step::Added(Added { id, cluster })),
+            (Some(Outcome::Removed(id)), _) => Ok(Step::Removed(id)),
+            (Some(Outcome::WaitsFor(obstacle)), _) => Ok(Step::WaitsFor(obstacle)),
+            (Some(Outcome::Refused(reason)), _) => Err(Failure::Final(reason)),
+            // The name of a new container can take some time to appear in DNS.
+            (Some(Outcome::Unreachable(reason)), _) => {
+                let error = format!("that member does not reach this node at its peer URL ({reason})");
+                Err(Failure::Temporary { error, advice: CHECK_OWN_URL })
+            }
+            _ => Err(Failure::Final(
+                "the response to the join request is not recognized; use the version of kvorum that the members run"
+                    .to_owned(),
+            )),
+        }
+    }
+
+    /// Checks that this node could take part in the cluster of the member at `url`.
+    async fn check_cluster(&self, url: &Url) -> Result<(), Failure> {
+        let cluster = self.calls.members(url.as_str()).await?.cluster;
+        if cluster.members.is_empty() {
+            let error = "that node has no data yet".to_owned();
+            return Err(Failure::Temporary { error, advice: CHECK_MEMBERS });
+        }
+        check_version(&cluster, ETCD_STORAGE_VERSION)
+            .map_err(|error| Failure::Final(error.to_string()))?;
+        // A member without data accepts the leader only by its certificate, or after a call to its peer URL.
+        let verifies_certificates = self.calls.config.peer_trusted_ca_file.is_some();
+        if verifies_certificates || self.reaches_a_voter(url, &cluster).await {
+            return Ok(());
+        }
+        let describe =
+            |member: &MemberRecord| format!("{}={}", member.name, member.peer_urls.join(","));
+        let members = Vec::from_iter(voters(&cluster).map(describe)).join(", ");
+        let error = format!(
+            "its members advertise peer URLs at which this node does not reach them ({members})"
+        );
+        Err(Failure::Temporary { error, advice: CHECK_THEIR_URLS })
+    }
+
+    /// Whether any voter answers at a URL in the member list. The member at `answering` has just answered.
+    async fn reaches_a_voter(&self, answering: &Url, cluster: &MembersResponse) -> bool {
+        let urls = Vec::from_iter(voters(cluster).flat_map(|voter| &voter.peer_urls));
+        if urls.iter().any(|url| *url == answering.as_str()) {
+            return true;
+        }
+        let answers = join_all(urls.into_iter().map(|url| self.calls.members(url))).await;
+        let mut clusters = answers.into_iter().flatten().map(|answer| answer.cluster);
+        clusters.any(|theirs| theirs.cluster_id == cluster.cluster_id && !theirs.members.is_empty())
+    }
+}
+
+fn voters(cluster: &MembersResponse) -> impl Iterator<Item = &MemberRecord> {
+    cluster.members.iter().filter(|member| !member.is_learner)
+}
