@@ -86,6 +86,7 @@ enum Planted {
     NoReverseConnections,
     UsedAtFirstContact,
     PublishesWithoutData,
+    CreatesBesideSilentNodes,
     QuickTurnsOvertake,
 }
 
@@ -367,7 +368,9 @@ fn operate(seeds: Range<u64>, limit: Option<Duration>) {
     let began = Instant::now();
     for seed in seeds.take_while(|_| limit.is_none_or(|limit| began.elapsed() < limit)) {
         eprintln!("KVORUM_SIM_SEEDS={seed}..{}", seed + 1);
-        operator::live(seed, Planted::Nothing).unwrap_or_else(|failure| panic!("{failure}"));
+        for live in [operator::live, operator::live_with_auto] {
+            live(seed, Planted::Nothing).unwrap_or_else(|failure| panic!("{failure}"));
+        }
     }
 }
 
@@ -389,6 +392,16 @@ fn an_operator_finds_wrong_rules_for_data_directories() {
         };
         eprintln!("{planted:?}: seed {seed}");
     }
+}
+
+#[test]
+fn finds_nodes_that_create_a_cluster_without_all_answers() {
+    let finds = |seed: &u64| {
+        operator::live_with_auto(*seed, Planted::CreatesBesideSilentNodes)
+            .is_err_and(|text| text.contains("no second cluster begins"))
+    };
+    let seed = (0..MORE_SEEDS.end).find(finds).expect("a seed finds the bug");
+    eprintln!("seed {seed}");
 }
 
 #[test]

@@ -83,7 +83,7 @@ impl Operator {
         require(false, "a node is added or refused").map(|()| None)
     }
 
-    fn is_gone(&self, member: &MemberRecord) -> bool {
+    pub(super) fn is_gone(&self, member: &MemberRecord) -> bool {
         let voters = self.members.iter().filter(|voter| !voter.is_learner && voter.id != member.id);
         let listens =
             self.site.hosts[host_of(&member.peer_urls)].run.iter().any(|run| run.id == member.id);

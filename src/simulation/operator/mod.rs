@@ -10,7 +10,10 @@
 //! - The cluster takes writes between a change of URLs and the restarts.
 //! - A join removes no member that runs, and the cluster takes writes after one has failed (`join`).
 //! - After the advice was followed, all members serve, and have all acknowledged writes.
+//!
+//! `auto` has seeds of its own, in which the nodes create and repair the cluster themselves.
 
+mod auto;
 mod host;
 mod join;
 mod site;
@@ -18,6 +21,7 @@ mod splits;
 
 use std::sync::Arc;
 
+use self::auto::Auto;
 use self::host::{Advice, Defect, Directory, Host, Run, flags, other_urls, urls};
 use self::site::{HOSTS, Site, host_of, require};
 use super::{Failure, Planted};
@@ -43,10 +47,25 @@ struct Operator {
 
 /// Runs a seed.
 pub(super) fn live(seed: u64, planted: Planted) -> Result<(), String> {
+    run(seed, planted, |operator| {
+        operator.create(false)?;
+        (0..STEPS).try_for_each(|_| operator.step())
+    })
+}
+
+/// Runs a seed with `--initial-cluster-state=auto`.
+pub(super) fn live_with_auto(seed: u64, planted: Planted) -> Result<(), String> {
+    run(seed, planted, |operator| Auto::live(operator, planted))
+}
+
+fn run(
+    seed: u64,
+    planted: Planted,
+    steps: impl FnOnce(&mut Operator) -> Result<(), Failure>,
+) -> Result<(), String> {
     let (cluster, members, keys, done) = Default::default();
     let mut operator = Operator { site: Site::new(seed, planted), cluster, members, keys, done };
-    let lived = operator.create(false).and_then(|()| (0..STEPS).try_for_each(|_| operator.step()));
-    lived.map_err(|failure| {
+    steps(&mut operator).map_err(|failure| {
         let state = |host: &Host| {
             let run = host.run.as_ref().map(|run| (run.id, run.life.role(), run.applied()));
             format!("{:x?}", (host.cluster() == operator.cluster, host.advice, run))
