@@ -11,6 +11,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod auto;
 mod behind;
 mod discovery;
 mod downgrade;
@@ -18,6 +19,7 @@ mod every_member;
 mod faults;
 mod forwarded;
 mod hand_over;
+mod join_checks;
 mod joining;
 mod large;
 mod library;

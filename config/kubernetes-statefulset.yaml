@@ -1,0 +1,120 @@
+# Three members for Kubernetes: kubectl apply --filename config/kubernetes-statefulset.yaml
+#
+# The first start waits for all three, and creates the cluster. A member whose volume is lost
+# gets the data from the others. There is no TLS, so each pod that reaches the ports has access.
+apiVersion: v1
+kind: Service
+metadata:
+  name: kvorum
+spec:
+  # Gives each pod a DNS name. The members need these names before they are ready.
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app: kvorum
+  ports:
+  - name: peer
+    port: 2380
+---
+# Clients connect to kvorum-client:2379, which leads to the members that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: kvorum-client
+spec:
+  selector:
+    app: kvorum
+  ports:
+  - name: client
+    port: 2379
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: kvorum
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app: kvorum
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: kvorum
+spec:
+  serviceName: kvorum
+  # --initial-cluster must list all replicas.
+  replicas: 3
+  # No member becomes ready alone, so all must start at once.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      app: kvorum
+  template:
+    metadata:
+      labels:
+        app: kvorum
+    spec:
+      # Otherwise the services would add variables that begin with KVORUM_.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      topologySpreadConstraints:
+      - topologyKey: kubernetes.io/hostname
+        maxSkew: 1
+        whenUnsatisfiable: ScheduleAnyway
+        labelSelector:
+          matchLabels:
+            app: kvorum
+      containers:
+      - name: kvorum
+        image: kvorum:0.1.0
+        command:
+        - kvorum
+        - --name=$(POD_NAME)
+        - --data-dir=/var/lib/etcd/data
+        - --listen-client-urls=http://0.0.0.0:2379
+        - --advertise-client-urls=http://$(POD_NAME).kvorum:2379
+        - --listen-peer-urls=http://0.0.0.0:2380
+        - --initial-advertise-peer-urls=http://$(POD_NAME).kvorum:2380
+        - --initial-cluster=kvorum-0=http://kvorum-0.kvorum:2380,kvorum-1=http://kvorum-1.kvorum:2380,kvorum-2=http://kvorum-2.kvorum:2380
+        - --initial-cluster-state=auto
+        env:
+        - name: POD_NAME
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.name
+        ports:
+        - name: client
+          containerPort: 2379
+        - name: peer
+          containerPort: 2380
+        # There is no liveness probe, because a node that waits for the others does not answer one.
+        readinessProbe:
+          httpGet:
+            path: /readyz
+            port: client
+          periodSeconds: 2
+          timeoutSeconds: 5
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop: [ALL]
+        volumeMounts:
+        - name: data
+          mountPath: /var/lib/etcd
+  volumeClaimTemplates:
+  - metadata:
+      name: data
+    spec:
+      accessModes: [ReadWriteOnce]
+      resources:
+        requests:
+          storage: 10Gi
