@@ -283,7 +283,7 @@ flags! {
         "initial-cluster" initial_cluster: BTreeMap<String, Vec<Url>> = BTreeMap::from([(DEFAULT_NAME.to_owned(), urls(PEER_URL))]),
             Same, Works;
         /// 'new' to make a cluster, 'existing' to join one after `member add`, or 'auto' to make it if all
-        /// nodes are empty and to join it otherwise. Ignored once the data directory holds a member.
+        /// nodes are empty and to join it otherwise. A member that has data keeps it.
         "initial-cluster-state" initial_cluster_state: ClusterState = ClusterState::New, Same, Works;
         /// Distinguishes clusters made from the same `--initial-cluster`: their ids differ.
         "initial-cluster-token" initial_cluster_token: String = "etcd-cluster".to_owned(), Same, Works;

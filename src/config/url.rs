@@ -243,8 +243,8 @@ pub(super) fn parse_list(text: &str) -> Result<Vec<Url>, String> {
 /// which have one.
 pub(super) fn without_final_slashes(text: &str) -> String {
     let urls = Vec::from_iter(items(text).map(|url| url.trim_end_matches('/')));
-    // A text of only commas stays an error.
-    if urls.is_empty() { text.to_owned() } else { urls.join(",") }
+    // A text of only commas or slashes must stay an error.
+    if urls.is_empty() || urls.contains(&"") { text.to_owned() } else { urls.join(",") }
 }
 
 /// Formats the list in the syntax of a flag.

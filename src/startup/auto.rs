@@ -41,13 +41,13 @@ pub(crate) enum Decision {
     /// Join the cluster of these nodes.
     Join(Vec<usize>),
     /// Ask again, because of these nodes.
-    Wait(Vec<(usize, Obstacle)>),
+    Wait(Vec<(usize, Objection)>),
 }
 
 /// Why the answer of a node does not allow creating the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Obstacle {
-    #[error("does not answer; start it, because it may have the data")]
+pub(crate) enum Objection {
+    #[error("does not answer, and may have the data; start it, or see its log")]
     Silent,
     #[error(
         "would create another cluster; give all nodes the same --initial-cluster, --initial-cluster-token and \
@@ -99,36 +99,36 @@ impl Founder {
     /// `answers` has one item for each other node: `None` if that is silent.
     pub(crate) fn decide(self, answers: &[Option<Answer>]) -> Decision {
         let mut established: Vec<(usize, &Answer)> = Vec::new();
-        let mut obstacles = Vec::new();
+        let mut objections = Vec::new();
         for (node, answer) in answers.iter().enumerate() {
-            if let Some(obstacle) = self.obstacle(answer.as_ref()) {
-                obstacles.push((node, obstacle));
+            if let Some(objection) = self.objection(answer.as_ref()) {
+                objections.push((node, objection));
             }
             if let Some(answer) = answer.as_ref().filter(|answer| answer.is_established()) {
                 if established.iter().any(|(_, earlier)| earlier.contradicts(answer)) {
-                    return Decision::Wait(vec![(node, Obstacle::OtherCluster)]);
+                    return Decision::Wait(vec![(node, Objection::OtherCluster)]);
                 }
                 established.push((node, answer));
             }
         }
-        if obstacles.is_empty() {
+        if objections.is_empty() {
             Decision::Create
         } else if established.is_empty() {
-            Decision::Wait(obstacles)
+            Decision::Wait(objections)
         } else {
             Decision::Join(established.into_iter().map(|(node, _)| node).collect())
         }
     }
 
-    fn obstacle(self, answer: Option<&Answer>) -> Option<Obstacle> {
-        let Some(answer) = answer else { return Some(Obstacle::Silent) };
+    fn objection(self, answer: Option<&Answer>) -> Option<Objection> {
+        let Some(answer) = answer else { return Some(Objection::Silent) };
         let MembersResponse { cluster_id, members, applied_index, .. } = &answer.cluster;
         if *cluster_id != self.identity.cluster_id {
-            return Some(Obstacle::OtherFlags);
+            return Some(Objection::OtherFlags);
         }
         let has_same_start = *applied_index == self.first_index;
         if answer.is_empty() {
-            return if has_same_start { None } else { Some(Obstacle::OtherFlags) };
+            return if has_same_start { None } else { Some(Objection::OtherFlags) };
         }
         let is_just_created =
             has_same_start && !members.iter().any(|member| answer.is_used(member));
@@ -138,7 +138,7 @@ impl Founder {
         // The others elect a leader as soon as they are a majority, so the last node usually gets here.
         let own = members.iter().find(|member| member.id == self.identity.member_id);
         let is_own_unused = own.is_some_and(|own| !answer.is_used(own));
-        if is_own_unused && answer.is_established() { None } else { Some(Obstacle::HasData) }
+        if is_own_unused && answer.is_established() { None } else { Some(Objection::HasData) }
     }
 }
 
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn a_cluster_is_created_only_if_no_node_can_have_data_that_it_would_lack() {
         use Decision::{Create, Join, Wait};
-        use Obstacle::{HasData, OtherCluster, OtherFlags, Silent};
+        use Objection::{HasData, OtherCluster, OtherFlags, Silent};
         let (running, late) = (member(9, "1=a,2=b,3=c"), member(9, "2=b,3=c"));
         let mut published = late.clone();
         published.cluster.members[0].client_urls = vec!["http://a:2379".to_owned()];

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use super::directories::OnDisk;
 use super::error::OpenError;
 use super::overwritten;
-use crate::etcd_files::marker;
+use crate::etcd_files::file::SnapshotFile;
+use crate::etcd_files::{marker, wal};
 use crate::log::Log;
 use crate::os::files;
 use crate::peer::{directories, proofs};
@@ -21,19 +22,18 @@ const ETCD_SNAPSHOT_EXTENSION: &str = "snap";
 impl OnDisk<'_> {
     /// Refuses to create an empty store here if there are signs of data. Changes nothing.
     pub(super) fn refuse_signs_of_data(&self) -> Result<(), OpenError> {
-        // An interrupted start has begun to create the member, and has made this check before.
+        // A log shows whose directory this is, and the creation of that member was only interrupted.
         if Log::exists(&self.log_dir)? {
             return Ok(());
         }
-        for dir in [self.data_dir.to_owned(), self.member_dir.join("member")] {
-            if let Some(found) = self.misplaced_in(&dir)? {
-                return Err(OpenError::Misplaced { found, member_dir: self.member_dir.clone() });
-            }
+        let member_dir = self.member_dir.clone();
+        if let Some(found) = self.misplaced()? {
+            return Err(OpenError::Misplaced { found, member_dir });
         }
-        match self.leftovers()?.into_iter().next() {
-            Some(found) => {
-                Err(OpenError::Incomplete { found, member_dir: self.member_dir.clone() })
-            }
+        let mut leftovers = self.own_leftovers()?;
+        leftovers.extend(self.etcd_leftovers()?);
+        match leftovers.into_iter().next() {
+            Some(found) => Err(OpenError::Incomplete { found, member_dir }),
             None => Ok(()),
         }
     }
@@ -52,36 +52,55 @@ impl OnDisk<'_> {
         Ok(found)
     }
 
-    /// [`OnDisk::own_leftovers`], and the files of an etcd whose database is missing.
-    fn leftovers(&self) -> Result<Vec<PathBuf>, OpenError> {
-        let mut found = self.own_leftovers()?;
-        found.extend(self.etcd_snapshots_in(&self.member_dir.join("snap"))?);
+    /// The files of an etcd whose database is missing.
+    fn etcd_leftovers(&self) -> Result<Vec<PathBuf>, OpenError> {
+        let mut found = self.entries(&self.member_dir.join("snap"))?;
+        found.retain(|path| path.extension().is_some_and(|end| end == ETCD_SNAPSHOT_EXTENSION));
+        found.extend(etcd_log(&self.log_dir));
         Ok(found)
     }
 
-    /// A file that shows that `dir` has the content of a directory `member`.
-    fn misplaced_in(&self, dir: &Path) -> Result<Option<PathBuf>, OpenError> {
-        let database = marker::path(dir);
-        if database.is_file() {
-            return Ok(Some(database));
+    /// A file of a member that is not in its place.
+    fn misplaced(&self) -> Result<Option<PathBuf>, OpenError> {
+        // These can have the content of a directory `member`.
+        let mut dirs = vec![self.data_dir.to_owned()];
+        dirs.extend(self.entries(self.data_dir)?.into_iter().map(|path| path.join("member")));
+        if let Some(found) = dirs.iter().find_map(|dir| part_of_a_member(dir)) {
+            return Ok(Some(found));
         }
-        // This is where the content of `member/snap` ends up.
-        if marker::is_marker(&dir.join("db")).map_err(|error| self.unusable(error))? {
-            return Ok(Some(dir.join("db")));
-        }
-        if let Some(checkpoint) = DiskGenerations::named(dir) {
-            return Ok(Some(checkpoint));
-        }
-        let log_dir = dir.join("wal");
-        if log_dir.is_dir() && Log::exists(&log_dir)? {
-            return Ok(Some(log_dir));
-        }
-        Ok(None)
+        // These can have the content of `member/snap`.
+        let dirs = [self.data_dir, &self.member_dir, &self.member_dir.join("snap/snap")];
+        Ok(dirs.into_iter().map(|dir| dir.join("db")).find(|path| is_database(path)))
     }
 
-    fn etcd_snapshots_in(&self, dir: &Path) -> Result<Vec<PathBuf>, OpenError> {
-        let mut paths = files::entries(dir).map_err(|error| self.unusable(error))?;
-        paths.retain(|path| path.extension().is_some_and(|end| end == ETCD_SNAPSHOT_EXTENSION));
-        Ok(paths)
+    fn entries(&self, dir: &Path) -> Result<Vec<PathBuf>, OpenError> {
+        files::entries(dir).map_err(|error| self.unusable(error))
     }
+}
+
+/// A file that shows that `dir` has the content of a directory `member`. One that cannot be read may belong to anybody.
+fn part_of_a_member(dir: &Path) -> Option<PathBuf> {
+    let (database, log_dir) = (marker::path(dir), dir.join("wal"));
+    if database.is_file() {
+        return Some(database);
+    }
+    if Log::exists(&log_dir).unwrap_or(false) {
+        return Some(log_dir);
+    }
+    DiskGenerations::named(dir).or_else(|| etcd_log(&log_dir))
+}
+
+/// The first file of an etcd's log in `dir`.
+fn etcd_log(dir: &Path) -> Option<PathBuf> {
+    let (_, path) = wal::files(dir).ok()?.into_iter().next()?;
+    Some(path)
+}
+
+/// Whether a file is etcd's database, or the marker that kvorum has in its place.
+fn is_database(path: &Path) -> bool {
+    if !path.is_file() {
+        return false;
+    }
+    marker::is_marker(path).unwrap_or(false)
+        || SnapshotFile::open(path).is_ok_and(|file| file.database().is_ok())
 }

@@ -40,6 +40,16 @@ fn all_sources_accept_the_same_spellings_of_a_url() {
 }
 
 #[test]
+fn a_slash_or_a_comma_alone_is_no_empty_value() {
+    for value in ["/", ",", "/,/"] {
+        assert!(Config::default().join(value).is_err(), "{value}");
+        for outcome in from_each_source("join", value) {
+            assert!(!matches!(outcome, Outcome::Run { .. }), "{value}");
+        }
+    }
+}
+
+#[test]
 fn an_empty_value_that_leads_to_an_empty_store_is_named() {
     for name in ["join", "initial-snapshot"] {
         for outcome in from_each_source(name, "") {

@@ -199,6 +199,7 @@ pub(super) fn check_variables(given: &Arguments) {
             && !known.iter().any(|known| *known == name)
         {
             let rests = known.iter().filter_map(|known| known.strip_prefix("ETCDCTL_"));
+            // In lower case, it differs from the name that is meant, which `closest` would otherwise not return.
             let meant = closest(name.to_lowercase().trim_start_matches("etcdctl_"), rests);
             let meant =
                 meant.map(|meant| format!("; did you mean ETCDCTL_{meant}?")).unwrap_or_default();

@@ -9,10 +9,11 @@ use tokio::time::{Instant, sleep};
 use super::calls::{Calls, PAUSE};
 use super::empty_node::EmptyNode;
 use super::request::{Added, NotAdded, be_added};
+use super::returning::set_aside;
 use crate::config::Url;
 use crate::peer::refusal;
 use crate::server::StartError;
-use crate::startup::auto::{Answer, Decision, Founder, Obstacle};
+use crate::startup::auto::{Answer, Decision, Founder, Objection};
 
 /// The nodes rarely start at the same moment, so the first warning waits this long.
 const FIRST_WARNING_AFTER: Duration = Duration::from_secs(2);
@@ -20,7 +21,7 @@ const FIRST_WARNING_AFTER: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How a node gets its data.
-pub(in crate::server) enum Outcome {
+pub(in crate::server) enum DataOrigin {
     Create,
     Joined(Added),
 }
@@ -31,7 +32,7 @@ pub(in crate::server) async fn create_or_join(
     founder: Founder,
     node: &EmptyNode,
     peer_urls: &[String],
-) -> Result<Outcome, StartError> {
+) -> Result<DataOrigin, StartError> {
     let config = calls.config;
     let others =
         Vec::from_iter(config.initial_cluster.iter().filter(|(name, _)| **name != config.name));
@@ -44,7 +45,7 @@ pub(in crate::server) async fn create_or_join(
                 tracing::info!(
                     "creating this member of a new cluster, because no other node has run with it"
                 );
-                return Ok(Outcome::Create);
+                return Ok(DataOrigin::Create);
             }
             Decision::Join(members) => {
                 let members = members.into_iter().filter_map(|position| others.get(position));
@@ -52,21 +53,21 @@ pub(in crate::server) async fn create_or_join(
                 tracing::info!(
                     "joining the cluster of the other nodes, because this one has no data"
                 );
+                set_aside(config).await?;
                 match be_added(calls, &urls, node, peer_urls).await {
-                    Ok(added) => return Ok(Outcome::Joined(added)),
-                    Err(NotAdded::Stalled(reason)) => tracing::warn!(
-                        "cannot join the cluster yet: {reason}. If a majority of the members has lost its data, start \
-                         the member with the newest data once with --force-new-cluster"
-                    ),
+                    Ok(added) => return Ok(DataOrigin::Joined(added)),
+                    Err(NotAdded::Stalled(reason)) => {
+                        tracing::warn!("cannot join the cluster yet: {reason}")
+                    }
                     Err(refused) => return Err(refused.into()),
                 }
             }
-            Decision::Wait(obstacles) if Instant::now() >= warn_at => {
-                for (position, obstacle) in obstacles {
+            Decision::Wait(objections) if Instant::now() >= warn_at => {
+                for (position, objection) in objections {
                     if let Some(((name, _), result)) =
                         others.get(position).zip(results.get(position))
                     {
-                        warn_of(name, obstacle, result);
+                        warn_of(name, objection, result);
                     }
                 }
                 warn_at = Instant::now() + WARNING_INTERVAL;
@@ -89,7 +90,7 @@ async fn ask(calls: Calls<'_>, urls: &[Url]) -> Result<Answer, String> {
     Err(errors.join("; "))
 }
 
-fn warn_of(peer: &str, obstacle: Obstacle, result: &Result<Answer, String>) {
+fn warn_of(peer: &str, objection: Objection, result: &Result<Answer, String>) {
     let error = result.as_ref().err();
-    tracing::warn!(peer, error, "waiting to create or join the cluster: {peer} {obstacle}");
+    tracing::warn!(peer, error, "waiting to create or join the cluster: {peer} {objection}");
 }

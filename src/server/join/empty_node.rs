@@ -39,11 +39,12 @@ impl EmptyNode {
         };
         let answer = self.members.clone();
         let members = move |request: Request<MembersRequest>| {
-            // A member would take an answer for the start of a connection.
+            // A member opens its link to a peer with this call. It must not take this node for that peer.
             let is_of_member = Named::read(request.metadata()).is_some();
             answer.clone().filter(|_| !is_of_member).ok_or_else(no_data)
         };
-        // The voters make this call to find out whether the earlier member at this URL still runs.
+        // The voters make this call to find out whether the earlier member at this URL still runs. This code
+        // tells `Peers::may_run` that it does not.
         let no_member = || async {
             Status::failed_precondition("kvorum: this node is not that member").into_http::<Body>()
         };

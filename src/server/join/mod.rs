@@ -15,7 +15,7 @@ mod promotion;
 mod request;
 mod returning;
 
-pub(super) use self::auto::{Outcome, create_or_join};
+pub(super) use self::auto::{DataOrigin, create_or_join};
 pub(super) use self::calls::Calls;
 pub(super) use self::empty_node::EmptyNode;
 pub(super) use self::promotion::become_voter;

@@ -32,6 +32,8 @@ const ERRORS_MAX: usize = 16;
 
 const CHECK_MEMBERS: &str = "Check that its members run, that these are their peer URLs with the right one of http \
     and https, and the peer certificates";
+const RESTORE_MAJORITY: &str = "Start the other members. If too few of them still have their data, start the one with \
+    the newest data once with --force-new-cluster";
 const CHECK_OWN_URL: &str = "Set --initial-advertise-peer-urls to a URL at which the members reach this node, and \
     check --listen-peer-urls and the peer certificates";
 const CHECK_THEIR_URLS: &str = "Give the members URLs that other machines can reach, with `etcdctl member update ID \
@@ -87,7 +89,8 @@ impl From<Status> for Failure {
                 )
             }
             Some(error @ (Error::Timeout | Error::NoLeader)) => {
-                format!("{error} (a join needs a majority of the members)")
+                let error = format!("{error} (a join needs a majority of the members)");
+                return Failure::Temporary { error, advice: RESTORE_MAJORITY };
             }
             _ if status.code() == Code::Unimplemented => {
                 "this is a client port, or an earlier kvorum, which needs `etcdctl member add`"
@@ -180,7 +183,7 @@ enum Step {
 struct Joiner<'a> {
     calls: Calls<'a>,
     request: JoinRequest,
-    /// Whether [`Joiner::check_cluster`] has passed.
+    /// Whether [`Joiner::check_can_take_part`] has passed.
     is_checked: bool,
 }
 
@@ -188,7 +191,7 @@ impl Joiner<'_> {
     /// Asks the member at `url` for the next membership change.
     async fn step(&mut self, url: &Url) -> Result<Step, Failure> {
         if !self.is_checked {
-            self.check_cluster(url).await?;
+            self.check_can_take_part(url).await?;
             self.is_checked = true;
         }
         let JoinResponse { outcome, cluster } =
@@ -211,7 +214,7 @@ impl Joiner<'_> {
     }
 
     /// Checks that this node could take part in the cluster of the member at `url`.
-    async fn check_cluster(&self, url: &Url) -> Result<(), Failure> {
+    async fn check_can_take_part(&self, url: &Url) -> Result<(), Failure> {
         let cluster = self.calls.members(url.as_str()).await?.cluster;
         if cluster.members.is_empty() {
             let error = "that node has no data yet".to_owned();
@@ -219,7 +222,8 @@ impl Joiner<'_> {
         }
         check_version(&cluster, ETCD_STORAGE_VERSION)
             .map_err(|error| Failure::Final(error.to_string()))?;
-        // A member without data accepts the leader only by its certificate, or after a call to its peer URL.
+        // A member without data verifies who calls it by a certificate, or else by a call to the caller's peer URL. If no
+        // voter is reachable there, it would accept no leader.
         let verifies_certificates = self.calls.config.peer_trusted_ca_file.is_some();
         if verifies_certificates || self.reaches_a_voter(url, &cluster).await {
             return Ok(());

@@ -21,7 +21,7 @@ use crate::server::discovery::registry::Registry;
 use crate::server::discovery::srv;
 use crate::server::first_start::PeerListeners;
 use crate::server::join::{
-    Added, Calls, EmptyNode, Outcome, be_added, create_or_join, set_aside, was_removed,
+    Added, Calls, DataOrigin, EmptyNode, be_added, create_or_join, set_aside, was_removed,
 };
 use crate::server::sockets::{advertised_peer_urls, own_peer_urls, peer_timeouts};
 use crate::server::{StartError, discovery, own_urls, repair};
@@ -153,6 +153,7 @@ async fn open_or_join(
         return Ok(recovery);
     }
     let peer_urls = prepare_join(calls.config, &place, listeners).await?;
+    set_aside(calls.config).await?;
     let (node, urls) = (EmptyNode::new(None)?, calls.others());
     let added = be_added(calls, &urls, &node, &peer_urls);
     let added = listeners.serve_during(node.router(), added).await?;
@@ -172,20 +173,21 @@ async fn open_create_or_join(
     let bootstrap = bootstrap(config);
     check_own_urls(config, &bootstrap).await?;
     let founder = founder(&bootstrap)?;
-    // A node whose directory shows signs of data may join, but must not tell the others that it has none.
     let signs = {
         let place = place.clone();
         blocking(move || recover::refuse_signs_of_data(&place)).await?
     };
-    let may_create = signs.is_ok() || bootstrap.initial_snapshot.is_some();
-    let node = EmptyNode::new(may_create.then(|| founder.answer()))?;
+    // A node with signs of data may join. It does not say that it is empty, so the others create nothing. It is itself
+    // refused when it would create its member.
+    let says_empty = signs.is_ok() || bootstrap.initial_snapshot.is_some();
+    let node = EmptyNode::new(says_empty.then(|| founder.answer()))?;
     let peer_urls = prepare_join(config, &place, listeners).await?;
-    let outcome = create_or_join(calls, founder, &node, &peer_urls);
-    match listeners.serve_during(node.router(), outcome).await? {
-        Outcome::Create => {
+    let origin = create_or_join(calls, founder, &node, &peer_urls);
+    match listeners.serve_during(node.router(), origin).await? {
+        DataOrigin::Create => {
             repair::open(place, bootstrap, connector, peer_timeouts(config), listeners).await
         }
-        Outcome::Joined(added) => open_added(calls, place, added, listeners).await,
+        DataOrigin::Joined(added) => open_added(calls, place, added, listeners).await,
     }
 }
 
@@ -204,7 +206,7 @@ async fn open_returning(
     listeners: &mut PeerListeners<'_>,
 ) -> Result<Option<Recovery>, StartError> {
     let Calls { config, connector } = calls;
-    // A joining member without the member list is never created.
+    // With `joins` and without a member list, an empty directory stays empty, and gives `NoPeerAnswered`.
     let mut bootstrap = Bootstrap { joins: true, ..bootstrap(config) };
     // The repair of a damaged checkpoint asks these members.
     let others = calls.others().into_iter().map(|url| (url.to_string(), vec![url.to_string()]));
@@ -245,7 +247,6 @@ async fn open_added(
     Added { id, cluster }: Added,
     listeners: &mut PeerListeners<'_>,
 ) -> Result<Recovery, StartError> {
-    set_aside(config).await?;
     let bootstrap = bootstrap(config).as_added(id, cluster);
     repair::open(place, bootstrap, connector, peer_timeouts(config), listeners).await
 }

@@ -225,7 +225,8 @@ pub(crate) fn refuse_signs_of_data(place: &Place) -> Result<(), OpenError> {
 /// [`OpenError::Directory`].
 pub(crate) fn check_writable(place: &Place) -> Result<(), OpenError> {
     let Place::Disk { data_dir, wal_dir, .. } = place else { return Ok(()) };
-    for (dir, flag) in [(Some(data_dir), "data-dir"), (wal_dir.as_ref(), "wal-dir")] {
+    let member_dir = data_dir.join("member");
+    for (dir, flag) in [(Some(&member_dir), "data-dir"), (wal_dir.as_ref(), "wal-dir")] {
         let Some(dir) = dir else { continue };
         let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
         // With the dot, the check fails if the path is not a directory.

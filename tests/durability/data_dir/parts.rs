@@ -11,13 +11,20 @@ async fn a_part_of_a_member_or_a_misplaced_one_is_refused() {
     let original = tempfile::tempdir().unwrap();
     let server = soon("a start", Server::start(config(original.path()))).await.unwrap();
     put(&server, "price", "right").await;
+    server.client().save_snapshot(original.path().join("etcd.db")).await.unwrap();
     soon("a shutdown", server.shutdown()).await.unwrap();
+    fs::write(original.path().join("etcd.wal"), "").unwrap();
 
     let (incomplete, misplaced) = ("put the whole directory", "Set --data-dir");
     for (from, to, advice) in [
         ("member/snap", "member/snap", incomplete),
         ("member/directory-ids", "member/directory-ids", incomplete),
+        ("etcd.wal", "member/wal/0000000000000000-0000000000000000.wal", incomplete),
+        ("etcd.db", "db", misplaced),
         ("member/snap", "snap", misplaced),
+        ("member/snap", "member", misplaced),
+        ("member/snap", "member/snap/snap", misplaced),
+        ("member", "default.etcd/member", misplaced),
         ("member/snap/db", "db", misplaced),
         ("member/wal", "wal", misplaced),
         ("member", "", misplaced),
@@ -49,6 +56,9 @@ async fn other_files_of_a_volume_are_no_sign_of_data() {
     for name in ["lost+found", "member/snap", "snap", "wal"] {
         fs::create_dir_all(volume.path().join(name)).unwrap();
     }
+    // The error advises to move the directory `member` away.
+    fs::create_dir_all(volume.path().join("member.old/snap")).unwrap();
+    fs::write(volume.path().join("member.old/snap/db"), "").unwrap();
     fs::write(volume.path().join("db"), "the database of another program").unwrap();
     let server = soon("a start", Server::start(config(volume.path()))).await.unwrap();
     soon("a shutdown", server.shutdown()).await.unwrap();
