@@ -224,7 +224,8 @@ fn of_stores() -> Vec<Target> {
         let limits = [
             (sled::LOAD_RATE, AtLeast(1.2)),
             (sled::LOAD_CPU, AtMost(0.8)),
-            (sled::PEAK_MEMORY, AtMost(memory)),
+            // Every store begins in sled, so the peak of a small one is that of a store that fills sled.
+            (sled::PEAK_MEMORY, AtMost(1.0)),
             (sled::MEMORY, AtMost(memory)),
             (sled::MEMORY_STARTED, AtMost(memory)),
             (sled::ONE_CLIENT, AtLeast(1.0)),
