@@ -27,7 +27,7 @@ pub(crate) fn re_add(member: u64) -> String {
          two members, instead stop the others and start the newest once with --force-new-cluster), move its data \
          aside and keep it, add it again (`etcdctl member add`), and start it with the printed \
          --initial-cluster and --initial-cluster-state=existing. With a majority, a start with an empty directory and \
-         --join (in Rust: Config::join) removes and adds it"
+         --join (in Rust: Config::join) or --initial-cluster-state=auto removes and adds it"
     )
 }
 

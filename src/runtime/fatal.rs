@@ -32,7 +32,7 @@ impl std::fmt::Debug for Fatal {
 const REMOVED: &str = "the member has been permanently removed from the cluster, and its data \
     directory can no longer be used. To add a new member in its place, move the directory away, run \
     `etcdctl member add`, and start it with --initial-cluster-state=existing. A start with --join (in Rust: \
-    Config::join) replaces the last two steps";
+    Config::join) or --initial-cluster-state=auto replaces the last two steps";
 
 /// The message of a member that `--force-new-cluster` on another one has removed.
 const REMOVED_BY_FORCE: &str = "the member has been permanently removed from the cluster, because another \

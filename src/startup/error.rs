@@ -117,6 +117,19 @@ pub enum OpenError {
         /// The directory `member`.
         member_dir: PathBuf,
     },
+    /// Put etcd's database back.
+    #[error(
+        "{found} belongs to an etcd whose database {database} is missing, so this start would serve an empty store. \
+         Put the database back, or start etcd once, which rebuilds it if its log is complete. To start empty, move \
+         etcd's files away",
+        found = found.display(), database = database.display()
+    )]
+    EtcdWithoutDatabase {
+        /// One of etcd's files.
+        found: PathBuf,
+        /// The path of its database.
+        database: PathBuf,
+    },
     /// Correct `--data-dir`, or move the files.
     #[error(
         "{found} belongs to a member, but there is none in {member_dir}, so this start would serve an empty store. \

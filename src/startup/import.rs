@@ -45,7 +45,7 @@ use crate::os::files;
 use crate::storage::DiskGenerations;
 
 /// Where etcd's files are moved to, within the data directory.
-const ASIDE: &str = "member.etcd";
+pub(super) const ASIDE: &str = "member.etcd";
 /// Where the log files of `--wal-dir` are moved to, within that directory.
 const WAL_ASIDE: &str = "wal.etcd";
 

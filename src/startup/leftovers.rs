@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::directories::OnDisk;
 use super::error::OpenError;
-use super::overwritten;
+use super::{import, overwritten};
 use crate::etcd_files::file::SnapshotFile;
 use crate::etcd_files::{marker, wal};
 use crate::log::Log;
@@ -30,10 +30,13 @@ impl OnDisk<'_> {
         if let Some(found) = self.misplaced()? {
             return Err(OpenError::Misplaced { found, member_dir });
         }
-        let mut leftovers = self.own_leftovers()?;
-        leftovers.extend(self.etcd_leftovers()?);
-        match leftovers.into_iter().next() {
-            Some(found) => Err(OpenError::Incomplete { found, member_dir }),
+        if let Some(found) = self.own_leftovers()?.into_iter().next() {
+            return Err(OpenError::Incomplete { found, member_dir });
+        }
+        match self.etcd_leftovers()?.into_iter().next() {
+            Some(found) => {
+                Err(OpenError::EtcdWithoutDatabase { found, database: marker::path(&member_dir) })
+            }
             None => Ok(()),
         }
     }
@@ -63,9 +66,15 @@ impl OnDisk<'_> {
     /// A file of a member that is not in its place.
     fn misplaced(&self) -> Result<Option<PathBuf>, OpenError> {
         // These can have the content of a directory `member`.
-        let mut dirs = vec![self.data_dir.to_owned()];
+        let mut dirs = vec![self.data_dir.to_owned(), self.data_dir.join(import::ASIDE)];
         dirs.extend(self.entries(self.data_dir)?.into_iter().map(|path| path.join("member")));
         if let Some(found) = dirs.iter().find_map(|dir| part_of_a_member(dir)) {
+            return Ok(Some(found));
+        }
+        // The content of `member/wal` can end up here. An etcd's log is in its place if this is the `--wal-dir`.
+        if self.data_dir != self.log_dir
+            && let Some(found) = log_in(self.data_dir)
+        {
             return Ok(Some(found));
         }
         // These can have the content of `member/snap`.
@@ -80,14 +89,19 @@ impl OnDisk<'_> {
 
 /// A file that shows that `dir` has the content of a directory `member`. One that cannot be read may belong to anybody.
 fn part_of_a_member(dir: &Path) -> Option<PathBuf> {
-    let (database, log_dir) = (marker::path(dir), dir.join("wal"));
+    let database = marker::path(dir);
     if database.is_file() {
         return Some(database);
     }
-    if Log::exists(&log_dir).unwrap_or(false) {
-        return Some(log_dir);
-    }
-    DiskGenerations::named(dir).or_else(|| etcd_log(&log_dir))
+    let checkpoint =
+        DiskGenerations::any(dir).ok().flatten().filter(|path| path.join("db").is_file());
+    checkpoint.or_else(|| log_in(&dir.join("wal")))
+}
+
+/// The first file of a log of kvorum or etcd in `dir`.
+fn log_in(dir: &Path) -> Option<PathBuf> {
+    let segment = Log::segment_paths(dir).unwrap_or_default().into_iter().next();
+    segment.or_else(|| etcd_log(dir))
 }
 
 /// The first file of an etcd's log in `dir`.

@@ -4,7 +4,9 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
+use kvorum::startup::rescue::rescue;
 use tempfile::TempDir;
 
 use crate::common::http;
@@ -126,6 +128,18 @@ fn the_stateful_set_waits_for_all_nodes_and_replaces_a_lost_volume() {
     nodes[2].start(&[]);
     nodes[0].put();
     nodes.iter_mut().for_each(Node::assert_has_the_key);
+
+    // A restore gives a cluster of one, which must not serve beside the others.
+    nodes[0].process.kill();
+    let (data_dir, backup) = (nodes[0].volume.join("data"), directory.path().join("backup.db"));
+    rescue(&data_dir, None, &backup).unwrap();
+    nodes[0].lose_volume();
+    let mut restore = Command::new(kvorum());
+    restore.args(["snapshot", "restore"]).arg(backup).arg("--data-dir").arg(data_dir);
+    assert!(restore.output().unwrap().status.success());
+    nodes[0].start(&[]);
+    assert!(!nodes[0].process.ended().success());
+    assert!(nodes[0].process.log().contains("has the data of another cluster"));
 
     nodes[0].lose_volume();
     nodes[0].start(&[]);

@@ -19,6 +19,9 @@ use crate::startup::auto::{Answer, Decision, Founder, Objection};
 const FIRST_WARNING_AFTER: Duration = Duration::from_secs(2);
 /// The time between later warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// After a join has failed for so long, the node asks all others again, because other ones may run now. This is longer
+/// than the five seconds for which a cluster refuses changes after an earlier join.
+const JOIN_SILENCE_MAX: Duration = Duration::from_secs(7);
 
 /// How a node gets its data.
 pub(in crate::server) enum DataOrigin {
@@ -54,7 +57,7 @@ pub(in crate::server) async fn create_or_join(
                     "joining the cluster of the other nodes, because this one has no data"
                 );
                 set_aside(config).await?;
-                match be_added(calls, &urls, node, peer_urls).await {
+                match be_added(calls, &urls, node, peer_urls, JOIN_SILENCE_MAX).await {
                     Ok(added) => return Ok(DataOrigin::Joined(added)),
                     Err(NotAdded::Stalled(reason)) => {
                         tracing::warn!("cannot join the cluster yet: {reason}")

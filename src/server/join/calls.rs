@@ -15,7 +15,7 @@ use crate::server::sockets::peer_timeouts;
 use crate::startup::auto::Answer;
 
 /// A join fails if the cluster has not taken part in it for so long.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
+pub(in crate::server) const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// The pause before a call is repeated.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
 
@@ -27,7 +27,7 @@ pub(in crate::server) struct Calls<'a> {
 }
 
 impl Calls<'_> {
-    /// The URLs at which the flags expect the cluster. All nodes can have the same list, so this omits the own ones.
+    /// The URLs at which `--join` or `auto` expects the cluster. All nodes can have the same list, so this omits the own ones.
     pub(in crate::server) fn others(self) -> Vec<Url> {
         let config = self.config;
         let mut urls = config.join.clone();

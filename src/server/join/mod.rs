@@ -16,7 +16,7 @@ mod request;
 mod returning;
 
 pub(super) use self::auto::{DataOrigin, create_or_join};
-pub(super) use self::calls::Calls;
+pub(super) use self::calls::{Calls, SILENCE_MAX};
 pub(super) use self::empty_node::EmptyNode;
 pub(super) use self::promotion::become_voter;
 pub(super) use self::request::{Added, be_added};

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
-use super::calls::{Calls, PAUSE, SILENCE_MAX};
+use super::calls::{Calls, PAUSE};
 use super::empty_node::EmptyNode;
 use crate::config::{Config, DEFAULT_NAME, Url};
 use crate::error::Error;
@@ -49,7 +49,7 @@ pub(in crate::server) struct Added {
 /// Why a node was not added. The text names the next step.
 pub(in crate::server) enum NotAdded {
     Refused(String),
-    /// All attempts have failed for [`SILENCE_MAX`], and a later one could still succeed.
+    /// All attempts have failed until the time limit, and a later one could still succeed.
     Stalled(String),
 }
 
@@ -102,12 +102,14 @@ impl From<Status> for Failure {
     }
 }
 
-/// Asks the members at `urls` in turn to add `node`, whose own URLs are `peer_urls`.
+/// Asks the members at `urls` in turn to add `node`, whose own URLs are `peer_urls`. Gives up when all attempts have
+/// failed for `silence_max`.
 pub(in crate::server) async fn be_added(
     calls: Calls<'_>,
     urls: &[Url],
     node: &EmptyNode,
     peer_urls: &[String],
+    silence_max: Duration,
 ) -> Result<Added, NotAdded> {
     let mut urls = urls.iter().cycle();
     let Some(mut url) = urls.next() else {
@@ -149,7 +151,7 @@ pub(in crate::server) async fn be_added(
                 url = urls.next().must("a cycle of URLs has no end");
             }
         }
-        if answered.elapsed() >= peer_timeouts(calls.config).nested(SILENCE_MAX) {
+        if answered.elapsed() >= peer_timeouts(calls.config).nested(silence_max) {
             let errors = Vec::from_iter(errors).join("; ");
             let advice = Vec::from_iter(advices).join(". ");
             return Err(NotAdded::Stalled(format!("{errors}. {advice}")));

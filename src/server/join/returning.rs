@@ -25,14 +25,14 @@ pub(in crate::server) async fn was_removed(calls: Calls<'_>, id: u64) -> bool {
     answers.any(|answer| answer.outcome == Some(Outcome::Removed(id)))
 }
 
-/// Refuses a member that would serve another cluster than the one at the URLs of `--join`.
+/// Refuses a member that would serve another cluster than the one that it would join with an empty directory.
 pub(in crate::server) async fn check_cluster(
     calls: Calls<'_>,
     own_id: u64,
     members: &Members,
     directories: &Directories,
 ) -> Result<(), StartError> {
-    let ours = members.records();
+    let (ours, has_join) = (members.records(), !calls.config.join.is_empty());
     let is_of_a_peer = |url: &Url| {
         ours.iter().any(|peer| {
             peer.id != own_id && peer.peer_urls.iter().any(|known| known == url.as_str())
@@ -55,14 +55,19 @@ pub(in crate::server) async fn check_cluster(
             continue;
         }
         let data_dir = calls.config.data_dir.display();
+        let setting = if has_join {
+            "--join (in Rust: Config::join)"
+        } else {
+            "--initial-cluster-state=auto"
+        };
         return Err(OpenError::CorrectFlags(format!(
             "cannot join the cluster: {data_dir} has the data of another cluster than the one at {url}, for example \
              after a restore. To join, move that directory away. To serve its data, stop the members of the other \
-             cluster, or leave out --join (in Rust: Config::join)"
+             cluster, or leave out {setting}"
         ))
         .into());
     }
-    if ours.len() == 1 && !urls.is_empty() && !has_answer {
+    if has_join && ours.len() == 1 && !urls.is_empty() && !has_answer {
         tracing::warn!(
             "no member answers at the URLs of --join, so this member serves its own data as a cluster of one. If \
              those members have the data that you need, stop this one, and start them first"
@@ -71,9 +76,9 @@ pub(in crate::server) async fn check_cluster(
     Ok(())
 }
 
-/// Whether the member `own_id` of the cluster `ours` is meant to be in the cluster `theirs`, which `--join` leads to.
+/// Whether the member `own_id` of the cluster `ours` is meant to be in the cluster `theirs`, which its flags lead to.
 ///
-/// A member with peers can have the only copy of the data, while `--join` leads to a node that has created an empty
+/// A member with peers can have the only copy of the data, while its flags lead to a node that has created an empty
 /// cluster by mistake. That node must not keep the real cluster from starting.
 fn belongs_in(theirs: &[MemberRecord], own_id: u64, ours: &[MemberRecord]) -> bool {
     if ours.len() == 1 {

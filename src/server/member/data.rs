@@ -21,7 +21,8 @@ use crate::server::discovery::registry::Registry;
 use crate::server::discovery::srv;
 use crate::server::first_start::PeerListeners;
 use crate::server::join::{
-    Added, Calls, DataOrigin, EmptyNode, be_added, create_or_join, set_aside, was_removed,
+    Added, Calls, DataOrigin, EmptyNode, SILENCE_MAX, be_added, create_or_join, set_aside,
+    was_removed,
 };
 use crate::server::sockets::{advertised_peer_urls, own_peer_urls, peer_timeouts};
 use crate::server::{StartError, discovery, own_urls, repair};
@@ -155,7 +156,7 @@ async fn open_or_join(
     let peer_urls = prepare_join(calls.config, &place, listeners).await?;
     set_aside(calls.config).await?;
     let (node, urls) = (EmptyNode::new(None)?, calls.others());
-    let added = be_added(calls, &urls, &node, &peer_urls);
+    let added = be_added(calls, &urls, &node, &peer_urls, SILENCE_MAX);
     let added = listeners.serve_during(node.router(), added).await?;
     open_added(calls, place, added, listeners).await
 }

@@ -108,7 +108,7 @@ impl Member {
             data::open(config, place.clone(), found, &limits, &connector, listeners).await?;
         let Recovery { state, start, log, storage, generations, is_new, .. } = recovery;
         let known = data::directories(config, &place, &state, is_new, &start).await?;
-        if !is_new && !config.join.is_empty() {
+        if !is_new {
             let calls = join::Calls { config, connector: &connector };
             join::check_cluster(calls, state.member_id(), state.members(), &known).await?;
         }

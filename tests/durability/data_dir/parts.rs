@@ -19,7 +19,7 @@ async fn a_part_of_a_member_or_a_misplaced_one_is_refused() {
     for (from, to, advice) in [
         ("member/snap", "member/snap", incomplete),
         ("member/directory-ids", "member/directory-ids", incomplete),
-        ("etcd.wal", "member/wal/0000000000000000-0000000000000000.wal", incomplete),
+        ("etcd.wal", "member/wal/0000000000000000-0000000000000000.wal", "start etcd once"),
         ("etcd.db", "db", misplaced),
         ("member/snap", "snap", misplaced),
         ("member/snap", "member", misplaced),
@@ -27,6 +27,9 @@ async fn a_part_of_a_member_or_a_misplaced_one_is_refused() {
         ("member", "default.etcd/member", misplaced),
         ("member/snap/db", "db", misplaced),
         ("member/wal", "wal", misplaced),
+        ("member/wal", "", misplaced),
+        ("member/ckpt-1", "ckpt-1", misplaced),
+        ("etcd.db", "member.etcd/snap/db", misplaced),
         ("member", "", misplaced),
         ("member", "member/member", misplaced),
     ] {
@@ -59,7 +62,9 @@ async fn other_files_of_a_volume_are_no_sign_of_data() {
     // The error advises to move the directory `member` away.
     fs::create_dir_all(volume.path().join("member.old/snap")).unwrap();
     fs::write(volume.path().join("member.old/snap/db"), "").unwrap();
-    fs::write(volume.path().join("db"), "the database of another program").unwrap();
+    for name in ["db", "etcd.log", "1.log", "ckpt-1"] {
+        fs::write(volume.path().join(name), "the file of another program").unwrap();
+    }
     let server = soon("a start", Server::start(config(volume.path()))).await.unwrap();
     soon("a shutdown", server.shutdown()).await.unwrap();
 }
