@@ -312,7 +312,7 @@ fn finds_promises_that_are_sent_before_they_are_on_disk() {
 // etcd #21378, etcd #21399: a ReadIndex answer from before a leader change is accepted.
 #[test]
 fn finds_read_indexes_that_are_accepted_across_a_change_of_term() {
-    finds(Planted::ReusesReadContexts, 348);
+    finds(Planted::ReusesReadContexts, 357);
 }
 
 // etcd #15220: a progress notification overtakes events on the same stream.
@@ -333,12 +333,12 @@ fn finds_an_applied_index_outside_its_batch() {
 // etcd #15247: a leader that was paused and replaced revokes leases when it resumes.
 #[test]
 fn finds_leases_that_are_ended_by_stale_leaders() {
-    finds(Planted::LeasesOfStaleLeaders, 63);
+    finds(Planted::LeasesOfStaleLeaders, 65);
 }
 
 #[test]
 fn finds_version_records_that_count_although_their_batch_was_lost() {
-    finds(Planted::VersionsWithoutBatch, 17);
+    finds(Planted::VersionsWithoutBatch, 144);
 }
 
 #[test]
@@ -348,7 +348,7 @@ fn finds_version_records_that_are_put_behind_what_does_not_count() {
 
 #[test]
 fn finds_a_file_that_is_emptied_while_it_is_read() {
-    finds(Planted::TwoOwnersOfAFile, 21);
+    finds(Planted::TwoOwnersOfAFile, 115);
 }
 
 #[test]
@@ -421,5 +421,5 @@ fn finds_changes_that_raft_makes_though_the_state_has_refused_them() {
 
 #[test]
 fn finds_commands_of_earlier_runs_that_are_taken_for_new_ones() {
-    finds(Planted::CommandsOfEarlierRuns, 28);
+    finds(Planted::CommandsOfEarlierRuns, 33);
 }
