@@ -75,6 +75,14 @@ pub enum Error {
     #[error("RangeStream does not support revision filters")]
     StreamFilterUnsupported,
 
+    /// Others have changed the key during each attempt of [`Client::update`](crate::Client::update). Only the
+    /// library returns this error.
+    #[error(
+        "kvorum: other writers have changed the key during each attempt to update it. Try again, or \
+         let the writers take a lock"
+    )]
+    TooManyConflicts,
+
     // Leases.
     /// The lease does not exist or has expired.
     #[error("etcdserver: requested lease not found")]
@@ -303,7 +311,7 @@ pub enum Error {
     #[error("{0}")]
     Unimplemented(&'static str),
     /// A server in another process returned an error that is not in this list. The text is the
-    /// server's. Only test clusters, saved states and watches that are refused return this error.
+    /// server's. A server in this process returns it only if it refuses a watch.
     #[error("{0}")]
     Other(String),
 }
@@ -323,7 +331,43 @@ impl Error {
 
     /// The error that has this text. Several errors have the same gRPC code, so only the text identifies one.
     pub(crate) fn from_text(text: &str) -> Option<Error> {
-        Error::all().find(|error| error.to_string() == text).cloned()
+        if let Some(error) = Error::all().find(|error| error.to_string() == text) {
+            return Some(error.clone());
+        }
+        if let Some(reason) = text.strip_prefix(&Error::DiskFull(String::new()).to_string()) {
+            return Some(Error::DiskFull(reason.to_owned()));
+        }
+        // The text of an applied write also has the form of the other one, so it comes first.
+        [true, false].into_iter().find_map(|is_applied| {
+            let pattern = Error::ResponseTooLarge { sizes: "*".to_owned(), is_applied }.to_string();
+            let (before, after) = pattern.split_once('*')?;
+            let sizes = text.strip_prefix(before)?.strip_suffix(after)?.to_owned();
+            Some(Error::ResponseTooLarge { sizes, is_applied })
+        })
+    }
+
+    /// Whether the same request can succeed later, without a change by the program or an operator. Before you
+    /// repeat a write, also ask [`Error::is_ambiguous`].
+    ///
+    /// [`Error::Stopped`] counts, because a member in another process can start again. A server in this process
+    /// stays stopped for its clients, so limit the attempts.
+    pub fn is_temporary(&self) -> bool {
+        matches!(
+            self,
+            Error::NoLeader
+                | Error::NotLeader
+                | Error::LeaderChanged
+                | Error::DeadlineExceeded
+                | Error::Timeout
+                | Error::TimeoutLeaderFail
+                | Error::TimeoutConnectionLost
+                | Error::TimeoutWaitAppliedIndex
+                | Error::TooManyRequests
+                | Error::TooManyConflicts
+                | Error::Stopped
+                | Error::ProposalDropped
+                | Error::Unreachable(_)
+        )
     }
 
     /// Whether a write that failed with this error may have happened or may still happen.

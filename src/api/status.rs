@@ -102,6 +102,7 @@ pub(crate) fn code(error: &Error) -> Code {
         | Error::PasswordTooLong
         | Error::VerifyOnlyKey
         | Error::SessionLost
+        | Error::TooManyConflicts
         | Error::Other(_) => Code::Unknown,
 
         Error::StreamSortUnsupported | Error::StreamFilterUnsupported | Error::Unimplemented(_) => {
@@ -324,6 +325,12 @@ mod tests {
                 Unknown,
                 "kvorum: the session is lost: its lease was revoked or not renewed in time, or its key \
                  was deleted. Create a new session and try again",
+            ),
+            (
+                Error::TooManyConflicts,
+                Unknown,
+                "kvorum: other writers have changed the key during each attempt to update it. Try again, \
+                 or let the writers take a lock",
             ),
             (
                 Error::NoRuntime("next"),

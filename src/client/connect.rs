@@ -8,13 +8,12 @@ use futures_util::future::BoxFuture;
 use tonic::metadata::MetadataMap;
 
 use super::Client;
-use super::connection::Connection;
-use super::remote::{Credentials, Endpoints, endpoint_url, has_tls};
+use super::remote::{Credentials, Endpoints, Link, endpoint_url, has_tls};
 use super::servers::Servers;
 use crate::error::Error;
 use crate::tls::client::ClientTls;
 use crate::tls::{Side, TlsSettings};
-use crate::transport::connector::{CLIENT_PING_INTERVAL, Dial, connector_with};
+use crate::transport::connector::{CLIENT_PING_INTERVAL, Dial};
 
 /// Longer than a server waits for its cluster, so that its own error arrives first.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -113,13 +112,15 @@ impl Connect {
         let dial = Dial {
             ping_interval: CLIENT_PING_INTERVAL,
             ping_timeout: PING_TIMEOUT,
-            pings_while_idle: false,
             ..Dial::default()
         };
-        let connect = connector_with(dial, tls.transpose().map_err(|error| error.to_string())?);
-        let channels = urls.into_iter().map(|url| connect(&url).map(|channel| (url, channel)));
-        let channels = channels.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
-        Endpoints::new(channels, self.credentials, MetadataMap::new()).ok_or_else(|| {
+        let tls = tls.transpose().map_err(|error| error.to_string())?;
+        let mut links = Vec::new();
+        for url in urls {
+            let link = Link::new(&url, dial, tls.clone()).map_err(|error| error.to_string())?;
+            links.push((url, link));
+        }
+        Endpoints::new(links, self.credentials, MetadataMap::new()).ok_or_else(|| {
             "Client::connect has no endpoint; give a URL such as http://127.0.0.1:2379".to_owned()
         })
     }
@@ -141,7 +142,7 @@ impl IntoFuture for Connect {
             let servers =
                 Servers::reach(self.into_endpoints().map_err(Error::InvalidSettings)?, timeout)
                     .await?;
-            Ok(Client { connection: Connection::Servers(servers) })
+            Ok(Client::of_servers(servers))
         })
     }
 }

@@ -2,6 +2,7 @@
 //! servers, or over one gRPC channel. Only [`testing`](crate::testing) and [`saved_state`](crate::saved_state) create
 //! clients with a channel. These repeat nothing, so that a test sees each fault.
 
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -12,8 +13,8 @@ use tokio::time::timeout;
 use tokio_stream::Stream as _;
 use tonic::{Status, Streaming};
 
-use super::remote::{KEEP_ALIVE, RANGE, Remote, WATCH, error_of};
-use super::servers::{Effect, ResumedWatch, Servers};
+use super::remote::{KEEP_ALIVE, MEMBER_LIST, RANGE, Remote, STATUS, WATCH, error_of};
+use super::servers::{Effect, OnLeaderLoss, Servers, Subscription, error_of_failed};
 use crate::engine::{Engine, WatchStream};
 use crate::error::Error;
 use crate::os::{paused_clock, task};
@@ -22,8 +23,9 @@ use crate::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
-    WatchCreateRequest, WatchRequest, WatchResponse,
+    MemberListRequest, MemberListResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    StatusRequest, StatusResponse, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
+    WatchResponse,
 };
 
 /// A call over a channel fails after this time. Servers answer earlier, if they run.
@@ -46,7 +48,7 @@ macro_rules! calls {
                     Connection::Engine(engine) => engine.$name(request).await,
                     Connection::Servers(servers) => {
                         let effect: fn(&$request) -> Effect = $effect;
-                        servers.call($method, effect(&request), request).await
+                        servers.calls().call($method, effect(&request), request).await
                     }
                     Connection::Remote(remote) => answer(remote.call($method, request)).await,
                 }
@@ -64,19 +66,38 @@ calls! {
     lease_grant(LeaseGrantRequest) -> LeaseGrantResponse, "/etcdserverpb.Lease/LeaseGrant", |_| Effect::Write;
     lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse, "/etcdserverpb.Lease/LeaseRevoke", |_| Effect::Write;
     lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse, "/etcdserverpb.Lease/LeaseTimeToLive", |_| Effect::Read;
+    member_list(MemberListRequest) -> MemberListResponse, MEMBER_LIST, |_| Effect::Read;
 }
 
 impl Connection {
+    pub(super) async fn status(&self) -> Result<StatusResponse, Error> {
+        match self {
+            Connection::Engine(engine) => engine.status().await,
+            Connection::Servers(servers) => {
+                servers.calls().call(STATUS, Effect::LocalRead, StatusRequest {}).await
+            }
+            Connection::Remote(remote) => answer(remote.call(STATUS, StatusRequest {})).await,
+        }
+    }
+
     pub(super) async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         match self {
             Connection::Engine(engine) => engine.lease_keep_alive(id).await,
-            Connection::Servers(servers) => Box::pin(servers.keep_alive(id)).await,
+            Connection::Servers(servers) => {
+                Error::check_runtime()?;
+                Box::pin(servers.keep_alive(id)).await.map_err(error_of_failed)
+            }
             Connection::Remote(remote) => {
                 let (session, first) = (remote.anonymous(), vec![LeaseKeepAliveRequest { id }]);
                 let mut answers = answer(session.open(KEEP_ALIVE, first)).await?.1;
                 answer(answers.message()).await?.ok_or(Error::Stopped)
             }
         }
+    }
+
+    /// Whether it sends a renewal again by itself while there is no answer.
+    pub(super) fn repeats_renewals(&self) -> bool {
+        matches!(self, Connection::Servers(_))
     }
 
     /// Waits until the server has stopped for good. A member in another process can start again.
@@ -88,19 +109,20 @@ impl Connection {
         }
     }
 
-    /// Opens a watch stream with one watch.
+    /// Creates a watch. Returns the server's confirmation or refusal, and the later responses.
     pub(super) async fn watch(
         &self,
         create: WatchCreateRequest,
         requires_leader: bool,
-    ) -> Result<Responses, Error> {
+    ) -> Result<(WatchResponse, Responses), Error> {
         let request =
             |create| WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        match self {
+        let mut responses = match self {
             Connection::Servers(servers) => {
-                Box::pin(ResumedWatch::begin(servers.clone(), create, requires_leader))
-                    .await
-                    .map(Responses::Servers)
+                let on_loss =
+                    if requires_leader { OnLeaderLoss::EndAfterSearch } else { OnLeaderLoss::Wait };
+                let (first, later) = Box::pin(servers.watch(create, on_loss)).await?;
+                return Ok((first, Responses::Servers(later)));
             }
             Connection::Engine(engine) => {
                 tokio::task::coop::consume_budget().await;
@@ -112,15 +134,17 @@ impl Connection {
                     leader_lost.spawn(task::boxed(engine.clone().leader_lost()));
                 }
                 stream.requests.send(request(create)).await.map_err(|_| Error::Stopped)?;
-                Ok(Responses::Engine { stream, leader_lost })
+                Responses::Engine { stream, leader_lost }
             }
             Connection::Remote(remote) => {
                 let session = remote.anonymous().needing_leader(requires_leader);
                 let (requests, responses) =
                     answer(session.open(WATCH, vec![request(create)])).await?;
-                Ok(Responses::Remote { responses: Box::new(responses), _requests: requests })
+                Responses::Remote { responses: Box::new(responses), _requests: requests }
             }
-        }
+        };
+        let first = poll_fn(|context| responses.poll_next(context)).await?;
+        Ok((first, responses))
     }
 }
 
@@ -132,7 +156,7 @@ pub(super) enum Responses {
         /// Has a task if the watch requires a leader.
         leader_lost: JoinSet<()>,
     },
-    Servers(ResumedWatch),
+    Servers(Subscription),
     Remote {
         responses: Box<Streaming<WatchResponse>>,
         /// The stream ends when this is dropped.
@@ -156,7 +180,7 @@ impl Responses {
                     Poll::Ready(None) | Poll::Pending => Poll::Pending,
                 }
             }
-            Responses::Servers(watch) => watch.poll_next(context),
+            Responses::Servers(watch) => watch.poll_next(context).map_err(Error::from),
             Responses::Remote { responses, .. } => {
                 Poll::Ready(match ready!(Pin::new(&mut **responses).poll_next(context)) {
                     Some(Ok(response)) => Ok(response),

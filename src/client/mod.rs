@@ -63,7 +63,8 @@
 //! cancel the write: it may have happened or may still happen.
 //!
 //! **Errors.** An [`Error`] means that nothing was changed, unless [`Error::is_ambiguous`] returns
-//! true. After the server has stopped, every call fails with [`Error::Stopped`].
+//! true. [`Error::is_temporary`] tells whether the same request can succeed later. After a server in this
+//! process has stopped, every call fails with [`Error::Stopped`].
 //!
 //! **Authentication.** The program that embeds the server may do everything, without a user.
 //!
@@ -92,6 +93,7 @@ macro_rules! request {
     };
 }
 
+mod cluster;
 mod concurrency;
 mod connect;
 mod connection;
@@ -101,7 +103,8 @@ mod lease;
 mod queue;
 #[doc(hidden)]
 pub mod remote;
-mod servers;
+#[doc(hidden)]
+pub mod servers;
 mod session;
 mod shared_view;
 #[doc(hidden)]
@@ -109,12 +112,14 @@ pub mod snapshot_file;
 #[cfg(test)]
 mod tests;
 mod txn;
+mod update;
 mod view;
 mod watch;
 
 use bytes::Bytes;
 use tonic::transport::Channel;
 
+pub use self::cluster::{Member, Status};
 pub use self::concurrency::{Election, Mutex, Observer};
 pub use self::connect::{Connect, UrlList};
 use self::connection::Connection;
@@ -128,6 +133,7 @@ pub use self::lease::{Lease, LeaseTimeToLive};
 pub use self::queue::Guard;
 use self::queue::Queue;
 use self::remote::{Credentials, RETRY_PAUSE, Remote};
+use self::servers::Servers;
 pub use self::session::Session;
 pub use self::shared_view::SharedView;
 pub use self::txn::{Compare, Comparison, Op, OpResponse, Txn, TxnResponse};
@@ -161,6 +167,12 @@ impl Client {
     /// Creates a client of a server in another process.
     pub(crate) fn remote(channel: Channel) -> Client {
         Client { connection: Connection::Remote(Remote::new(channel, Credentials::None)) }
+    }
+
+    /// Creates a client that shares the connections of a command.
+    #[doc(hidden)]
+    pub fn of_servers(servers: Servers) -> Client {
+        Client { connection: Connection::Servers(servers) }
     }
 
     /// Connects to kvorum or etcd in other processes. Give the client URLs of all members.
@@ -357,25 +369,6 @@ fn range(from: Bytes, to: Bytes) -> (Bytes, Bytes) {
         return (Bytes::from_static(b"\x01"), Bytes::from_static(b"\x01"));
     }
     (from.max(ZERO), to)
-}
-
-/// Whether the same request can succeed later. A member in another process can start again.
-fn is_temporary(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::NoLeader
-            | Error::NotLeader
-            | Error::LeaderChanged
-            | Error::DeadlineExceeded
-            | Error::Timeout
-            | Error::TimeoutLeaderFail
-            | Error::TimeoutConnectionLost
-            | Error::TimeoutWaitAppliedIndex
-            | Error::TooManyRequests
-            | Error::Stopped
-            | Error::ProposalDropped
-            | Error::Unreachable(_)
-    )
 }
 
 fn revision(header: Option<ResponseHeader>) -> i64 {

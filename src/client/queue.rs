@@ -14,9 +14,9 @@ use tokio::time::{sleep, timeout};
 
 use super::data::copy;
 use super::kv::{SortOrder, SortTarget};
-use super::session::Session;
+use super::session::{Session, Use};
 use super::txn::{Compare, OpResponse};
-use super::{Client, RETRY_PAUSE, is_temporary};
+use super::{Client, RETRY_PAUSE};
 use crate::error::Error;
 use crate::os::task;
 use crate::pb::mvccpb::KeyValue;
@@ -46,7 +46,7 @@ impl Queue {
                 match self.wait_for_previous(&place).await {
                     Ok(true) => return Ok(()),
                     Ok(false) | Err(Error::Compacted) => {}
-                    Err(error) if is_temporary(&error) => sleep(RETRY_PAUSE).await,
+                    Err(error) if error.is_temporary() => sleep(RETRY_PAUSE).await,
                     Err(error) => return Err(error),
                 }
             }
@@ -215,16 +215,24 @@ impl Place {
     }
 
     async fn put(&self, value: Bytes) -> Result<i64, Error> {
-        let put = self.client.put(&self.key, value).lease(self.session.lease_id());
-        // The key exists already if the program has also given this lease to the Lock service.
-        match put.prev_kv().await {
-            Ok(put) => Ok(put.prev_kv.map_or(put.revision, |earlier| earlier.create_revision)),
-            // The put may still happen, also after a delete.
-            Err(error) if error.is_ambiguous() || error == Error::LeaseNotFound => {
-                self.session.end();
-                Err(Error::SessionLost)
+        let put = self.client.put(&self.key, value).lease(self.session.lease_id()).prev_kv();
+        loop {
+            let error = match put.clone().await {
+                // The key exists already if the program has also given this lease to the Lock service, or after an
+                // earlier attempt.
+                Ok(put) => return Ok(put.prev_kv.map_or(put.revision, |kv| kv.create_revision)),
+                Err(error) => error,
+            };
+            if self.session.usage == Use::Once && error.is_temporary() && !self.session.is_lost() {
+                sleep(RETRY_PAUSE).await;
+                continue;
             }
-            Err(error) => Err(error),
+            // The put may still happen, also after a delete.
+            if error.is_ambiguous() || error == Error::LeaseNotFound {
+                self.session.end();
+                return Err(Error::SessionLost);
+            }
+            return Err(error);
         }
     }
 
@@ -250,7 +258,7 @@ impl Place {
         let attempts = async {
             loop {
                 match delete.clone().await {
-                    Err(error) if is_temporary(&error) && !self.session.is_lost() => {
+                    Err(error) if error.is_temporary() && !self.session.is_lost() => {
                         sleep(RETRY_PAUSE).await;
                     }
                     done => return done.map(drop),

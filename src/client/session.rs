@@ -16,7 +16,7 @@ use tokio::sync::{Mutex as AsyncMutex, watch};
 use tokio::time::{sleep, timeout};
 
 use super::lease::Lease;
-use super::{Client, RETRY_PAUSE, is_temporary};
+use super::{Client, RETRY_PAUSE};
 use crate::error::Error;
 use crate::os::boot_clock::BootClock;
 use crate::os::task;
@@ -44,17 +44,42 @@ pub struct Session {
     turns: Arc<Mutex<BTreeMap<Bytes, Weak<AsyncMutex<()>>>>>,
     /// Runs the renewals. The tasks that delete its keys must run for as long.
     pub(super) runtime: Handle,
+    pub(super) usage: Use,
+}
+
+/// How often a session enters the queue of a lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Use {
+    /// Its lease is revoked after its only lock. That also removes a key that a late put has created.
+    Once,
+    Repeated,
 }
 
 impl Session {
     pub(super) async fn open(client: &Client, ttl_secs: i64) -> Result<Session, Error> {
         let sent = now();
         let lease = client.lease_grant(ttl_secs).await?;
+        Session::keep_from(lease, sent, Use::Repeated)
+    }
+
+    /// Starts a session with an existing lease, for a command that takes one lock and then revokes the lease.
+    ///
+    /// # Errors
+    /// Those of [`Lease::keep_alive`]; [`Error::SessionLost`] if the renewal took as long as the TTL.
+    #[doc(hidden)]
+    pub async fn for_one_lock(mut lease: Lease) -> Result<Session, Error> {
+        let sent = now();
+        lease.ttl_secs = lease.keep_alive().await?;
+        Session::keep_from(lease, sent, Use::Once)
+    }
+
+    /// `sent` is the time of the request that has granted or renewed the lease.
+    fn keep_from(lease: Lease, sent: Duration, usage: Use) -> Result<Session, Error> {
         let (deadline, in_use) = watch::channel(sent + lifetime(&lease));
         let deadline = Deadline(deadline);
         task::spawn(keep(lease.clone(), deadline.clone(), sent));
         let (turns, runtime) = (Arc::default(), Handle::current());
-        let session = Session { lease, deadline, _in_use: in_use, turns, runtime };
+        let session = Session { lease, deadline, _in_use: in_use, turns, runtime, usage };
         if session.is_lost() { Err(Error::SessionLost) } else { Ok(session) }
     }
 
@@ -192,11 +217,14 @@ async fn renew(lease: &Lease, deadline: &Deadline, mut sent: Duration) {
 /// for seconds. So more follow, and the slow ones still count. The TTL limits their number.
 async fn renew_once(lease: &Lease) -> Result<Duration, Error> {
     let mut attempts = FuturesUnordered::new();
+    // On a stream that all sessions share, more attempts would only wait behind the first one.
+    let interval =
+        if lease.connection.repeats_renewals() { Duration::MAX } else { ttl(lease) / ATTEMPTS };
     loop {
         let sent = now();
         attempts.push(async move { lease.keep_alive().await.map(|_| sent) });
-        match timeout(ttl(lease) / ATTEMPTS, attempts.next()).await {
-            Ok(Some(Err(error))) if is_temporary(&error) || error.is_ambiguous() => {
+        match timeout(interval, attempts.next()).await {
+            Ok(Some(Err(error))) if error.is_temporary() || error.is_ambiguous() => {
                 sleep(RETRY_PAUSE).await
             }
             Ok(Some(ended)) => return ended,

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tokio::time::sleep;
 
+use super::RETRY_PAUSE;
 use super::watch::{Changes, Event, Watch, Watcher};
-use super::{RETRY_PAUSE, is_temporary};
 use crate::error::Error;
 use crate::pb::mvccpb::KeyValue;
 
@@ -97,7 +97,7 @@ impl View {
         let is_news = error == Error::NoLeader
             && self.watch.request.requires_leader
             && !std::mem::replace(&mut self.lacks_leader, true);
-        if is_news || !is_temporary(&error) {
+        if is_news || !error.is_temporary() {
             return Err(error);
         }
         Error::check_runtime()?;

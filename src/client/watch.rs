@@ -11,6 +11,7 @@ use tokio_stream::Stream;
 
 use super::connection::{Connection, Responses};
 use super::kv::{GetPrefix, GetResponse};
+use super::remote::error_in;
 use super::revision;
 use crate::error::Error;
 use crate::pb::etcdserverpb::watch_create_request::FilterType;
@@ -74,7 +75,7 @@ impl Watch {
 
     /// Fails with [`Error::NoLeader`] if the member has no leader, and ends with that error when it has had
     /// none for three election timeouts. Otherwise a watch on an isolated member just gets no events. With
-    /// [`Client::connect`](super::Client::connect), a watch moves to another endpoint, and ends only if none has a leader.
+    /// [`Client::connect`](super::Client::connect), a watch moves to another endpoint, and ends only if none works.
     pub fn require_leader(mut self) -> Watch {
         self.request.requires_leader = true;
         self
@@ -88,10 +89,10 @@ impl Watch {
 
     async fn run(self) -> Result<Watcher, Error> {
         let Options { create, requires_leader } = self.request;
-        let mut responses = self.connection.watch(create, requires_leader).await?;
-        let created = poll_fn(|context| responses.poll_next(context)).await?;
+        let (created, responses) = self.connection.watch(create, requires_leader).await?;
         if created.canceled {
-            return Err(Error::Other(created.cancel_reason));
+            let reason = created.cancel_reason;
+            return Err(error_in(&reason).unwrap_or(Error::Other(reason)));
         }
         let revision = revision(created.header);
         Ok(Watcher { responses, revision, ready: VecDeque::new(), end: None, is_told: false })
@@ -100,8 +101,8 @@ impl Watch {
 
 /// A running watch. Use it as a [`Stream`] or call [`Watcher::recv`]. Dropping it ends the watch.
 ///
-/// It gets every change of its keys exactly once and in order. A slow watcher uses a bounded queue
-/// on the server; events that do not fit are read from the history later.
+/// It gets every change of its keys exactly once and in order. A watcher that is read slowly, or not at all,
+/// delays nothing else. It has a bounded queue, and reads the events that do not fit from the history later.
 #[derive(Debug)]
 pub struct Watcher {
     responses: Responses,
@@ -198,9 +199,12 @@ impl Watcher {
 
     /// Splits a response, which can contain the events of several revisions.
     fn take(&mut self, response: WatchResponse) -> Result<(), Error> {
+        if response.compact_revision > 0 {
+            return Err(Error::Compacted);
+        }
         if response.canceled {
-            let is_compacted = response.compact_revision > 0;
-            return Err(if is_compacted { Error::Compacted } else { Error::Stopped });
+            // A server can refuse to resume a watch, for example because a permission was revoked.
+            return Err(error_in(&response.cancel_reason).unwrap_or(Error::Stopped));
         }
         if response.events.is_empty() {
             let revision = revision(response.header);

@@ -88,6 +88,17 @@ pub mod client {
 
     use super::{TlsError, TlsSettings};
 
+    /// Whose certificate the other side has not accepted.
+    #[expect(dead_code, reason = "this build has no certificates")]
+    pub(crate) enum Rejected {
+        ClientCertificate,
+        ServerCertificate,
+    }
+
+    pub(crate) fn rejected(_: &io::Error) -> Option<Rejected> {
+        None
+    }
+
     /// The TLS configuration for connections to servers. No function returns one.
     #[derive(Debug, Clone)]
     pub struct ClientTls(());

@@ -27,12 +27,18 @@ use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
-use tokio_rustls::rustls::{ClientConfig, SupportedProtocolVersion};
+use tokio_rustls::rustls::{self, ClientConfig, SupportedProtocolVersion};
 
 use super::reload::Reloading;
-use super::verifier::{Outcome, Trust, Verifier};
+use super::verifier::{Outcome, Refusal, Trust, Verifier};
 use super::x509::Certificate;
 use super::{ALPN, Side, TlsError, TlsSettings, files, provider, versions};
+
+/// Whose certificate the other side has not accepted.
+pub(crate) enum Rejected {
+    ClientCertificate,
+    ServerCertificate,
+}
 
 /// The TLS configuration for connections to peers. Clones share the loaded files.
 #[derive(Debug, Clone)]
@@ -130,6 +136,23 @@ impl ClientTls {
             refusal
                 .map_or(error, |refusal| io::Error::new(io::ErrorKind::PermissionDenied, refusal))
         })
+    }
+}
+
+/// Whose certificate has made a connection fail, if one has.
+pub(crate) fn rejected(error: &io::Error) -> Option<Rejected> {
+    let inner = error.get_ref()?;
+    if inner.is::<Refusal>() {
+        return Some(Rejected::ServerCertificate);
+    }
+    match inner.downcast_ref::<rustls::Error>() {
+        Some(rustls::Error::AlertReceived(_)) => Some(Rejected::ClientCertificate),
+        Some(rustls::Error::InvalidCertificate(_)) => Some(Rejected::ServerCertificate),
+        Some(_) => None,
+        // With TLS 1.3, the server's alert arrives after the handshake. The HTTP/2 library then keeps only the
+        // kind of the error, and its text.
+        None if error.kind() == io::ErrorKind::InvalidData => Some(Rejected::ClientCertificate),
+        None => None,
     }
 }
 

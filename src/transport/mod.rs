@@ -3,6 +3,7 @@
 //! This module moves bytes and requests. It knows neither etcd's services nor the engine.
 
 pub mod connector;
+pub(crate) mod counted;
 mod gather;
 pub(crate) mod half_closed;
 mod http2;

@@ -15,6 +15,7 @@
 //! * [`wait`]: waits for a condition, with a limit.
 //! * [`scrape`]: reads `/metrics`.
 //! * [`scratch`]: a temporary directory in memory.
+//! * [`disk`], [`slow_link`]: a file system that can be filled or frozen, and a proxy with a limited rate.
 //! * [`again`], [`namespaces`]: run a test in a process, or a network, of its own.
 //!
 //! The benchmarks include [`member`], [`ports`], [`process`] and [`wait`], so these use no other module.
@@ -31,6 +32,7 @@ pub(crate) mod accepted;
 pub(crate) mod again;
 pub(crate) mod ca;
 pub(crate) mod cluster;
+pub(crate) mod disk;
 pub(crate) mod grpc;
 pub(crate) mod http;
 pub(crate) mod judge;
@@ -43,6 +45,7 @@ pub(crate) mod process;
 pub(crate) mod scrape;
 pub(crate) mod scratch;
 pub(crate) mod server;
+pub(crate) mod slow_link;
 pub(crate) mod wait;
 
 /// The position of the last byte that is not zero. Log segments end with megabytes of zeros, which a

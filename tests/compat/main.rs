@@ -14,3 +14,4 @@ mod locks;
 mod member_faults;
 mod replace;
 mod snapshot_files;
+mod workload;

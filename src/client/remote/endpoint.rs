@@ -1,97 +1,236 @@
-//! One server of a client, and whether it can answer.
+//! One server of a client, and whether it does its work.
 //!
-//! A member that hangs or is cut off from its peers still accepts connections. With TLS 1.3, so does a
-//! server that refuses the client's certificate. A health check finds all of these before a write is sent.
+//! A member that is paused or cut off from its peers still accepts connections. With TLS 1.3, so does a server
+//! that refuses the client's certificate. A member whose disk hangs even answers, and reports a leader, but it
+//! applies nothing. Only a linearizable read finds all of these. The health check reads the list of members,
+//! which is short and needs no permission for a key.
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use prost::Message as _;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
+use super::errors::{error_of, is_broken};
+use super::methods::MEMBER_LIST;
+use super::server::{Remote, Repeats};
+use super::single_flight::SingleFlight;
 use super::unusable::{Check, Unusable};
-use super::{Remote, error_of};
 use crate::error::Error;
+use crate::os::{paused_clock, task};
+use crate::pb::etcdserverpb::MemberListRequest;
 
-/// Time for the answer to a health check, at first.
-pub(super) const PATIENCE: Duration = Duration::from_millis(500);
+const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
+/// A health check fails after this time, so that the next one can begin. Other endpoints are tried much earlier.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What a server must be able to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Need {
+    /// It answers.
+    Answer,
+    /// It also knows a leader.
+    Leader,
+    /// It also applies what the cluster commits.
+    Work,
+}
+
+/// What is known about a server.
+#[derive(Debug, Clone)]
+enum Health {
+    /// It has not been used yet.
+    Unknown,
+    /// At this time, it has answered a request that needs no leader.
+    Answers(Instant),
+    /// At this time, it has completed a request that needs the cluster.
+    Works(Instant),
+    /// It has failed a request that needs the cluster. It may still answer others.
+    Stalled(Unusable),
+    /// It does not answer at all.
+    Unreachable(Unusable),
+}
 
 /// See the module documentation.
-#[derive(Debug)]
 pub struct Endpoint {
     /// Its URL.
     pub url: String,
     /// The connection to it.
     pub remote: Remote,
-    /// When it answered last, and whether that needed a leader.
-    answered: Mutex<Option<(Instant, bool)>>,
+    health: Mutex<Health>,
+    answer_check: SingleFlight<Result<(), Status>>,
+    leader_check: SingleFlight<Result<(), Status>>,
+    work_check: SingleFlight<Result<(), Status>>,
+}
+
+impl std::fmt::Debug for Endpoint {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut fields = f.debug_struct("Endpoint");
+        fields.field("url", &self.url).field("health", &*self.health.lock()).finish_non_exhaustive()
+    }
 }
 
 impl Endpoint {
     pub(super) fn new(url: String, remote: Remote) -> Endpoint {
-        Endpoint { url, remote, answered: Mutex::default() }
+        Endpoint {
+            url,
+            remote,
+            health: Mutex::new(Health::Unknown),
+            answer_check: SingleFlight::default(),
+            leader_check: SingleFlight::default(),
+            work_check: SingleFlight::default(),
+        }
     }
 
-    /// Returns why the server cannot be used. Other errors are left to the request.
-    pub async fn problem(&self, needs_leader: bool, patience: Duration) -> Option<Unusable> {
-        let (url, session) = (&self.url, self.remote.anonymous().needing_leader(needs_leader));
-        let check = session.call("/grpc.health.v1.Health/Check", Bytes::new());
-        match tokio::time::timeout(patience, check).await {
-            Err(_) => Some(Unusable::new(format!("{url} does not answer"), Check::Runs)),
+    /// Makes a health check, or joins one that is in progress. Returns whether it has passed.
+    pub async fn check(&self, need: Need) -> bool {
+        let flight = match need {
+            Need::Answer => &self.answer_check,
+            Need::Leader => &self.leader_check,
+            Need::Work => &self.work_check,
+        };
+        let _slow = paused_clock::slow_down();
+        let check = flight.join(|| Box::pin(send_check(self.remote.clone(), need)));
+        match timeout(CHECK_TIMEOUT, check).await {
+            Ok(Ok(())) => {
+                self.note_answer(need);
+                return true;
+            }
             Ok(Err(status)) if error_of(&status) == Error::NoLeader => {
-                Some(Unusable::new(format!("{url} has no leader"), Check::Leader))
+                let why = Unusable::new(format!("{} has no leader", self.url), Check::Leader);
+                self.note_stall(why);
             }
-            Ok(checked) => Unusable::of_connection(url, &checked.err()?),
+            Ok(Err(status)) => self.note_failure(&status),
+            Err(_) => self.note_silence(need),
+        }
+        false
+    }
+
+    /// Returns when a health check that begins now is overdue. It has `patience`, and more on a slow link.
+    pub(super) async fn overdue(&self, patience: Duration) {
+        // While bytes arrive, the answer may only be waiting behind them.
+        let silent = async {
+            let mut before = self.remote.link.received_bytes();
+            loop {
+                sleep(patience).await;
+                let now = self.remote.link.received_bytes();
+                if now == before {
+                    return;
+                }
+                before = now;
+            }
+        };
+        // If a later request on the same connection is answered, the link is not the cause.
+        let overtaken = async {
+            sleep(patience).await;
+            if self.check(Need::Answer).await {
+                sleep(patience).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = silent => {}
+            () = overtaken => {}
         }
     }
 
-    /// Returns when a server that was usable no longer is. One answer serves all streams that wait here.
-    pub(super) async fn failure(&self, needs_leader: bool, patience: Duration) -> Status {
-        loop {
-            tokio::time::sleep(PATIENCE).await;
-            if self.has_answered(PATIENCE, needs_leader) {
-                continue;
-            }
-            match self.problem(needs_leader, patience).await {
-                Some(problem) => return Status::unavailable(problem.cause),
-                None => self.note_answer(needs_leader),
-            }
+    /// Whether it has met this need within this time, and has not failed since.
+    pub(super) fn has_met(&self, need: Need, within: Duration) -> bool {
+        match *self.health.lock() {
+            Health::Works(at) => at.elapsed() < within,
+            Health::Answers(at) => need == Need::Answer && at.elapsed() < within,
+            Health::Unknown | Health::Stalled(_) | Health::Unreachable(_) => false,
         }
     }
 
-    pub(super) fn has_answered(&self, within: Duration, needs_leader: bool) -> bool {
-        self.answered
-            .lock()
-            .is_some_and(|(at, had_leader)| at.elapsed() < within && (had_leader || !needs_leader))
+    /// Why it cannot be used, if its last request has failed.
+    pub fn problem(&self) -> Option<Unusable> {
+        match &*self.health.lock() {
+            Health::Stalled(why) | Health::Unreachable(why) => Some(why.clone()),
+            Health::Unknown | Health::Answers(_) | Health::Works(_) => None,
+        }
     }
 
-    pub(super) fn note_answer(&self, had_leader: bool) {
-        *self.answered.lock() = Some((Instant::now(), had_leader));
+    pub(in crate::client) fn is_stalled(&self) -> bool {
+        matches!(*self.health.lock(), Health::Stalled(_))
     }
 
-    pub(super) fn note_failure(&self) {
-        *self.answered.lock() = None;
+    /// Notes that it has completed a request with this need.
+    pub(super) fn note_answer(&self, need: Need) {
+        let mut health = self.health.lock();
+        if need == Need::Work {
+            *health = Health::Works(Instant::now());
+        } else if !matches!(*health, Health::Works(_) | Health::Stalled(_)) {
+            // Those two states say more than this answer.
+            *health = Health::Answers(Instant::now());
+        }
+    }
+
+    /// Notes that a request has failed because of the server or the connection.
+    pub(super) fn note_failure(&self, status: &Status) {
+        let why = Unusable::of(&self.url, status);
+        if !is_broken(status) {
+            return self.note_stall(why);
+        }
+        let mut health = self.health.lock();
+        // A server that refuses a certificate can reset the connection before its reason is read.
+        if let Health::Unreachable(earlier) = &*health
+            && earlier.check == Some(Check::Certificate)
+            && why.check == Some(Check::Endpoints)
+        {
+            return;
+        }
+        *health = Health::Unreachable(why);
+    }
+
+    /// Notes that a request with this need has got no answer in time.
+    pub(super) fn note_silence(&self, need: Need) {
+        let why = Unusable::new(format!("{} does not answer", self.url), Check::Runs);
+        match need {
+            Need::Answer => *self.health.lock() = Health::Unreachable(why),
+            Need::Leader | Need::Work => self.note_stall(why),
+        }
+    }
+
+    fn note_stall(&self, why: Unusable) {
+        *self.health.lock() = Health::Stalled(why);
     }
 }
 
-/// Returns an endpoint with a scheme. `is_secure` chooses one if it has none.
-pub fn endpoint_url(endpoint: &str, is_secure: bool) -> String {
-    if let Some((scheme @ ("unix" | "unixs"), path)) = endpoint.split_once(':') {
-        let path = path.strip_prefix("//").unwrap_or(path);
-        return format!("{}://{path}", if is_secure { "unixs" } else { scheme });
+/// Fails only if the server does not meet the need. Other errors are left to the user's request.
+async fn send_check(remote: Remote, need: Need) -> Result<(), Status> {
+    let (session, method, request) = match need {
+        Need::Answer | Need::Leader => (remote.anonymous(), HEALTH_CHECK, Bytes::new()),
+        Need::Work => {
+            let request = MemberListRequest { linearizable: true }.encode_to_vec();
+            (remote.with_current_token(), MEMBER_LIST, request.into())
+        }
+    };
+    let session = session.needing_leader(need != Need::Answer);
+    let Err(status) = session.call(method, request).await else { return Ok(()) };
+    if is_broken(&status) {
+        return Err(status);
     }
-    let default = (if is_secure { "https" } else { "http" }, endpoint);
-    let (scheme, address) = endpoint.split_once("://").unwrap_or(default);
-    // Go accepts brackets around any host, and templates for IPv6 write them.
-    let bracketed = address.strip_prefix('[').and_then(|rest| rest.split_once(']'));
-    let bracketed = bracketed.filter(|(host, _)| !host.contains(':'));
-    let address = bracketed.map_or(address.to_owned(), |(host, port)| format!("{host}{port}"));
-    // For Go, `:2379` is on this machine.
-    let host = if address.starts_with(':') { "127.0.0.1" } else { "" };
-    format!("{}://{host}{address}", scheme.to_lowercase())
+    if need == Need::Answer {
+        return Ok(());
+    }
+    match error_of(&status) {
+        // The server looks at the token after the read, so the check has passed. Without a new token, a
+        // client that only watches would fill the server's log with refusals.
+        Error::InvalidAuthToken | Error::AuthOldRevision => {
+            if session.may_repeat(&status, &mut Repeats::default()) {
+                task::spawn(log_in(remote.clone()));
+            }
+            Ok(())
+        }
+        Error::LearnerUnsupported => Err(status),
+        error if error.is_temporary() => Err(status),
+        _ => Ok(()),
+    }
 }
 
-/// Whether connections to this URL use TLS.
-pub fn has_tls(url: &str) -> bool {
-    url.starts_with("https:") || url.starts_with("unixs:")
+async fn log_in(remote: Remote) {
+    // After a failure, the next call logs in, and reports the error.
+    let _ = timeout(CHECK_TIMEOUT, remote.log_in()).await;
 }

@@ -1,8 +1,9 @@
 //! Chooses the endpoint of a request, logs in, and decides whether to send the request again.
 //!
-//! A request goes to the endpoint that answered last. If that cannot be used, it goes to the next one, until
-//! its time ends. A request that may have changed something is sent only once. So one of several endpoints must first pass a health check. The checks
-//! continue while a repeatable request or a stream waits.
+//! A request goes to the current endpoint. If that cannot be used, it goes to another one, until its time ends.
+//! A request that may change something is sent only once, so one of several endpoints must first pass a health
+//! check. While a repeatable request or a stream waits, its endpoint is checked regularly. It moves when another
+//! endpoint passes the check instead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,20 +13,31 @@ use futures_util::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
-use tonic::transport::Channel;
 
-use super::endpoint::{Endpoint, PATIENCE, has_tls};
-use super::unusable::{Check, Unusable, is_unsent};
-use super::{Credentials, Remote, Repeats, Session, error_of, is_lost};
+use super::endpoint::{Endpoint, Need};
+use super::errors::{error_of, is_broken, is_lost, is_unsent};
+use super::link::Link;
+use super::search::{RETRY_PAUSE, Search};
+use super::server::{Credentials, Remote, Repeats, Session};
+use super::unusable::{Check, Unusable};
+use super::url::has_tls;
 use crate::error::Error;
 use crate::invariant::Must as _;
 
-/// Pause after no endpoint could be reached.
-pub const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// An endpoint that has answered within this time needs no health check.
+/// Time for the answer to a health check, before the next endpoint is checked too.
+const CHECK_PATIENCE: Duration = Duration::from_millis(500);
+/// A request that has moved gives its next server more time, at most this multiple of [`CHECK_PATIENCE`].
+const PATIENCE_FACTOR_MAX: usize = 20;
+/// An endpoint that has worked within this time needs no health check.
 const TRUSTED_FOR: Duration = Duration::from_millis(100);
-/// The time for a health check grows for so many rounds.
-const ROUNDS_MAX: usize = 20;
+/// Time between two checks of the endpoint of a repeatable request that has no answer.
+const CALL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The same for a login. Its check has no token, so the server logs a refusal. A usual login is over before.
+const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two checks of the endpoint of a stream.
+const STREAM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// [`CHECK_PATIENCE`] for a stream, which is more expensive to move.
+const STREAM_CHECK_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The servers of one cluster. They share a token.
 #[derive(Debug)]
@@ -37,12 +49,12 @@ pub struct Endpoints {
 }
 
 /// How to send one request.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub struct Policy {
     /// Whether a server may get it twice.
     pub is_repeatable: bool,
-    /// Whether an endpoint without a leader is of no use.
-    pub needs_leader: bool,
+    /// What its server must be able to do.
+    pub need: Need,
     /// The time for all attempts.
     pub limit: Duration,
     /// Gets the first reason for waiting.
@@ -53,46 +65,55 @@ pub struct Policy {
 pub type Call<'a, A> = &'a (dyn Fn(Session<'_>) -> BoxFuture<'_, Result<A, Status>> + Sync);
 
 /// Why a request has no response. Each text is the URL of a server.
-pub enum Failed<'a> {
+#[derive(Debug, Clone)]
+pub enum Failed {
     /// No server has taken it in time.
     Unsent(Option<Unusable>),
     /// The time has ended while a server had it.
     Unanswered,
     /// The connection has broken while a server had it.
-    Lost(&'a str),
+    Lost(String),
     /// A server has refused the login.
-    Login(&'a str, Status),
+    Login(String, Status),
     /// A server has returned this error.
-    Refused(&'a str, Status),
+    Refused(String, Status),
 }
 
 /// The attempts of one request.
 struct Attempts<'a> {
     endpoints: &'a Endpoints,
     policy: Policy,
-    tried: usize,
-    is_sent: bool,
-    /// Why it has not reached a server yet.
-    problem: Option<Unusable>,
+    /// How often an endpoint has failed it.
+    failures: usize,
+    stage: Stage,
+}
+
+/// What a request waits for, with the index of its endpoint.
+#[derive(Clone, Copy)]
+enum Stage {
+    Endpoint,
+    Login(usize),
+    Response(usize),
 }
 
 impl Endpoints {
-    /// Takes URLs with their channels. Returns `None` if there are none.
+    /// Takes URLs with their connections. Returns `None` if there are none.
     pub fn new(
-        channels: Vec<(String, Channel)>,
+        links: Vec<(String, Link)>,
         credentials: Credentials,
         headers: MetadataMap,
     ) -> Option<Endpoints> {
-        let first = Remote { headers, ..Remote::new(channels.first()?.1.clone(), credentials) };
-        let endpoint = |(url, channel)| Endpoint::new(url, Remote { channel, ..first.clone() });
-        Some(Endpoints {
-            all: channels.into_iter().map(endpoint).collect(),
-            current: AtomicUsize::new(0),
-        })
+        let first = Remote::with_link(links.first()?.1.clone(), credentials, headers);
+        let all = links.into_iter().map(|(url, link)| Endpoint::new(url, first.sibling(link)));
+        Some(Endpoints { all: all.collect(), current: AtomicUsize::new(0) })
     }
 
-    /// The index of the endpoint that the next request tries first.
-    pub fn index(&self) -> usize {
+    /// The endpoint that the next request tries first.
+    pub fn current(&self) -> &Endpoint {
+        self.get(self.index())
+    }
+
+    fn index(&self) -> usize {
         self.current.load(Ordering::Relaxed)
     }
 
@@ -101,174 +122,254 @@ impl Endpoints {
         self.all.get(index).must("the index is that of an endpoint")
     }
 
-    /// Waits until an endpoint answers.
+    /// The problem of an endpoint that best explains why a request waits.
+    pub fn problem(&self) -> Option<Unusable> {
+        self.all.iter().filter_map(Endpoint::problem).max_by_key(Unusable::rank)
+    }
+
+    /// The bytes that have arrived for watches.
+    pub(in crate::client) fn received_watch_bytes(&self) -> u64 {
+        self.all.iter().map(|endpoint| endpoint.remote.link.received_watch_bytes()).sum()
+    }
+
+    /// Waits until an endpoint meets this need, and makes it the current one.
     ///
     /// # Errors
     /// [`Failed::Unsent`].
-    pub async fn reach(&self, limit: Duration) -> Result<(), Failed<'_>> {
-        let mut attempts = self.attempts(Policy::default());
-        let reached = timeout(limit, attempts.choose(false)).await;
-        reached.map(drop).map_err(|_| Failed::Unsent(attempts.problem))
+    pub async fn reach(&self, need: Need, limit: Duration) -> Result<(), Failed> {
+        let found = timeout(limit, self.search(need, |_| ())).await;
+        found.map(drop).map_err(|_| Failed::Unsent(self.problem()))
     }
 
     /// Sends a request to one endpoint after the other. Returns the index of the one that answers, and its response.
     ///
     /// # Errors
     /// See [`Failed`].
-    pub async fn send<A>(
-        &self,
-        policy: Policy,
-        call: Call<'_, A>,
-    ) -> Result<(usize, A), Failed<'_>> {
-        let mut attempts = self.attempts(policy);
+    pub async fn send<A>(&self, policy: Policy, call: Call<'_, A>) -> Result<(usize, A), Failed> {
+        let mut attempts =
+            Attempts { endpoints: self, policy, failures: 0, stage: Stage::Endpoint };
         match timeout(policy.limit, attempts.run(call)).await {
             Ok(ended) => ended,
-            Err(_) if attempts.is_sent => Err(Failed::Unanswered),
-            Err(_) => Err(Failed::Unsent(attempts.problem)),
+            Err(_) => Err(attempts.time_out()),
         }
     }
 
-    /// Returns when a stream should move from this endpoint to another one.
-    pub fn failure(
-        self: Arc<Self>,
-        index: usize,
-        needs_leader: bool,
-    ) -> BoxFuture<'static, Status> {
+    /// Returns when a stream should move from this endpoint to another one. It also checks the only endpoint, so
+    /// that [`Endpoint::problem`] tells why a stream is silent.
+    pub fn replaced(self: Arc<Self>, index: usize, need: Need) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let status = self.failure_within(index, needs_leader, PATIENCE).await;
-            self.leave(index);
-            status
+            loop {
+                sleep(STREAM_CHECK_INTERVAL).await;
+                if self.replace_if_worse(index, need, STREAM_CHECK_PATIENCE).await {
+                    return;
+                }
+            }
         })
     }
 
-    /// Never returns if there is no other endpoint.
-    async fn failure_within(&self, index: usize, needs_leader: bool, patience: Duration) -> Status {
-        if self.all.len() == 1 {
-            return std::future::pending().await;
-        }
-        // A server that is busy with the request gets more time.
-        self.get(index).failure(needs_leader, 2 * patience).await
+    /// Checks an endpoint that is in use. Returns `true` if another one has passed before it, and is now current.
+    async fn replace_if_worse(&self, index: usize, need: Need, patience: Duration) -> bool {
+        let search = Search { endpoints: &self.all, first: index, need, patience };
+        let found = search.run(|_| ()).await;
+        self.switch(index, found);
+        found != index
     }
 
+    /// Returns the index of an endpoint that has passed a health check, and makes it the current one.
+    async fn search(&self, need: Need, skipped: impl FnMut(&Endpoint)) -> usize {
+        let first = self.index();
+        let search = Search { endpoints: &self.all, first, need, patience: CHECK_PATIENCE };
+        let found = search.run(skipped).await;
+        self.switch(first, found);
+        found
+    }
+
+    /// Lets later requests try the endpoint after this one first.
     fn leave(&self, index: usize) {
-        self.get(index).note_failure();
-        // Another request may have chosen a later one already.
-        let _ = self.current.compare_exchange(
-            index,
-            (index + 1) % self.all.len(),
-            Ordering::Relaxed,
-            Ordering::Relaxed,
-        );
+        self.switch(index, (index + 1) % self.all.len());
     }
 
-    fn attempts(&self, policy: Policy) -> Attempts<'_> {
-        Attempts { endpoints: self, policy, tried: 0, is_sent: false, problem: None }
+    fn switch(&self, from: usize, to: usize) {
+        // Another request may have left it already.
+        let _ = self.current.compare_exchange(from, to, Ordering::Relaxed, Ordering::Relaxed);
+    }
+
+    fn has_choice(&self) -> bool {
+        self.all.len() > 1
     }
 }
 
 impl<'a> Attempts<'a> {
-    async fn run<A>(&mut self, call: Call<'_, A>) -> Result<(usize, A), Failed<'a>> {
-        let (endpoints, mut repeats) = (self.endpoints, Repeats::default());
-        let Policy { is_repeatable, needs_leader, .. } = self.policy;
+    async fn run<A>(&mut self, call: Call<'_, A>) -> Result<(usize, A), Failed> {
+        let mut repeats = Repeats::default();
         loop {
-            let index = self.choose(true).await;
+            let index = self.choose().await;
             let Some(session) = self.log_in(index).await? else { continue };
-            (self.is_sent, self.problem) = (true, None);
-            let sent = tokio::select! {
-                biased;
-                sent = call(session.clone()) => sent,
-                status = endpoints.failure_within(index, needs_leader, self.patience()), if is_repeatable => Err(status),
+            let endpoint = self.endpoints.get(index);
+            self.stage = Stage::Response(index);
+            let sent = call(session.clone());
+            let answer = if self.policy.is_repeatable {
+                self.unless_replaced(index, CALL_CHECK_INTERVAL, sent).await
+            } else {
+                Some(sent.await)
             };
-            self.is_sent = false;
-            let endpoint @ Endpoint { url, .. } = endpoints.get(index);
-            match sent {
-                Ok(answer) => {
-                    endpoint.note_answer(needs_leader);
+            let status = match answer {
+                Some(Ok(answer)) => {
+                    endpoint.note_answer(self.policy.need);
                     return Ok((index, answer));
                 }
-                Err(status) if session.may_repeat(&status, &mut repeats) => {}
-                Err(status)
-                    if self.is_for_another(&status) || is_repeatable && is_lost(&status) =>
-                {
-                    self.leave(index, Unusable::of(url, &status));
-                }
-                Err(status) if Unusable::of_connection(url, &status).is_some() => {
-                    endpoints.leave(index);
-                    return Err(Failed::Lost(url));
-                }
-                Err(status) => return Err(Failed::Refused(url, status)),
+                Some(Err(status)) => status,
+                None => continue,
+            };
+            if session.may_repeat(&status, &mut repeats) {
+                continue;
             }
+            if self.is_for_another(&status) || self.policy.is_repeatable && is_lost(&status) {
+                self.leave(index, &status).await;
+                continue;
+            }
+            return Err(self.give_up(index, status));
         }
     }
 
-    /// Returns the next endpoint that passes a health check.
-    async fn choose(&mut self, may_skip_check: bool) -> usize {
-        let count = self.endpoints.all.len();
-        let needs_leader = count > 1 && self.policy.needs_leader;
-        loop {
-            if self.tried > 0 && self.tried.is_multiple_of(count) {
-                sleep(RETRY_PAUSE).await;
-            }
-            self.tried += 1;
-            let index = self.endpoints.index();
-            let endpoint = self.endpoints.get(index);
-            let is_trusted = || self.tried == 1 && endpoint.has_answered(TRUSTED_FOR, needs_leader);
-            if may_skip_check && (count == 1 && !has_tls(&endpoint.url) || is_trusted()) {
-                return index;
-            }
-            match endpoint.problem(needs_leader, self.patience()).await {
-                None => return index,
-                Some(why) => self.leave(index, why),
-            }
-        }
-    }
-
-    /// Returns `None` if the next endpoint must be tried.
-    async fn log_in(&mut self, index: usize) -> Result<Option<Session<'a>>, Failed<'a>> {
-        let Endpoint { url, remote, .. } = self.endpoints.get(index);
-        if remote.awaits_login() && self.problem.is_none() {
-            let cause = format!("{url} does not answer the login, which needs a leader");
-            self.problem = Some(Unusable::new(cause, Check::Login));
-        }
-        let session = tokio::select! {
-            biased;
-            session = remote.log_in() => session,
-            status = self.endpoints.failure_within(index, self.policy.needs_leader, self.patience()) => Err(status),
+    /// Returns the index of the endpoint for the next attempt.
+    async fn choose(&mut self) -> usize {
+        self.stage = Stage::Endpoint;
+        let index = self.endpoints.index();
+        let endpoint = self.endpoints.get(index);
+        let need = if self.endpoints.has_choice() {
+            self.policy.need
+        } else if has_tls(&endpoint.url) {
+            // Without a check, a refused certificate would look like a write that may have happened.
+            Need::Answer
+        } else {
+            return index;
         };
-        match session {
-            Ok(session) => Ok(Some(session)),
-            Err(status) if self.is_for_another(&status) || is_lost(&status) => {
-                self.leave(index, Unusable::of(url, &status));
+        // A repeatable request loses nothing at an endpoint that has failed since its last use.
+        let trusted_for = if self.policy.is_repeatable { Duration::MAX } else { TRUSTED_FOR };
+        if endpoint.has_met(need, trusted_for) {
+            return index;
+        }
+        // The login that follows shows whether the server works.
+        let is_before_login = need == Need::Work && endpoint.remote.awaits_login();
+        let need = if is_before_login { Need::Leader } else { need };
+        let endpoints = self.endpoints;
+        Box::pin(endpoints.search(need, |skipped| self.tell(skipped))).await
+    }
+
+    /// Returns `None` if another endpoint must be tried.
+    async fn log_in(&mut self, index: usize) -> Result<Option<Session<'a>>, Failed> {
+        let Endpoint { url, remote, .. } = self.endpoints.get(index);
+        if let Some(session) = remote.logged_in() {
+            return Ok(Some(session));
+        }
+        self.stage = Stage::Login(index);
+        match self.unless_replaced(index, LOGIN_CHECK_INTERVAL, Box::pin(remote.log_in())).await {
+            Some(Ok(session)) => Ok(Some(session)),
+            Some(Err(status)) if self.is_for_another(&status) || is_lost(&status) => {
+                self.leave(index, &status).await;
                 Ok(None)
             }
-            Err(status) => Err(Failed::Login(url, status)),
+            Some(Err(status)) => Err(Failed::Login(url.clone(), status)),
+            None => Ok(None),
         }
+    }
+
+    /// Waits for an answer of an endpoint, which is checked at this interval. Returns `None` if another endpoint
+    /// has replaced it.
+    async fn unless_replaced<T>(
+        &mut self,
+        index: usize,
+        interval: Duration,
+        answer: BoxFuture<'_, T>,
+    ) -> Option<T> {
+        let (endpoints, need) = (self.endpoints, self.policy.need);
+        if !endpoints.has_choice() {
+            return Some(answer.await);
+        }
+        // The request itself may keep each server so busy that its check is overdue.
+        let patience = CHECK_PATIENCE * (1 + self.failures).min(PATIENCE_FACTOR_MAX) as u32;
+        let replaced = async {
+            loop {
+                sleep(interval).await;
+                if !endpoints.get(index).has_met(need, TRUSTED_FOR)
+                    && Box::pin(endpoints.replace_if_worse(index, need, patience)).await
+                {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = answer => return Some(answer),
+            () = replaced => {}
+        }
+        self.failures += 1;
+        None
     }
 
     /// Whether the request has certainly had no effect, and another endpoint may take it.
     fn is_for_another(&self, status: &Status) -> bool {
         is_unsent(status)
-            || self.endpoints.all.len() > 1 && error_of(status) == Error::LearnerUnsupported
+            || self.endpoints.has_choice() && error_of(status) == Error::LearnerUnsupported
     }
 
-    /// The time for a health check grows with each round of all endpoints, for slow networks.
-    fn patience(&self) -> Duration {
-        PATIENCE * self.tried.div_ceil(self.endpoints.all.len()).min(ROUNDS_MAX) as u32
-    }
-
-    /// Notes why an endpoint cannot be used. The next one comes first from now on.
-    fn leave(&mut self, index: usize, why: Unusable) {
+    /// Leaves an endpoint that has failed the request. Pauses after each round of all endpoints.
+    async fn leave(&mut self, index: usize, status: &Status) {
+        self.stage = Stage::Endpoint;
+        let endpoint = self.endpoints.get(index);
+        endpoint.note_failure(status);
         self.endpoints.leave(index);
-        if let Some(tell) = self.policy.tell.take() {
+        self.tell(endpoint);
+        self.failures += 1;
+        if self.failures.is_multiple_of(self.endpoints.all.len()) {
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn tell(&mut self, skipped: &Endpoint) {
+        if let Some(why) = skipped.problem()
+            && let Some(tell) = self.policy.tell.take()
+        {
             tell(&why.cause);
         }
-        // A server that refuses a certificate can reset the connection before its reason is read.
-        // And a member without a leader explains more than one that is down.
-        let rank = |why: &Unusable| {
-            (why.check == Some(Check::Certificate), why.check == Some(Check::Leader))
-        };
-        if Some(rank(&why)) >= self.problem.as_ref().map(rank) {
-            self.problem = Some(why);
+    }
+
+    /// Ends a request that must not be repeated. If the server is the cause, the next request goes elsewhere.
+    fn give_up(&self, index: usize, status: Status) -> Failed {
+        let endpoint = self.endpoints.get(index);
+        if error_of(&status).is_temporary() {
+            endpoint.note_failure(&status);
+            self.endpoints.leave(index);
+        }
+        if is_broken(&status) {
+            Failed::Lost(endpoint.url.clone())
+        } else {
+            Failed::Refused(endpoint.url.clone(), status)
+        }
+    }
+
+    /// Ends a request whose time is over.
+    fn time_out(&self) -> Failed {
+        match self.stage {
+            Stage::Endpoint => Failed::Unsent(self.endpoints.problem()),
+            Stage::Login(index) => {
+                let url = &self.endpoints.get(index).url;
+                let cause = format!("{url} does not answer the login, which needs a leader");
+                let problem = self.endpoints.problem();
+                Failed::Unsent(problem.or(Some(Unusable::new(cause, Check::Login))))
+            }
+            Stage::Response(index) => {
+                let endpoint = self.endpoints.get(index);
+                let was_checked = self.policy.is_repeatable && self.endpoints.has_choice();
+                if was_checked && endpoint.problem().is_some() {
+                    // The request has only stayed because no other endpoint has passed its check.
+                    return Failed::Unsent(self.endpoints.problem());
+                }
+                endpoint.note_silence(self.policy.need);
+                self.endpoints.leave(index);
+                Failed::Unanswered
+            }
         }
     }
 }

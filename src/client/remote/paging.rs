@@ -1,14 +1,12 @@
-//! Where a read in pages and an interrupted watch continue. The callers send the requests.
+//! Where a read in pages continues. The callers send the requests.
 
 use bytes::Bytes;
 use prost::Message as _;
 
 use crate::error::Error;
 use crate::pb::etcdserverpb::range_request::SortOrder;
-use crate::pb::etcdserverpb::{
-    RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest, WatchResponse,
-};
-use crate::pb::mvccpb::{Event, KeyValue};
+use crate::pb::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
+use crate::pb::mvccpb::KeyValue;
 
 /// A read of a range in pages, all at the revision of the first one. The keys must be sorted by key.
 #[derive(Debug, Clone)]
@@ -59,23 +57,4 @@ impl Paging {
 pub(crate) fn decode(kv: Bytes) -> Result<KeyValue, Error> {
     KeyValue::decode(kv)
         .map_err(|error| Error::Other(format!("invalid response of the server: {error}")))
-}
-
-/// Makes a watch begin after this response when it is created again, and returns the events.
-///
-/// # Errors
-/// An event cannot be decoded.
-pub fn resume(
-    watch: &mut WatchCreateRequest,
-    response: &WatchResponse,
-) -> Result<Vec<Event>, prost::DecodeError> {
-    let events: Vec<Event> =
-        response.events.iter().cloned().map(Event::decode).collect::<Result<_, _>>()?;
-    // The confirmation of a watch from the past comes before its events.
-    if !response.created || watch.start_revision == 0 {
-        let last = events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
-        let reached = last.unwrap_or(response.header.unwrap_or_default().revision);
-        watch.start_revision = watch.start_revision.max(reached + 1);
-    }
-    Ok(events)
 }

@@ -1,13 +1,16 @@
 //! Why a server cannot be used, and what the user should check.
 
-use std::fmt;
+use std::{fmt, io};
 
-use tonic::{ConnectError, Status};
+use tonic::Status;
 
+use super::errors::is_broken;
+use super::wire::NotGrpc;
 use crate::error::causes;
+use crate::tls::client::{Rejected, rejected};
 
 /// Its text names the flags of etcdctl.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Unusable {
     pub(super) cause: String,
     pub(super) check: Option<Check>,
@@ -45,30 +48,42 @@ impl Unusable {
         Unusable { cause, check: Some(check) }
     }
 
-    /// An error as Go's client shows it.
-    pub fn of(url: &str, status: &Status) -> Unusable {
-        let text = status.message();
-        let code = format!("{:?}", status.code()).replace("Cancelled", "Canceled");
-        let cause = match text.starts_with("etcdserver: ") {
-            true => text.to_owned(),
-            false => format!("rpc error: code = {code} desc = {text}"),
-        };
-        // The words are tonic's.
-        let is_http = text.contains("with status: ") || text.contains("from HTTP status");
-        Unusable::of_connection(url, status)
-            .unwrap_or(Unusable { cause, check: is_http.then_some(Check::ClientPort) })
+    /// The connections and tasks of a client run in the runtime that has created it.
+    pub(in crate::client) fn runtime_ended() -> Unusable {
+        let cause = "the tokio runtime of Client::connect has ended; connect again".to_owned();
+        Unusable { cause, check: None }
     }
 
-    /// Explains a failed connection. Returns `None` if the server itself returned the error.
-    pub(super) fn of_connection(url: &str, status: &Status) -> Option<Unusable> {
-        let cause = causes(status).last()?.to_string();
-        // The words are those of the TLS library. An alert means that the server refused the client.
-        let checks = [("alert", Check::Certificate), ("certificate", Check::Authority)];
-        let check = checks.into_iter().find(|(word, _)| cause.contains(word));
-        Some(Unusable::new(
-            format!("cannot reach {url}: {cause}"),
-            check.map_or(Check::Endpoints, |(_, check)| check),
-        ))
+    /// Explains a failed connection, or shows the error of a server as Go's client does.
+    pub fn of(url: &str, status: &Status) -> Unusable {
+        if is_broken(status)
+            && let Some(origin) = causes(status).last()
+        {
+            return Unusable::new(
+                format!("cannot reach {url}: {origin}"),
+                connection_check(status),
+            );
+        }
+        let text = status.message();
+        if text.starts_with("etcdserver: ") {
+            return Unusable { cause: text.to_owned(), check: None };
+        }
+        let code = format!("{:?}", status.code()).replace("Cancelled", "Canceled");
+        let cause = format!("rpc error: code = {code} desc = {text}");
+        if causes(status).any(|cause| cause.is::<NotGrpc>()) {
+            return Unusable::new(cause, Check::ClientPort);
+        }
+        Unusable { cause, check: None }
+    }
+
+    /// Of several problems, the one with the highest rank explains most.
+    pub(super) fn rank(&self) -> u8 {
+        match self.check {
+            Some(Check::Certificate) => 2,
+            // A member without a leader explains more than one that is down.
+            Some(Check::Leader) => 1,
+            _ => 0,
+        }
     }
 
     /// The text with the names of the library.
@@ -85,7 +100,12 @@ impl fmt::Display for Unusable {
     }
 }
 
-/// Returns whether a request was not sent, because there was no connection.
-pub(super) fn is_unsent(status: &Status) -> bool {
-    causes(status).any(|cause| cause.is::<ConnectError>())
+/// What to check after a connection has failed.
+fn connection_check(status: &Status) -> Check {
+    let mut errors = causes(status).filter_map(|cause| cause.downcast_ref::<io::Error>());
+    match errors.find_map(rejected) {
+        Some(Rejected::ClientCertificate) => Check::Certificate,
+        Some(Rejected::ServerCertificate) => Check::Authority,
+        None => Check::Endpoints,
+    }
 }

@@ -1,101 +1,128 @@
-//! The calls of a client from [`Client::connect`](super::Client::connect). Reads, renewals and watches continue on
-//! another endpoint. A write does so only if no server has got it.
+//! The servers of a client from [`Client::connect`](super::Client::connect), or of a command.
+//!
+//! ```text
+//! calls ───────────────────────────▶ one HTTP/2 stream each ─┐
+//! watchers ─▶ the task of watches ─▶ one stream for all ─────┼─▶ endpoints
+//! sessions ─▶ the task of renewals ▶ one stream for all ─────┘
+//! ```
+//!
+//! Reads, renewals and watches continue on another endpoint. A write does so only if no server has got it.
 
-mod watch;
+mod calls;
+mod renewals;
+mod watches;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use prost::Message;
-use tonic::{Status, Streaming};
+use tonic::Streaming;
 
-pub(super) use self::watch::ResumedWatch;
-use super::remote::{Call, Endpoints, Failed, KEEP_ALIVE, Policy, SNAPSHOT, Unusable, error_of};
+use self::calls::Calls;
+pub use self::calls::Settings;
+pub(super) use self::calls::{Effect, error_of_failed};
+use self::renewals::Renewals;
+use self::watches::Watches;
+pub use self::watches::{OnLeaderLoss, Subscription, WatchEnd};
+use super::remote::{Call, Endpoints, Failed, Need, SNAPSHOT};
 use crate::error::Error;
 use crate::os::paused_clock;
-use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, SnapshotRequest, SnapshotResponse,
-    TxnRequest,
+    LeaseKeepAliveResponse, SnapshotRequest, SnapshotResponse, WatchCreateRequest, WatchResponse,
 };
 
-/// See the module documentation.
+/// A new watch waits beyond the timeout if so many bytes have arrived for other watches meanwhile. It is more
+/// than the pings of an idle connection.
+const BUSY_BYTES_MIN: u64 = 16 << 10;
+
+/// See the module documentation. Clones share the streams.
 #[derive(Debug, Clone)]
-pub(crate) struct Servers {
-    endpoints: Arc<Endpoints>,
-    timeout: Duration,
-}
+pub struct Servers(Arc<Parts>);
 
-/// What a request does. A transaction has the highest effect of its parts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Effect {
-    LocalRead,
-    Read,
-    Write,
-}
-
-impl Effect {
-    pub(super) fn of_range(range: &RangeRequest) -> Effect {
-        if range.serializable { Effect::LocalRead } else { Effect::Read }
-    }
-
-    pub(super) fn of_txn(txn: &TxnRequest) -> Effect {
-        let parts = txn.success.iter().chain(&txn.failure).map(|part| match &part.request {
-            Some(Request::RequestRange(range)) => Effect::of_range(range),
-            _ => Effect::Write,
-        });
-        parts.max().unwrap_or(Effect::LocalRead)
-    }
+#[derive(Debug)]
+struct Parts {
+    calls: Calls,
+    watches: Watches,
+    renewals: Renewals,
 }
 
 impl Servers {
+    /// Starts the two tasks, so call it within a tokio runtime. They end with the last clone and the last watch.
+    pub fn new(endpoints: Arc<Endpoints>, settings: Settings) -> Servers {
+        let calls = Calls { endpoints, settings };
+        let watches = Watches::start(calls.clone());
+        let renewals = Renewals::start(calls.clone());
+        Servers(Arc::new(Parts { calls, watches, renewals }))
+    }
+
     /// Waits until an endpoint answers, and logs in.
     pub(super) async fn reach(endpoints: Endpoints, timeout: Duration) -> Result<Servers, Error> {
         let _slow = paused_clock::slow_down();
-        endpoints.reach(timeout).await.map_err(error)?;
-        let needs_login = endpoints.get(0).remote.awaits_login();
-        let servers = Servers { endpoints: Arc::new(endpoints), timeout };
+        endpoints.reach(Need::Answer, timeout).await.map_err(error_of_failed)?;
+        let needs_login = endpoints.current().remote.awaits_login();
+        let settings = Settings {
+            timeout,
+            stream_need: Need::Work,
+            response_bytes_max: usize::MAX,
+            tell: None,
+        };
+        let servers = Servers::new(Arc::new(endpoints), settings);
         if needs_login {
-            servers.send(Effect::Read, &|_| Box::pin(async { Ok(()) })).await?;
+            let nothing: Call<'_, ()> = &|_| Box::pin(async { Ok(()) });
+            servers.calls().send(Effect::Read, nothing).await.map_err(error_of_failed)?;
         }
         Ok(servers)
     }
 
-    pub(super) async fn call<A: Message + Default>(
-        &self,
-        method: &'static str,
-        effect: Effect,
-        request: impl Message,
-    ) -> Result<A, Error> {
-        // The box keeps the futures of calls in this process small.
-        let response =
-            Box::pin(self.call_encoded(method, effect, request.encode_to_vec().into())).await?;
-        A::decode(response).map_err(invalid_response)
+    pub(super) fn calls(&self) -> &Calls {
+        &self.0.calls
     }
 
-    async fn call_encoded(
-        &self,
-        method: &'static str,
-        effect: Effect,
-        request: Bytes,
-    ) -> Result<Bytes, Error> {
-        let call: Call<'_, _> = &|session| {
-            let request = request.clone();
-            Box::pin(async move { session.call(method, request).await })
-        };
-        Ok(self.send(effect, call).await?.1)
+    /// Renews a lease once.
+    ///
+    /// # Errors
+    /// No server has answered in time, or one has refused it.
+    pub async fn keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Failed> {
+        let _slow = paused_clock::slow_down();
+        let renewed =
+            tokio::time::timeout(self.calls().settings.timeout, self.0.renewals.renew(id));
+        renewed.await.unwrap_or_else(|_| Err(self.calls().timed_out()))
     }
 
-    pub(super) async fn keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
-        let renew: Call<'_, _> = &|session| {
-            Box::pin(async move {
-                let session = session.needing_leader(true);
-                next(&mut session.open(KEEP_ALIVE, vec![LeaseKeepAliveRequest { id }]).await?.1)
-                    .await
-            })
-        };
-        Ok(self.send(Effect::Read, renew).await?.1)
+    /// Adds a watch. Its first response is the server's confirmation or refusal.
+    pub fn subscribe(&self, create: WatchCreateRequest, on_loss: OnLeaderLoss) -> Subscription {
+        self.0.watches.add(create, on_loss)
+    }
+
+    /// Adds a watch, and waits for its first response within the timeout.
+    pub(super) async fn watch(
+        &self,
+        create: WatchCreateRequest,
+        on_loss: OnLeaderLoss,
+    ) -> Result<(WatchResponse, Subscription), Error> {
+        Error::check_runtime()?;
+        let _slow = paused_clock::slow_down();
+        let Calls { endpoints, settings } = self.calls();
+        let mut subscription = self.subscribe(create, on_loss);
+        loop {
+            let before = endpoints.received_watch_bytes();
+            if let Ok(first) = tokio::time::timeout(settings.timeout, subscription.next()).await {
+                return Ok((first?, subscription));
+            }
+            // On a slow link, the confirmation waits behind the events of other watches.
+            if endpoints.received_watch_bytes() - before >= BUSY_BYTES_MIN {
+                continue;
+            }
+            return Err(match self.calls().timed_out() {
+                Failed::Unsent(_) if on_loss != OnLeaderLoss::Wait => Error::NoLeader,
+                failed => error_of_failed(failed),
+            });
+        }
+    }
+
+    /// Asks up to which revision the watches have all their events. Each gets the answer as a response without
+    /// events. A server does not answer while a watch is behind.
+    pub fn request_progress(&self) {
+        self.0.watches.request_progress();
     }
 
     /// Returns the first response of a snapshot file, and the others.
@@ -105,44 +132,10 @@ impl Servers {
         let begin: Call<'_, _> = &|session| {
             Box::pin(async move {
                 let mut responses = session.download(SNAPSHOT, SnapshotRequest {}).await?;
-                Ok((next(&mut responses).await?, responses))
+                Ok((calls::next(&mut responses).await?, responses))
             })
         };
-        Ok(self.send(Effect::Read, begin).await?.1)
-    }
-
-    async fn send<A>(&self, effect: Effect, call: Call<'_, A>) -> Result<(usize, A), Error> {
         Error::check_runtime()?;
-        let _slow = paused_clock::slow_down();
-        let (is_repeatable, needs_leader) = (effect != Effect::Write, effect != Effect::LocalRead);
-        let policy = Policy { is_repeatable, needs_leader, limit: self.timeout, tell: None };
-        self.endpoints.send(policy, call).await.map_err(error)
-    }
-}
-
-async fn next<A>(responses: &mut Streaming<A>) -> Result<A, Status> {
-    responses.message().await?.ok_or_else(|| Status::unavailable("the server has ended the stream"))
-}
-
-fn invalid_response(error: prost::DecodeError) -> Error {
-    Error::Other(format!(
-        "invalid response: {error}; check that the endpoints are those of etcd or kvorum"
-    ))
-}
-
-fn error(failed: Failed<'_>) -> Error {
-    match failed {
-        Failed::Unsent(Some(why)) => Error::Unreachable(why.for_library()),
-        Failed::Unsent(None) => Error::Unreachable(
-            "no answer in time; check that the servers run, or raise Connect::timeout".to_owned(),
-        ),
-        Failed::Unanswered => Error::Timeout,
-        Failed::Lost(_) => Error::TimeoutConnectionLost,
-        Failed::Login(url, status) | Failed::Refused(url, status) => match error_of(&status) {
-            // etcd and proxies can say this about a write that raft has already.
-            Error::DeadlineExceeded => Error::Timeout,
-            Error::Other(_) => Error::Other(Unusable::of(url, &status).for_library()),
-            error => error,
-        },
+        self.calls().send(Effect::Read, begin).await.map_err(error_of_failed)
     }
 }

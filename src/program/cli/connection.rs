@@ -7,12 +7,11 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kvorum::client::remote::{Credentials, endpoint_url, has_tls};
+use kvorum::client::remote::{Credentials, Link, Need, endpoint_url, has_tls};
 use kvorum::config::closest;
 use kvorum::tls::client::ClientTls;
 use kvorum::tls::{Side, TlsSettings};
-use kvorum::transport::connector::{CLIENT_PING_INTERVAL, Dial, connector_with};
-use tonic::transport::Channel;
+use kvorum::transport::connector::{CLIENT_PING_INTERVAL, Dial};
 
 use super::arguments::{
     Arguments, Flag, WRITE_OUT, duration, items, list, string, switch, variable_of,
@@ -162,9 +161,14 @@ impl Settings {
         endpoint_url(endpoint, is_secure)
     }
 
-    /// Returns a channel that connects when it is used. Call it within a tokio runtime.
-    pub(crate) fn channel(&self, url: &str) -> Result<Channel, String> {
-        connector_with(self.dial, self.tls_for(url)?)(url).map_err(|error| error.to_string())
+    /// Returns connections that are made when they are used. Call it within a tokio runtime.
+    pub(crate) fn link(&self, url: &str) -> Result<Link, String> {
+        Link::new(url, self.dial, self.tls_for(url)?).map_err(|error| error.to_string())
+    }
+
+    /// What a server must be able to do for this command.
+    pub(crate) fn need(&self) -> Need {
+        if self.needs_leader { Need::Work } else { Need::Answer }
     }
 
     pub(crate) fn tls_for(&self, url: &str) -> Result<Option<ClientTls>, String> {

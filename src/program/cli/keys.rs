@@ -3,16 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use kvorum::Error;
-use kvorum::client::remote::{Paging, RANGE, resume};
-use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
-use kvorum::pb::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchProgressRequest};
+use kvorum::client::remote::{Paging, RANGE};
+use kvorum::client::servers::{OnLeaderLoss, Subscription};
+use kvorum::pb::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use kvorum::pb::mvccpb::{Event, KeyValue};
 use prost::Message as _;
 
 use super::Failure;
-use super::client::{Client, WatchStream, decode};
+use super::client::{Client, decode};
 
 /// A page has about this size, if its keys are like those of the page before.
 const PAGE_BYTES: usize = 16 << 20;
@@ -65,13 +64,14 @@ impl Pages {
     }
 }
 
-/// A watch that continues after a lost connection.
+/// The changes of some keys, up to a revision or for ever.
 pub(crate) struct Changes<'a> {
-    /// Its start revision is that of the next change.
-    request: WatchCreateRequest,
+    client: &'a Client,
+    watch: Subscription,
+    /// The first revision whose changes have not arrived.
+    next_revision: i64,
     /// The last revision to report.
     end: Option<i64>,
-    stream: WatchStream<'a>,
 }
 
 /// What [`Changes`] found.
@@ -89,21 +89,20 @@ impl Changes<'_> {
         request: WatchCreateRequest,
         end: Option<i64>,
     ) -> Changes<'_> {
-        Changes { request, end, stream: WatchStream::new(client, true) }
+        let next_revision = request.start_revision;
+        let watch = client.servers().subscribe(request, OnLeaderLoss::Wait);
+        Changes { client, watch, next_revision, end }
     }
 
     pub(crate) async fn next(&mut self) -> Result<Found, Failure> {
-        while self.end.is_none_or(|end| self.request.start_revision <= end) {
-            self.stream.open([&self.request].into_iter()).await?;
+        while self.end.is_none_or(|end| self.next_revision <= end) {
             let response = tokio::select! {
-                response = self.stream.receive() => response?,
+                response = self.watch.next() => response.map_err(|end| self.client.watch_failure(end))?,
                 () = tokio::time::sleep(PROGRESS_INTERVAL), if self.end.is_some() => {
-                    // If the server takes no requests, the next question follows.
-                    self.stream.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).now_or_never();
-                    None
+                    self.client.servers().request_progress();
+                    continue;
                 }
             };
-            let Some(response) = response else { continue };
             if response.compact_revision > 0 {
                 return Ok(Found::Compacted(response.compact_revision));
             } else if response.canceled {
@@ -112,7 +111,14 @@ impl Changes<'_> {
                     response.cancel_reason
                 )));
             }
-            let mut events = resume(&mut self.request, &response).map_err(Failure::new)?;
+            if response.created {
+                continue;
+            }
+            let events = response.events.into_iter().map(decode::<Event>);
+            let mut events = events.collect::<Result<Vec<Event>, Failure>>()?;
+            // A response without events tells how far the watch is.
+            let progress = response.header.unwrap_or_default().revision;
+            self.next_revision = events.last().map_or(progress, revision_of) + 1;
             events.retain(|event| self.end.is_none_or(|end| revision_of(event) <= end));
             if !events.is_empty() {
                 return Ok(Found::Events(events));

@@ -2,19 +2,17 @@
 //!
 //! In JSON, the header's fields are beside the others, as in etcdctl.
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use kvorum::Error;
 use kvorum::pb::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesRequest,
+    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, ResponseHeader,
 };
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
 
-use super::client::{RETRY_PAUSE, Stream, failure};
 use super::json::{self, Json};
 use super::notation::{int, quote};
 use super::output::{Done, Format, Reply, write};
@@ -22,8 +20,6 @@ use super::text::Text;
 use super::{Call, Client, Command, EXIT_BAD_CONNECTION, Failure, bad_arguments, fields};
 use crate::program::cli::EXIT_ERROR;
 use crate::program::cli::arguments::switch;
-
-const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
@@ -134,80 +130,46 @@ fn keep_alive(call: &Call) -> Result<(), Failure> {
     let id = lease_id(id)?;
     let client = call.connect()?;
     if call.arguments.is_set("once") {
-        let limit =
-            client.settings.first_wait.unwrap_or_default() + client.settings.command_timeout;
-        let renewed = client.block_on(async { timeout(limit, renew_once(&client, id)).await });
-        let renewed = renewed.unwrap_or_else(|_| Err(Failure::new("context deadline exceeded")));
-        return call.print(&renewed.map_err(no_connection)?);
+        return call.print(&client.block_on(renew_once(&client, id)).map_err(no_connection)?);
     }
-    let was_renewed = Cell::new(false);
-    client.block_on(renew(&client, id, |response| {
-        was_renewed.set(true);
-        call.print_next(response)
-    }))?;
+    let renewals = client.block_on(renew_until_it_ends(call, &client, id))?;
     if call.output.format == Format::Simple {
         write(format!("lease {id:016x} expired or revoked.\n"))?;
     }
-    if was_renewed.get() { Ok(()) } else { Err(no_connection(Failure::new(Error::LeaseNotFound))) }
+    if renewals > 0 { Ok(()) } else { Err(no_connection(Failure::new(Error::LeaseNotFound))) }
 }
 
 async fn renew_once(client: &Client, id: i64) -> Result<LeaseKeepAliveResponse, Failure> {
-    let (_requests, mut answers) = client.open(KEEP_ALIVE, &[LeaseKeepAliveRequest { id }]).await?;
-    let answer: Option<LeaseKeepAliveResponse> =
-        answers.message().await.map_err(|status| failure("the server", &status))?;
-    match answer {
-        Some(answer) if answer.ttl > 0 => Ok(answer),
-        _ => Err(Failure::new("etcdserver: requested lease not found")),
+    let limit = client.settings.first_wait.unwrap_or_default() + client.settings.command_timeout;
+    match timeout(limit, client.servers().keep_alive(id)).await {
+        Ok(Ok(answer)) if answer.ttl > 0 => Ok(answer),
+        Ok(Ok(_)) => Err(Failure::new(Error::LeaseNotFound)),
+        Ok(Err(failed)) => Err(client.explain(failed)),
+        Err(_) => Err(Failure::new("context deadline exceeded")),
     }
 }
 
-/// Renews a lease until it ends. Fails if no server could be reached for as long as the lease
-/// lives. `renewed` gets each response.
-pub(super) async fn renew(
-    client: &Client,
-    id: i64,
-    renewed: impl Fn(&LeaseKeepAliveResponse) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+/// Prints each renewal, and returns their number. Fails if no server could be reached for as long as the lease
+/// lives.
+async fn renew_until_it_ends(call: &Call, client: &Client, id: i64) -> Result<u64, Failure> {
     // The TTL is not known yet. etcdctl waits as long.
     let mut limit = client.settings.dial.timeout + Duration::from_secs(1);
-    let unrenewed = || {
-        format!("no server has renewed lease {id:016x} in time; check --endpoints and the cluster")
-    };
-    let mut stream = None;
+    let mut renewals = 0;
     loop {
-        let Ok(answer) = timeout(limit, next_answer(client, id, &mut stream)).await else {
-            return Err(no_connection(Failure::new(unrenewed())));
+        let Ok(answer) = timeout(limit, client.servers().keep_alive(id)).await else {
+            return Err(no_connection(Failure::new(format!(
+                "no server has renewed lease {id:016x} in time; check --endpoints and the cluster"
+            ))));
         };
-        let answer = answer?;
-        let Some(ttl) = u64::try_from(answer.ttl).ok().filter(|ttl| *ttl > 0) else {
-            return Ok(());
-        };
-        renewed(&answer)?;
-        let pause = Duration::from_secs(ttl) / 3;
+        let answer = answer.map_err(|failed| client.explain(failed))?;
+        if answer.ttl <= 0 {
+            return Ok(renewals);
+        }
+        renewals += 1;
+        call.print_next(&answer)?;
+        let pause = Duration::from_secs(answer.ttl.unsigned_abs()) / 3;
         limit = pause * 2;
         sleep(pause).await;
-    }
-}
-
-/// Renews a lease on a stream, or on a new one if that breaks.
-async fn next_answer(
-    client: &Client,
-    id: i64,
-    stream: &mut Option<Stream<LeaseKeepAliveRequest, LeaseKeepAliveResponse>>,
-) -> Result<LeaseKeepAliveResponse, Failure> {
-    let request = LeaseKeepAliveRequest { id };
-    loop {
-        let (requests, mut answers) = match stream.take() {
-            Some((requests, answers)) if requests.send(request).await.is_ok() => {
-                (requests, answers)
-            }
-            _ => client.open(KEEP_ALIVE, &[request]).await?,
-        };
-        if let Ok(Some(answer)) = answers.message().await {
-            *stream = Some((requests, answers));
-            return Ok(answer);
-        }
-        sleep(RETRY_PAUSE).await;
     }
 }
 

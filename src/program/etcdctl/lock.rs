@@ -1,7 +1,8 @@
 //! `lock` and `elect`.
 //!
 //! Both hold a key that belongs to a lease. The lease is renewed until the command ends,
-//! and is then revoked, which deletes the key.
+//! and is then revoked, which deletes the key. The queue is that of the library. The server's Lock service would
+//! not do: its call cannot continue on another member, because the first one deletes the key when the connection breaks.
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
@@ -12,20 +13,18 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::select;
 use kvorum::Error;
-use kvorum::client::remote::{error_of, is_lost};
-use kvorum::pb::etcdserverpb::RangeResponse;
+use kvorum::client::remote::{RANGE, RETRY_PAUSE, error_of};
+use kvorum::client::{Guard, Session};
+use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse};
 use kvorum::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 use prost::Message as _;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use tonic::Status;
 
-use super::acquire::{acquire, deleted, first_key, read};
-use super::client::{RETRY_PAUSE, failure};
+use super::client::failure;
 use super::kv::bytes;
-use super::lease::{grant_lease, renew, revoke_lease};
+use super::lease::{grant_lease, revoke_lease};
 use super::{Call, Client, Command, Failure, bad_arguments};
 use crate::program::cli::arguments::{string, switch};
 use crate::program::signals::Signals;
@@ -50,41 +49,72 @@ pub(super) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// A lease that lives as long as a command.
-struct Session {
+/// A command that takes part in a lock or an election, with a lease of its own.
+struct Contender {
     client: Client,
     lease: i64,
     /// Time limit for requests that do not wait for others.
     limit: Duration,
+    /// etcdctl's text if the lease or the key is lost during the wait.
+    expired: &'static str,
 }
 
-impl Session {
-    fn begin(call: &Call, ttl_secs: i64) -> Result<Session, Failure> {
+impl Contender {
+    fn begin(call: &Call, ttl_secs: i64, expired: &'static str) -> Result<Contender, Failure> {
         let mut client = call.connect()?;
         let ttl_secs = if ttl_secs > 0 { ttl_secs } else { DEFAULT_TTL_SECS };
         let lease = grant_lease(&client, ttl_secs)?.id;
         let limit = client.settings.command_timeout;
         // The lock may be free after any time.
         client.settings.command_timeout = Duration::MAX;
-        Ok(Session { client, lease, limit })
+        Ok(Contender { client, lease, limit, expired })
     }
 
-    /// Returns when the lease has ended, which ends the lock.
-    async fn lost(&self) {
-        // Without a renewal the lease ends too.
-        let _ = renew(&self.client, self.lease, |_| Ok(())).await;
+    /// Waits until its key is the first one below `name`. Returns the guard, and a read of that key. A lock is an
+    /// election with an empty value.
+    async fn acquire(
+        &self,
+        name: &[u8],
+        value: &[u8],
+        signals: &mut Signals,
+    ) -> Result<(Guard, RangeResponse), Failure> {
+        let library = kvorum::Client::of_servers(self.client.servers().clone());
+        let failure = |error| match error {
+            Error::SessionLost | Error::LeaseNotFound => Failure::new(self.expired),
+            error => Failure::new(error),
+        };
+        let acquired = async {
+            let session = timeout(self.limit, Session::for_one_lock(library.lease(self.lease)));
+            let session = session.await.map_err(|_| deadline_exceeded())?.map_err(failure)?;
+            let guard = library.election(name).campaign(&session, value).await.map_err(failure)?;
+            let own = tokio::select! {
+                own = self.read(guard.key()) => own?,
+                () = guard.lost() => return Err(Failure::new(self.expired)),
+            };
+            if own.kvs.is_empty() { Err(Failure::new(self.expired)) } else { Ok((guard, own)) }
+        };
+        tokio::select! {
+            acquired = acquired => acquired,
+            _ = signals.next() => Err(Failure::new("context canceled")),
+        }
+    }
+
+    async fn read(&self, key: &Bytes) -> Result<RangeResponse, Failure> {
+        self.client.send(RANGE, RangeRequest { key: key.clone(), ..RangeRequest::default() }).await
     }
 
     /// Gives the key up.
     async fn end(&self) -> Result<(), Failure> {
         match timeout(self.limit, revoke_lease(&self.client, self.lease)).await {
-            Err(_) => Err(Failure::new("context deadline exceeded")),
-            Ok(Err(failure)) if failure.message != "etcdserver: requested lease not found" => {
-                Err(failure)
-            }
+            Err(_) => Err(deadline_exceeded()),
+            Ok(Err(failure)) if !failure.is(&Error::LeaseNotFound) => Err(failure),
             Ok(_) => Ok(()),
         }
     }
+}
+
+fn deadline_exceeded() -> Failure {
+    Failure::new("context deadline exceeded")
 }
 
 pub(super) fn signals() -> Result<Signals, Failure> {
@@ -96,52 +126,55 @@ fn lock(call: &Call) -> Result<(), Failure> {
         let message = "lock takes a lock name argument and an optional command to execute";
         return Err(bad_arguments(message));
     };
-    let session = Session::begin(call, call.arguments.int("ttl")?)?;
-    session.client.block_on(async {
+    let contender =
+        Contender::begin(call, call.arguments.int("ttl")?, "mutex: session is expired")?;
+    contender.client.block_on(async {
         let mut signals = signals()?;
-        let mut lost = pin!(session.lost());
-        let acquired = acquire(&session.client, name.as_bytes(), session.lease, Bytes::new());
         let held = async {
-            let locked = tokio::select! {
-                locked = acquired => locked,
-                () = &mut lost => Err(Failure::new("mutex: session is expired")),
-                _ = signals.next() => Err(Failure::new("context canceled")),
-            };
-            let locked = locked?;
-            let own =
-                first_key(&locked)?.ok_or_else(|| Failure::new("mutex: session is expired"))?;
-            let mut lost = pin!(select(lost, Box::pin(deleted(&session.client, &own))));
-            let [program, arguments @ ..] = command else {
-                call.print(&locked)?;
-                return tokio::select! {
-                    _ = signals.next() => Ok(()),
-                    _ = lost => Err(Failure::new("session expired")),
-                };
-            };
-            // The program also gets the signals of the terminal. The lock is held until it ends.
-            let mut running = pin!(execute(program, arguments, &own, &locked));
-            tokio::select! {
-                ended = &mut running => {
-                    ended?;
-                    let found = timeout(session.limit, read(&session.client, &own)).await;
-                    let unknown = |_| Failure::new("context deadline exceeded: the lock may have been lost");
-                    if !found.map_err(unknown)??.kvs.is_empty() {
-                        return Ok(());
-                    }
-                }
-                _ = &mut lost => {
-                    let _ = writeln!(io::stderr(), "Warning: the lock was lost; {program:?} still runs");
-                    running.await?;
-                }
+            let (guard, own) = contender.acquire(name.as_bytes(), b"", &mut signals).await?;
+            if let [program, arguments @ ..] = command {
+                let running = execute(program, arguments, guard.key(), &own);
+                return hold_during(&contender, &guard, program, running).await;
             }
-            Err(Failure::new(format!(
-                "the lock was lost while {program:?} ran, so another holder may have run at the same time; \
-                 check its work, and consider a longer --ttl"
-            )))
+            call.print(&own)?;
+            tokio::select! {
+                _ = signals.next() => Ok(()),
+                () = guard.lost() => Err(Failure::new("session expired")),
+            }
         };
         let result = held.await;
-        result.and(session.end().await)
+        result.and(contender.end().await)
     })
+}
+
+/// Holds the lock until the program ends, which also gets the signals of the terminal.
+async fn hold_during(
+    contender: &Contender,
+    guard: &Guard,
+    program: &OsString,
+    running: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    let mut running = pin!(running);
+    tokio::select! {
+        ended = &mut running => {
+            ended?;
+            // The guard learns of a deletion only a moment later.
+            let Ok(found) = timeout(contender.limit, contender.read(guard.key())).await else {
+                return Err(Failure::new("context deadline exceeded: the lock may have been lost"));
+            };
+            if !found?.kvs.is_empty() {
+                return Ok(());
+            }
+        }
+        () = guard.lost() => {
+            let _ = writeln!(io::stderr(), "Warning: the lock was lost; {program:?} still runs");
+            running.await?;
+        }
+    }
+    Err(Failure::new(format!(
+        "the lock was lost while {program:?} ran, so another holder may have run at the same time; \
+         check its work, and consider a longer --ttl"
+    )))
 }
 
 /// Runs a program. Its exit code is that of this one.
@@ -191,34 +224,20 @@ fn elect(call: &Call) -> Result<(), Failure> {
 }
 
 fn campaign(call: &Call, name: Bytes, value: Bytes) -> Result<(), Failure> {
-    let session = Session::begin(call, DEFAULT_TTL_SECS)?;
-    session.client.block_on(async {
+    let contender = Contender::begin(call, DEFAULT_TTL_SECS, "elect: session expired")?;
+    contender.client.block_on(async {
         let mut signals = signals()?;
-        let mut lost = pin!(session.lost());
         let led = async {
-            let won = tokio::select! {
-                won = acquire(&session.client, &name, session.lease, value) => won,
-                () = &mut lost => Err(Failure::new("elect: session expired")),
-                _ = signals.next() => Err(Failure::new("context canceled")),
-            };
-            let won = won?;
-            let own = first_key(&won)?.ok_or_else(|| Failure::new("elect: session expired"))?;
-            call.print(&won)?;
+            let (guard, own) = contender.acquire(&name, &value, &mut signals).await?;
+            call.print(&own)?;
             tokio::select! {
                 _ = signals.next() => Ok(()),
-                () = &mut lost => Err(Failure::new("elect: session expired")),
-                () = deleted(&session.client, &own) => Err(Failure::new("elect: session expired")),
+                () = guard.lost() => Err(Failure::new(contender.expired)),
             }
         };
         let result = led.await;
-        result.and(session.end().await)
+        result.and(contender.end().await)
     })
-}
-
-/// Whether a new stream may work. The Election service reports all errors with the code `Unknown`.
-fn is_temporary(status: &Status) -> bool {
-    let temporary = [Error::NoLeader, Error::LeaderChanged, Error::Timeout, Error::Stopped];
-    is_lost(status) || temporary.contains(&error_of(status))
 }
 
 /// Prints each leader until a signal.
@@ -233,9 +252,14 @@ fn observe(call: &Call, name: Bytes) -> Result<(), Failure> {
             let method = "/v3electionpb.Election/Observe";
             let mut last = None;
             loop {
-                let mut leaders = client.watched(client.download(method, request.clone()).await?);
+                let mut leaders = client.download(method, request.clone()).await?;
+                let mut replaced = pin!(client.replaced());
                 let status = loop {
-                    match leaders.message().await {
+                    let message = tokio::select! {
+                        message = leaders.message() => message,
+                        () = &mut replaced => break None,
+                    };
+                    match message {
                         // A new stream begins with the current leader.
                         Ok(Some(LeaderResponse { kv, .. })) if kv == last => {}
                         Ok(Some(LeaderResponse { header, kv })) => {
@@ -251,7 +275,9 @@ fn observe(call: &Call, name: Bytes) -> Result<(), Failure> {
                         Err(status) => break Some(status),
                     }
                 };
-                if let Some(status) = status.filter(|status| !is_temporary(status)) {
+                if let Some(status) = status
+                    && !error_of(&status).is_temporary()
+                {
                     return Err(failure("the server", &status));
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;

@@ -15,7 +15,6 @@
 //! | 5 | the server ended a watch |
 //! | 128 | wrong arguments |
 
-mod acquire;
 mod check;
 mod endpoint;
 mod fields;

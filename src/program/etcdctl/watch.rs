@@ -1,38 +1,36 @@
 //! `watch`: prints events as they happen, and runs a command for each one if there is one.
 //!
-//! All watches of `watch -i` share one stream. If it breaks, a new one continues after the last event
-//! that was printed.
+//! The watches are those of the library, which continue after a failure of their server.
 
+use std::collections::VecDeque;
 use std::ffi::OsString;
+use std::future::poll_fn;
 use std::io::{self, BufRead as _, Write as _};
 use std::os::unix::ffi::OsStringExt as _;
 use std::process::Command as Process;
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use kvorum::Error;
 use kvorum::client::prefix_range;
-use kvorum::client::remote::resume;
-use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
-use kvorum::pb::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchResponse};
+use kvorum::client::servers::{OnLeaderLoss, Subscription, WatchEnd};
+use kvorum::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kvorum::pb::mvccpb::Event;
 use prost::Message as _;
 use tokio::sync::mpsc;
 
-use super::client::WatchStream;
 use super::json::{Json, array, object, string as json_string};
 use super::notation::{quote, split};
 use super::output::{Reply, write};
 use super::text::Text;
 use super::{
-    Arguments, Call, Command, EXIT_INTERRUPTED, EXIT_INVALID_INPUT, Failure, Flag, arguments,
-    bad_arguments, fields, kv, simple,
+    Arguments, Call, Client, Command, EXIT_INTERRUPTED, EXIT_INVALID_INPUT, Failure, Flag,
+    arguments, bad_arguments, fields, kv, simple,
 };
 use crate::program::cli::arguments::{string, switch};
 
 /// Lines of standard input that wait to be read.
 const LINES_MAX: usize = 16;
-/// The ID of a response that is for all watches.
-const ALL_WATCHES: i64 = -1;
 
 const BAD_NUMBER: &str = "bad number of arguments";
 
@@ -54,13 +52,15 @@ pub(super) const COMMANDS: &[Command] = &[Command {
 
 /// A watch that was asked for.
 struct Watch {
-    /// What to send to create it. Its start revision is that of the next event.
     request: WatchCreateRequest,
     /// The command to run for each event. Empty if there is none.
     command: Vec<OsString>,
-    /// Whether the server has confirmed it on the current stream.
-    is_created: bool,
-    is_ended: bool,
+}
+
+/// A watch that has been added to the client.
+struct Running {
+    responses: Subscription,
+    command: Vec<OsString>,
 }
 
 /// A key, its range end if it has one, and the command.
@@ -107,7 +107,7 @@ fn parse(arguments: &Arguments, (key, range_end, command): Split<'_>) -> Result<
         prev_kv: arguments.is_set("prev-kv"),
         ..WatchCreateRequest::default()
     };
-    Ok(Watch { request, command: command.to_vec(), is_created: false, is_ended: false })
+    Ok(Watch { request, command: command.to_vec() })
 }
 
 /// The key and the range end from the environment.
@@ -124,14 +124,16 @@ fn variables() -> Result<Vec<OsString>, Failure> {
 fn watch(call: &Call) -> Result<(), Failure> {
     let variables = variables()?;
     let is_interactive = call.arguments.is_set("interactive");
-    let watches = match is_interactive {
-        true => Vec::new(),
-        false => vec![parse(&call.arguments, split_arguments(&call.arguments, &variables)?)?],
+    let first = match is_interactive {
+        true => None,
+        false => Some(parse(&call.arguments, split_arguments(&call.arguments, &variables)?)?),
     };
     let client = call.connect()?;
     let lines = is_interactive.then(read_lines);
-    let stream = WatchStream::new(&client, client.settings.endpoints.len() > 1);
-    let mut session = Session { call, stream, variables, watches, lines };
+    let mut session = Session { call, client: &client, variables, watches: VecDeque::new(), lines };
+    if let Some(watch) = first {
+        session.start(watch);
+    }
     client.block_on(session.run())
 }
 
@@ -151,10 +153,9 @@ fn read_lines() -> mpsc::Receiver<String> {
 
 struct Session<'a> {
     call: &'a Call,
-    stream: WatchStream<'a>,
+    client: &'a Client,
     variables: Vec<OsString>,
-    /// The ID of a watch is its position here, from 1.
-    watches: Vec<Watch>,
+    watches: VecDeque<Running>,
     /// `None` if the command is not interactive.
     lines: Option<mpsc::Receiver<String>>,
 }
@@ -162,125 +163,88 @@ struct Session<'a> {
 impl Session<'_> {
     async fn run(&mut self) -> Result<(), Failure> {
         loop {
-            while self.watches.iter().all(|watch| watch.is_ended) {
-                let line = next_line(&mut self.lines).await?;
-                self.execute(&line).await?;
-            }
-            let open = self.watches.iter().filter(|watch| !watch.is_ended);
-            if self.stream.open(open.map(|watch| &watch.request)).await? {
-                self.watches.iter_mut().for_each(|watch| watch.is_created = false);
-            }
             tokio::select! {
-                response = self.stream.receive() => match response {
-                    Ok(Some(response)) => self.receive(response).await?,
-                    Ok(None) => {}
-                    Err(failure) => (0..self.watches.len()).try_for_each(|at| self.end(at, &failure.message))?,
-                },
-                line = next_line(&mut self.lines) => self.execute(&line?).await?,
+                (watch, received) = poll_fn(|context| poll_next(&mut self.watches, context)) => {
+                    match received {
+                        Ok(response) if response.canceled => self.show_cancellation(&response)?,
+                        Ok(response) => {
+                            self.show(&response, &watch.command).await?;
+                            self.watches.push_back(watch);
+                        }
+                        Err(WatchEnd::Unopened(failed)) => return Err(self.client.explain(failed)),
+                        Err(end) => self.show_end(&self.client.watch_failure(end).message)?,
+                    }
+                }
+                line = next_line(&mut self.lines) => self.execute(&line?)?,
             }
         }
     }
 
+    fn start(&mut self, Watch { request, command }: Watch) {
+        // With several endpoints, another one may have a leader.
+        let on_loss = match self.client.settings.endpoints.len() {
+            1 => OnLeaderLoss::EndWithStream,
+            _ => OnLeaderLoss::Wait,
+        };
+        let responses = self.client.servers().subscribe(request, on_loss);
+        self.watches.push_back(Running { responses, command });
+    }
+
     /// Executes a line of standard input.
-    async fn execute(&mut self, line: &str) -> Result<(), Failure> {
+    fn execute(&mut self, line: &str) -> Result<(), Failure> {
         let complain = |why: String| drop(writeln!(io::stderr(), "Invalid command{why}"));
         let line = line.trim_end_matches('\r');
         let invalid = || Failure::with_code(line, EXIT_INVALID_INPUT);
         let words = split(line).ok_or_else(invalid)?;
-        let request = match words.split_first() {
-            None => {
-                complain(format!(": {line} (watch and progress supported)"));
-                return Ok(());
-            }
+        match words.split_first() {
+            None => complain(format!(": {line} (watch and progress supported)")),
             Some((name, [])) if name == b"watch" && self.variables.is_empty() => {
                 complain(format!(" {line} (command type or key is not provided)"));
-                return Ok(());
             }
             Some((name, words)) if name == b"watch" => {
                 let words = words.iter().cloned().map(OsString::from_vec);
                 let parsed = arguments::parse(&[(FLAGS, "")], &String::new, words, &|_| None);
                 let parsed = parsed.map_err(|failure| bad_arguments(failure.message.trim_end()))?;
                 let parsed = parsed.unwrap_or_default();
-                let mut watch = match parse(&parsed, split_arguments(&parsed, &self.variables)?) {
-                    Ok(watch) => watch,
-                    Err(failure) => {
-                        complain(format!(" {line} ({})", failure.message));
-                        return Ok(());
+                match parse(&parsed, split_arguments(&parsed, &self.variables)?) {
+                    Ok(mut watch) => {
+                        watch.request.progress_notify |=
+                            self.call.arguments.is_set("progress-notify");
+                        self.start(watch);
                     }
-                };
-                watch.request.watch_id = self.watches.len() as i64 + 1;
-                watch.request.progress_notify |= self.call.arguments.is_set("progress-notify");
-                let request = RequestUnion::CreateRequest(watch.request.clone());
-                self.watches.push(watch);
-                request
+                    Err(failure) => complain(format!(" {line} ({})", failure.message)),
+                }
             }
-            Some((name, _)) if name == b"progress" => {
-                RequestUnion::ProgressRequest(WatchProgressRequest {})
-            }
-            Some(_) => {
-                complain(format!(" {line} (only support watch)"));
-                return Ok(());
-            }
-        };
-        self.stream.send(request).await;
+            Some((name, _)) if name == b"progress" => self.client.servers().request_progress(),
+            Some(_) => complain(format!(" {line} (only support watch)")),
+        }
         Ok(())
     }
 
-    async fn receive(&mut self, response: WatchResponse) -> Result<(), Failure> {
-        if response.watch_id == ALL_WATCHES && !response.canceled {
-            for at in 0..self.watches.len() {
-                self.show(at, &response).await?;
-            }
-            return Ok(());
-        }
-        let is_waiting = |watch: &Watch| !watch.is_created && !watch.is_ended;
-        let at = match self.lines {
-            // The server chose the ID of the only watch.
-            None => Some(0),
-            // A watch that is refused has no ID.
-            Some(_) if response.watch_id == ALL_WATCHES => self.watches.iter().position(is_waiting),
-            Some(_) => usize::try_from(response.watch_id - 1).ok(),
-        };
-        self.show(at.unwrap_or(usize::MAX), &response).await
-    }
-
-    /// Prints a response for a watch.
-    async fn show(&mut self, at: usize, response: &WatchResponse) -> Result<(), Failure> {
-        let Some(watch) = self.watches.get_mut(at).filter(|watch| !watch.is_ended) else {
-            return Ok(());
-        };
-        let revision = response.header.map_or(0, |header| header.revision);
-        if response.canceled {
-            if response.compact_revision != 0 {
-                let _ = writeln!(io::stderr(), "watch was canceled ({})", Error::Compacted);
-                self.call.print(response)?;
-                return self.end(at, "");
-            }
-            let reason = response.cancel_reason.clone();
-            return self.end(at, &reason);
-        }
-        let events = resume(&mut watch.request, response).map_err(Failure::new)?;
+    /// Prints events or progress, and runs the command of their watch.
+    async fn show(&self, response: &WatchResponse, command: &[OsString]) -> Result<(), Failure> {
         if response.created {
-            watch.is_created = true;
             return Ok(());
         }
-        let command = watch.command.clone();
-        if events.is_empty() {
+        let revision = response.header.map_or(0, |header| header.revision);
+        if response.events.is_empty() {
             write(format!("progress notify: {revision}\n"))?;
         }
         self.call.print_next(response)?;
-        match command.as_slice() {
-            [] => Ok(()),
-            command => execute_for(command, revision, events).await,
-        }
+        execute_for(command, revision, events(response)).await
     }
 
-    /// Ends a watch that the server cancelled.
-    fn end(&mut self, at: usize, reason: &str) -> Result<(), Failure> {
-        let Some(watch) = self.watches.get_mut(at).filter(|watch| !watch.is_ended) else {
-            return Ok(());
-        };
-        watch.is_ended = true;
+    fn show_cancellation(&self, response: &WatchResponse) -> Result<(), Failure> {
+        if response.compact_revision == 0 {
+            return self.show_end(&response.cancel_reason);
+        }
+        let _ = writeln!(io::stderr(), "watch was canceled ({})", Error::Compacted);
+        self.call.print(response)?;
+        self.show_end("")
+    }
+
+    /// Reports the end of a watch. It also ends a command that is not interactive.
+    fn show_end(&self, reason: &str) -> Result<(), Failure> {
         if !reason.is_empty() {
             let _ = writeln!(io::stderr(), "watch was canceled ({reason})");
             let canceled = WatchResponse { canceled: true, ..WatchResponse::default() };
@@ -291,6 +255,21 @@ impl Session<'_> {
             None => Err(Failure::with_code("watch is canceled by the server", EXIT_INTERRUPTED)),
         }
     }
+}
+
+/// Polls the watches in turn. Takes out the first one that has a response, and returns both.
+fn poll_next(
+    watches: &mut VecDeque<Running>,
+    context: &mut Context<'_>,
+) -> Poll<(Running, Result<WatchResponse, WatchEnd>)> {
+    for _ in 0..watches.len() {
+        let Some(mut watch) = watches.pop_front() else { break };
+        match watch.responses.poll_next(context) {
+            Poll::Ready(received) => return Poll::Ready((watch, received)),
+            Poll::Pending => watches.push_back(watch),
+        }
+    }
+    Poll::Pending
 }
 
 /// Waits for a line of standard input, or forever if the command is not interactive.
@@ -305,7 +284,7 @@ async fn next_line(lines: &mut Option<mpsc::Receiver<String>>) -> Result<String,
 async fn execute_for(
     command: &[OsString],
     revision: i64,
-    events: Vec<Event>,
+    events: impl Iterator<Item = Event>,
 ) -> Result<(), Failure> {
     let Some((program, arguments)) = command.split_first() else { return Ok(()) };
     for event in events {

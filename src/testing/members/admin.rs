@@ -2,17 +2,16 @@
 //! as root if the cluster knows the password.
 
 use prost::Message;
-use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::client::remote::{Credentials, RANGE, Remote};
+use crate::client::remote::{Credentials, KEEP_ALIVE, RANGE, Remote};
 use crate::pb::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
     CompactionRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, RangeRequest, RangeResponse,
 };
-use crate::testing::faults::layer::{KEEP_ALIVE, OWN_CALL};
+use crate::testing::faults::layer::OWN_CALL;
 
 const ROOT: &str = "root";
 
@@ -27,9 +26,8 @@ impl Admin {
     pub(crate) fn new(channel: Channel, password: Option<String>) -> Admin {
         let root =
             password.clone().map(|password| Credentials::Password(ROOT.to_owned(), password));
-        let mut remote = Remote::new(channel, root.unwrap_or_default()).lazily();
-        remote.headers.insert(OWN_CALL, AsciiMetadataValue::from_static("1"));
-        Admin { remote, password }
+        let remote = Remote::new(channel, root.unwrap_or_default()).lazily();
+        Admin { remote: remote.with_header(OWN_CALL, "1"), password }
     }
 
     /// See [`Remote::call`].

@@ -100,3 +100,68 @@ async fn calls_that_need_a_server_in_this_process_return_errors() {
         );
     }
 }
+
+#[tokio::test]
+async fn errors_are_those_of_a_server_in_this_process() {
+    let server = Server::start(Config::in_memory()).await.unwrap();
+    let errors = async |client: Client| {
+        vec![
+            client.put("key", vec![b'x'; 1_600_000]).await.unwrap_err(),
+            client.put("key", vec![b'x'; 3_000_000]).await.unwrap_err(),
+            client.put("key", vec![b'x'; 30_000_000]).await.unwrap_err(),
+            client.put("", "").await.unwrap_err(),
+            client.put("key", "").lease(7).await.unwrap_err(),
+            client.get("key").revision(100).await.unwrap_err(),
+            client.lease(7).keep_alive().await.unwrap_err(),
+            client.lease(7).time_to_live().await.unwrap_err(),
+            client.watch("key").start_revision(-1).await.unwrap_err(),
+            client.watch_range("b", "a").await.unwrap_err(),
+        ]
+    };
+    let remote = errors(Client::connect(server.client_urls()).await.unwrap()).await;
+    assert_eq!(remote, errors(server.client()).await);
+    assert_eq!(remote[..3], [const { Error::RequestTooLarge }; 3]);
+    assert!(!remote.iter().any(Error::is_temporary), "{remote:?}");
+}
+
+#[tokio::test]
+async fn after_a_write_has_timed_out_the_next_call_goes_elsewhere() {
+    let cluster = Cluster::builder().kvorum_errors().start().await.unwrap();
+    let client =
+        Client::connect(cluster.endpoints()).timeout(Duration::from_secs(2)).await.unwrap();
+    client.put("key", "").await.unwrap();
+    let before = client.status().await.unwrap().member_id;
+    cluster.apply(&"hold-response".parse().unwrap()).await.unwrap();
+    assert_eq!(client.put("key", "").await.unwrap_err(), Error::Timeout);
+    assert_ne!(client.status().await.unwrap().member_id, before);
+}
+
+#[tokio::test]
+async fn a_member_that_has_a_leader_but_applies_nothing_leaves_no_view_behind() {
+    // With this timeout, the last member is never elected, and still reports its leader when it is cut off.
+    let behind = 2;
+    let patient = |config: &mut Config| {
+        if config.name == "m3" {
+            config.election_timeout = 50_000;
+        }
+    };
+    let cluster = Cluster::builder().config(patient).start().await.unwrap();
+    let leader = cluster.leader().await.unwrap();
+    let endpoints = [behind, leader].map(|member| cluster.endpoints()[member].clone());
+    let mut views = Vec::new();
+    for endpoints in [&endpoints[..], &endpoints[..1]] {
+        let client = Client::connect(endpoints).await.unwrap();
+        let view = client.watch("key").require_leader().view().await.unwrap().share();
+        let put = client.put("key", "old").await.unwrap();
+        soon("the change", view.wait_for(put.revision)).await.unwrap();
+        views.push(view);
+    }
+    cluster.isolate(behind).await.unwrap();
+    let put = cluster.client(leader).put("key", "new").await.unwrap();
+    soon("the other endpoint", views[0].wait_for(put.revision)).await.unwrap();
+    assert_eq!(soon("an error", views[1].wait_for(put.revision)).await, Err(Error::NoLeader));
+    assert!(cluster.client(behind).status().await.unwrap().leader.is_some());
+    cluster.heal().await.unwrap();
+    until("the change", || async { views[1].get("key").ok()?.filter(|kv| kv.value == "new") })
+        .await;
+}

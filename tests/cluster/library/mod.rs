@@ -6,6 +6,8 @@ mod join;
 mod keys;
 mod locks;
 mod member;
+mod shared_streams;
+mod updates;
 mod views;
 
 use kvorum::{Client, Config, Server};

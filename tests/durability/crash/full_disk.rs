@@ -23,12 +23,12 @@ use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
 use crate::common::cluster::{Ask as _, Cluster};
+use crate::common::disk::Disk;
 use crate::common::http;
 use crate::common::ports::free_port;
 use crate::common::scrape::Scrape;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::{PATIENCE, POLL, until_blocking};
-use crate::crash::disk::Disk;
 use crate::crash::history::{Changes, History, PREFIX};
 use crate::crash::layouts::{cache_flag, in_each_layout};
 use crate::crash::load::{Load, Mix};

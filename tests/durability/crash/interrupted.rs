@@ -27,13 +27,13 @@ use prost::Message as _;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
+use crate::common::disk::Disk;
 use crate::common::member::initial_cluster;
 use crate::common::ports::free_port;
 use crate::common::process::strings;
 use crate::common::scratch::scratch;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::{soon, until, until_blocking};
-use crate::crash::disk::Disk;
 use crate::crash::layouts::{cache_flag, is_in};
 use crate::crash::{seeded, setting};
 

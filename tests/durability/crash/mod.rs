@@ -30,7 +30,6 @@
 //! * [`history`]: the answers and events that clients got, and the comparison with them.
 
 mod damage;
-mod disk;
 mod every_file;
 mod full_disk;
 mod history;

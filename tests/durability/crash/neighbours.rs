@@ -14,9 +14,9 @@ use kvorum::storage::{Batch, Layout, SledStorage, Storage, StorageError, Table};
 use kvorum::{Config, Server};
 use tokio::time::timeout;
 
+use crate::common::disk::{Disk, Frozen};
 use crate::common::scratch::scratch;
 use crate::common::wait::{PATIENCE, soon, until};
-use crate::crash::disk::{Disk, Frozen};
 use crate::crash::layouts::{cache_bytes, in_each_layout};
 
 /// More than sled has threads.

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use kvorum::storage::Layout;
 
+use crate::common::disk::Disk;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::until;
-use crate::crash::disk::Disk;
 use crate::crash::history::History;
 use crate::crash::killed::arguments;
 use crate::crash::layouts::{Plan, in_each_layout};

@@ -6,7 +6,8 @@
 //
 // It prints "ready" when every goroutine has had a success, and at the end a line
 // "requests <n>" and one line "failed <n> <operation>: <error>" for each kind of error.
-// With -lock, it contends for a lock instead: see lock.go.
+// With -lock, it contends for a lock instead: see lock.go. With -watches, it runs the
+// workload of workload.go.
 package main
 
 import (
@@ -48,14 +49,27 @@ func main() {
 	goroutines := flag.Int("goroutines", 20, "how many put and get")
 	timeout := flag.Duration("timeout", 5*time.Second, "of every request")
 	lock := flag.String("lock", "", "the name of a lock to contend for")
+	user := flag.String("user", "", "the user to log in as")
+	password := flag.String("password", "", "of that user")
+	watches := flag.Int("watches", 0, "the watches of the workload")
+	sessions := flag.Int("sessions", 1, "the sessions of the workload")
+	readsBulk := flag.Bool("read-bulk", true, "whether the workload reads its large events before its end")
 	flag.Parse()
 
-	client, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(*endpoints, ",")})
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints: strings.Split(*endpoints, ","),
+		Username:  *user,
+		Password:  *password,
+	})
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 	defer client.Close()
+	if *watches > 0 {
+		work(client, *watches, *sessions, *readsBulk)
+		return
+	}
 	if *lock != "" {
 		go contend(client, *lock, *timeout)
 		_, _ = io.Copy(io.Discard, os.Stdin)

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use kvorum::client::remote::{Call, Failed, Policy};
+use kvorum::client::remote::{Call, Failed, Need, Policy};
 
 use super::{Client, failure};
 use crate::program::failure::{EXIT_BAD_CONNECTION, Failure};
@@ -11,7 +11,7 @@ use crate::program::failure::{EXIT_BAD_CONNECTION, Failure};
 impl Client {
     /// Waits until an endpoint answers.
     pub(crate) async fn reach(&self, limit: Duration) -> Result<(), Failure> {
-        self.endpoints.reach(limit).await.map_err(|failed| self.explain(failed))
+        self.endpoints.reach(Need::Answer, limit).await.map_err(|failed| self.explain(failed))
     }
 
     /// Sends a request to one endpoint after the other until one answers. `limit` is the timeout.
@@ -30,18 +30,15 @@ impl Client {
             self.reach(wait).await?;
             self.has_waited.set(true);
         }
-        // A request without a timeout prints its first problem.
-        let tell: fn(&str) = |cause| _ = writeln!(io::stderr(), "{cause}; waiting for a server");
-        let (tell, needs_leader) =
-            ((limit == Duration::MAX).then_some(tell), self.settings.needs_leader);
-        let sent =
-            self.endpoints.send(Policy { is_repeatable, needs_leader, limit, tell }, call).await;
+        let tell: Option<fn(&str)> = if limit == Duration::MAX { Some(tell_waiting) } else { None };
+        let policy = Policy { is_repeatable, need: self.settings.need(), limit, tell };
+        let sent = self.endpoints.send(policy, call).await;
         let (index, answer) = sent.map_err(|failed| self.explain(failed))?;
         self.answered.set(index);
         Ok(answer)
     }
 
-    fn explain(&self, failed: Failed<'_>) -> Failure {
+    pub(crate) fn explain(&self, failed: Failed) -> Failure {
         let problem = match failed {
             Failed::Unsent(Some(why)) => format!(": {why}"),
             Failed::Unsent(None) | Failed::Unanswered => String::new(),
@@ -51,15 +48,20 @@ impl Client {
                 ));
             }
             Failed::Login(url, status) => {
-                return Failure { exit_code: EXIT_BAD_CONNECTION, ..failure(url, &status) };
+                return Failure { exit_code: EXIT_BAD_CONNECTION, ..failure(&url, &status) };
             }
-            Failed::Refused(url, status) => return failure(url, &status),
+            Failed::Refused(url, status) => return failure(&url, &status),
         };
         let message = format!("context deadline exceeded{problem}");
         // The original logs in while it connects.
-        match self.endpoint().remote.awaits_login() {
+        match self.endpoints.current().remote.awaits_login() {
             true => Failure::with_code(message, EXIT_BAD_CONNECTION),
             false => Failure::new(message),
         }
     }
+}
+
+/// A request without a timeout prints its first problem.
+pub(super) fn tell_waiting(cause: &str) {
+    let _ = writeln!(io::stderr(), "{cause}; waiting for a server");
 }

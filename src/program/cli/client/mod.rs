@@ -1,12 +1,11 @@
 //! Sends requests to one of several servers.
 //!
 //! The methods of commands that only need an answer block: [`Client::call`]. Others run their own
-//! future with [`Client::block_on`].
+//! future with [`Client::block_on`]. Watches, renewals and locks are those of the library: [`Client::servers`].
 
 mod attempt;
-mod watch;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io::{self, Write as _};
 use std::pin::{Pin, pin};
 use std::rc::{Rc, Weak};
@@ -14,22 +13,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use kvorum::Error;
 use kvorum::api::LOGIN_KEY;
-pub(crate) use kvorum::client::remote::RETRY_PAUSE;
-use kvorum::client::remote::{Call, Credentials, Endpoint, Endpoints, RANGE, Unusable, error_in};
+use kvorum::client::remote::{
+    Call, Credentials, Endpoints, MEMBER_LIST, Need, RANGE, STATUS, Unusable, error_in,
+};
+use kvorum::client::servers::{self, Servers, WatchEnd};
 use kvorum::pb::etcdserverpb::AuthenticateRequest;
 use kvorum::server::client_urls;
 use kvorum::transport::connector;
 use prost::Message;
 use tokio::runtime::Runtime;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status, Streaming};
 
-pub(crate) use self::watch::WatchStream;
+use self::attempt::tell_waiting;
 use super::arguments::Arguments;
 use super::connection::{self, Settings};
 use crate::program::failure::{EXIT_BAD_CONNECTION, Failure, bad_arguments};
@@ -44,8 +43,8 @@ const REPEATABLE: &[&str] = &[
     "/etcdserverpb.Lease/LeaseRevoke",
     "/etcdserverpb.Lease/LeaseTimeToLive",
     "/etcdserverpb.Lease/LeaseLeases",
-    "/etcdserverpb.Cluster/MemberList",
-    "/etcdserverpb.Maintenance/Status",
+    MEMBER_LIST,
+    STATUS,
     "/etcdserverpb.Maintenance/HashKV",
     "/etcdserverpb.Auth/AuthStatus",
     "/etcdserverpb.Auth/UserGet",
@@ -53,26 +52,6 @@ const REPEATABLE: &[&str] = &[
     "/etcdserverpb.Auth/RoleGet",
     "/etcdserverpb.Auth/RoleList",
 ];
-
-/// The requests and the responses of a stream.
-pub(crate) type Stream<Q, A> = (mpsc::Sender<Q>, Responses<A>);
-
-/// The responses of a stream. They end with an error when another endpoint should be used.
-pub(crate) struct Responses<A> {
-    messages: Streaming<A>,
-    failure: Pin<Box<dyn Future<Output = Status>>>,
-}
-
-impl<A> Responses<A> {
-    /// Cancel safe.
-    pub(crate) async fn message(&mut self) -> Result<Option<A>, Status> {
-        tokio::select! {
-            biased;
-            message = self.messages.message() => message,
-            status = &mut self.failure => Err(status),
-        }
-    }
-}
 
 thread_local! {
     /// All clients share it, so that they can run in one [`Client::block_on`].
@@ -84,6 +63,8 @@ pub(crate) struct Client {
     runtime: Rc<Runtime>,
     pub(crate) settings: Settings,
     endpoints: Arc<Endpoints>,
+    /// Created when it is first needed, because a command may change `settings` before.
+    servers: OnceCell<Servers>,
     /// The index of the endpoint that answered last.
     answered: Cell<usize>,
     /// Whether [`Settings::first_wait`] is over.
@@ -131,16 +112,16 @@ impl Client {
     ) -> Result<Client, Failure> {
         let within = runtime.enter();
         let urls = settings.endpoints.iter().map(|endpoint| settings.url(endpoint));
-        let channels = urls.map(|url| settings.channel(&url).map(|channel| (url, channel)));
-        let channels = channels.collect::<Result<_, _>>().map_err(bad_arguments)?;
-        let endpoints =
-            Endpoints::new(channels, settings.credentials.clone(), headers).map(Arc::new);
+        let links = urls.map(|url| settings.link(&url).map(|link| (url, link)));
+        let links = links.collect::<Result<_, _>>().map_err(bad_arguments)?;
+        let endpoints = Endpoints::new(links, settings.credentials.clone(), headers).map(Arc::new);
         drop(within);
         let missing = "at least one endpoint is required: set --endpoints";
         Ok(Client {
             runtime,
             settings,
             endpoints: endpoints.ok_or_else(|| Failure::with_code(missing, EXIT_BAD_CONNECTION))?,
+            servers: OnceCell::new(),
             answered: Cell::new(0),
             has_waited: Cell::new(false),
             request_bytes_max,
@@ -182,11 +163,30 @@ impl Client {
 
     /// The URL of the endpoint that is in use.
     pub(crate) fn url(&self) -> &str {
-        &self.endpoint().url
+        &self.endpoints.current().url
     }
 
-    fn endpoint(&self) -> &Endpoint {
-        self.endpoints.get(self.endpoints.index())
+    /// The watches and renewals of this client. They wait for a server without a time limit.
+    pub(crate) fn servers(&self) -> &Servers {
+        self.servers.get_or_init(|| {
+            let _within = self.runtime.enter();
+            let settings = servers::Settings {
+                timeout: Duration::MAX,
+                stream_need: self.settings.need(),
+                response_bytes_max: self.response_bytes_max,
+                tell: Some(tell_waiting),
+            };
+            Servers::new(Arc::clone(&self.endpoints), settings)
+        })
+    }
+
+    /// Why a watch has ended without a response of a server.
+    pub(crate) fn watch_failure(&self, end: WatchEnd) -> Failure {
+        match end {
+            WatchEnd::Unopened(failed) => self.explain(failed),
+            WatchEnd::Broken(status) => failure("the server", &status),
+            WatchEnd::Error(error) => Failure::new(error),
+        }
     }
 
     /// Runs a future of a command. With `dyn`, futures with the same output share tokio's code.
@@ -234,10 +234,7 @@ impl Client {
             )));
         }
         let bytes_max = bytes_max.min(self.response_bytes_max);
-        let call: Call<'_, _> = &|session| {
-            let request = request.clone();
-            Box::pin(async move { session.within(bytes_max).call(method, request).await })
-        };
+        let call: Call<'_, _> = &|session| session.within(bytes_max).call(method, request.clone());
         self.attempt(is_repeatable, self.settings.command_timeout, call).await
     }
 
@@ -251,7 +248,7 @@ impl Client {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        self.endpoint().remote.log_out();
+        self.endpoints.current().remote.log_out();
         let bytes_max = self.response_bytes_max;
         let download: Call<'_, _> = &|session| {
             let request = request.clone();
@@ -260,39 +257,15 @@ impl Client {
         self.attempt(true, self.settings.command_timeout, download).await
     }
 
-    /// Opens a stream in both directions, which begins with the requests `first`. It ends if the
-    /// cluster loses its leader. Without a server this waits, and reports that once. Run it within
-    /// [`Client::block_on`].
-    pub(crate) async fn open<Q, A>(
-        &self,
-        method: &'static str,
-        first: &[Q],
-    ) -> Result<Stream<Q, A>, Failure>
-    where
-        Q: Message + Clone + 'static,
-        A: Message + Default + 'static,
-    {
-        self.endpoint().remote.log_out();
-        let (bytes_max, needs_leader) = (self.response_bytes_max, self.settings.needs_leader);
-        let open: Call<'_, _> = &|session| {
-            let (session, first) =
-                (session.within(bytes_max).needing_leader(needs_leader), first.to_vec());
-            Box::pin(async move { session.open(method, first).await })
-        };
-        let opened = self.attempt(true, Duration::MAX, open);
-        opened.await.map(|(requests, messages)| (requests, self.watched(messages)))
-    }
-
-    /// Ends a stream that was just opened when its endpoint fails, if there are others.
-    pub(crate) fn watched<A>(&self, messages: Streaming<A>) -> Responses<A> {
-        let failure =
-            Arc::clone(&self.endpoints).failure(self.answered.get(), self.settings.needs_leader);
-        Responses { messages, failure: Box::pin(failure.fuse()) }
+    /// Returns when the stream that was opened last should move to another endpoint.
+    pub(crate) fn replaced(&self) -> impl Future<Output = ()> {
+        Arc::clone(&self.endpoints).replaced(self.answered.get(), self.settings.need())
     }
 
     /// Whether the endpoint passes a health check that needs a leader.
     pub(crate) async fn has_leader(&self) -> bool {
-        self.endpoint().problem(true, self.settings.dial.timeout).await.is_none()
+        let check = self.endpoints.current().check(Need::Leader);
+        timeout(self.settings.dial.timeout, check).await.unwrap_or(false)
     }
 
     /// The status and the text of an HTTP route of the first endpoint.

@@ -49,7 +49,7 @@ pub(crate) use self::unary::ETCD_TIMEOUT;
 
 pub(crate) use self::wire::failure;
 use super::named_clients::Names;
-use crate::client::remote::WATCH;
+use crate::client::remote::{KEEP_ALIVE, WATCH};
 use crate::invariant::Must as _;
 use crate::testing::actions::Action;
 use crate::testing::actions::method::PATHS;
@@ -61,8 +61,6 @@ use crate::transport::listener::{Connection, Grpc};
 
 /// The header that marks the cluster's own calls.
 pub(crate) const OWN_CALL: &str = "kvorum-test-cluster";
-
-pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// A stream that has not read so many `cancel-watch` actions is cancelled.
 const CANCELS_MAX: usize = 64;

@@ -1,0 +1,63 @@
+//! Turns the status of a failed call into the [`Error`] that a server in this process would return.
+
+use tonic::{Code, ConnectError, Status};
+
+use super::wire::NotGrpc;
+use crate::error::{Error, causes};
+
+/// How the gRPC layer of etcd and kvorum begins its refusal of a request, before it has read it.
+const MESSAGE_TOO_LARGE: &str = "grpc: received message larger than max";
+
+/// Whether the connection has failed. Such a status has a cause in this process; a server only sends a text.
+pub(super) fn is_broken(status: &Status) -> bool {
+    std::error::Error::source(status).is_some_and(|cause| !cause.is::<NotGrpc>())
+}
+
+/// Whether a request was not sent, because there was no connection.
+pub(super) fn is_unsent(status: &Status) -> bool {
+    causes(status).any(|cause| cause.is::<ConnectError>())
+}
+
+/// Whether the connection broke, or the server cannot answer now.
+pub fn is_lost(status: &Status) -> bool {
+    status.code() == Code::Unavailable || is_broken(status)
+}
+
+/// The known error in a text of a server. etcd puts the code before some: `rpc error: code = … desc = …`.
+pub fn error_in(text: &str) -> Option<Error> {
+    Error::from_text(text.rsplit_once("desc = ").map_or(text, |(_, text)| text))
+}
+
+/// The error that a server in another process has returned.
+pub fn error_of(status: &Status) -> Error {
+    if let Some(error) = error_in(status.message()) {
+        return error;
+    }
+    if status.code() == Code::ResourceExhausted && status.message().starts_with(MESSAGE_TOO_LARGE) {
+        return Error::RequestTooLarge;
+    }
+    if is_lost(status) { Error::Stopped } else { Error::Other(status.message().to_owned()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_are_recognized_by_their_texts() {
+        assert!(Error::all().any(|error| *error == Error::Stopped));
+        let with_fields = [
+            Error::DiskFull("the disk of /data is full".to_owned()),
+            Error::ResponseTooLarge { sizes: "it needs 1.5 GiB".to_owned(), is_applied: false },
+            Error::ResponseTooLarge { sizes: "it needs 1.5 GiB".to_owned(), is_applied: true },
+        ];
+        for error in Error::all().cloned().chain(with_fields) {
+            assert_eq!(error_of(&Status::unknown(error.to_string())), error);
+        }
+        let wrapped = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
+        assert_eq!(error_of(&Status::unknown(wrapped)), Error::UserEmpty);
+        let other = error_of(&Status::invalid_argument("etcdserver: new in 3.8"));
+        assert_eq!(other, Error::Other("etcdserver: new in 3.8".to_owned()));
+        assert_eq!(error_of(&Status::unavailable("")), Error::Stopped);
+    }
+}

@@ -1,0 +1,140 @@
+//! Sends requests with the settings of one client, and turns their failures into the errors of the library.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use tonic::{Status, Streaming};
+
+use crate::client::remote::{Call, Endpoints, Failed, Need, Policy, Unusable, error_of};
+use crate::error::Error;
+use crate::os::paused_clock;
+use crate::pb::etcdserverpb::request_op::Request;
+use crate::pb::etcdserverpb::{RangeRequest, TxnRequest};
+
+/// The settings of one client.
+#[derive(Debug, Clone, Copy)]
+pub struct Settings {
+    /// The time for a call, a renewal, and the confirmation of a watch.
+    pub timeout: Duration,
+    /// What the server of the watches and renewals must be able to do.
+    pub stream_need: Need,
+    /// The limit of a response to a watch.
+    pub response_bytes_max: usize,
+    /// Gets the first reason why a request waits.
+    pub tell: Option<fn(&str)>,
+}
+
+/// See the module documentation.
+#[derive(Debug, Clone)]
+pub(in crate::client) struct Calls {
+    pub(super) endpoints: Arc<Endpoints>,
+    pub(super) settings: Settings,
+}
+
+/// What a request does. A transaction has the highest effect of its parts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::client) enum Effect {
+    LocalRead,
+    Read,
+    Write,
+}
+
+impl Effect {
+    pub(in crate::client) fn of_range(range: &RangeRequest) -> Effect {
+        if range.serializable { Effect::LocalRead } else { Effect::Read }
+    }
+
+    pub(in crate::client) fn of_txn(txn: &TxnRequest) -> Effect {
+        let parts = txn.success.iter().chain(&txn.failure).map(|part| match &part.request {
+            Some(Request::RequestRange(range)) => Effect::of_range(range),
+            _ => Effect::Write,
+        });
+        parts.max().unwrap_or(Effect::LocalRead)
+    }
+}
+
+impl Calls {
+    pub(in crate::client) async fn call<A: Message + Default>(
+        &self,
+        method: &'static str,
+        effect: Effect,
+        request: impl Message,
+    ) -> Result<A, Error> {
+        // The box keeps the futures of calls in this process small.
+        let response =
+            Box::pin(self.call_encoded(method, effect, request.encode_to_vec().into())).await?;
+        A::decode(response).map_err(invalid_response)
+    }
+
+    async fn call_encoded(
+        &self,
+        method: &'static str,
+        effect: Effect,
+        request: Bytes,
+    ) -> Result<Bytes, Error> {
+        Error::check_runtime()?;
+        let call: Call<'_, _> = &|session| session.call(method, request.clone());
+        self.send(effect, call).await.map_err(error_of_failed)
+    }
+
+    pub(super) async fn send<A>(&self, effect: Effect, call: Call<'_, A>) -> Result<A, Failed> {
+        let _slow = paused_clock::slow_down();
+        let policy = Policy {
+            is_repeatable: effect != Effect::Write,
+            need: if effect == Effect::LocalRead { Need::Answer } else { Need::Work },
+            limit: self.settings.timeout,
+            tell: self.settings.tell,
+        };
+        Ok(self.endpoints.send(policy, call).await?.1)
+    }
+
+    /// How the stream of watches or renewals is opened.
+    pub(super) fn stream_policy(&self) -> Policy {
+        let Settings { timeout, stream_need, tell, .. } = self.settings;
+        Policy { is_repeatable: true, need: stream_need, limit: timeout, tell }
+    }
+
+    /// Whether a server without a leader must end these streams.
+    pub(super) fn streams_need_leader(&self) -> bool {
+        self.settings.stream_need != Need::Answer
+    }
+
+    /// Why a request on a shared stream has no answer in time.
+    pub(super) fn timed_out(&self) -> Failed {
+        match self.endpoints.current().problem() {
+            Some(_) => Failed::Unsent(self.endpoints.problem()),
+            None => Failed::Unanswered,
+        }
+    }
+}
+
+/// The next response of a stream that the server should not end.
+pub(super) async fn next<A>(responses: &mut Streaming<A>) -> Result<A, Status> {
+    responses.message().await?.ok_or_else(|| Status::unavailable("the server has ended the stream"))
+}
+
+pub(super) fn invalid_response(error: prost::DecodeError) -> Error {
+    Error::Other(format!(
+        "invalid response: {error}; check that the endpoints are those of etcd or kvorum"
+    ))
+}
+
+/// The error for the user of the library.
+pub(in crate::client) fn error_of_failed(failed: Failed) -> Error {
+    match failed {
+        Failed::Unsent(Some(why)) => Error::Unreachable(why.for_library()),
+        Failed::Unsent(None) => Error::Unreachable(
+            "no answer in time; check that the servers run, or raise Connect::timeout".to_owned(),
+        ),
+        Failed::Unanswered => Error::Timeout,
+        Failed::Lost(_) => Error::TimeoutConnectionLost,
+        Failed::Login(url, status) | Failed::Refused(url, status) => match error_of(&status) {
+            // etcd and proxies can say this about a write that raft has already.
+            Error::DeadlineExceeded => Error::Timeout,
+            Error::Other(_) => Error::Other(Unusable::of(&url, &status).for_library()),
+            error => error,
+        },
+    }
+}

@@ -1,0 +1,419 @@
+//! The watches of a client, and their state on the current stream. This module has no clock and no socket.
+//!
+//! | State | Event | Next state |
+//! |---|---|---|
+//! | `Waiting` | its request is sent | `Creating` |
+//! | `Creating` | the server confirms it | `Running` |
+//! | `Running` | a response arrives while its queue is full | `Paused` |
+//! | `Paused` | its queue has been read | `Waiting` |
+//! | `Creating`, `Running` | the stream ends | `Waiting` |
+//! | any | the server refuses or cancels it, or its reader is dropped | it is removed |
+//!
+//! Invariant: the start revision of a confirmed watch is the first revision that its queue has not got.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+
+use bytes::Bytes;
+use prost::Message as _;
+use tonic::Status;
+
+use super::queue::{self, Item, WatchEnd};
+use crate::client::remote::Repeats;
+use crate::client::revision;
+use crate::client::servers::calls::invalid_response;
+use crate::error::Error;
+use crate::invariant::Must as _;
+use crate::pb::etcdserverpb::watch_request::RequestUnion;
+use crate::pb::etcdserverpb::{
+    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchResponse,
+};
+use crate::pb::mvccpb::Event;
+
+/// The ID in a response that is for all watches, and in a refusal.
+const NO_ID: i64 = -1;
+/// Requests for progress that wait for the stream. Further ones are dropped.
+const PROGRESS_REQUESTS_MAX: usize = 16;
+
+/// What a watch does when its servers have no leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnLeaderLoss {
+    /// It waits for one.
+    Wait,
+    /// It ends when no endpoint has worked for some seconds.
+    EndAfterSearch,
+    /// It ends when its server ends the stream for this reason, as in etcdctl.
+    EndWithStream,
+}
+
+/// Identifies a watch for its whole life. Its ID at the server changes each time that it is created.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Key(pub(super) u64);
+
+#[derive(Debug)]
+pub(super) enum Command {
+    Add(Key, Box<Watch>),
+    Resume(Key),
+    Remove(Key),
+    RequestProgress,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Waiting,
+    Creating,
+    Running {
+        id: i64,
+        /// Whether progress was requested since the confirmation. The answer to an earlier request says
+        /// nothing about this watch.
+        gets_progress: bool,
+    },
+    Paused,
+}
+
+#[derive(Debug)]
+pub(super) struct Watch {
+    create: WatchCreateRequest,
+    state: State,
+    pub(super) on_loss: OnLeaderLoss,
+    /// Whether its reader has got a confirmation. It gets only the first one.
+    pub(super) is_confirmed: bool,
+    /// The highest revision that one of its servers has had.
+    pub(super) newest: i64,
+    /// Its refusals because of the token, since its last confirmation.
+    repeats: Repeats,
+    queue: queue::Sender,
+}
+
+impl Watch {
+    pub(super) fn new(
+        create: WatchCreateRequest,
+        on_loss: OnLeaderLoss,
+        queue: queue::Sender,
+    ) -> Watch {
+        let (state, repeats) = (State::Waiting, Repeats::default());
+        Watch { create, state, on_loss, is_confirmed: false, newest: 0, repeats, queue }
+    }
+
+    /// Notes that the queue has all events up to this revision.
+    fn reach(&mut self, revision: i64) {
+        // A watch that starts in the future keeps its start.
+        self.create.start_revision = self.create.start_revision.max(revision + 1);
+    }
+}
+
+/// Who chooses the IDs of the watches on a stream.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Ids {
+    /// The server has not confirmed a watch yet.
+    #[default]
+    Unknown,
+    /// The server uses the client's IDs, so many watches can be created at once.
+    OfClient,
+    /// etcd's gRPC proxy ignores the client's IDs, and can confirm watches out of order. So they are created
+    /// one at a time.
+    OfServer,
+}
+
+/// A request to create a watch, without an answer.
+#[derive(Debug)]
+struct Creation {
+    key: Key,
+    id: i64,
+    /// A key that the client may read if the server confirms the watch.
+    first_key: Bytes,
+    size_bytes: usize,
+}
+
+/// What exists only on one stream.
+#[derive(Debug, Default)]
+struct OnStream {
+    ids: Ids,
+    /// No ID is used twice: etcd would deliver the late events of a cancelled watch to the new one.
+    last_id: i64,
+    creations: VecDeque<Creation>,
+    running: HashMap<i64, Key>,
+    /// The IDs to cancel.
+    cancels: VecDeque<i64>,
+}
+
+/// What a response means for its stream.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Next {
+    Continue,
+    /// A watch was refused for a reason that a new stream can remove, such as an expired token.
+    Reopen,
+}
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(super) struct Table {
+    watches: BTreeMap<Key, Watch>,
+    /// The watches in the state `Waiting`.
+    waiting: BTreeSet<Key>,
+    progress_requests: usize,
+    stream: OnStream,
+}
+
+impl Table {
+    pub(super) fn is_empty(&self) -> bool {
+        self.watches.is_empty()
+    }
+
+    pub(super) fn has_running(&self) -> bool {
+        !self.stream.running.is_empty()
+    }
+
+    pub(super) fn execute(&mut self, command: Command) {
+        match command {
+            Command::Add(key, watch) => {
+                self.watches.insert(key, *watch);
+                self.waiting.insert(key);
+            }
+            Command::Resume(key) => {
+                // The watch may have ended during the pause.
+                if let Some(watch) = self.watches.get_mut(&key) {
+                    watch.state = State::Waiting;
+                    self.waiting.insert(key);
+                }
+            }
+            Command::Remove(key) => _ = self.remove(key),
+            Command::RequestProgress => {
+                self.progress_requests = (self.progress_requests + 1).min(PROGRESS_REQUESTS_MAX);
+            }
+        }
+    }
+
+    /// Whether [`Table::next_request`] has one.
+    pub(super) fn has_request(&self) -> bool {
+        !self.stream.cancels.is_empty() || self.may_create() || self.may_request_progress()
+    }
+
+    /// Takes the next request to send. The first one of a stream creates a watch.
+    pub(super) fn next_request(&mut self) -> Option<RequestUnion> {
+        if let Some(watch_id) = self.stream.cancels.pop_front() {
+            return Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+        }
+        if self.may_create() {
+            return Some(RequestUnion::CreateRequest(self.create_next()));
+        }
+        if !self.may_request_progress() {
+            return None;
+        }
+        self.progress_requests -= 1;
+        for watch in self.watches.values_mut() {
+            if let State::Running { gets_progress, .. } = &mut watch.state {
+                *gets_progress = true;
+            }
+        }
+        Some(RequestUnion::ProgressRequest(WatchProgressRequest {}))
+    }
+
+    fn may_create(&self) -> bool {
+        let may_send = self.stream.ids == Ids::OfClient || self.stream.creations.is_empty();
+        may_send && !self.waiting.is_empty()
+    }
+
+    /// The request waits for earlier watches, so that it covers them.
+    fn may_request_progress(&self) -> bool {
+        self.progress_requests > 0 && self.has_running() && self.stream.creations.is_empty()
+    }
+
+    fn create_next(&mut self) -> WatchCreateRequest {
+        let key = self.waiting.pop_first().must("a watch is waiting");
+        let watch = self.watches.get_mut(&key).must("a waiting watch exists");
+        watch.state = State::Creating;
+        self.stream.last_id += 1;
+        let create = WatchCreateRequest { watch_id: self.stream.last_id, ..watch.create.clone() };
+        self.stream.creations.push_back(Creation {
+            key,
+            id: create.watch_id,
+            first_key: create.key.clone(),
+            size_bytes: create.encoded_len(),
+        });
+        create
+    }
+
+    /// Takes a response of the server. `may_repeat` decides about the reason of a refusal.
+    pub(super) fn receive(
+        &mut self,
+        response: WatchResponse,
+        may_repeat: impl FnOnce(&Status, &mut Repeats) -> bool,
+    ) -> Next {
+        if response.created && response.canceled {
+            return self.take_refusal(response, may_repeat);
+        }
+        if response.created {
+            self.take_confirmation(response);
+        } else if is_progress_of_all(&response) {
+            self.take_progress_of_all(&response);
+        } else if let Some(&key) = self.stream.running.get(&response.watch_id) {
+            self.take_for(key, response);
+        }
+        // Any other response is for a watch that the client has cancelled.
+        Next::Continue
+    }
+
+    fn take_refusal(
+        &mut self,
+        response: WatchResponse,
+        may_repeat: impl FnOnce(&Status, &mut Repeats) -> bool,
+    ) -> Next {
+        let Some(Creation { key, .. }) = self.answered_creation(&response) else {
+            return Next::Continue;
+        };
+        let Some(watch) = self.watches.get_mut(&key) else { return Next::Continue };
+        if may_repeat(&Status::unknown(&response.cancel_reason), &mut watch.repeats) {
+            return Next::Reopen;
+        }
+        self.finish(key, Item::Response(response));
+        Next::Continue
+    }
+
+    fn take_confirmation(&mut self, response: WatchResponse) {
+        let Some(creation) = self.answered_creation(&response) else { return };
+        let id = response.watch_id;
+        if self.stream.ids == Ids::Unknown {
+            // The client counts from 1, and a server from 0.
+            self.stream.ids = if id == creation.id { Ids::OfClient } else { Ids::OfServer };
+        }
+        let Some(watch) = self.watches.get_mut(&creation.key) else {
+            // Its reader was dropped meanwhile.
+            return self.stream.cancels.push_back(id);
+        };
+        self.stream.running.insert(id, creation.key);
+        watch.state = State::Running { id, gets_progress: false };
+        watch.repeats = Repeats::default();
+        watch.newest = watch.newest.max(revision(response.header));
+        // A watch from the past gets its events after the confirmation.
+        if watch.create.start_revision == 0 {
+            watch.reach(revision(response.header));
+        }
+        if !watch.is_confirmed {
+            watch.is_confirmed = true;
+            watch.queue.push(Item::Response(response));
+        }
+    }
+
+    /// A refusal and a server's own ID do not name the request. They answer the oldest one.
+    fn answered_creation(&mut self, response: &WatchResponse) -> Option<Creation> {
+        let creations = &mut self.stream.creations;
+        let named = creations.iter().position(|creation| creation.id == response.watch_id);
+        creations.remove(named.unwrap_or(0))
+    }
+
+    fn take_progress_of_all(&mut self, response: &WatchResponse) {
+        let covered =
+            self.keys_of(|watch| matches!(watch.state, State::Running { gets_progress: true, .. }));
+        for key in covered {
+            self.take_for(key, response.clone());
+        }
+    }
+
+    /// Takes events, progress or the cancellation of a running watch.
+    fn take_for(&mut self, key: Key, response: WatchResponse) {
+        if response.canceled {
+            return self.finish(key, Item::Response(response));
+        }
+        let reached = match last_revision(&response) {
+            Ok(reached) => reached,
+            Err(error) => return self.finish(key, Item::End(WatchEnd::Error(error))),
+        };
+        let watch = self.watches.get_mut(&key).must("a running watch exists");
+        if watch.queue.is_full() {
+            // The server sends this response again when the watch is resumed.
+            watch.queue.push(Item::Paused);
+            let state = std::mem::replace(&mut watch.state, State::Paused);
+            return self.cancel(state);
+        }
+        watch.newest = watch.newest.max(revision(response.header));
+        watch.reach(reached);
+        watch.queue.push(Item::Response(response));
+    }
+
+    /// Notes that all running watches have their events up to this revision. Their readers are not told.
+    pub(super) fn advance_running(&mut self, revision: i64) {
+        for watch in self.watches.values_mut() {
+            if matches!(watch.state, State::Running { .. }) {
+                watch.newest = watch.newest.max(revision);
+                watch.reach(revision);
+            }
+        }
+    }
+
+    /// Returns a key that the client may read, if this is the first confirmation on its stream, and its
+    /// revision is lower than one that a watch has seen.
+    pub(super) fn key_if_revision_fell(&self, response: &WatchResponse) -> Option<Bytes> {
+        if self.stream.ids != Ids::Unknown || !response.created || response.canceled {
+            return None;
+        }
+        if self.watches.values().all(|watch| watch.newest <= revision(response.header)) {
+            return None;
+        }
+        self.stream.creations.front().map(|creation| creation.first_key.clone())
+    }
+
+    /// Prepares all watches for a new stream.
+    pub(super) fn forget_stream(&mut self) {
+        self.stream = OnStream::default();
+        for (key, watch) in &mut self.watches {
+            if watch.state != State::Paused {
+                watch.state = State::Waiting;
+                self.waiting.insert(*key);
+            }
+        }
+    }
+
+    /// Ends the watches that meet a condition.
+    pub(super) fn end(&mut self, condition: impl Fn(&Watch) -> bool, end: &WatchEnd) {
+        for key in self.keys_of(condition) {
+            self.finish(key, Item::End(end.clone()));
+        }
+    }
+
+    /// Ends the watch whose request was too large. The server has ended the whole stream because of it.
+    pub(super) fn end_largest_creation(&mut self, end: WatchEnd) {
+        let largest = self.stream.creations.iter().max_by_key(|creation| creation.size_bytes);
+        if let Some(&Creation { key, .. }) = largest {
+            self.finish(key, Item::End(end));
+        }
+    }
+
+    fn keys_of(&self, condition: impl Fn(&Watch) -> bool) -> Vec<Key> {
+        self.watches.iter().filter(|(_, watch)| condition(watch)).map(|(key, _)| *key).collect()
+    }
+
+    fn finish(&mut self, key: Key, last: Item) {
+        if let Some(watch) = self.remove(key) {
+            watch.queue.push(last);
+        }
+    }
+
+    /// It also cancels a watch that the server has cancelled, because etcd keeps such a watch until then.
+    fn remove(&mut self, key: Key) -> Option<Watch> {
+        let watch = self.watches.remove(&key)?;
+        self.waiting.remove(&key);
+        self.cancel(watch.state);
+        Some(watch)
+    }
+
+    /// Cancels a watch at the server, if it was running there.
+    fn cancel(&mut self, state: State) {
+        if let State::Running { id, .. } = state {
+            self.stream.running.remove(&id);
+            self.stream.cancels.push_back(id);
+        }
+    }
+}
+
+/// Whether this is the answer to a request for progress.
+pub(super) fn is_progress_of_all(response: &WatchResponse) -> bool {
+    response.watch_id == NO_ID && !response.created && !response.canceled
+}
+
+/// The revision up to which a watch has all events after this response. While a watch catches up, the header
+/// has a later one.
+fn last_revision(response: &WatchResponse) -> Result<i64, Error> {
+    let Some(last) = response.events.last() else { return Ok(revision(response.header)) };
+    let event = Event::decode(last.clone()).map_err(invalid_response)?;
+    event.kv.map(|kv| kv.mod_revision).ok_or(Error::Corrupt)
+}

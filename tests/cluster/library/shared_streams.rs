@@ -1,0 +1,169 @@
+//! The one watch stream and the one renewal stream of `Client::connect`.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use kvorum::client::Watcher;
+use kvorum::testing::{Cluster, Selector};
+use kvorum::{Client, Config, Error, Server};
+
+use crate::common::cluster::address;
+use crate::common::scrape::Scrape;
+use crate::common::slow_link::SlowLink;
+use crate::common::wait::{soon, until};
+
+async fn metric(server: &Server, name: &str) -> f64 {
+    let metrics = server.client().metrics().unwrap();
+    metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap_or(0.0)
+}
+
+async fn until_watchers(server: &Server, count: u32) {
+    let watchers = || metric(server, "etcd_debugging_mvcc_watcher_total");
+    until("the watchers", || async { (watchers().await == f64::from(count)).then_some(()) }).await;
+}
+
+/// The series that counts the calls of a method.
+fn started(service: &str, method: &str, kind: &str) -> String {
+    let labels = format!(r#"grpc_method="{method}",grpc_service="etcdserverpb.{service}""#);
+    format!(r#"grpc_server_started_total{{{labels},grpc_type="{kind}"}}"#)
+}
+
+async fn next_revision(watcher: &mut Watcher) -> i64 {
+    soon("the event", watcher.recv()).await.unwrap().revision
+}
+
+#[tokio::test]
+async fn watches_renewals_and_calls_work_with_a_limit_of_one_stream() {
+    let server =
+        Server::start(Config { max_concurrent_streams: 1, ..Config::in_memory() }).await.unwrap();
+    let client = Client::connect(server.client_urls()).await.unwrap();
+    let mut watchers =
+        try_join_all((0..50).map(|_| client.watch("key").into_future())).await.unwrap();
+    let mut leases = Vec::new();
+    for ttl in 100..150 {
+        leases.push(client.lease_grant(ttl).await.unwrap());
+    }
+    let ttls = try_join_all(leases.iter().map(|lease| lease.keep_alive())).await.unwrap();
+    assert_eq!(ttls, Vec::from_iter(100..150));
+    assert_eq!(client.lease(7).keep_alive().await, Err(Error::LeaseNotFound));
+    let put = client.put("key", "").await.unwrap();
+    for watcher in &mut watchers {
+        assert_eq!(next_revision(watcher).await, put.revision);
+    }
+    assert_eq!(metric(&server, &started("Watch", "Watch", "bidi_stream")).await, 1.0);
+
+    // A watcher needs no client, and the server keeps none that was dropped.
+    drop((client, leases));
+    watchers.truncate(1);
+    until_watchers(&server, 1).await;
+    let put = server.client().put("key", "").await.unwrap();
+    assert_eq!(next_revision(&mut watchers[0]).await, put.revision);
+    watchers.clear();
+    until_watchers(&server, 0).await;
+}
+
+#[tokio::test]
+async fn an_unread_watcher_stops_receiving_and_later_gets_every_event() {
+    let server = Server::start(Config::in_memory()).await.unwrap();
+    let client = Client::connect(server.client_urls()).await.unwrap();
+    let mut unread = client.watch("key").await.unwrap();
+    let mut compacted = client.watch("key").await.unwrap();
+    let mut read = client.watch("key").await.unwrap();
+    for _ in 0..40 {
+        let put = client.put("key", vec![b'x'; 200_000]).await.unwrap();
+        assert_eq!(next_revision(&mut read).await, put.revision);
+    }
+    until_watchers(&server, 1).await;
+    for revision in 2..=41 {
+        assert_eq!(next_revision(&mut unread).await, revision);
+    }
+    // Only what is queued outlasts a compaction: 1 MiB, and the response that has filled it.
+    client.compact(41).await.unwrap();
+    for revision in 2..=7 {
+        assert_eq!(next_revision(&mut compacted).await, revision);
+    }
+    assert_eq!(soon("the end", compacted.recv()).await, Err(Error::Compacted));
+}
+
+#[tokio::test]
+async fn an_expired_token_costs_one_login_and_no_watch() {
+    let cluster = Cluster::builder().members(1).root_password("secret").start().await.unwrap();
+    let client = Client::connect(cluster.endpoints()).user("root", "secret").await.unwrap();
+    let logins = async || {
+        let address = address(&cluster, 0);
+        let scrape = tokio::task::spawn_blocking(move || Scrape::of(&address)).await.unwrap();
+        scrape.value(&started("Auth", "Authenticate", "unary"))
+    };
+    let mut watchers =
+        try_join_all((0..30).map(|_| client.watch("key").into_future())).await.unwrap();
+    let put = cluster.client(0).put("key", "").await.unwrap();
+    assert_eq!(next_revision(&mut watchers[0]).await, put.revision);
+    let before = logins().await;
+
+    cluster.expire_tokens().await.unwrap();
+    cluster.cancel_watch(Selector::default()).await.unwrap();
+    try_join_all((0..30).map(|_| client.get("key").into_future())).await.unwrap();
+    let later = cluster.client(0).put("key", "").await.unwrap();
+    for watcher in &mut watchers[1..] {
+        assert_eq!(next_revision(watcher).await, put.revision);
+        assert_eq!(next_revision(watcher).await, later.revision);
+    }
+    assert_eq!(logins().await, before + 1.0);
+}
+
+#[tokio::test]
+async fn a_quiet_watch_outlasts_a_compaction_when_a_new_watch_needs_a_new_token() {
+    let cluster = Cluster::builder().members(1).root_password("secret").start().await.unwrap();
+    let client = Client::connect(cluster.endpoints()).user("root", "secret").await.unwrap();
+    let mut quiet = client.watch("quiet").await.unwrap();
+    for _ in 0..3 {
+        client.put("other", "").await.unwrap();
+    }
+    cluster.compact().await.unwrap();
+    let change = kvorum::pb::etcdserverpb::AuthUserChangePasswordRequest {
+        name: "root".to_owned(),
+        password: "secret".to_owned(),
+        ..Default::default()
+    };
+    cluster.client(0).engine().user_change_password(change).await.unwrap();
+    let mut new = client.watch("quiet").await.unwrap();
+    let put = client.put("quiet", "").await.unwrap();
+    assert_eq!(next_revision(&mut new).await, put.revision);
+    assert_eq!(next_revision(&mut quiet).await, put.revision);
+}
+
+#[tokio::test]
+async fn a_watch_that_is_too_large_ends_no_other() {
+    let server = Server::start(Config::in_memory()).await.unwrap();
+    let client = Client::connect(server.client_urls()).await.unwrap();
+    let too_large = || client.watch(vec![b'k'; 3_000_000]);
+    assert_eq!(too_large().await.unwrap_err(), Error::RequestTooLarge);
+    let mut watcher = client.watch("key").await.unwrap();
+    assert_eq!(too_large().await.unwrap_err(), Error::RequestTooLarge);
+    let put = client.put("key", "").await.unwrap();
+    assert_eq!(next_revision(&mut watcher).await, put.revision);
+}
+
+#[tokio::test]
+async fn a_slow_link_is_no_failure_and_delays_no_renewal() {
+    let server = Server::start(Config::in_memory()).await.unwrap();
+    let put = server.client().put("key", vec![b'x'; 1_000_000]).await.unwrap();
+    let mut link = SlowLink::new(250_000);
+    let mut endpoints = Vec::new();
+    for _ in 0..3 {
+        endpoints.push(link.to(server.client_urls()[0].authority().to_owned()).await);
+    }
+    // The event takes four seconds.
+    let client = Client::connect(endpoints).timeout(Duration::from_secs(3)).await.unwrap();
+    let lease = client.lease_grant(60).await.unwrap();
+    let mut watcher =
+        client.watch("key").start_revision(put.revision).require_leader().await.unwrap();
+    let calls = async {
+        lease.keep_alive().await.unwrap();
+        client.put("other", "").await.unwrap();
+        client.watch("other").await.unwrap()
+    };
+    let (revision, _) = tokio::join!(next_revision(&mut watcher), calls);
+    assert_eq!(revision, put.revision);
+    assert_eq!(metric(&server, &started("Watch", "Watch", "bidi_stream")).await, 1.0);
+}

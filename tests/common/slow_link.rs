@@ -1,0 +1,84 @@
+//! Proxies whose connections share a limited rate towards the client.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+/// Connections take turns with pieces of this size.
+const PIECE_BYTES: usize = 4096;
+/// The link may save up so much time. Timers are too coarse for each small piece.
+const BURST: Duration = Duration::from_millis(20);
+
+/// Dropping it closes all its connections.
+pub(crate) struct SlowLink {
+    rate: Arc<Rate>,
+    proxies: JoinSet<()>,
+}
+
+struct Rate {
+    bytes_per_second: u32,
+    /// When the bytes so far have passed.
+    free_at: Mutex<Instant>,
+}
+
+impl SlowLink {
+    pub(crate) fn new(bytes_per_second: u32) -> SlowLink {
+        let rate = Arc::new(Rate { bytes_per_second, free_at: Mutex::new(Instant::now()) });
+        SlowLink { rate, proxies: JoinSet::new() }
+    }
+
+    /// Returns the `host:port` of a proxy for the server at this one.
+    pub(crate) async fn to(&mut self, server: String) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let rate = Arc::clone(&self.rate);
+        self.proxies.spawn(async move {
+            let mut connections = JoinSet::new();
+            loop {
+                let (client, _) = listener.accept().await.unwrap();
+                connections.spawn(forward(client, server.clone(), Arc::clone(&rate)));
+            }
+        });
+        address
+    }
+}
+
+async fn forward(mut client: TcpStream, server: String, rate: Arc<Rate>) -> io::Result<()> {
+    let mut server = TcpStream::connect(server).await?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
+    let responses = async {
+        let mut piece = [0; PIECE_BYTES];
+        loop {
+            let length = from_server.read(&mut piece).await?;
+            if length == 0 {
+                return Ok(());
+            }
+            rate.pass(length).await;
+            to_client.write_all(&piece[..length]).await?;
+        }
+    };
+    tokio::select! {
+        ended = responses => ended,
+        ended = tokio::io::copy(&mut from_client, &mut to_server) => ended.map(drop),
+    }
+}
+
+impl Rate {
+    async fn pass(&self, bytes: usize) {
+        let mut free_at = self.free_at.lock().await;
+        let takes = Duration::from_secs(bytes as u64) / self.bytes_per_second;
+        *free_at = (*free_at).max(Instant::now() - BURST) + takes;
+        if *free_at > Instant::now() {
+            sleep_until(*free_at).await;
+        }
+    }
+}
