@@ -28,6 +28,7 @@ use crate::pb::etcdserverpb::{
     WatchResponse,
 };
 
+const TXN: &str = "/etcdserverpb.KV/Txn";
 /// A call over a channel fails after this time. Servers answer earlier, if they run.
 const CALL_MAX: Duration = Duration::from_secs(10);
 
@@ -61,7 +62,7 @@ calls! {
     range(RangeRequest) -> RangeResponse, RANGE, Effect::of_range;
     put(PutRequest) -> PutResponse, "/etcdserverpb.KV/Put", |_| Effect::Write;
     delete_range(DeleteRangeRequest) -> DeleteRangeResponse, "/etcdserverpb.KV/DeleteRange", |_| Effect::Write;
-    txn(TxnRequest) -> TxnResponse, "/etcdserverpb.KV/Txn", Effect::of_txn;
+    txn(TxnRequest) -> TxnResponse, TXN, Effect::of_txn;
     compact(CompactionRequest) -> CompactionResponse, "/etcdserverpb.KV/Compact", |_| Effect::Write;
     lease_grant(LeaseGrantRequest) -> LeaseGrantResponse, "/etcdserverpb.Lease/LeaseGrant", |_| Effect::Write;
     lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse, "/etcdserverpb.Lease/LeaseRevoke", |_| Effect::Write;
@@ -70,6 +71,16 @@ calls! {
 }
 
 impl Connection {
+    /// Like [`Connection::txn`], for a transaction that servers may get several times.
+    pub(super) async fn idempotent_txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
+        match self {
+            Connection::Servers(servers) => {
+                servers.calls().call(TXN, Effect::IdempotentWrite, request).await
+            }
+            Connection::Engine(_) | Connection::Remote(_) => self.txn(request).await,
+        }
+    }
+
     pub(super) async fn status(&self) -> Result<StatusResponse, Error> {
         match self {
             Connection::Engine(engine) => engine.status().await,

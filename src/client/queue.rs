@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::data::copy;
-use super::kv::{SortOrder, SortTarget};
+use super::kv::{Put, SortOrder, SortTarget};
 use super::session::{Session, Use};
 use super::txn::{Compare, OpResponse};
 use super::{Client, RETRY_PAUSE};
@@ -214,25 +214,36 @@ impl Place {
         }
     }
 
+    /// Returns the create revision of the key.
     async fn put(&self, value: Bytes) -> Result<i64, Error> {
-        let put = self.client.put(&self.key, value).lease(self.session.lease_id()).prev_kv();
-        loop {
-            let error = match put.clone().await {
-                // The key exists already if the program has also given this lease to the Lock service, or after an
-                // earlier attempt.
-                Ok(put) => return Ok(put.prev_kv.map_or(put.revision, |kv| kv.create_revision)),
-                Err(error) => error,
-            };
-            if self.session.usage == Use::Once && error.is_temporary() && !self.session.is_lost() {
-                sleep(RETRY_PAUSE).await;
-                continue;
+        let put = self.client.put(&self.key, value).lease(self.session.lease_id());
+        let created = match self.session.usage {
+            Use::Once => self.put_if_missing(put).await,
+            Use::Repeated => {
+                // The key exists already if the program has also given this lease to the Lock service.
+                let put = put.prev_kv().await;
+                put.map(|put| put.prev_kv.map_or(put.revision, |earlier| earlier.create_revision))
             }
+        };
+        match created {
             // The put may still happen, also after a delete.
-            if error.is_ambiguous() || error == Error::LeaseNotFound {
+            Err(error) if error.is_ambiguous() || error == Error::LeaseNotFound => {
                 self.session.end();
-                return Err(Error::SessionLost);
+                Err(Error::SessionLost)
             }
-            return Err(error);
+            created => created,
+        }
+    }
+
+    /// This request can be repeated after a failure of its server, because it creates the key only once.
+    async fn put_if_missing(&self, put: Put) -> Result<i64, Error> {
+        let txn = self.client.txn().when(self.created_at(0)).then(put);
+        let mut done = txn.otherwise(self.client.get(&self.key)).run_idempotent().await?;
+        match done.responses.pop() {
+            Some(OpResponse::Get(mut found)) => {
+                found.kvs.pop().map(|kv| kv.create_revision).ok_or(Error::Corrupt)
+            }
+            _ => Ok(done.revision),
         }
     }
 

@@ -213,24 +213,37 @@ async fn renew(lease: &Lease, deadline: &Deadline, mut sent: Duration) {
     }
 }
 
-/// Returns when the renewal that has succeeded was sent. One that etcd has passed to a leader that hangs gets no answer
-/// for seconds. So more follow, and the slow ones still count. The TTL limits their number.
+/// Renews the lease, also after temporary errors. Returns when the renewal that has succeeded was sent.
 async fn renew_once(lease: &Lease) -> Result<Duration, Error> {
-    let mut attempts = FuturesUnordered::new();
-    // On a stream that all sessions share, more attempts would only wait behind the first one.
-    let interval =
-        if lease.connection.repeats_renewals() { Duration::MAX } else { ttl(lease) / ATTEMPTS };
     loop {
-        let sent = now();
-        attempts.push(async move { lease.keep_alive().await.map(|_| sent) });
-        match timeout(interval, attempts.next()).await {
-            Ok(Some(Err(error))) if error.is_temporary() || error.is_ambiguous() => {
-                sleep(RETRY_PAUSE).await
-            }
-            Ok(Some(ended)) => return ended,
-            Ok(None) | Err(_) => {}
+        let renewed = if lease.connection.repeats_renewals() {
+            // On the stream that all sessions share, further attempts would only wait behind this one.
+            attempt(lease).await
+        } else {
+            overlapping_attempts(lease).await
+        };
+        match renewed {
+            Err(error) if error.is_temporary() || error.is_ambiguous() => sleep(RETRY_PAUSE).await,
+            renewed => return renewed,
         }
     }
+}
+
+/// A renewal that etcd has passed to a leader that hangs gets no answer for seconds. So more follow, and the slow
+/// ones still count. The TTL limits their number.
+async fn overlapping_attempts(lease: &Lease) -> Result<Duration, Error> {
+    let mut attempts = FuturesUnordered::new();
+    loop {
+        attempts.push(attempt(lease));
+        if let Ok(Some(renewed)) = timeout(ttl(lease) / ATTEMPTS, attempts.next()).await {
+            return renewed;
+        }
+    }
+}
+
+async fn attempt(lease: &Lease) -> Result<Duration, Error> {
+    let sent = now();
+    lease.keep_alive().await.map(|_| sent)
 }
 
 fn now() -> Duration {

@@ -42,6 +42,11 @@ impl Txn {
         self
     }
 
+    /// Sends it, and lets the client repeat it like a read.
+    pub(super) async fn run_idempotent(self) -> Result<TxnResponse, Error> {
+        TxnResponse::decode(self.connection.idempotent_txn(self.request).await?)
+    }
+
     async fn run(self) -> Result<TxnResponse, Error> {
         TxnResponse::decode(self.connection.txn(self.request).await?)
     }

@@ -112,8 +112,10 @@ impl View {
             Step::Receive(watcher) => watcher.recv().await?,
             Step::Watch => {
                 let watcher = self.watch.clone().start_revision(self.revision + 1).await?;
-                // The member is behind, or a backup was restored. A new list is right in both cases.
-                if watcher.revision() < self.revision {
+                // The member of the watch is behind, or a backup was restored. Only a read tells which.
+                if watcher.revision() < self.revision
+                    && self.watch.keys().count_only().await?.revision < self.revision
+                {
                     return Err(Error::Compacted);
                 }
                 (self.step, self.lacks_leader) = (Step::Receive(watcher), false);

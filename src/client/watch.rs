@@ -10,7 +10,7 @@ use prost::Message as _;
 use tokio_stream::Stream;
 
 use super::connection::{Connection, Responses};
-use super::kv::{GetPrefix, GetResponse};
+use super::kv::GetPrefix;
 use super::remote::error_in;
 use super::revision;
 use crate::error::Error;
@@ -81,10 +81,10 @@ impl Watch {
         self
     }
 
-    /// Reads the keys that it watches.
-    pub(super) async fn keys(&self) -> Result<GetResponse, Error> {
+    /// A read of the keys that it watches.
+    pub(super) fn keys(&self) -> GetPrefix {
         let WatchCreateRequest { key, range_end, .. } = &self.request.create;
-        GetPrefix::new(&self.connection, (key.clone(), range_end.clone())).await
+        GetPrefix::new(&self.connection, (key.clone(), range_end.clone()))
     }
 
     async fn run(self) -> Result<Watcher, Error> {

@@ -26,6 +26,9 @@ const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 /// A health check fails after this time, so that the next one can begin. Other endpoints are tried much earlier.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// `None` if the check has timed out.
+type CheckResult = Option<Result<(), Status>>;
+
 /// What a server must be able to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
@@ -59,9 +62,9 @@ pub struct Endpoint {
     /// The connection to it.
     pub remote: Remote,
     health: Mutex<Health>,
-    answer_check: SingleFlight<Result<(), Status>>,
-    leader_check: SingleFlight<Result<(), Status>>,
-    work_check: SingleFlight<Result<(), Status>>,
+    answer_check: SingleFlight<CheckResult>,
+    leader_check: SingleFlight<CheckResult>,
+    work_check: SingleFlight<CheckResult>,
 }
 
 impl std::fmt::Debug for Endpoint {
@@ -91,18 +94,21 @@ impl Endpoint {
             Need::Work => &self.work_check,
         };
         let _slow = paused_clock::slow_down();
-        let check = flight.join(|| Box::pin(send_check(self.remote.clone(), need)));
-        match timeout(CHECK_TIMEOUT, check).await {
-            Ok(Ok(())) => {
+        let check = flight.join(|| {
+            let check = timeout(CHECK_TIMEOUT, send_check(self.remote.clone(), need));
+            Box::pin(async { check.await.ok() })
+        });
+        match check.await {
+            Some(Ok(())) => {
                 self.note_answer(need);
                 return true;
             }
-            Ok(Err(status)) if error_of(&status) == Error::NoLeader => {
+            Some(Err(status)) if error_of(&status) == Error::NoLeader => {
                 let why = Unusable::new(format!("{} has no leader", self.url), Check::Leader);
                 self.note_stall(why);
             }
-            Ok(Err(status)) => self.note_failure(&status),
-            Err(_) => self.note_silence(need),
+            Some(Err(status)) => self.note_failure(&status),
+            None => self.note_silence(need),
         }
         false
     }
@@ -121,7 +127,7 @@ impl Endpoint {
                 before = now;
             }
         };
-        // If a later request on the same connection is answered, the link is not the cause.
+        // If a later request on the same connection is answered or fails, the link is not the cause.
         let overtaken = async {
             sleep(patience).await;
             if self.check(Need::Answer).await {

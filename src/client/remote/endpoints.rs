@@ -55,6 +55,8 @@ pub struct Policy {
     pub is_repeatable: bool,
     /// What its server must be able to do.
     pub need: Need,
+    /// What its answer shows about the server.
+    pub proves: Need,
     /// The time for all attempts.
     pub limit: Duration,
     /// Gets the first reason for waiting.
@@ -215,7 +217,7 @@ impl<'a> Attempts<'a> {
             };
             let status = match answer {
                 Some(Ok(answer)) => {
-                    endpoint.note_answer(self.policy.need);
+                    endpoint.note_answer(self.policy.proves);
                     return Ok((index, answer));
                 }
                 Some(Err(status)) => status,
@@ -225,7 +227,7 @@ impl<'a> Attempts<'a> {
                 continue;
             }
             if self.is_for_another(&status) || self.policy.is_repeatable && is_lost(&status) {
-                self.leave(index, &status).await;
+                self.fail_over(index, &status).await;
                 continue;
             }
             return Err(self.give_up(index, status));
@@ -267,7 +269,7 @@ impl<'a> Attempts<'a> {
         match self.unless_replaced(index, LOGIN_CHECK_INTERVAL, Box::pin(remote.log_in())).await {
             Some(Ok(session)) => Ok(Some(session)),
             Some(Err(status)) if self.is_for_another(&status) || is_lost(&status) => {
-                self.leave(index, &status).await;
+                self.fail_over(index, &status).await;
                 Ok(None)
             }
             Some(Err(status)) => Err(Failed::Login(url.clone(), status)),
@@ -315,7 +317,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Leaves an endpoint that has failed the request. Pauses after each round of all endpoints.
-    async fn leave(&mut self, index: usize, status: &Status) {
+    async fn fail_over(&mut self, index: usize, status: &Status) {
         self.stage = Stage::Endpoint;
         let endpoint = self.endpoints.get(index);
         endpoint.note_failure(status);

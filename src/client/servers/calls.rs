@@ -22,6 +22,8 @@ pub struct Settings {
     pub stream_need: Need,
     /// The limit of a response to a watch.
     pub response_bytes_max: usize,
+    /// Whether watches also continue after an error of their stream that is not known to be temporary.
+    pub resumes_after_any_error: bool,
     /// Gets the first reason why a request waits.
     pub tell: Option<fn(&str)>,
 }
@@ -38,6 +40,8 @@ pub(in crate::client) struct Calls {
 pub(in crate::client) enum Effect {
     LocalRead,
     Read,
+    /// A write that has no effect if it is repeated.
+    IdempotentWrite,
     Write,
 }
 
@@ -81,19 +85,24 @@ impl Calls {
 
     pub(super) async fn send<A>(&self, effect: Effect, call: Call<'_, A>) -> Result<A, Failed> {
         let _slow = paused_clock::slow_down();
-        let policy = Policy {
-            is_repeatable: effect != Effect::Write,
-            need: if effect == Effect::LocalRead { Need::Answer } else { Need::Work },
-            limit: self.settings.timeout,
-            tell: self.settings.tell,
-        };
+        let need = if effect == Effect::LocalRead { Need::Answer } else { Need::Work };
+        let Settings { timeout, tell, .. } = self.settings;
+        let is_repeatable = effect != Effect::Write;
+        let policy = Policy { is_repeatable, need, proves: need, limit: timeout, tell };
         Ok(self.endpoints.send(policy, call).await?.1)
     }
 
     /// How the stream of watches or renewals is opened.
     pub(super) fn stream_policy(&self) -> Policy {
         let Settings { timeout, stream_need, tell, .. } = self.settings;
-        Policy { is_repeatable: true, need: stream_need, limit: timeout, tell }
+        // A member that applies nothing still opens these streams.
+        Policy {
+            is_repeatable: true,
+            need: stream_need,
+            proves: Need::Answer,
+            limit: timeout,
+            tell,
+        }
     }
 
     /// Whether a server without a leader must end these streams.

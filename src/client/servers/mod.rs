@@ -63,6 +63,7 @@ impl Servers {
             timeout,
             stream_need: Need::Work,
             response_bytes_max: usize::MAX,
+            resumes_after_any_error: true,
             tell: None,
         };
         let servers = Servers::new(Arc::new(endpoints), settings);

@@ -111,7 +111,7 @@ impl Task {
                 event = stream_event(&mut self.stream, !self.unsent.is_empty()) => match event {
                     StreamEvent::Writable(permit) => self.send(permit),
                     StreamEvent::Answered(response) => self.answer_oldest(response),
-                    StreamEvent::Ended => self.replace_stream(None),
+                    StreamEvent::Ended => self.requeue_and_use(None),
                 },
                 Some(opened) = self.attempts.next() => self.finish_attempt(opened),
                 renewal = asked.recv() => match renewal {
@@ -179,21 +179,21 @@ impl Task {
     fn finish_attempt(&mut self, opened: Opened) {
         let answer = match opened {
             Ok((stream, response)) => {
-                self.replace_stream(Some(stream));
+                self.requeue_and_use(Some(stream));
                 Ok(response)
             }
             // The callers limit the time.
             Err(Failed::Unsent(_) | Failed::Unanswered | Failed::Lost(_)) => return,
             Err(failed @ Failed::Login(..)) => {
                 // Each other renewal would only repeat the login.
-                self.replace_stream(None);
+                self.requeue_and_use(None);
                 for renewal in self.unsent.drain(..) {
                     let _ = renewal.answer.send(Err(failed.clone()));
                 }
                 return self.end_attempts();
             }
             Err(failed @ Failed::Refused(..)) => {
-                self.replace_stream(None);
+                self.requeue_and_use(None);
                 Err(failed)
             }
         };
@@ -204,8 +204,8 @@ impl Task {
         self.end_attempts();
     }
 
-    /// The renewals on the old stream will be sent again.
-    fn replace_stream(&mut self, stream: Option<Stream>) {
+    /// Replaces the stream, and moves the renewals that were sent on the old one back to `unsent`.
+    fn requeue_and_use(&mut self, stream: Option<Stream>) {
         self.stream = stream;
         while let Some(renewal) = self.sent.pop_back() {
             self.unsent.push_front(renewal);

@@ -95,6 +95,7 @@ impl Changes<'_> {
     }
 
     pub(crate) async fn next(&mut self) -> Result<Found, Failure> {
+        self.client.wait_for_server().await?;
         while self.end.is_none_or(|end| self.next_revision <= end) {
             let response = tokio::select! {
                 response = self.watch.next() => response.map_err(|end| self.client.watch_failure(end))?,

@@ -140,8 +140,8 @@ fn keep_alive(call: &Call) -> Result<(), Failure> {
 }
 
 async fn renew_once(client: &Client, id: i64) -> Result<LeaseKeepAliveResponse, Failure> {
-    let limit = client.settings.first_wait.unwrap_or_default() + client.settings.command_timeout;
-    match timeout(limit, client.servers().keep_alive(id)).await {
+    client.wait_for_server().await?;
+    match timeout(client.settings.command_timeout, client.servers().keep_alive(id)).await {
         Ok(Ok(answer)) if answer.ttl > 0 => Ok(answer),
         Ok(Ok(_)) => Err(Failure::new(Error::LeaseNotFound)),
         Ok(Err(failed)) => Err(client.explain(failed)),
@@ -152,6 +152,7 @@ async fn renew_once(client: &Client, id: i64) -> Result<LeaseKeepAliveResponse, 
 /// Prints each renewal, and returns their number. Fails if no server could be reached for as long as the lease
 /// lives.
 async fn renew_until_it_ends(call: &Call, client: &Client, id: i64) -> Result<u64, Failure> {
+    client.wait_for_server().await?;
     // The TTL is not known yet. etcdctl waits as long.
     let mut limit = client.settings.dial.timeout + Duration::from_secs(1);
     let mut renewals = 0;

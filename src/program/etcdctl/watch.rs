@@ -131,10 +131,12 @@ fn watch(call: &Call) -> Result<(), Failure> {
     let client = call.connect()?;
     let lines = is_interactive.then(read_lines);
     let mut session = Session { call, client: &client, variables, watches: VecDeque::new(), lines };
-    if let Some(watch) = first {
-        session.start(watch);
-    }
-    client.block_on(session.run())
+    client.block_on(async {
+        if let Some(watch) = first {
+            session.start(watch).await?;
+        }
+        session.run().await
+    })
 }
 
 /// Reads standard input in a thread of its own, because a read cannot be cancelled. The channel
@@ -175,12 +177,13 @@ impl Session<'_> {
                         Err(end) => self.show_end(&self.client.watch_failure(end).message)?,
                     }
                 }
-                line = next_line(&mut self.lines) => self.execute(&line?)?,
+                line = next_line(&mut self.lines) => self.execute(&line?).await?,
             }
         }
     }
 
-    fn start(&mut self, Watch { request, command }: Watch) {
+    async fn start(&mut self, Watch { request, command }: Watch) -> Result<(), Failure> {
+        self.client.wait_for_server().await?;
         // With several endpoints, another one may have a leader.
         let on_loss = match self.client.settings.endpoints.len() {
             1 => OnLeaderLoss::EndWithStream,
@@ -188,10 +191,11 @@ impl Session<'_> {
         };
         let responses = self.client.servers().subscribe(request, on_loss);
         self.watches.push_back(Running { responses, command });
+        Ok(())
     }
 
     /// Executes a line of standard input.
-    fn execute(&mut self, line: &str) -> Result<(), Failure> {
+    async fn execute(&mut self, line: &str) -> Result<(), Failure> {
         let complain = |why: String| drop(writeln!(io::stderr(), "Invalid command{why}"));
         let line = line.trim_end_matches('\r');
         let invalid = || Failure::with_code(line, EXIT_INVALID_INPUT);
@@ -210,7 +214,7 @@ impl Session<'_> {
                     Ok(mut watch) => {
                         watch.request.progress_notify |=
                             self.call.arguments.is_set("progress-notify");
-                        self.start(watch);
+                        self.start(watch).await?;
                     }
                     Err(failure) => complain(format!(" {line} ({})", failure.message)),
                 }

@@ -1,5 +1,7 @@
 //! `Client::connect`, and the calls for operation.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kvorum::pb::etcdserverpb::MemberListRequest;
@@ -138,14 +140,17 @@ async fn after_a_write_has_timed_out_the_next_call_goes_elsewhere() {
 
 #[tokio::test]
 async fn a_member_that_has_a_leader_but_applies_nothing_leaves_no_view_behind() {
-    // With this timeout, the last member is never elected, and still reports its leader when it is cut off.
-    let behind = 2;
-    let patient = |config: &mut Config| {
-        if config.name == "m3" {
+    // With a long election timeout, the member that is added still reports its leader when it is cut off.
+    let is_started = Arc::new(AtomicBool::new(false));
+    let is_added = Arc::clone(&is_started);
+    let patient = move |config: &mut Config| {
+        if is_added.load(Ordering::Relaxed) {
             config.election_timeout = 50_000;
         }
     };
-    let cluster = Cluster::builder().config(patient).start().await.unwrap();
+    let cluster = Cluster::builder().members(2).config(patient).start().await.unwrap();
+    is_started.store(true, Ordering::Relaxed);
+    let behind = cluster.add_member().await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let endpoints = [behind, leader].map(|member| cluster.endpoints()[member].clone());
     let mut views = Vec::new();

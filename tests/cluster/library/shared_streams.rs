@@ -120,6 +120,8 @@ async fn a_quiet_watch_outlasts_a_compaction_when_a_new_watch_needs_a_new_token(
         client.put("other", "").await.unwrap();
     }
     cluster.compact().await.unwrap();
+    // The server reports no progress while this watch exists.
+    let _from_the_future = client.watch("quiet").start_revision(1000).await.unwrap();
     let change = kvorum::pb::etcdserverpb::AuthUserChangePasswordRequest {
         name: "root".to_owned(),
         password: "secret".to_owned(),

@@ -24,13 +24,16 @@ fn output(etcdctl: &Path, server: &TestServer, line: &str) -> String {
 judge::also_with_etcd!(a_lock_and_an_election_are_won_after_a_restart);
 fn a_lock_and_an_election_are_won_after_a_restart(judges: Option<judge::Judges>) {
     let etcdctl = judge::etcdctl_or_own(judges);
+    // kvorum's etcdctl also watches its own key.
+    let count = if etcdctl == judge::own_etcdctl() { 2 } else { 1 };
+    let watchers = format!("\netcd_debugging_mvcc_watcher_total {count}");
     for line in ["lock --ttl=60 name", "elect name proposal"] {
         let mut server = TestServer::start(&kvorum(), &[]);
         output(&etcdctl, &server, "put name/holder value");
         let waiter = start(&etcdctl, &server, line);
         until_blocking("the watch of the waiter", || {
             let metrics = super::http::get(&server.client_address(), "/metrics").ok()?;
-            metrics.text().contains("\netcd_debugging_mvcc_watcher_total 1").then_some(())
+            metrics.text().contains(&watchers).then_some(())
         });
         server.kill();
         server.restart();

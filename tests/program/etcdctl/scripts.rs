@@ -151,6 +151,7 @@ fn a_command_waits_for_a_server_within_the_dial_timeout() {
     let (mut server, shell) = single(&[]);
     server.kill();
     shell.expect("etcdctl --command-timeout=200ms snapshot save s.db", 5, "cannot reach");
+    shell.expect("etcdctl --command-timeout=100ms --dial-timeout=200ms watch k", 1, "cannot reach");
     let waiting = ["snapshot save s.db", "--command-timeout=2s get k"]
         .map(|command| shell.start(&format!("exec etcdctl --dial-timeout=60s {command}")));
     // Longer than the timeout of the command.

@@ -16,7 +16,7 @@ use crate::pb::etcdserverpb::WatchResponse;
 /// A queue with so many bytes is full. It takes a response of any size before that, because a revision
 /// cannot be split.
 pub(super) const UNREAD_BYTES_MAX: usize = 1 << 20;
-/// What a response counts beside its events. They keep a part of the connection's buffer in memory.
+/// The memory of a response beside its events.
 const RESPONSE_OVERHEAD_BYTES: usize = 256;
 
 /// Why a watch has ended, if the server has not cancelled it.
@@ -83,8 +83,17 @@ impl Sender {
         self.unread_bytes.load(Ordering::Relaxed) >= UNREAD_BYTES_MAX
     }
 
-    pub(super) fn push(&self, item: Item) {
-        self.unread_bytes.fetch_add(item.size_bytes(), Ordering::Relaxed);
+    pub(super) fn push(&self, mut item: Item) {
+        let unread_before = self.unread_bytes.fetch_add(item.size_bytes(), Ordering::Relaxed);
+        // Events are slices of the stream's buffers, which also have the events of other watches. A queue
+        // that grows must not keep all of these in memory.
+        if unread_before > 0
+            && let Item::Response(response) = &mut item
+        {
+            for event in &mut response.events {
+                *event = Bytes::copy_from_slice(event);
+            }
+        }
         // A reader that was dropped has asked to remove its watch.
         let _ = self.items.send(item);
     }

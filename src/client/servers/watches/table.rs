@@ -6,7 +6,7 @@
 //! | `Creating` | the server confirms it | `Running` |
 //! | `Running` | a response arrives while its queue is full | `Paused` |
 //! | `Paused` | its queue has been read | `Waiting` |
-//! | `Creating`, `Running` | the stream ends | `Waiting` |
+//! | `Creating`, `Running` | the stream ends, or is about to be replaced | `Waiting` |
 //! | any | the server refuses or cancels it, or its reader is dropped | it is removed |
 //!
 //! Invariant: the start revision of a confirmed watch is the first revision that its queue has not got.
@@ -94,6 +94,10 @@ impl Watch {
         Watch { create, state, on_loss, is_confirmed: false, newest: 0, repeats, queue }
     }
 
+    fn is_running(&self) -> bool {
+        matches!(self.state, State::Running { .. })
+    }
+
     /// Notes that the queue has all events up to this revision.
     fn reach(&mut self, revision: i64) {
         // A watch that starts in the future keeps its start.
@@ -119,7 +123,6 @@ enum Ids {
 struct Creation {
     key: Key,
     id: i64,
-    /// A key that the client may read if the server confirms the watch.
     first_key: Bytes,
     size_bytes: usize,
 }
@@ -177,6 +180,8 @@ impl Table {
                 }
             }
             Command::Remove(key) => _ = self.remove(key),
+            // A server would not answer either.
+            Command::RequestProgress if self.is_empty() => {}
             Command::RequestProgress => {
                 self.progress_requests = (self.progress_requests + 1).min(PROGRESS_REQUESTS_MAX);
             }
@@ -191,7 +196,7 @@ impl Table {
     /// Takes the next request to send. The first one of a stream creates a watch.
     pub(super) fn next_request(&mut self) -> Option<RequestUnion> {
         if let Some(watch_id) = self.stream.cancels.pop_front() {
-            return Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+            return Some(cancel_request(watch_id));
         }
         if self.may_create() {
             return Some(RequestUnion::CreateRequest(self.create_next()));
@@ -330,25 +335,38 @@ impl Table {
         watch.queue.push(Item::Response(response));
     }
 
-    /// Notes that all running watches have their events up to this revision. Their readers are not told.
-    pub(super) fn advance_running(&mut self, revision: i64) {
-        for watch in self.watches.values_mut() {
-            if matches!(watch.state, State::Running { .. }) {
-                watch.newest = watch.newest.max(revision);
-                watch.reach(revision);
-            }
+    /// Stops the running watches that lack no event up to this revision. They wait for the next stream.
+    pub(super) fn stop_those_after(&mut self, revision: i64) {
+        let is_current =
+            |watch: &Watch| watch.is_running() && watch.create.start_revision > revision;
+        for key in self.keys_of(is_current) {
+            let watch = self.watches.get_mut(&key).must("the key is that of a watch");
+            let state = std::mem::replace(&mut watch.state, State::Waiting);
+            self.waiting.insert(key);
+            self.cancel(state);
         }
     }
 
-    /// Returns a key that the client may read, if this is the first confirmation on its stream, and its
-    /// revision is lower than one that a watch has seen.
-    pub(super) fn key_if_revision_fell(&self, response: &WatchResponse) -> Option<Bytes> {
-        if self.stream.ids != Ids::Unknown || !response.created || response.canceled {
-            return None;
+    /// Takes the requests that cancel watches.
+    pub(super) fn take_cancels(&mut self) -> Vec<RequestUnion> {
+        self.stream.cancels.drain(..).map(cancel_request).collect()
+    }
+
+    /// Notes that all running watches have their events up to this revision. Their readers are not told.
+    pub(super) fn advance_running(&mut self, revision: i64) {
+        for watch in self.watches.values_mut().filter(|watch| watch.is_running()) {
+            watch.newest = watch.newest.max(revision);
+            watch.reach(revision);
         }
-        if self.watches.values().all(|watch| watch.newest <= revision(response.header)) {
-            return None;
-        }
+    }
+
+    /// Whether a watch has seen a later revision than this one.
+    pub(super) fn has_seen_more_than(&self, revision: i64) -> bool {
+        self.watches.values().any(|watch| watch.newest > revision)
+    }
+
+    /// The first key of the oldest watch that waits for its confirmation.
+    pub(super) fn oldest_created_key(&self) -> Option<Bytes> {
         self.stream.creations.front().map(|creation| creation.first_key.clone())
     }
 
@@ -403,6 +421,10 @@ impl Table {
             self.stream.cancels.push_back(id);
         }
     }
+}
+
+fn cancel_request(watch_id: i64) -> RequestUnion {
+    RequestUnion::CancelRequest(WatchCancelRequest { watch_id })
 }
 
 /// Whether this is the answer to a request for progress.

@@ -4,11 +4,11 @@
 //! breaks, when another endpoint works and this one does not, and when the server refuses a new watch because the
 //! token of the stream has expired.
 
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use tonic::{Code, Status, Streaming};
@@ -16,7 +16,7 @@ use tonic::{Code, Status, Streaming};
 use super::queue::WatchEnd;
 use super::table::{Command, Next, OnLeaderLoss, Table, is_progress_of_all};
 use crate::client::remote::{
-    Call, Endpoint, Failed, RANGE, RETRY_PAUSE, STATUS, Token, WATCH, error_of,
+    Call, Failed, RANGE, RETRY_PAUSE, STATUS, Token, WATCH, error_of, is_lost,
 };
 use crate::client::servers::calls::{Calls, Effect, next};
 use crate::client::{ZERO, revision};
@@ -34,7 +34,9 @@ const TICK: Duration = Duration::from_millis(500);
 /// do not pass while the program blocks its runtime.
 const FAILED_TICKS_MAX: u32 = 6;
 /// The time that a working stream gets to report its progress before it is replaced.
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time between two requests for that progress. etcd ignores one while a watch catches up.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn start(calls: Calls, commands: UnboundedReceiver<Command>) {
     let mut ticks = interval(TICK);
@@ -100,6 +102,7 @@ impl Task {
     async fn follow(&mut self, mut stream: Stream) {
         let endpoints = Arc::clone(&self.calls.endpoints);
         let mut replaced = endpoints.replaced(stream.index, self.calls.settings.stream_need);
+        let mut is_revision_checked = false;
         while !self.table.is_empty() {
             let received = tokio::select! {
                 received = next(&mut stream.responses) => received,
@@ -121,12 +124,13 @@ impl Task {
                 Ok(response) => response,
                 Err(status) => return self.take_stream_failure(status),
             };
-            if let Some(key) = self.table.key_if_revision_fell(&response)
-                && !self.end_restored(key).await
-            {
-                return;
+            if response.created && !response.canceled && !is_revision_checked {
+                is_revision_checked = true;
+                if self.check_for_restore(revision(response.header)).await.is_err() {
+                    return;
+                }
             }
-            if self.receive(&stream, response) == Next::Reopen {
+            if self.receive(stream.index, &stream.token, response) == Next::Reopen {
                 // After a failure, the watches continue from their last events.
                 let _ = timeout(PROGRESS_TIMEOUT, self.save_progress(&mut stream)).await;
                 return;
@@ -136,10 +140,11 @@ impl Task {
         }
     }
 
-    fn receive(&mut self, stream: &Stream, response: WatchResponse) -> Next {
-        let remote = &self.calls.endpoints.get(stream.index).remote;
+    /// Takes a response of the stream with this endpoint and this token.
+    fn receive(&mut self, index: usize, token: &Token, response: WatchResponse) -> Next {
+        let remote = &self.calls.endpoints.get(index).remote;
         self.table.receive(response, |refusal, repeats| {
-            remote.with_token(stream.token.clone()).may_repeat(refusal, repeats)
+            remote.with_token(token.clone()).may_repeat(refusal, repeats)
                 || error_of(refusal).is_temporary()
         })
     }
@@ -147,7 +152,7 @@ impl Task {
     fn execute(&mut self, command: Command) {
         let is_new_watch = matches!(command, Command::Add(..));
         self.table.execute(command);
-        // A member that applies nothing would still confirm it.
+        // A member that applies nothing would confirm the watch, and its reader would trust it. So it ends at once.
         if is_new_watch && self.failed_ticks >= FAILED_TICKS_MAX {
             self.end_those_that_require_a_leader();
         }
@@ -162,6 +167,7 @@ impl Task {
             return;
         };
         self.failed_ticks = self.failed_ticks.saturating_add(1);
+        // Once for each outage. `execute` ends the watches that are added later.
         if self.failed_ticks == FAILED_TICKS_MAX {
             let problem = problem.for_library();
             tracing::warn!(problem, "watches may be behind, because no endpoint works");
@@ -193,50 +199,75 @@ impl Task {
     fn take_stream_failure(&mut self, status: Status) {
         let error = error_of(&status);
         tracing::debug!(%error, "the watch stream has ended");
-        let is_response_too_large = status.code() == Code::OutOfRange;
+        // These are the codes of a connection or a stream that has broken.
+        let is_interrupted =
+            is_lost(&status) || matches!(status.code(), Code::Internal | Code::Cancelled);
         let end = WatchEnd::Broken(status);
         match error {
             Error::RequestTooLarge => self.table.end_largest_creation(end),
             Error::NoLeader => {
                 self.table.end(|watch| watch.on_loss == OnLeaderLoss::EndWithStream, &end);
             }
-            _ if is_response_too_large => self.table.end(|_| true, &end),
-            _ => {}
+            _ if is_interrupted || self.calls.settings.resumes_after_any_error => {}
+            _ => self.table.end(|_| true, &end),
         }
     }
 
-    /// A member has a lower revision than a watch has seen, because it is behind, or because a backup was restored.
-    /// After a restore, the program must read its keys again, as after a compaction. Returns `false` if the
-    /// cluster does not tell which it is.
-    async fn end_restored(&mut self, key: Bytes) -> bool {
+    /// Takes the revision in the first confirmation of a stream. If a watch has seen a later one, the member is
+    /// behind, or a backup was restored. After a restore, such watches end as after a compaction, because the
+    /// program must read its keys again.
+    async fn check_for_restore(&mut self, revision_of_member: i64) -> Result<(), Error> {
+        if !self.table.has_seen_more_than(revision_of_member) {
+            return Ok(());
+        }
+        // The client may read this key, because the server has confirmed its watch.
+        let key = self.table.oldest_created_key().unwrap_or_default().max(ZERO);
+        let read = RangeRequest { key, count_only: true, ..RangeRequest::default() };
         let calls = self.calls.clone();
-        let read = RangeRequest { key: key.max(ZERO), count_only: true, ..RangeRequest::default() };
         let read = calls.call::<RangeResponse>(RANGE, Effect::Read, read);
-        let Some(Ok(now)) = self.while_needed(read).await else { return false };
-        let now = revision(now.header);
-        self.table.end(|watch| watch.newest > now, &WatchEnd::Error(Error::Compacted));
-        true
+        if let Some(response) = self.while_needed(read).await {
+            let of_cluster = revision(response?.header);
+            self.table.end(|watch| watch.newest > of_cluster, &WatchEnd::Error(Error::Compacted));
+        }
+        Ok(())
     }
 
     /// Moves the running watches to the current revision, before a working stream is replaced. A watch whose keys
     /// have not changed since the last compaction would otherwise end with `Compacted`.
     async fn save_progress(&mut self, stream: &mut Stream) -> Result<(), Status> {
-        let _slow = paused_clock::slow_down();
-        let endpoint = self.calls.endpoints.get(stream.index);
-        if !self.table.has_running() || !has_ordered_progress(endpoint).await? {
+        if !self.table.has_running() {
             return Ok(());
         }
-        let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
-        // If the stream has ended, its responses tell that.
-        let _ = stream.requests.send(WatchRequest { request_union: Some(request) }).await;
-        loop {
-            let response = next(&mut stream.responses).await?;
-            if is_progress_of_all(&response) {
-                self.table.advance_running(revision(response.header));
-                return Ok(());
-            }
-            self.receive(stream, response);
+        let _slow = paused_clock::slow_down();
+        let remote = &self.calls.endpoints.get(stream.index).remote;
+        let status: StatusResponse = remote.call(STATUS, StatusRequest {}).await?;
+        if !has_ordered_progress(&status.version) {
+            return Ok(());
         }
+        // A server does not answer while a watch starts in the future, as that of a new view does.
+        self.table.stop_those_after(revision(status.header));
+        let mut questions = interval(PROGRESS_INTERVAL);
+        let mut unsent = VecDeque::new();
+        while self.table.has_running() {
+            tokio::select! {
+                _ = questions.tick(), if unsent.is_empty() => {
+                    unsent.extend(self.table.take_cancels());
+                    unsent.push_back(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+                }
+                Ok(permit) = stream.requests.reserve(), if !unsent.is_empty() => {
+                    permit.send(WatchRequest { request_union: unsent.pop_front() });
+                }
+                response = next(&mut stream.responses) => {
+                    let response = response?;
+                    if is_progress_of_all(&response) {
+                        self.table.advance_running(revision(response.header));
+                        break;
+                    }
+                    self.receive(stream.index, &stream.token, response);
+                }
+            }
+        }
+        Ok(())
     }
 }
 
@@ -258,14 +289,9 @@ async fn open(calls: Calls, first: RequestUnion) -> Result<Stream, Failed> {
     Ok(Stream { index, token, requests, responses })
 }
 
-/// Whether the server's answer to a request for progress comes after all earlier events.
-async fn has_ordered_progress(endpoint: &Endpoint) -> Result<bool, Status> {
-    let status: StatusResponse = endpoint.remote.call(STATUS, StatusRequest {}).await?;
-    Ok(is_ordered_in(&status.version))
-}
-
-/// Kubernetes trusts that answer from the same versions of etcd on.
-fn is_ordered_in(version: &str) -> bool {
+/// Whether this version of etcd answers a request for progress only after all earlier events. Kubernetes trusts
+/// the same versions.
+fn has_ordered_progress(version: &str) -> bool {
     let numbers: Vec<u32> = version.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
     match numbers[..] {
         [3, 4, patch] => patch >= 31,
@@ -282,10 +308,10 @@ mod tests {
     #[test]
     fn progress_is_trusted_only_if_it_cannot_overtake_events() {
         for version in ["3.4.31", "3.5.13", "3.6.0-rc.1", "3.7.5", "4.0.0"] {
-            assert!(is_ordered_in(version), "{version}");
+            assert!(has_ordered_progress(version), "{version}");
         }
         for version in ["3.3.27", "3.4.23", "3.5.12", "3.7", ""] {
-            assert!(!is_ordered_in(version), "{version}");
+            assert!(!has_ordered_progress(version), "{version}");
         }
     }
 }

@@ -14,6 +14,17 @@ impl Client {
         self.endpoints.reach(Need::Answer, limit).await.map_err(|failed| self.explain(failed))
     }
 
+    /// Before the first request, waits for a server as long as [`Settings::first_wait`](super::Settings::first_wait) says.
+    pub(crate) async fn wait_for_server(&self) -> Result<(), Failure> {
+        if let Some(wait) = self.settings.first_wait
+            && !self.has_waited.get()
+        {
+            self.reach(wait).await?;
+            self.has_waited.set(true);
+        }
+        Ok(())
+    }
+
     /// Sends a request to one endpoint after the other until one answers. `limit` is the timeout.
     pub(super) async fn attempt<A>(
         &self,
@@ -26,12 +37,10 @@ impl Client {
                 "context deadline exceeded: --command-timeout is 0; set a longer one",
             ));
         }
-        if let Some(wait) = self.settings.first_wait.filter(|_| !self.has_waited.get()) {
-            self.reach(wait).await?;
-            self.has_waited.set(true);
-        }
+        self.wait_for_server().await?;
         let tell: Option<fn(&str)> = if limit == Duration::MAX { Some(tell_waiting) } else { None };
-        let policy = Policy { is_repeatable, need: self.settings.need(), limit, tell };
+        let need = self.settings.need();
+        let policy = Policy { is_repeatable, need, proves: need, limit, tell };
         let sent = self.endpoints.send(policy, call).await;
         let (index, answer) = sent.map_err(|failed| self.explain(failed))?;
         self.answered.set(index);

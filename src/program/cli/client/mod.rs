@@ -174,6 +174,8 @@ impl Client {
                 timeout: Duration::MAX,
                 stream_need: self.settings.need(),
                 response_bytes_max: self.response_bytes_max,
+                // The original reports such an error too.
+                resumes_after_any_error: false,
                 tell: Some(tell_waiting),
             };
             Servers::new(Arc::clone(&self.endpoints), settings)
