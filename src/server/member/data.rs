@@ -181,6 +181,9 @@ async fn open_create_or_join(
     // A node with signs of data may join. It does not say that it is empty, so the others create nothing. It is itself
     // refused when it would create its member.
     let says_empty = signs.is_ok() || bootstrap.initial_snapshot.is_some();
+    if !says_empty && let Err(reason) = &signs {
+        tracing::warn!(%reason, "this node can join a running cluster, but takes no part in creating one");
+    }
     let node = EmptyNode::new(says_empty.then(|| founder.answer()))?;
     let peer_urls = prepare_join(config, &place, listeners).await?;
     let origin = create_or_join(calls, founder, &node, &peer_urls);
