@@ -22,6 +22,8 @@ use crate::error::Error;
 use crate::os::{paused_clock, task};
 use crate::pb::etcdserverpb::MemberListRequest;
 
+/// The header that marks a health check. A test cluster must not take one for a request of the program.
+pub(crate) const HEALTH_CHECK_KEY: &str = "kvorum-health-check";
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 /// A health check fails after this time, so that the next one can begin. Other endpoints are tried much earlier.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -206,11 +208,12 @@ impl Endpoint {
 
 /// Fails only if the server does not meet the need. Other errors are left to the user's request.
 async fn send_check(remote: Remote, need: Need) -> Result<(), Status> {
+    let marked = remote.clone().with_header(HEALTH_CHECK_KEY, "1");
     let (session, method, request) = match need {
-        Need::Answer | Need::Leader => (remote.anonymous(), HEALTH_CHECK, Bytes::new()),
+        Need::Answer | Need::Leader => (marked.anonymous(), HEALTH_CHECK, Bytes::new()),
         Need::Work => {
             let request = MemberListRequest { linearizable: true }.encode_to_vec();
-            (remote.with_current_token(), MEMBER_LIST, request.into())
+            (marked.with_current_token(), MEMBER_LIST, request.into())
         }
     };
     let session = session.needing_leader(need != Need::Answer);
@@ -226,7 +229,7 @@ async fn send_check(remote: Remote, need: Need) -> Result<(), Status> {
         // client that only watches would fill the server's log with refusals.
         Error::InvalidAuthToken | Error::AuthOldRevision => {
             if session.may_repeat(&status, &mut Repeats::default()) {
-                task::spawn(log_in(remote.clone()));
+                task::spawn(log_in(remote));
             }
             Ok(())
         }

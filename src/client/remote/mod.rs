@@ -22,6 +22,7 @@ mod unusable;
 mod url;
 mod wire;
 
+pub(crate) use self::endpoint::HEALTH_CHECK_KEY;
 pub use self::endpoint::{Endpoint, Need};
 pub use self::endpoints::{Call, Endpoints, Failed, Policy};
 pub use self::errors::{error_in, error_of, is_lost};

@@ -170,3 +170,13 @@ async fn a_member_that_has_a_leader_but_applies_nothing_leaves_no_view_behind() 
     until("the change", || async { views[1].get("key").ok()?.filter(|kv| kv.value == "new") })
         .await;
 }
+
+#[tokio::test]
+async fn a_test_cluster_counts_no_health_check_as_a_request() {
+    let cluster = Cluster::builder().members(1).kvorum_errors().start().await.unwrap();
+    // With several endpoints, a health check comes before the first write.
+    let client =
+        Client::connect([cluster.endpoints(), cluster.endpoints()].concat()).await.unwrap();
+    client.put("key", "").await.unwrap();
+    assert_eq!(cluster.report().clients().iter().map(|client| client.requests).sum::<u64>(), 1);
+}

@@ -49,7 +49,7 @@ pub(crate) use self::unary::ETCD_TIMEOUT;
 
 pub(crate) use self::wire::failure;
 use super::named_clients::Names;
-use crate::client::remote::{KEEP_ALIVE, WATCH};
+use crate::client::remote::{HEALTH_CHECK_KEY, KEEP_ALIVE, WATCH};
 use crate::invariant::Must as _;
 use crate::testing::actions::Action;
 use crate::testing::actions::method::PATHS;
@@ -209,6 +209,11 @@ impl Passing {
                 format!("a token of client {}", self.client),
                 None,
             );
+        }
+        // It would use up the faults of reads, and show that a program works which has stopped.
+        if request.headers().contains_key(HEALTH_CHECK_KEY) {
+            self.record(Seen::Other);
+            return self.send(request).await;
         }
         let path = request.uri().path();
         match (PATHS.iter().find(|(known, _)| *known == path), path) {
