@@ -346,11 +346,10 @@ impl Error {
         })
     }
 
-    /// Whether the same request can succeed later, without a change by the program or an operator. Before you
-    /// repeat a write, also ask [`Error::is_ambiguous`].
+    /// Whether the same request can succeed later. Before you repeat a write, also ask [`Error::is_ambiguous`].
     ///
-    /// [`Error::Stopped`] counts, because a member in another process can start again. A server in this process
-    /// stays stopped for its clients, so limit the attempts.
+    /// Limit the attempts, because two of these errors can last. [`Error::Stopped`] is final for a server in this
+    /// process, and [`Error::Unreachable`] can come from a wrong endpoint or certificate.
     pub fn is_temporary(&self) -> bool {
         matches!(
             self,

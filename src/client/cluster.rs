@@ -53,7 +53,8 @@ pub struct Status {
 }
 
 impl Client {
-    /// Lists the members of the cluster. The list is linearizable, so it needs a majority.
+    /// Lists the members of the cluster. The list is linearizable, so it needs a majority. etcd's gRPC proxy lists
+    /// itself instead.
     ///
     /// # Errors
     /// Those of a read.

@@ -72,7 +72,8 @@ impl View {
     ///
     /// # Errors
     /// [`Error::Stopped`] if the server has stopped. With [`Watch::require_leader`], [`Error::NoLeader`] once
-    /// for each loss of the leader: the view may be stale, and the next call waits for a leader.
+    /// for each loss of the leader: the view may be stale, and the next call waits for a leader. Also
+    /// those of a read that are not temporary, such as [`Error::PermissionDenied`].
     pub async fn recv(&mut self) -> Result<Changes, Error> {
         loop {
             if let Some(changes) = self.step().await? {

@@ -175,7 +175,8 @@ impl Watcher {
     ///
     /// # Errors
     /// The watch has ended; every further call returns the same error. [`Error::Compacted`]: the
-    /// start revision is compacted. Read the keys again, and watch from the next revision.
+    /// revision at which it must start or continue is compacted, or the store was restored or replaced. Read the
+    /// keys again, and watch from the next revision. A server can also refuse the user when the watch continues there.
     /// [`Error::Stopped`]: the server has stopped. [`Error::NoLeader`]: see [`Watch::require_leader`].
     pub async fn recv(&mut self) -> Result<Changes, Error> {
         tokio::task::coop::consume_budget().await;

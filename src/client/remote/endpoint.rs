@@ -13,14 +13,14 @@ use prost::Message as _;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use super::errors::{error_of, is_broken};
-use super::methods::MEMBER_LIST;
-use super::server::{Remote, Repeats};
+use super::errors::{error_of, is_broken, is_other_protocol};
+use super::methods::{MEMBER_LIST, RANGE};
+use super::server::{Remote, Repeats, Session};
 use super::single_flight::SingleFlight;
 use super::unusable::{Check, Unusable};
 use crate::error::Error;
 use crate::os::{paused_clock, task};
-use crate::pb::etcdserverpb::MemberListRequest;
+use crate::pb::etcdserverpb::{MemberListRequest, MemberListResponse, RangeRequest};
 
 /// The header that marks a health check. A test cluster must not take one for a request of the program.
 pub(crate) const HEALTH_CHECK_KEY: &str = "kvorum-health-check";
@@ -209,15 +209,16 @@ impl Endpoint {
 /// Fails only if the server does not meet the need. Other errors are left to the user's request.
 async fn send_check(remote: Remote, need: Need) -> Result<(), Status> {
     let marked = remote.clone().with_header(HEALTH_CHECK_KEY, "1");
-    let (session, method, request) = match need {
-        Need::Answer | Need::Leader => (marked.anonymous(), HEALTH_CHECK, Bytes::new()),
-        Need::Work => {
-            let request = MemberListRequest { linearizable: true }.encode_to_vec();
-            (marked.with_current_token(), MEMBER_LIST, request.into())
-        }
+    let session = match need {
+        Need::Answer => marked.anonymous(),
+        Need::Leader => marked.anonymous().needing_leader(true),
+        Need::Work => marked.with_current_token().needing_leader(true),
     };
-    let session = session.needing_leader(need != Need::Answer);
-    let Err(status) = session.call(method, request).await else { return Ok(()) };
+    let checked = match need {
+        Need::Answer | Need::Leader => session.call(HEALTH_CHECK, Bytes::new()).await.map(drop),
+        Need::Work => read_linearizably(&session).await,
+    };
+    let Err(status) = checked else { return Ok(()) };
     if is_broken(&status) {
         return Err(status);
     }
@@ -234,9 +235,22 @@ async fn send_check(remote: Remote, need: Need) -> Result<(), Status> {
             Ok(())
         }
         Error::LearnerUnsupported => Err(status),
-        error if error.is_temporary() => Err(status),
+        error if error.is_temporary() || is_other_protocol(&status) => Err(status),
         _ => Ok(()),
     }
+}
+
+async fn read_linearizably(session: &Session<'_>) -> Result<(), Status> {
+    let request = MemberListRequest { linearizable: true }.encode_to_vec();
+    let list = session.call(MEMBER_LIST, request.into()).await?;
+    let header = MemberListResponse::decode(list).ok().and_then(|list| list.header);
+    if header.is_some_and(|header| header.cluster_id != 0) {
+        return Ok(());
+    }
+    // etcd's gRPC proxy has answered with a list of its own. It does pass on the read of a key. The user may
+    // lack the permission for that key, which the server checks after the read.
+    let read = RangeRequest { key: "health".into(), count_only: true, ..RangeRequest::default() };
+    session.call(RANGE, read.encode_to_vec().into()).await.map(drop)
 }
 
 async fn log_in(remote: Remote) {

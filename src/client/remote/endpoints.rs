@@ -15,7 +15,7 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use super::endpoint::{Endpoint, Need};
-use super::errors::{error_of, is_broken, is_lost, is_unsent};
+use super::errors::{error_of, is_broken, is_lost, is_other_protocol, is_unsent};
 use super::link::Link;
 use super::search::{RETRY_PAUSE, Search};
 use super::server::{Credentials, Remote, Repeats, Session};
@@ -312,8 +312,12 @@ impl<'a> Attempts<'a> {
 
     /// Whether the request has certainly had no effect, and another endpoint may take it.
     fn is_for_another(&self, status: &Status) -> bool {
-        is_unsent(status)
-            || self.endpoints.has_choice() && error_of(status) == Error::LearnerUnsupported
+        if is_unsent(status) {
+            return true;
+        }
+        let is_wrong_server =
+            is_other_protocol(status) || error_of(status) == Error::LearnerUnsupported;
+        is_wrong_server && self.endpoints.has_choice()
     }
 
     /// Leaves an endpoint that has failed the request. Pauses after each round of all endpoints.

@@ -18,6 +18,13 @@ pub(super) fn is_unsent(status: &Status) -> bool {
     causes(status).any(|cause| cause.is::<ConnectError>())
 }
 
+/// Whether the endpoint does not know gRPC at all, as a peer port. The request has had no effect. Other HTTP
+/// errors can come from a proxy that has passed it on.
+pub(in crate::client) fn is_other_protocol(status: &Status) -> bool {
+    let mut refusals = causes(status).filter_map(|cause| cause.downcast_ref::<NotGrpc>());
+    refusals.any(|NotGrpc(http_status)| *http_status == http::StatusCode::NOT_FOUND)
+}
+
 /// Whether the connection broke, or the server cannot answer now.
 pub fn is_lost(status: &Status) -> bool {
     status.code() == Code::Unavailable || is_broken(status)

@@ -25,6 +25,7 @@ mod wire;
 pub(crate) use self::endpoint::HEALTH_CHECK_KEY;
 pub use self::endpoint::{Endpoint, Need};
 pub use self::endpoints::{Call, Endpoints, Failed, Policy};
+pub(super) use self::errors::is_other_protocol;
 pub use self::errors::{error_in, error_of, is_lost};
 pub use self::link::Link;
 pub use self::methods::{KEEP_ALIVE, MEMBER_LIST, RANGE, SNAPSHOT, STATUS, WATCH};

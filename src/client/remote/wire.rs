@@ -29,7 +29,7 @@ const PREFIX_BYTES: usize = 5;
 /// The source of a [`Status`] whose response was no gRPC, such as an error page of a proxy.
 #[derive(Debug, thiserror::Error)]
 #[error("the server answers with the HTTP status {0}, not with gRPC")]
-pub(super) struct NotGrpc(StatusCode);
+pub(super) struct NotGrpc(pub(super) StatusCode);
 
 /// A call that has not been sent yet.
 pub(super) struct Outgoing {

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::{Status, Streaming};
 
-use crate::client::remote::{Call, Endpoints, Failed, Need, Policy, Unusable, error_of};
+use crate::client::remote::{
+    Call, Endpoints, Failed, Need, Policy, Unusable, error_of, is_other_protocol,
+};
 use crate::error::Error;
 use crate::os::paused_clock;
 use crate::pb::etcdserverpb::request_op::Request;
@@ -142,6 +144,9 @@ pub(in crate::client) fn error_of_failed(failed: Failed) -> Error {
         Failed::Login(url, status) | Failed::Refused(url, status) => match error_of(&status) {
             // etcd and proxies can say this about a write that raft has already.
             Error::DeadlineExceeded => Error::Timeout,
+            Error::Other(_) if is_other_protocol(&status) => {
+                Error::Unreachable(Unusable::of(&url, &status).for_library())
+            }
             Error::Other(_) => Error::Other(Unusable::of(&url, &status).for_library()),
             error => error,
         },

@@ -4,6 +4,7 @@
 //! and is then revoked, which deletes the key. The queue is that of the library. The server's Lock service would
 //! not do: its call cannot continue on another member, because the first one deletes the key when the connection breaks.
 
+use std::cell::Cell;
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
@@ -29,6 +30,8 @@ use super::{Call, Client, Command, Failure, bad_arguments};
 use crate::program::cli::arguments::{string, switch};
 use crate::program::signals::Signals;
 
+/// The time for revoking a lease that is lost. It expires soon anyway, and a script must learn of the loss.
+const REVOKE_TIME_IF_LOST: Duration = Duration::from_millis(300);
 /// The TTL of a candidate's lease, as in etcdctl.
 const DEFAULT_TTL_SECS: i64 = 60;
 
@@ -57,6 +60,7 @@ struct Contender {
     limit: Duration,
     /// etcdctl's text if the lease or the key is lost during the wait.
     expired: &'static str,
+    is_lost: Cell<bool>,
 }
 
 impl Contender {
@@ -67,7 +71,7 @@ impl Contender {
         let limit = client.settings.command_timeout;
         // The lock may be free after any time.
         client.settings.command_timeout = Duration::MAX;
-        Ok(Contender { client, lease, limit, expired })
+        Ok(Contender { client, lease, limit, expired, is_lost: Cell::new(false) })
     }
 
     /// Waits until its key is the first one below `name`. Returns the guard, and a read of that key. A lock is an
@@ -89,7 +93,7 @@ impl Contender {
             let guard = library.election(name).campaign(&session, value).await.map_err(failure)?;
             let own = tokio::select! {
                 own = self.read(guard.key()) => own?,
-                () = guard.lost() => return Err(Failure::new(self.expired)),
+                () = self.lost(&guard) => return Err(Failure::new(self.expired)),
             };
             if own.kvs.is_empty() { Err(Failure::new(self.expired)) } else { Ok((guard, own)) }
         };
@@ -103,12 +107,28 @@ impl Contender {
         self.client.send(RANGE, RangeRequest { key: key.clone(), ..RangeRequest::default() }).await
     }
 
-    /// Gives the key up.
-    async fn end(&self) -> Result<(), Failure> {
-        match timeout(self.limit, revoke_lease(&self.client, self.lease)).await {
-            Err(_) => Err(deadline_exceeded()),
-            Ok(Err(failure)) if !failure.is(&Error::LeaseNotFound) => Err(failure),
-            Ok(_) => Ok(()),
+    async fn lost(&self, guard: &Guard) {
+        guard.lost().await;
+        self.is_lost.set(true);
+    }
+
+    /// Gives the key up after the command has had this result.
+    async fn end(&self, result: Result<(), Failure>) -> Result<(), Failure> {
+        let limit = if self.is_lost.get() { REVOKE_TIME_IF_LOST } else { self.limit };
+        match timeout(limit, revoke_lease(&self.client, self.lease)).await {
+            Err(_) => result.and(Err(deadline_exceeded())),
+            Ok(Err(failure)) if !failure.is(&Error::LeaseNotFound) => {
+                // This can be the cause of the other error, such as a password that has changed.
+                if result.is_err() {
+                    let _ = writeln!(
+                        io::stderr(),
+                        "Warning: cannot revoke the lease: {}",
+                        failure.message
+                    );
+                }
+                result.and(Err(failure))
+            }
+            Ok(_) => result,
         }
     }
 }
@@ -139,11 +159,10 @@ fn lock(call: &Call) -> Result<(), Failure> {
             call.print(&own)?;
             tokio::select! {
                 _ = signals.next() => Ok(()),
-                () = guard.lost() => Err(Failure::new("session expired")),
+                () = contender.lost(&guard) => Err(Failure::new("session expired")),
             }
         };
-        let result = held.await;
-        result.and(contender.end().await)
+        contender.end(held.await).await
     })
 }
 
@@ -166,7 +185,7 @@ async fn hold_during(
                 return Ok(());
             }
         }
-        () = guard.lost() => {
+        () = contender.lost(guard) => {
             let _ = writeln!(io::stderr(), "Warning: the lock was lost; {program:?} still runs");
             running.await?;
         }
@@ -232,11 +251,10 @@ fn campaign(call: &Call, name: Bytes, value: Bytes) -> Result<(), Failure> {
             call.print(&own)?;
             tokio::select! {
                 _ = signals.next() => Ok(()),
-                () = guard.lost() => Err(Failure::new(contender.expired)),
+                () = contender.lost(&guard) => Err(Failure::new(contender.expired)),
             }
         };
-        let result = led.await;
-        result.and(contender.end().await)
+        contender.end(led.await).await
     })
 }
 

@@ -180,3 +180,13 @@ async fn a_test_cluster_counts_no_health_check_as_a_request() {
     client.put("key", "").await.unwrap();
     assert_eq!(cluster.report().clients().iter().map(|client| client.requests).sum::<u64>(), 1);
 }
+
+#[tokio::test]
+async fn a_peer_port_among_the_endpoints_is_skipped() {
+    let cluster = Cluster::builder().members(1).kvorum_errors().start().await.unwrap();
+    let peer_url = cluster.client(0).members().await.unwrap().remove(0).peer_urls.remove(0);
+    let client = Client::connect([peer_url.clone(), cluster.endpoints().remove(0)]).await.unwrap();
+    client.put("key", "").await.unwrap();
+    let error = Client::connect(peer_url).await.unwrap().put("key", "").await.unwrap_err();
+    assert!(!error.is_ambiguous() && error.to_string().contains("not a peer port"), "{error}");
+}

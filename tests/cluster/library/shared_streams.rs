@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use kvorum::client::Watcher;
+use kvorum::pb::etcdserverpb::AuthUserChangePasswordRequest;
 use kvorum::testing::{Cluster, Selector};
 use kvorum::{Client, Config, Error, Server};
 
@@ -26,6 +27,13 @@ async fn until_watchers(server: &Server, count: u32) {
 fn started(service: &str, method: &str, kind: &str) -> String {
     let labels = format!(r#"grpc_method="{method}",grpc_service="etcdserverpb.{service}""#);
     format!(r#"grpc_server_started_total{{{labels},grpc_type="{kind}"}}"#)
+}
+
+/// This ends the tokens of root, even if the password stays the same.
+async fn change_password(cluster: &Cluster, password: &str) {
+    let (name, password) = ("root".to_owned(), password.to_owned());
+    let change = AuthUserChangePasswordRequest { name, password, ..Default::default() };
+    cluster.client(0).engine().user_change_password(change).await.unwrap();
 }
 
 async fn next_revision(watcher: &mut Watcher) -> i64 {
@@ -122,12 +130,7 @@ async fn a_quiet_watch_outlasts_a_compaction_when_a_new_watch_needs_a_new_token(
     cluster.compact().await.unwrap();
     // The server reports no progress while this watch exists.
     let _from_the_future = client.watch("quiet").start_revision(1000).await.unwrap();
-    let change = kvorum::pb::etcdserverpb::AuthUserChangePasswordRequest {
-        name: "root".to_owned(),
-        password: "secret".to_owned(),
-        ..Default::default()
-    };
-    cluster.client(0).engine().user_change_password(change).await.unwrap();
+    change_password(&cluster, "secret").await;
     let mut new = client.watch("quiet").await.unwrap();
     let put = client.put("quiet", "").await.unwrap();
     assert_eq!(next_revision(&mut new).await, put.revision);
@@ -168,4 +171,15 @@ async fn a_slow_link_is_no_failure_and_delays_no_renewal() {
     let (revision, _) = tokio::join!(next_revision(&mut watcher), calls);
     assert_eq!(revision, put.revision);
     assert_eq!(metric(&server, &started("Watch", "Watch", "bidi_stream")).await, 1.0);
+}
+
+#[tokio::test]
+async fn a_login_that_fails_for_a_new_watch_ends_no_other() {
+    let cluster = Cluster::builder().members(1).root_password("secret").start().await.unwrap();
+    let client = Client::connect(cluster.endpoints()).user("root", "secret").await.unwrap();
+    let mut watcher = client.watch("key").await.unwrap();
+    change_password(&cluster, "another").await;
+    assert_eq!(client.watch("key").await.unwrap_err(), Error::AuthFailed);
+    let put = cluster.client(0).put("key", "").await.unwrap();
+    assert_eq!(next_revision(&mut watcher).await, put.revision);
 }

@@ -4,10 +4,11 @@
 //! |---|---|---|
 //! | `Waiting` | its request is sent | `Creating` |
 //! | `Creating` | the server confirms it | `Running` |
+//! | `Creating` | the server refuses it for a reason that a new stream can remove | `Refused` |
 //! | `Running` | a response arrives while its queue is full | `Paused` |
 //! | `Paused` | its queue has been read | `Waiting` |
-//! | `Creating`, `Running` | the stream ends, or is about to be replaced | `Waiting` |
-//! | any | the server refuses or cancels it, or its reader is dropped | it is removed |
+//! | `Creating`, `Refused`, `Running` | the stream ends, or is about to be replaced | `Waiting` |
+//! | any | the server cancels it or refuses it for good, or its reader is dropped | it is removed |
 //!
 //! Invariant: the start revision of a confirmed watch is the first revision that its queue has not got.
 
@@ -61,6 +62,7 @@ pub(super) enum Command {
 enum State {
     Waiting,
     Creating,
+    Refused,
     Running {
         id: i64,
         /// Whether progress was requested since the confirmation. The answer to an earlier request says
@@ -79,6 +81,8 @@ pub(super) struct Watch {
     pub(super) is_confirmed: bool,
     /// The highest revision that one of its servers has had.
     pub(super) newest: i64,
+    /// The cluster that has confirmed it last, or 0 if that is not known.
+    cluster_id: u64,
     /// Its refusals because of the token, since its last confirmation.
     repeats: Repeats,
     queue: queue::Sender,
@@ -91,7 +95,30 @@ impl Watch {
         queue: queue::Sender,
     ) -> Watch {
         let (state, repeats) = (State::Waiting, Repeats::default());
-        Watch { create, state, on_loss, is_confirmed: false, newest: 0, repeats, queue }
+        Watch {
+            create,
+            state,
+            on_loss,
+            is_confirmed: false,
+            newest: 0,
+            cluster_id: 0,
+            repeats,
+            queue,
+        }
+    }
+
+    pub(super) fn is_refused(&self) -> bool {
+        self.state == State::Refused
+    }
+
+    /// Notes the cluster of a confirmation. Returns whether an earlier one came from another cluster.
+    fn has_moved_to(&mut self, cluster_id: u64) -> bool {
+        // A proxy can leave the ID out.
+        if cluster_id == 0 {
+            return false;
+        }
+        let earlier = std::mem::replace(&mut self.cluster_id, cluster_id);
+        earlier != 0 && earlier != cluster_id
     }
 
     fn is_running(&self) -> bool {
@@ -268,6 +295,7 @@ impl Table {
         };
         let Some(watch) = self.watches.get_mut(&key) else { return Next::Continue };
         if may_repeat(&Status::unknown(&response.cancel_reason), &mut watch.repeats) {
+            watch.state = State::Refused;
             return Next::Reopen;
         }
         self.finish(key, Item::Response(response));
@@ -287,6 +315,11 @@ impl Table {
         };
         self.stream.running.insert(id, creation.key);
         watch.state = State::Running { id, gets_progress: false };
+        // The revisions of another cluster say nothing about the events so far, so the program must read its
+        // keys again.
+        if watch.has_moved_to(response.header.unwrap_or_default().cluster_id) {
+            return self.finish(creation.key, Item::End(WatchEnd::Error(Error::Compacted)));
+        }
         watch.repeats = Repeats::default();
         watch.newest = watch.newest.max(revision(response.header));
         // A watch from the past gets its events after the confirmation.

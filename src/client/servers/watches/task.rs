@@ -14,9 +14,9 @@ use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use tonic::{Code, Status, Streaming};
 
 use super::queue::WatchEnd;
-use super::table::{Command, Next, OnLeaderLoss, Table, is_progress_of_all};
+use super::table::{Command, Next, OnLeaderLoss, Table, Watch, is_progress_of_all};
 use crate::client::remote::{
-    Call, Failed, RANGE, RETRY_PAUSE, STATUS, Token, WATCH, error_of, is_lost,
+    Call, Endpoint, Failed, RANGE, RETRY_PAUSE, STATUS, Token, WATCH, error_of, is_lost,
 };
 use crate::client::servers::calls::{Calls, Effect, next};
 use crate::client::{ZERO, revision};
@@ -33,6 +33,8 @@ const TICK: Duration = Duration::from_millis(500);
 /// A watch that requires a leader ends when no endpoint has worked for so many ticks. Unlike a deadline, ticks
 /// do not pass while the program blocks its runtime.
 const FAILED_TICKS_MAX: u32 = 6;
+/// The time for a login at the endpoint of a working stream. After it, other endpoints are tried too.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that a working stream gets to report its progress before it is replaced.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two requests for that progress. etcd ignores one while a watch catches up.
@@ -131,12 +133,29 @@ impl Task {
                 }
             }
             if self.receive(stream.index, &stream.token, response) == Next::Reopen {
+                if let Some(failed) = self.refused_login(stream.index).await {
+                    // The running watches need no token, and would not get a new stream.
+                    self.table.end(Watch::is_refused, &WatchEnd::Unopened(failed));
+                    continue;
+                }
                 // After a failure, the watches continue from their last events.
                 let _ = timeout(PROGRESS_TIMEOUT, self.save_progress(&mut stream)).await;
                 return;
             }
             // Many responses can be buffered already. The readers must get their turn before their queues fill.
             tokio::task::coop::consume_budget().await;
+        }
+    }
+
+    /// Gets the token for a new stream. Returns the failure if the server refuses the login for good.
+    async fn refused_login(&self, index: usize) -> Option<Failed> {
+        let _slow = paused_clock::slow_down();
+        let Endpoint { url, remote, .. } = self.calls.endpoints.get(index);
+        match timeout(LOGIN_TIMEOUT, remote.log_in()).await {
+            Ok(Err(status)) if !error_of(&status).is_temporary() => {
+                Some(Failed::Login(url.clone(), status))
+            }
+            _ => None,
         }
     }
 

@@ -165,3 +165,17 @@ fn progress_does_not_cover_a_watch_that_was_created_after_the_request() {
     assert_eq!(rig.read(0), ["created", "progress 95"]);
     assert_eq!(rig.read(1), ["created"]);
 }
+
+#[test]
+fn a_watch_does_not_continue_in_another_cluster() {
+    let mut rig = Rig::with(&[0]);
+    for cluster_id in [7, 0, 7, 8] {
+        assert!(!rig.table.is_empty());
+        rig.table.forget_stream();
+        rig.requests();
+        let header =
+            Some(ResponseHeader { cluster_id, revision: 100, ..ResponseHeader::default() });
+        rig.receive(WatchResponse { header, created: true, ..progress(1, 100) });
+    }
+    assert_eq!(rig.read(0), ["created", "Error(Compacted)"]);
+}
