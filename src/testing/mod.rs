@@ -66,6 +66,7 @@ mod members;
 mod faults;
 
 mod report;
+mod rules;
 
 pub mod timeline;
 

@@ -62,7 +62,7 @@ const ALARM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of a round.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum RoundResult {
     /// No hashes differ.
     Agreed,
     /// The hash of these members at the index differs from the hash of a majority.
@@ -85,9 +85,9 @@ fn judge(
     others: &[u64],
     agreed: &AgreedUpTo,
     answers: &BTreeMap<u64, Answer>,
-) -> Verdict {
+) -> RoundResult {
     let members = others.len().saturating_add(1);
-    let mut verdict = Verdict::Agreed;
+    let mut verdict = RoundResult::Agreed;
     for At { index, hash } in own {
         let mut hashes = vec![(this, *hash)];
         for other in others {
@@ -100,9 +100,9 @@ fn judge(
         let all = hashes.len() == members;
         match vote(members, &hashes) {
             Vote::Equal => {}
-            Vote::Named(members) => return Verdict::Diverged { index: *index, members },
-            Vote::Nobody if all || verdict == Verdict::Agreed => {
-                verdict = Verdict::Undecided { index: *index, all };
+            Vote::Named(members) => return RoundResult::Diverged { index: *index, members },
+            Vote::Nobody if all || verdict == RoundResult::Agreed => {
+                verdict = RoundResult::Undecided { index: *index, all };
             }
             Vote::Nobody => {}
         }
@@ -279,14 +279,14 @@ impl Engine {
         calls.join_all().await.into_iter().flatten().collect()
     }
 
-    async fn act_on(&self, verdict: Verdict, rounds: &mut Rounds) {
+    async fn act_on(&self, verdict: RoundResult, rounds: &mut Rounds) {
         let this = self.member_id();
         match verdict {
-            Verdict::Agreed => {
+            RoundResult::Agreed => {
                 rounds.undecided = 0;
                 rounds.told.clear();
             }
-            Verdict::Diverged { index, members } => {
+            RoundResult::Diverged { index, members } => {
                 rounds.undecided = 0;
                 for member in &members {
                     if rounds.told.insert(*member) {
@@ -317,7 +317,7 @@ impl Engine {
                     self.raise_corrupt(member).await;
                 }
             }
-            Verdict::Undecided { index, all } => {
+            RoundResult::Undecided { index, all } => {
                 rounds.undecided += 1;
                 if !all && rounds.undecided < UNDECIDED_ROUNDS {
                     return;
@@ -361,7 +361,7 @@ mod tests {
         [At { index: 30, hash: 3 }, At { index: 20, hash: 2 }, At { index: 10, hash: 1 }];
 
     /// The verdict of member 1 for these answers of the others.
-    fn judged(others: &[u64], answers: &[(u64, &[(u64, u64)])]) -> Verdict {
+    fn judged(others: &[u64], answers: &[(u64, &[(u64, u64)])]) -> RoundResult {
         judged_after(&[], others, answers)
     }
 
@@ -369,23 +369,26 @@ mod tests {
         agreed: &[(u64, u64)],
         others: &[u64],
         answers: &[(u64, &[(u64, u64)])],
-    ) -> Verdict {
+    ) -> RoundResult {
         let answers = answers.iter().map(|(id, pairs)| (*id, pairs.iter().copied().collect()));
         judge(1, &OWN, others, &agreed.iter().copied().collect(), &answers.collect())
     }
 
-    fn diverged(index: u64, members: &[u64]) -> Verdict {
-        Verdict::Diverged { index, members: members.to_vec() }
+    fn diverged(index: u64, members: &[u64]) -> RoundResult {
+        RoundResult::Diverged { index, members: members.to_vec() }
     }
 
     #[test]
     fn members_that_are_behind_or_away_are_not_accused() {
-        assert_eq!(judged(&[], &[]), Verdict::Agreed);
-        assert_eq!(judged(&[2, 3], &[]), Verdict::Agreed);
-        assert_eq!(judged(&[2, 3], &[(2, &[(10, 1)]), (3, &[])]), Verdict::Agreed);
-        assert_eq!(judged(&[2, 3], &[(2, &[(10, 1), (20, 2)]), (3, &[(30, 3)])]), Verdict::Agreed);
+        assert_eq!(judged(&[], &[]), RoundResult::Agreed);
+        assert_eq!(judged(&[2, 3], &[]), RoundResult::Agreed);
+        assert_eq!(judged(&[2, 3], &[(2, &[(10, 1)]), (3, &[])]), RoundResult::Agreed);
+        assert_eq!(
+            judged(&[2, 3], &[(2, &[(10, 1), (20, 2)]), (3, &[(30, 3)])]),
+            RoundResult::Agreed
+        );
         // An index that was not asked for is ignored.
-        assert_eq!(judged(&[2, 3], &[(2, &[(15, 9)]), (3, &[(15, 8)])]), Verdict::Agreed);
+        assert_eq!(judged(&[2, 3], &[(2, &[(15, 9)]), (3, &[(15, 8)])]), RoundResult::Agreed);
     }
 
     // etcd #14828: the cluster is corrupt, but it is unknown which member is.
@@ -405,14 +408,14 @@ mod tests {
         assert_eq!(judged(&[2, 3, 4, 5], &five), diverged(30, &[4, 5]));
         // The majority is counted over all members, not only over those that answered.
         let some = [(2, right), (4, wrong)];
-        let undecided = Verdict::Undecided { index: 30, all: false };
+        let undecided = RoundResult::Undecided { index: 30, all: false };
         assert_eq!(judged(&[2, 3, 4, 5], &some), undecided);
     }
 
     #[test]
     fn who_agreed_later_agreed_before() {
         let wrong: &[(u64, u64)] = &[(20, 7)];
-        let undecided = Verdict::Undecided { index: 20, all: false };
+        let undecided = RoundResult::Undecided { index: 20, all: false };
         assert_eq!(judged(&[2, 3], &[(3, wrong)]), undecided);
         assert_eq!(judged_after(&[(2, 25)], &[2, 3], &[(3, wrong)]), diverged(20, &[3]));
         assert_eq!(judged_after(&[(2, 15)], &[2, 3], &[(3, wrong)]), undecided);
@@ -427,7 +430,7 @@ mod tests {
     #[test]
     fn without_a_majority_nobody_is_named() {
         let wrong: &[(u64, u64)] = &[(10, 1), (20, 7)];
-        let all = Verdict::Undecided { index: 20, all: true };
+        let all = RoundResult::Undecided { index: 20, all: true };
         assert_eq!(judged(&[2], &[(2, wrong)]), all);
         assert_eq!(judged(&[2, 3], &[(2, wrong), (3, &[(20, 8)])]), all);
     }

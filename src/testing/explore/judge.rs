@@ -13,7 +13,7 @@ use super::outcome::Symptom;
 use super::plan::Fault;
 use super::proof::Case;
 use super::trial::{Met, Trial};
-use crate::testing::model::Kind;
+use crate::testing::rules::Kind;
 use crate::testing::timeline::Finding;
 use crate::testing::trace::Raised;
 

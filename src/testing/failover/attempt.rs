@@ -7,19 +7,19 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
-use super::judge::{Judge, PATIENCE_MAX};
-use super::probes::last_words;
 use super::scenario::{Fault, Victim};
-use super::verdict::Verdict;
+use super::survey;
+use super::texts::last_words;
 use super::{Exit, Failover, Service};
 use crate::testing::actions::{Action, Target};
 use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
-use crate::testing::model::Model;
+use crate::testing::model::{Model, ServiceModel};
+use crate::testing::rules::failover::{self as rules, PATIENCE_MAX, ScenarioVerdict};
 use crate::testing::state::State;
 use crate::testing::text::Line;
 use crate::testing::trace::journal::Recording;
-use crate::testing::trace::{Event, Expected, Usual};
+use crate::testing::trace::{Event, Expected, Profile};
 
 /// The time between two looks at the service and at the verdict. A look that is so much later was held up by the machine.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -29,7 +29,7 @@ const PROBE_PAUSE: Duration = Duration::from_millis(100);
 const PROBE_MAX: Duration = Duration::from_secs(10);
 /// A supervisor starts the service again after this time.
 pub const RESTART_PAUSE: Duration = Duration::from_secs(1);
-/// A scenario without a verdict ends so long after twice its limit. The judge needs a cluster with a leader.
+/// A scenario without a verdict ends so long after twice its limit. The rules need a cluster with a leader.
 const VERDICT_MAX: Duration = Duration::from_secs(180);
 /// A script that has not succeeded after this time is shown with its output.
 const NOTE_AFTER: Duration = Duration::from_secs(10);
@@ -39,8 +39,8 @@ pub(super) struct Attempt<'a, S> {
     settings: &'a Failover,
     cluster: &'a Cluster,
     service: &'a S,
-    usual: Usual,
-    pub(super) judge: Arc<Recording<Judge>>,
+    profile: Profile,
+    pub(super) observed: Arc<Recording<ServiceModel>>,
     /// A member that the probe must not use, because it is about to be lost.
     avoided: Cell<Option<usize>>,
 }
@@ -50,9 +50,9 @@ impl<'a, S: Service> Attempt<'a, S> {
         settings: &'a Failover,
         cluster: &'a Cluster,
         service: &'a S,
-        usual: Usual,
+        profile: Profile,
     ) -> Self {
-        let judge = cluster.journal.record(Judge::default());
+        let observed = cluster.journal.record(ServiceModel::default());
         let Failover { within, start_max, is_supervised, .. } = *settings;
         let has_probe = settings.probe.is_some();
         cluster.journal.write(&Event::Expected(Expected {
@@ -60,15 +60,15 @@ impl<'a, S: Service> Attempt<'a, S> {
             start_max,
             is_supervised,
             has_probe,
-            usual: usual.clone(),
+            profile: profile.clone(),
         }));
-        Attempt { settings, cluster, service, usual, judge, avoided: Cell::new(None) }
+        Attempt { settings, cluster, service, profile, observed, avoided: Cell::new(None) }
     }
 
     /// Runs the service without faults.
-    pub(super) async fn survey(&self) -> Result<Usual, Error> {
+    pub(super) async fn survey(&self) -> Result<Profile, Error> {
         self.set_up().await?;
-        self.with_service(self.until_without_fault(Judge::usual)).await
+        self.with_service(self.until_without_fault(survey::profile)).await
     }
 
     /// Runs the service with a fault. `choose` returns the member to lose, or `None` to give up before the fault.
@@ -77,7 +77,7 @@ impl<'a, S: Service> Attempt<'a, S> {
         fault: Fault,
         is_careful: bool,
         choose: impl FnOnce(&Model) -> Option<usize>,
-    ) -> Result<Option<Verdict>, Error> {
+    ) -> Result<Option<ScenarioVerdict>, Error> {
         self.set_up().await?;
         fault.prepare(self.cluster).await?;
         if fault == Fault::Start {
@@ -85,8 +85,8 @@ impl<'a, S: Service> Attempt<'a, S> {
             return self.with_service(self.verdict(async { Ok(()) })).await.map(Some);
         }
         self.with_service(async {
-            self.until_without_fault(|judge, now| judge.is_warm(now, is_careful).then_some(())).await?;
-            let Some(member) = choose(&self.judge.reader().model) else { return Ok(None) };
+            self.until_without_fault(|observed, now| survey::is_warm(observed, now, is_careful).then_some(())).await?;
+            let Some(member) = choose(&self.observed.reader().model) else { return Ok(None) };
             if fault.loses_leader() {
                 self.let_lead(member).await?;
             }
@@ -97,7 +97,7 @@ impl<'a, S: Service> Attempt<'a, S> {
                     "a lease of the service has the TTL {ttl:?}, which is too long to wait for; shorten it for this test, or set --within={ttl:?}"
                 )));
             }
-            self.verdict(fault.cause(self.cluster, victim, self.usual.is_operator)).await.map(Some)
+            self.verdict(fault.cause(self.cluster, victim, self.profile.is_operator)).await.map(Some)
         })
         .await
     }
@@ -114,9 +114,11 @@ impl<'a, S: Service> Attempt<'a, S> {
     /// Makes a member the leader, after the probe has stopped using it.
     async fn let_lead(&self, member: usize) -> Result<(), Error> {
         self.avoided.set(Some(member));
-        let probes = self.judge.reader().probes.all;
-        let is_avoided = |judge: &Judge| self.settings.probe.is_none() || judge.probes.all > probes;
-        self.until_without_fault(|judge, _| is_avoided(judge).then_some(())).await?;
+        let probes = self.observed.reader().probes.count;
+        let is_avoided = |observed: &ServiceModel| {
+            self.settings.probe.is_none() || observed.probes.count > probes
+        };
+        self.until_without_fault(|observed, _| is_avoided(observed).then_some(())).await?;
         if self.cluster.leader().await? != member {
             self.cluster.apply(&Action::MoveLeader(Target::Member(member))).await?;
         }
@@ -125,9 +127,9 @@ impl<'a, S: Service> Attempt<'a, S> {
 
     /// Its instance is the holder of a lock, or else the one with the longest lease.
     fn victim(&self, member: usize) -> Victim {
-        let model = &self.judge.reader().model;
+        let model = &self.observed.reader().model;
         let instances = model.named().map(|(name, client)| {
-            (model.locks.is_holder(name), client.leases.kept_ttls().max(), name.to_string())
+            (model.locks.is_holder(name), client.leases.longest_ttl(), name.to_string())
         });
         let (_, ttl, client) = instances.max().unwrap_or_default();
         Victim { member, client, ttl: ttl.unwrap_or_default() }
@@ -136,14 +138,14 @@ impl<'a, S: Service> Attempt<'a, S> {
     /// Waits until `check` returns a value. The error says why the service cannot be judged.
     async fn until_without_fault<T>(
         &self,
-        check: impl Fn(&Judge, Duration) -> Option<T>,
+        check: impl Fn(&ServiceModel, Duration) -> Option<T>,
     ) -> Result<T, Error> {
         loop {
             sleep(INTERVAL).await;
-            let (judge, now) = (self.judge.reader(), self.judge.elapsed());
-            if let Some(reason) = judge.without_fault(now) {
+            let (observed, now) = (self.observed.reader(), self.observed.elapsed());
+            if let Some(reason) = survey::obstacle(&observed, now) {
                 return Err(Error::Untested(reason));
-            } else if let Some(found) = check(&judge, now) {
+            } else if let Some(found) = check(&observed, now) {
                 return Ok(found);
             }
         }
@@ -153,12 +155,12 @@ impl<'a, S: Service> Attempt<'a, S> {
     async fn verdict(
         &self,
         faults: impl Future<Output = Result<(), Error>>,
-    ) -> Result<Verdict, Error> {
+    ) -> Result<ScenarioVerdict, Error> {
         let are_complete = Cell::new(false);
         let verdict = async {
             loop {
                 sleep(INTERVAL).await;
-                let verdict = self.judge.reader().verdict(self.judge.elapsed());
+                let verdict = rules::verdict(&self.observed.reader(), self.observed.elapsed());
                 if let Some(verdict) =
                     verdict.filter(|verdict| are_complete.get() || verdict.cause().is_some())
                 {
@@ -169,7 +171,7 @@ impl<'a, S: Service> Attempt<'a, S> {
         let no_verdict = async {
             faults.await?;
             are_complete.set(true);
-            let limit = 2 * self.settings.within + 3 * self.usual.start + VERDICT_MAX;
+            let limit = 2 * self.settings.within + 3 * self.profile.start + VERDICT_MAX;
             sleep(limit).await;
             Err(Error::Untested(format!(
                 "the cluster or the service did not settle within {limit:.0?}; add --report=FILE.html, and read the timeline"
@@ -227,7 +229,7 @@ impl<'a, S: Service> Attempt<'a, S> {
                 self.until_it_passes(flag, script).await?;
             }
         }
-        while self.judge.reader().model.process.answered.is_none() {
+        while self.observed.reader().model.process.first_answer.is_none() {
             // A service may send requests only when it is used.
             match &self.settings.probe {
                 Some(script) => drop(self.try_once(script).await),
@@ -243,7 +245,7 @@ impl<'a, S: Service> Attempt<'a, S> {
     }
 
     async fn until_it_passes(&self, flag: &str, script: &str) -> Result<(), Error> {
-        let is_survey = self.usual.start.is_zero();
+        let is_survey = self.profile.start.is_zero();
         let mut note_at = is_survey.then(|| Instant::now() + NOTE_AFTER);
         while let Err(exit) = self.try_once(script).await {
             if let Some(reason) = exit.cannot_run(flag) {
@@ -261,8 +263,8 @@ impl<'a, S: Service> Attempt<'a, S> {
 
     /// Runs `--ready` or the probe, and records its result.
     async fn try_once(&self, script: &str) -> Result<(), Exit> {
-        let (began, limit) = (Instant::now(), PROBE_MAX.max(5 * self.usual.probe));
-        let limit = if self.usual.probe.is_zero() { self.settings.start_max } else { limit };
+        let (began, limit) = (Instant::now(), PROBE_MAX.max(5 * self.profile.probe));
+        let limit = if self.profile.probe.is_zero() { self.settings.start_max } else { limit };
         let result = self.shell(script, limit).await;
         let failure = result.as_ref().err().map(|exit| exit.output.clone());
         self.cluster.journal.write(&Event::Probe { took: began.elapsed(), failure });

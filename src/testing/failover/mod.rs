@@ -7,20 +7,19 @@
 //! |---|---|
 //! | `scenario` | the scenarios, and their faults |
 //! | `runner`, `attempt` | the runs and repetitions of each scenario; one run of the service |
-//! | `start`, `survey`, `judge`, `probes` | read its trace: what is usual, and the verdict |
-//! | `verdict`, `summary` | the causes and hints in words; the result, and its formats |
+//! | `survey` | judges the time before the faults: whether the service works, and what it usually does |
+//! | `texts`, `summary` | the causes and hints in words; the result, and its formats |
+//!
+//! The verdict of a scenario comes from the [rules](crate::testing::rules::failover).
 
 mod attempt;
-mod judge;
-mod probes;
 mod runner;
 mod scenario;
-mod start;
 mod summary;
 mod survey;
 #[cfg(test)]
 mod tests;
-mod verdict;
+mod texts;
 
 use std::time::Duration;
 

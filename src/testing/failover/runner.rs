@@ -11,14 +11,15 @@ use tokio::sync::watch;
 use super::attempt::Attempt;
 use super::scenario::{Fault, MEMBERS, Scenario};
 use super::summary::{Outcome, Summary};
-use super::verdict::{Cause, Verdict};
 use super::{Exit, Failover, Service};
 use crate::os::task;
 use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
 use crate::testing::model::Model;
+use crate::testing::rules::Kind;
+use crate::testing::rules::failover::{Cause, ScenarioVerdict};
 use crate::testing::text::{Layout, Line};
-use crate::testing::trace::Usual;
+use crate::testing::trace::Profile;
 
 /// If a scenario is for one member, the service is started at most so often until it uses that member.
 const STARTS_MAX: usize = 10;
@@ -30,7 +31,7 @@ const GRACE_IF_INTERRUPTED: Duration = Duration::from_secs(3);
 struct Runner<'a, P> {
     settings: &'a Failover,
     prepare: P,
-    usual: RefCell<Usual>,
+    profile: RefCell<Profile>,
     program: RefCell<String>,
     is_interrupted: watch::Receiver<bool>,
 }
@@ -45,13 +46,13 @@ impl Failover {
         prepare: impl AsyncFn(&Arc<Cluster>) -> Result<S, Error>,
         is_interrupted: watch::Receiver<bool>,
     ) -> Result<Summary, Error> {
-        let (began, (usual, program)) = (Instant::now(), Default::default());
-        let runner = &Runner { settings: self, prepare, usual, program, is_interrupted };
-        let usual = Box::pin(runner.survey()).await?;
-        let scenarios = usual
+        let (began, (profile, program)) = (Instant::now(), Default::default());
+        let runner = &Runner { settings: self, prepare, profile, program, is_interrupted };
+        let profile = Box::pin(runner.survey()).await?;
+        let scenarios = profile
             .as_ref()
-            .map_or_else(|| Ok(self.scenarios.clone()), |usual| self.useful(usual))?;
-        runner.usual.replace(usual.unwrap_or_default());
+            .map_or_else(|| Ok(self.scenarios.clone()), |profile| self.useful(profile))?;
+        runner.profile.replace(profile.unwrap_or_default());
         let outcomes = stream::iter((1..).zip(&scenarios)).map(|(number, scenario)| {
             let title =
                 format!("scenario {number} of {}: {}", scenarios.len(), scenario.fault.texts().1);
@@ -73,10 +74,10 @@ impl Failover {
     }
 
     /// The scenarios that test something of this service.
-    fn useful(&self, usual: &Usual) -> Result<Vec<Scenario>, Error> {
+    fn useful(&self, profile: &Profile) -> Result<Vec<Scenario>, Error> {
         let mut useful = Vec::new();
         for scenario in &self.scenarios {
-            match scenario.fault.pointless(usual) {
+            match scenario.fault.pointless(profile) {
                 Some(reason) => (self.say)(Line::caution(
                     "note",
                     format!("{} is left out, because {reason}", scenario.name),
@@ -128,16 +129,16 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
     }
 
     /// Runs the service without faults. `None` after an interruption.
-    async fn survey(&self) -> Result<Option<Usual>, Error> {
+    async fn survey(&self) -> Result<Option<Profile>, Error> {
         self.say(Line::prose("starting the service without faults"));
         let (cluster, service) = self.start().await?;
-        let usual = self
+        let profile = self
             .unless_interrupted(
-                Attempt::new(self.settings, &cluster, &service, Usual::default()).survey(),
+                Attempt::new(self.settings, &cluster, &service, Profile::default()).survey(),
             )
             .await;
         let exit = Exit { code: service.exit_code(), output: self.stop(cluster, service).await };
-        usual.transpose().map_err(|error| {
+        profile.transpose().map_err(|error| {
             let output: String = exit.output.lines().map(|line| format!("\n| {line}")).collect();
             Error::Untested(exit.cannot_run("the service").unwrap_or(format!("{error}{output}")))
         })
@@ -160,7 +161,7 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
             let choose = |model: &Model| {
                 let need = |member| model.uses(member).pop_last();
                 let is_needed = Some(need(member)) == (0..MEMBERS).map(need).max();
-                (is_needed || model.process.is_operator || starts >= STARTS_MAX).then_some(member)
+                (is_needed || model.process.is_operator() || starts >= STARTS_MAX).then_some(member)
             };
             if let Some(outcome) = self.attempt(scenario, is_careful, choose).await {
                 return outcome;
@@ -175,9 +176,9 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
     /// Runs the scenario until each use of a member was lost once. Returns the first that has not passed, or the slowest.
     async fn lose_used_members(&self, scenario: Scenario, is_careful: bool) -> Outcome {
         let is_of_member = matches!(scenario.fault, Fault::Kill | Fault::Pause | Fault::Isolate);
-        let attempts = if is_of_member && !self.usual.borrow().is_operator { MEMBERS } else { 1 };
+        let attempts = if is_of_member && !self.profile.borrow().is_operator { MEMBERS } else { 1 };
         let (mut lost, mut slowest) =
-            (BTreeSet::new(), Outcome::of(scenario, Verdict::Interrupted));
+            (BTreeSet::new(), Outcome::of(scenario, ScenarioVerdict::Interrupted));
         for _ in 0..attempts {
             let mut is_complete = true;
             let choose = |model: &Model| {
@@ -187,7 +188,9 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
                 Some(member)
             };
             match self.attempt(scenario, is_careful, choose).await {
-                Some(outcome) if !matches!(outcome.verdict, Verdict::Passed(..)) => return outcome,
+                Some(outcome) if !matches!(outcome.verdict, ScenarioVerdict::Passed(..)) => {
+                    return outcome;
+                }
                 Some(outcome) if outcome.verdict.time() > slowest.verdict.time() => {
                     slowest = outcome
                 }
@@ -200,20 +203,20 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
         slowest
     }
 
-    /// Repeats the scenarios that could not be tested, and the failures that are not [sure](Cause::is_sure), until their
-    /// cause has occurred twice in a row.
+    /// Repeats the scenarios that could not be tested. Also repeats the failures that
+    /// [depend on timing](Cause::depends_on_timing), until their kind has occurred twice in a row.
     async fn confirm(&self, outcomes: &mut [Outcome]) {
-        let mut confirmed: Vec<Cause> = Vec::new();
+        let mut confirmed: BTreeSet<Kind> = BTreeSet::new();
         for outcome in outcomes {
-            if matches!(outcome.verdict, Verdict::Untested(_)) {
+            if matches!(outcome.verdict, ScenarioVerdict::Untested(_)) {
                 self.repeat(outcome).await;
             }
-            let is_doubtful = |cause: &Cause| {
-                !cause.is_sure() && !confirmed.iter().any(|other| other.is_like(cause))
-            };
-            if outcome.verdict.cause().is_some_and(is_doubtful) {
+            if let Some(cause) = outcome.verdict.cause()
+                && cause.depends_on_timing()
+                && !confirmed.contains(&cause.kind())
+            {
                 self.repeat(outcome).await;
-                confirmed.extend(outcome.verdict.cause().cloned());
+                confirmed.extend(outcome.verdict.cause().map(Cause::kind));
             }
         }
     }
@@ -224,27 +227,31 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
         }
         self.say(Line::prose(format!("{}: repeating it", outcome.scenario.name)));
         // The machine may be slower now than at the first start.
-        if let Verdict::Failed(Cause::NotReady(_)) = outcome.verdict {
+        if let ScenarioVerdict::Failed(Cause::NotReady(_)) = outcome.verdict {
             let start = Box::pin(self.survey())
                 .await
                 .ok()
                 .flatten()
                 .map_or(self.settings.start_max, |now| now.start);
-            self.usual
-                .replace_with(|usual| Usual { start: start.max(usual.start), ..usual.clone() });
+            self.profile.replace_with(|profile| Profile {
+                start: start.max(profile.start),
+                ..profile.clone()
+            });
         }
         let again = Box::pin(self.scenario(outcome.scenario, true)).await;
         let is_replaced = match (&outcome.verdict, &again.verdict) {
-            (_, Verdict::Interrupted) => false,
+            (_, ScenarioVerdict::Interrupted) => false,
             // The requests that had stopped were not those of its start.
-            (Verdict::Failed(Cause::Silent), Verdict::Passed(_, checked)) => !checked.has_routines,
+            (ScenarioVerdict::Failed(Cause::Silent), ScenarioVerdict::Passed(_, checked)) => {
+                !checked.has_periodic_requests
+            }
             _ => true,
         };
         if is_replaced {
             let earlier = outcome
                 .verdict
                 .cause()
-                .filter(|_| !matches!(again.verdict, Verdict::Untested(_)))
+                .filter(|_| !matches!(again.verdict, ScenarioVerdict::Untested(_)))
                 .cloned();
             *outcome = Outcome { earlier, ..again };
         }
@@ -258,7 +265,7 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
         choose: impl FnOnce(&Model) -> Option<usize>,
     ) -> Option<Outcome> {
         if *self.is_interrupted.borrow() {
-            return Some(Outcome::of(scenario, Verdict::Interrupted));
+            return Some(Outcome::of(scenario, ScenarioVerdict::Interrupted));
         }
         let (cluster, service) = match self.start().await {
             Ok(started) => started,
@@ -266,19 +273,22 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
             Err(error) => {
                 return Some(Outcome::of(
                     scenario,
-                    Verdict::Untested(format!("the cluster did not start: {error}")),
+                    ScenarioVerdict::Untested(format!("the cluster did not start: {error}")),
                 ));
             }
         };
-        let attempt = Attempt::new(self.settings, &cluster, &service, self.usual.borrow().clone());
+        let attempt =
+            Attempt::new(self.settings, &cluster, &service, self.profile.borrow().clone());
         let verdict =
             self.unless_interrupted(attempt.run(scenario.fault, is_careful, choose)).await;
+        let verdict = cluster
+            .failure()
+            .map_or(verdict.unwrap_or(Ok(Some(ScenarioVerdict::Interrupted))), Err);
         let verdict =
-            cluster.failure().map_or(verdict.unwrap_or(Ok(Some(Verdict::Interrupted))), Err);
-        let verdict = verdict.unwrap_or_else(|error| Some(Verdict::Untested(error.to_string())));
-        let (judge, timeline) = (attempt.judge, cluster.report());
-        let failed_requests = judge.reader().failed_requests;
-        let library = judge.reader().library();
+            verdict.unwrap_or_else(|error| Some(ScenarioVerdict::Untested(error.to_string())));
+        let (observed, timeline) = (attempt.observed, cluster.report());
+        let failed_requests = observed.reader().failed_requests;
+        let library = observed.reader().library();
         let output = self.stop(cluster, service).await;
         Some(Outcome {
             failed_requests,

@@ -9,7 +9,7 @@ use crate::testing::actions::{Action, Target};
 use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
 use crate::testing::schedule::{select, words};
-use crate::testing::trace::{Event, Usual};
+use crate::testing::trace::{Event, Profile};
 
 /// The number of members.
 pub const MEMBERS: usize = 3;
@@ -134,14 +134,14 @@ impl Fault {
     }
 
     /// Why it would test nothing of this service.
-    pub(super) fn pointless(self, usual: &Usual) -> Option<&'static str> {
+    pub(super) fn pointless(self, profile: &Profile) -> Option<&'static str> {
         match self {
             Fault::Start | Fault::Stale | Fault::CutOff | Fault::Tokens | Fault::Restore
-                if usual.is_operator =>
+                if profile.is_operator =>
             {
                 Some("it would test only the API server")
             }
-            Fault::Tokens if !usual.has_login => Some("the service does not log in"),
+            Fault::Tokens if !profile.has_login => Some("the service does not log in"),
             _ => None,
         }
     }

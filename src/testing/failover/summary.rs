@@ -6,8 +6,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::scenario::Scenario;
-use super::verdict::{Cause, Verdict, hint_for, seconds, sentence};
+use super::texts::{hint_for, seconds, sentence};
 use crate::testing::report::{document, escaped, junit, table};
+use crate::testing::rules::failover::{Cause, ScenarioVerdict};
 use crate::testing::text::{Layout, Line, Tone, plain};
 use crate::testing::timeline::Timeline;
 use crate::testing::trace::UNNAMED;
@@ -18,7 +19,7 @@ const JSON_VERSION: u32 = 1;
 /// A terminal shows so many lines of a service that has exited.
 const OUTPUT_LINES_MAX: usize = 5;
 /// A result names so many things that were not seen.
-const UNSEEN_MAX: usize = 3;
+const MISSING_EVIDENCE_MAX: usize = 3;
 /// The width of the labels on a terminal.
 const LABEL_WIDTH: usize = 8;
 
@@ -39,7 +40,7 @@ pub struct Summary {
 /// The result of one scenario.
 pub(super) struct Outcome {
     pub(super) scenario: Scenario,
-    pub(super) verdict: Verdict,
+    pub(super) verdict: ScenarioVerdict,
     /// Why the attempt before this one has failed.
     pub(super) earlier: Option<Cause>,
     pub(super) failed_requests: u64,
@@ -79,17 +80,17 @@ impl Label {
 
 impl Outcome {
     /// That of a scenario whose service has not run.
-    pub(super) fn of(scenario: Scenario, verdict: Verdict) -> Outcome {
+    pub(super) fn of(scenario: Scenario, verdict: ScenarioVerdict) -> Outcome {
         let (earlier, failed_requests, library, output, timeline) = Default::default();
         Outcome { scenario, verdict, earlier, failed_requests, library, output, timeline }
     }
 
     pub(super) fn progress(&self) -> Line {
         self.title(match &self.verdict {
-            Verdict::Passed(time, _) => format!(", recovered after {}", seconds(*time)),
-            Verdict::Failed(cause) => format!(" ({})", cause.name()),
-            Verdict::Untested(reason) => format!(": {reason}"),
-            Verdict::Unproved(_) | Verdict::Interrupted => String::new(),
+            ScenarioVerdict::Passed(time, _) => format!(", recovered after {}", seconds(*time)),
+            ScenarioVerdict::Failed(cause) => format!(" ({})", cause.kind().name_in_failover()),
+            ScenarioVerdict::Untested(reason) => format!(": {reason}"),
+            ScenarioVerdict::Unproved(_) | ScenarioVerdict::Interrupted => String::new(),
         })
     }
 
@@ -131,7 +132,7 @@ impl Summary {
             count => format!(", and {count} could not be judged"),
         };
         // A start and an operator get more time.
-        let is_longer = |outcome: &Outcome| matches!(outcome.verdict, Verdict::Passed(time, _) if time > self.within);
+        let is_longer = |outcome: &Outcome| matches!(outcome.verdict, ScenarioVerdict::Passed(time, _) if time > self.within);
         let limit = if self.outcomes.iter().any(is_longer) {
             "in time".to_owned()
         } else {
@@ -146,24 +147,25 @@ impl Summary {
             outcome.timeline.clients().iter().filter(|client| client.name != UNNAMED).count() > 1;
         let text = |cause: &Cause| cause.text(self.within, has_several, outcome.library);
         let mut parts = match &outcome.verdict {
-            Verdict::Passed(_, checked) => vec![(Label::Checked, checked.to_string())],
-            Verdict::Failed(cause) => vec![
+            ScenarioVerdict::Passed(_, checked) => vec![(Label::Checked, checked.to_string())],
+            ScenarioVerdict::Failed(cause) => vec![
                 (Label::Cause, text(cause)),
                 (Label::Hint, cause.hint(outcome.scenario.fault, outcome.library)),
             ],
-            Verdict::Unproved(unseen) => {
-                let sentences = unseen.iter().take(UNSEEN_MAX).map(|(client, unseen)| {
-                    sentence(client.as_deref().filter(|_| has_several), unseen)
-                });
+            ScenarioVerdict::Unproved(missing) => {
+                let sentences =
+                    missing.iter().take(MISSING_EVIDENCE_MAX).map(|(client, missing)| {
+                        sentence(client.as_deref().filter(|_| has_several), missing)
+                    });
                 let hint =
-                    unseen.first().map(|(_, unseen)| (Label::Hint, hint_for(unseen).to_owned()));
+                    missing.first().map(|(_, missing)| (Label::Hint, hint_for(missing).to_owned()));
                 [(Label::Reason, Vec::from_iter(sentences).join(" "))]
                     .into_iter()
                     .chain(hint)
                     .collect()
             }
-            Verdict::Untested(reason) => vec![(Label::Reason, reason.clone())],
-            Verdict::Interrupted => {
+            ScenarioVerdict::Untested(reason) => vec![(Label::Reason, reason.clone())],
+            ScenarioVerdict::Interrupted => {
                 return vec![(Label::Reason, "A signal has ended the test.".to_owned())];
             }
         };
@@ -196,7 +198,7 @@ impl Summary {
     pub fn to_json(&self) -> String {
         let scenario = |outcome: &Outcome| {
             let time = outcome.verdict.time().map(|time| time.as_millis() as u64);
-            let kind = outcome.verdict.cause().map(Cause::name);
+            let kind = outcome.verdict.cause().map(|cause| cause.kind().name_in_failover());
             let mut all = json!({
                 "name": outcome.scenario.name, "verdict": outcome.verdict.word().1, "recovery_ms": time, "kind": kind,
                 "failed_requests": outcome.failed_requests, "output": outcome.output,
@@ -311,7 +313,7 @@ impl Summary {
                     last.iter().rev().map(|line| Line::new(Layout::Fixed, format!("  | {line}"))),
                 );
             }
-            if !sentences.is_empty() && outcome.verdict != Verdict::Interrupted {
+            if !sentences.is_empty() && outcome.verdict != ScenarioVerdict::Interrupted {
                 details.extend(
                     [Line::default(), outcome.title(String::new())].into_iter().chain(sentences),
                 );

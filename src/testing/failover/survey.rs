@@ -3,154 +3,180 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::judge::Judge;
-use super::probes::{PROBES_MIN, Probes, last_words};
 use super::scenario::MEMBERS;
+use super::texts::last_words;
 use crate::testing::error::GIVE_ENDPOINTS;
-use crate::testing::model::{CALM, START_TIME};
-use crate::testing::trace::{Routine, Usual};
+use crate::testing::model::{ClientModel, Model, PROBES_MIN, START_TIME, ServiceModel};
+use crate::testing::rules::failover::busy_machine;
+use crate::testing::trace::{Profile, RequestGroup};
 
-/// The run without faults lasts at least so long after the start. It lasts longer while it has seen few requests or probes, and while a
-/// lease has yet to be renewed.
+/// The run without faults lasts at least so long after the start.
 const LENGTH_MIN: Duration = Duration::from_secs(4);
+/// Its length while it has seen few requests or probes.
 const LENGTH_IF_QUIET: Duration = Duration::from_secs(12);
+/// Its length while a lease has yet to be renewed.
 const LENGTH_MAX: Duration = Duration::from_secs(45);
 /// Requests in so many different seconds, or so many probes, show what is usual.
 const SAMPLES: u32 = 3;
 
-/// How long a service runs before its fault. It gets more time to take what it usually holds. A careful attempt lets
-/// a service finish its start, and shows whether the probe is reliable now.
+/// How long a service runs before its fault.
 const WARM_UP: Duration = Duration::from_millis(500);
+/// The holder of a lock, and those who wait for it, must first show what they write.
+const WARM_UP_WITH_LOCK: Duration = Duration::from_secs(2);
+/// A careful attempt lets a service finish its start, and shows whether the probe is reliable now.
 const CAREFUL_WARM_UP: Duration = Duration::from_secs(10);
 
-impl Judge {
-    /// `None` until the run has been long enough.
-    pub(super) fn usual(&self, now: Duration) -> Option<Usual> {
-        let model = &self.model;
-        let (started, ready) = model.process.started.zip(model.process.ready)?;
-        let is_operator = model.process.is_operator;
-        let clients = || model.named().filter(|_| !is_operator).map(|(_, client)| client);
-        let mut routines = Vec::from_iter(model.regular.routines(now, SAMPLES));
-        let length = if clients()
-            .any(|client| client.leases.has_unrenewed(ready.max(self.start.grown) + START_TIME))
-        {
-            LENGTH_MAX
-        } else if routines.is_empty() && self.probes.all < SAMPLES {
-            LENGTH_IF_QUIET
-        } else {
-            LENGTH_MIN
-        };
-        if routines.is_empty() {
-            routines.extend(
-                model
-                    .regular
-                    .routines(now, SAMPLES - 1)
-                    .filter(|(routine, _)| *routine == Routine::Any),
-            );
+/// What the service does without faults. `None` until the run has been long enough.
+pub(super) fn profile(service: &ServiceModel, now: Duration) -> Option<Profile> {
+    let ServiceModel { model, probes, start, .. } = service;
+    let started = model.process.started?;
+    let ready = model.process.ready?;
+    if now < end_of_survey(service, ready, now) {
+        return None;
+    }
+    let clients = own_clients(model);
+    let registered: BTreeSet<_> =
+        clients.iter().flat_map(|client| client.leases.registered()).collect();
+    let rates = clients.iter().map(|client| client.requests.usual_rate_max());
+    Some(Profile {
+        start: ready.saturating_sub(started),
+        probe: probes.slowest,
+        intervals: intervals(model, now),
+        registered: registered.into_iter().collect(),
+        clients: clients.iter().filter(|client| client.last_answer().is_some()).count(),
+        watches: model.watch_count(),
+        keys: model.registered_key_count(),
+        has_lock: model.locks.count() > 0,
+        settling: start.last_acquisition.saturating_sub(ready),
+        per_second: rates.max().unwrap_or_default(),
+        has_login: clients.iter().any(|client| client.requests.has_logged_in()),
+        is_operator: model.process.is_operator(),
+    })
+}
+
+/// An operator has no client of its own. The client of the store is its API server.
+fn own_clients(model: &Model) -> Vec<&ClientModel> {
+    if model.process.is_operator() {
+        return Vec::new();
+    }
+    model.named().map(|(_, client)| client).collect()
+}
+
+fn end_of_survey(service: &ServiceModel, ready: Duration, now: Duration) -> Duration {
+    let ServiceModel { model, probes, start, .. } = service;
+    let end_of_start = ready.max(start.last_acquisition);
+    let awaits_renewal = own_clients(model)
+        .iter()
+        .any(|client| client.leases.has_unrenewed(end_of_start + START_TIME));
+    let is_quiet = model.periodic.ongoing(now, SAMPLES).is_empty() && probes.count < SAMPLES;
+    let length = if awaits_renewal {
+        LENGTH_MAX
+    } else if is_quiet {
+        LENGTH_IF_QUIET
+    } else {
+        LENGTH_MIN
+    };
+    (end_of_start.max(start.last_timeout) + length).min(ready + LENGTH_MAX)
+}
+
+fn intervals(model: &Model, now: Duration) -> Vec<(RequestGroup, Duration)> {
+    let mut intervals = model.periodic.ongoing(now, SAMPLES);
+    // Fewer samples still show that a slow service sends some request regularly.
+    if intervals.is_empty() {
+        intervals = model.periodic.ongoing(now, SAMPLES - 1);
+        intervals.retain(|(group, _)| *group == RequestGroup::Any);
+    }
+    intervals
+}
+
+/// Whether the faults can begin.
+pub(super) fn is_warm(service: &ServiceModel, now: Duration, is_careful: bool) -> bool {
+    let ServiceModel { model, expected, probes, start, .. } = service;
+    let Some(ready) = model.process.ready else { return false };
+    // A client that takes the members in turn has used all after a few probes.
+    let probes_needed = if is_careful { PROBES_MIN } else { MEMBERS as u32 };
+    if expected.has_probe && probes.count < probes_needed {
+        return false;
+    }
+    let warm_up = if !holds_as_usual(service) {
+        CAREFUL_WARM_UP + 3 * expected.profile.settling
+    } else if is_careful {
+        CAREFUL_WARM_UP
+    } else if model.locks.count() > 0 {
+        let intervals = expected.profile.intervals.iter().map(|(_, interval)| *interval);
+        intervals.fold(WARM_UP_WITH_LOCK, Duration::max)
+    } else {
+        WARM_UP
+    };
+    now >= ready.max(start.last_acquisition) + warm_up
+}
+
+/// Whether it has the watches, keys, instances and lock of the run without faults.
+fn holds_as_usual(service: &ServiceModel) -> bool {
+    let (model, profile) = (&service.model, &service.expected.profile);
+    if profile.is_operator {
+        return true;
+    }
+    if profile.has_lock && model.locks.count() == 0 {
+        return false;
+    }
+    let clients = model.named().filter(|(_, client)| client.last_answer().is_some()).count();
+    clients >= profile.clients
+        && model.watch_count() >= profile.watches
+        && model.registered_key_count() >= profile.keys
+}
+
+/// Why the service cannot be judged, even though there was no fault yet.
+pub(super) fn obstacle(service: &ServiceModel, now: Duration) -> Option<String> {
+    let reason = exits_early(service)
+        .or_else(|| has_bad_probe(service))
+        .or_else(|| does_not_start(service, now))?;
+    Some(match busy_machine(service) {
+        Some(busy) => format!("{reason}; or {busy}"),
+        None => reason,
+    })
+}
+
+fn exits_early(service: &ServiceModel) -> Option<String> {
+    let process = &service.model.process;
+    let code = process.last_exit?.code;
+    if process.first_answer.is_none() && !process.is_operator() {
+        return Some(format!(
+            "the service exited with {code} before its first request; {GIVE_ENDPOINTS}"
+        ));
+    }
+    let advice = if code == 0 { ". Test a short script with `kvorum explore`" } else { "" };
+    Some(format!("the service exited with {code} before any fault; it must keep running{advice}"))
+}
+
+fn has_bad_probe(service: &ServiceModel) -> Option<String> {
+    let ServiceModel { model, probes, .. } = service;
+    // The probe may fail until the service is ready.
+    if model.process.ready.is_none() || !probes.keep_failing_after(Duration::ZERO) {
+        return None;
+    }
+    Some(format!(
+        "{} of {} probes failed without a fault{}; fix the probe first",
+        probes.failure_count,
+        probes.count,
+        last_words(&probes.failure_output)
+    ))
+}
+
+fn does_not_start(service: &ServiceModel, now: Duration) -> Option<String> {
+    let ServiceModel { model: Model { process, .. }, expected, probes, .. } = service;
+    let limit = expected.start_max;
+    if process.ready.is_some() || now <= process.started? + limit {
+        return None;
+    }
+    let output = last_words(&probes.failure_output);
+    Some(match process.first_answer {
+        None if !process.is_operator() => {
+            format!("the service sent no request within {limit:?}{output}; {GIVE_ENDPOINTS}")
         }
-        let (watches, keys) = model.held();
-        let settled = ready.max(self.start.grown).max(self.start.hindered);
-        (now >= (settled + length).min(ready + LENGTH_MAX)).then(|| Usual {
-            has_lock: model.locks.count() > 0,
-            settling: self.start.grown.saturating_sub(ready),
-            start: ready.saturating_sub(started),
-            probe: self.probes.slowest,
-            routines,
-            registered: BTreeSet::from_iter(
-                clients().flat_map(|client| client.leases.registered()),
-            )
-            .into_iter()
-            .collect(),
-            clients: clients().filter(|client| client.answered.is_some()).count(),
-            watches,
-            keys,
-            per_second: clients()
-                .map(|client| client.requests.usual_count)
-                .max()
-                .unwrap_or_default(),
-            has_login: clients().any(|client| client.requests.has_login),
-            is_operator,
-        })
-    }
-
-    /// Whether the faults can begin.
-    pub(super) fn is_warm(&self, now: Duration, is_careful: bool) -> bool {
-        let (model, usual) = (&self.model, &self.expected.usual);
-        let Some(ready) = model.process.ready else { return false };
-        // A client that takes the members in turn has used all after a few probes.
-        let probes = if is_careful { PROBES_MIN } else { MEMBERS as u32 };
-        if self.expected.has_probe && self.probes.all < probes {
-            return false;
-        }
-        let time = match model.locks.count() {
-            _ if !self.holds_usual() => CAREFUL_WARM_UP + 3 * usual.settling,
-            _ if is_careful => CAREFUL_WARM_UP,
-            0 => WARM_UP,
-            // The holder of a lock, and those who wait, must first show what they write.
-            _ => usual.routines.iter().map(|(_, pause)| *pause).fold(CALM, Duration::max),
-        };
-        now >= ready.max(self.start.grown) + time
-    }
-
-    fn holds_usual(&self) -> bool {
-        let (model, usual) = (&self.model, &self.expected.usual);
-        let (watches, keys) = model.held();
-        let clients = model.named().filter(|(_, client)| client.answered.is_some()).count();
-        let counts = [
-            (watches, usual.watches),
-            (keys, usual.keys),
-            (clients, usual.clients),
-            (model.locks.count(), usual.has_lock.into()),
-        ];
-        usual.is_operator || counts.iter().all(|(held, usual)| held >= usual)
-    }
-
-    /// Why the service cannot be judged, even though there was no fault yet.
-    pub(super) fn without_fault(&self, now: Duration) -> Option<String> {
-        let reason = self
-            .exits_early()
-            .or_else(|| self.has_bad_probe())
-            .or_else(|| self.does_not_start(now))?;
-        Some(self.busy().map_or(reason.clone(), |busy| format!("{reason}; or {busy}")))
-    }
-
-    fn exits_early(&self) -> Option<String> {
-        let process = &self.model.process;
-        let (_, code) = process.exit?;
-        Some(match process.answered {
-            None if !process.is_operator => {
-                format!("the service exited with {code} before its first request; {GIVE_ENDPOINTS}")
-            }
-            _ if code != 0 => {
-                format!("the service exited with {code} before any fault; it must keep running")
-            }
-            _ => format!(
-                "the service exited with {code} before any fault; it must keep running. Test a short script with `kvorum explore`"
-            ),
-        })
-    }
-
-    fn has_bad_probe(&self) -> Option<String> {
-        let Probes { all, failed, output, .. } = &self.probes;
-        self.model.process.ready.filter(|_| self.probes.keep_failing_after(Duration::ZERO))?;
-        Some(format!(
-            "{failed} of {all} probes failed without a fault{}; fix the probe first",
-            last_words(output)
-        ))
-    }
-
-    fn does_not_start(&self, now: Duration) -> Option<String> {
-        let (process, limit) = (&self.model.process, self.expected.start_max);
-        process.started.filter(|started| process.ready.is_none() && now > *started + limit)?;
-        let output = last_words(&self.probes.output);
-        Some(match process.answered {
-            None if !process.is_operator => {
-                format!("the service sent no request within {limit:?}{output}; {GIVE_ENDPOINTS}")
-            }
-            None if !self.expected.has_probe => format!(
-                "the operator wrote no Lease within {limit:?}, so nothing shows that it works; give a --probe, or turn on its leader election"
-            ),
-            _ => format!("--ready or --probe did not succeed within {limit:?}{output}"),
-        })
-    }
+        None if !expected.has_probe => format!(
+            "the operator wrote no Lease within {limit:?}, so nothing shows that it works; give a --probe, or turn on its leader election"
+        ),
+        _ => format!("--ready or --probe did not succeed within {limit:?}{output}"),
+    })
 }

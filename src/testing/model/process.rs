@@ -2,72 +2,102 @@
 //!
 //! If it is an operator of Kubernetes, the client of the store is the API server, which its author cannot change. Only
 //! the writes of Lease objects are then the program's: they show that it is still the leader.
+//!
+//! | Role | Event | Next role |
+//! |---|---|---|
+//! | any | a control plane starts | `WaitingOperator` |
+//! | any | the control plane is ready | `Operator` |
 
 use std::time::Duration;
 
-use super::Cluster;
+use super::faults::Faults;
 use crate::testing::trace::seen::Seen;
 use crate::testing::trace::{Event, UNNAMED};
 
-const LEASES: &[u8] = b"/registry/leases/";
+const LEASE_OBJECTS: &[u8] = b"/registry/leases/";
 /// The Leases of API servers and of nodes.
-const OF_OTHERS: [&[u8]; 2] = [b"kube-system/apiserver-", b"kube-node-lease/"];
+const LEASE_OBJECTS_OF_OTHERS: [&[u8]; 2] = [b"kube-system/apiserver-", b"kube-node-lease/"];
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Process {
     /// The time of its first start.
     pub(crate) started: Option<Duration>,
     pub(crate) ready: Option<Duration>,
-    /// The time and the code of its last exit.
-    pub(crate) exit: Option<(Duration, u8)>,
+    pub(crate) last_exit: Option<ProcessExit>,
     /// When a member that is not lost first answered it after its last start.
-    pub(crate) answered: Option<Duration>,
-    pub(crate) is_operator: bool,
-    /// While its control plane starts, a Lease is written by `--apply`.
-    is_plane_starting: bool,
+    pub(crate) first_answer: Option<Duration>,
+    role: Role,
     has_probe: bool,
 }
 
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ProcessExit {
+    pub(crate) at: Duration,
+    pub(crate) code: u8,
+}
+
+/// How the program uses the store.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+enum Role {
+    #[default]
+    Client,
+    /// Its control plane is starting. A Lease object is then written by `--apply`, not by the program.
+    WaitingOperator,
+    Operator,
+}
+
 impl Process {
-    pub(super) fn read(&mut self, now: Duration, event: &Event, cluster: &Cluster) {
+    pub(super) fn read(&mut self, now: Duration, event: &Event, faults: &Faults) {
         match event {
             Event::Expected(expected) => self.has_probe = expected.has_probe,
-            Event::Started => (self.started, self.answered) = (self.started.or(Some(now)), None),
-            Event::Ready => self.ready = Some(now),
-            Event::Ended { code: Some(code), .. } => self.exit = Some((now, *code)),
-            Event::ControlPlane { is_ready } => {
-                (self.is_operator, self.is_plane_starting, self.answered) = (true, !is_ready, None);
+            Event::Started => {
+                self.started.get_or_insert(now);
+                self.first_answer = None;
             }
-            _ if self.shows_work(event, cluster) => self.answered = self.answered.or(Some(now)),
+            Event::Ready => self.ready = Some(now),
+            Event::Ended { code: Some(code), .. } => {
+                self.last_exit = Some(ProcessExit { at: now, code: *code });
+            }
+            Event::ControlPlane { is_ready } => {
+                self.role = if *is_ready { Role::Operator } else { Role::WaitingOperator };
+                self.first_answer = None;
+            }
+            _ if self.is_answered_in(event, faults) => _ = self.first_answer.get_or_insert(now),
             _ => {}
         }
     }
 
-    fn shows_work(&self, event: &Event, cluster: &Cluster) -> bool {
-        match event {
-            // An operator needs no Lease.
-            Event::Probe { failure: None, .. } => self.is_operator && self.has_probe,
-            _ => self
-                .own(event)
-                .is_some_and(|(member, seen)| seen.is_answer() && !cluster.is_lost(member)),
+    pub(crate) fn is_operator(&self) -> bool {
+        self.role != Role::Client
+    }
+
+    fn is_answered_in(&self, event: &Event, faults: &Faults) -> bool {
+        // An operator need not have a Lease object. Then only its probe shows that it works.
+        if let Event::Probe { failure: None, .. } = event {
+            return self.is_operator() && self.has_probe;
         }
+        self.own_action(event)
+            .is_some_and(|(member, seen)| seen.is_answer() && !faults.is_lost(member))
     }
 
     /// What the program itself has done in this event, and at which member.
-    pub(crate) fn own<'a>(&self, event: &'a Event) -> Option<(usize, &'a Seen)> {
+    pub(crate) fn own_action<'a>(&self, event: &'a Event) -> Option<(usize, &'a Seen)> {
         let Event::Client { name, member, seen, .. } = event else { return None };
-        let is_own = match seen {
-            _ if **name == *UNNAMED || self.is_plane_starting => false,
-            Seen::Call { request, .. } if self.is_operator => {
-                request.put.iter().any(|put| is_lease_of_operator(&put.key))
+        if **name == *UNNAMED {
+            return None;
+        }
+        let is_own = match (self.role, seen) {
+            (Role::Client, _) => true,
+            (Role::Operator, Seen::Call { request, .. }) => {
+                request.put.iter().any(|put| is_lease_object_of_operator(&put.key))
             }
-            _ => !self.is_operator,
+            (Role::Operator | Role::WaitingOperator, _) => false,
         };
-        is_own.then_some((*member, seen))
+        if is_own { Some((*member, seen)) } else { None }
     }
 }
 
-fn is_lease_of_operator(key: &[u8]) -> bool {
-    key.strip_prefix(LEASES)
-        .is_some_and(|name| !OF_OTHERS.iter().any(|other| name.starts_with(other)))
+fn is_lease_object_of_operator(key: &[u8]) -> bool {
+    let Some(name) = key.strip_prefix(LEASE_OBJECTS) else { return false };
+    !LEASE_OBJECTS_OF_OTHERS.iter().any(|other| name.starts_with(other))
 }

@@ -1,74 +1,123 @@
-//! The rule about one client's changes that are applied twice. It follows the last write whose response was lost.
+//! Finds the changes of one client that are applied twice. It follows the last write whose response was lost.
 //!
 //! A program that reads, changes and writes again after an error looks like one that goes on with its next change.
-//! So the rule needs a repeated request, or a repeated value.
+//! So a problem needs a repeated request, or a repeated value.
+//!
+//! | After a lost response, the client | Result |
+//! |---|---|
+//! | sends the same compare-and-swap, which fails, and then swaps the key to another value | `SwappedTwice` |
+//! | writes the same value to a similar key, although its values are otherwise unique | `WroteTwice` |
+//! | writes a similar key in any other way | the lost write is forgotten |
 
 use bytes::Bytes;
 
-use super::{Context, Effects, Moment, Symptom};
-use crate::testing::trace::seen::{Seen, stem};
+use super::context::{Context, Effects};
+use super::faults::Moment;
+use super::symptom::Symptom;
+use crate::testing::trace::seen::{Put, Request, Seen, stem};
 
-/// The values of a client count as unique after so many writes.
+/// The values of a client count as unique after so many writes of similar keys.
 const SERIES_MIN: usize = 3;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Writes {
-    lost: Option<Lost>,
-    /// The key and the checksum of the value of the last write.
-    last: Option<(Bytes, Option<u32>)>,
+    lost: Option<LostWrite>,
+    last: Option<Write>,
     /// How many writes in a row had similar keys.
-    similar: usize,
+    series_length: usize,
     /// Whether it has ever written a value to two keys in a row.
-    has_copies: bool,
+    has_copied: bool,
 }
 
 #[derive(Debug, Clone)]
-struct Lost {
-    cause: Moment,
+struct Write {
     key: Bytes,
-    value: u32,
+    /// The checksum of the value, unless that is empty.
+    value: Option<u32>,
+}
+
+#[derive(Debug, Clone)]
+struct LostWrite {
+    cause: Moment,
+    write: Write,
+    /// See [`Request::swap`].
     swap: Option<u32>,
     /// Whether it is one of a series of similar keys, each with a value of its own.
     is_unique: bool,
     /// Whether the same transaction came again, and its comparison failed.
-    is_repeated: bool,
+    had_conflict: bool,
 }
 
 impl Writes {
     pub(super) fn record(&mut self, context: Context<'_>, seen: &Seen, effects: &mut Effects<'_>) {
         let Seen::Wrote { ref request, succeeded, is_lost, .. } = *seen else { return };
-        if let Some(lost) =
-            self.lost.as_mut().filter(|lost| lost.swap.is_some() && lost.swap == request.swap)
+        if let Some(lost) = &mut self.lost
+            && lost.swap.is_some()
+            && lost.swap == request.swap
         {
-            lost.is_repeated = !succeeded;
+            lost.had_conflict = !succeeded;
             return;
         }
         // Writes with leases are registrations and locks, which clients repeat on purpose.
-        let Some(put) =
-            request.put.iter().find(|put| put.branch == Some(succeeded) && put.lease == 0)
-        else {
-            return;
-        };
-        let value = (!put.value.is_empty()).then(|| crc32c::crc32c(&put.value));
-        let is_similar = |key: &Bytes| stem(key) == stem(&put.key);
-        if let Some(lost) = self.lost.take_if(|lost| is_similar(&lost.key)) {
-            let (has_key, has_value) = (put.key == lost.key, value == Some(lost.value));
-            if lost.is_repeated && has_key && !has_value && request.swap.is_some() {
-                effects.report(context.problem(&lost.cause, &put.key, Symptom::SwappedTwice));
-            } else if lost.is_unique && has_value && !has_key {
-                let symptom = Symptom::WroteTwice { second: Bytes::copy_from_slice(&put.key) };
-                effects.report(context.problem(&lost.cause, &lost.key, symptom));
+        let Some(put) = seen.applied().find(|put| put.lease == 0) else { return };
+        let write = Write::of(put);
+        self.check_repetition(context, request, &write, effects);
+        self.extend_series(&write);
+        if is_lost && write.value.is_some() {
+            self.lost = Some(LostWrite {
+                cause: context.moment(),
+                write: write.clone(),
+                swap: request.swap,
+                is_unique: self.series_length >= SERIES_MIN && !self.has_copied,
+                had_conflict: false,
+            });
+        }
+        self.last = Some(write);
+    }
+
+    /// Reports this write if it repeats the lost one.
+    fn check_repetition(
+        &mut self,
+        context: Context<'_>,
+        request: &Request,
+        write: &Write,
+        effects: &mut Effects<'_>,
+    ) {
+        let Some(lost) = self.lost.take_if(|lost| lost.write.is_similar_to(write)) else { return };
+        let has_same_key = write.key == lost.write.key;
+        let has_same_value = write.value == lost.write.value;
+        match (has_same_key, has_same_value) {
+            (true, false) if lost.had_conflict && request.swap.is_some() => {
+                effects.report(context.problem(&lost.cause, &write.key, Symptom::SwappedTwice));
             }
+            (false, true) if lost.is_unique => {
+                let symptom = Symptom::WroteTwice { second: write.key.clone() };
+                effects.report(context.problem(&lost.cause, &lost.write.key, symptom));
+            }
+            _ => {}
         }
-        let key = Bytes::copy_from_slice(&put.key);
-        let last = self.last.as_ref().filter(|(key, _)| is_similar(key));
-        self.similar = last.map_or(0, |_| self.similar + 1);
-        self.has_copies |= last.is_some_and(|(key, last)| *key != put.key && *last == value);
-        if let Some(value) = value.filter(|_| is_lost) {
-            let is_unique = self.similar >= SERIES_MIN && !self.has_copies;
-            let (cause, key, swap) = (context.moment(), key.clone(), request.swap);
-            self.lost = Some(Lost { cause, key, value, swap, is_unique, is_repeated: false });
+    }
+
+    fn extend_series(&mut self, write: &Write) {
+        match &self.last {
+            Some(last) if last.is_similar_to(write) => {
+                self.series_length += 1;
+                if last.key != write.key && last.value == write.value {
+                    self.has_copied = true;
+                }
+            }
+            _ => self.series_length = 0,
         }
-        self.last = Some((key, value));
+    }
+}
+
+impl Write {
+    fn of(put: &Put) -> Write {
+        let value = if put.value.is_empty() { None } else { Some(crc32c::crc32c(&put.value)) };
+        Write { key: Bytes::copy_from_slice(&put.key), value }
+    }
+
+    fn is_similar_to(&self, other: &Write) -> bool {
+        stem(&self.key) == stem(&other.key)
     }
 }

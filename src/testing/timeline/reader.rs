@@ -66,7 +66,7 @@ impl Timeline {
         }
         let model = &mut self.clients.findings.model;
         model.advance(now);
-        if !model.cluster.is_disturbed(now) {
+        if !model.faults.is_disturbed(now) {
             self.meeting.clear();
         }
     }

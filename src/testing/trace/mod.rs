@@ -3,7 +3,7 @@
 //! ```text
 //! layer, endpoints, observer, actions, the program ─▶ Journal ─┬─▶ Timeline: reports and findings
 //!                                                              ├─▶ Trial: a run of `explore`
-//!                                                              ├─▶ Judge: a scenario of `failover`
+//!                                                              ├─▶ ServiceModel: a scenario of `failover`
 //!                                                              └─▶ a file
 //! ```
 //!
@@ -152,18 +152,20 @@ pub(crate) struct Expected {
     pub(crate) start_max: Duration,
     pub(crate) is_supervised: bool,
     pub(crate) has_probe: bool,
-    pub(crate) usual: Usual,
+    #[serde(rename = "usual")]
+    pub(crate) profile: Profile,
 }
 
 /// What a service does without faults.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Usual {
+pub(crate) struct Profile {
     /// The time until it is ready, and that of the slowest probe.
     pub(crate) start: Duration,
     pub(crate) probe: Duration,
-    /// The requests that it sends regularly, with their longest pauses.
-    pub(crate) routines: Vec<(Routine, Duration)>,
+    /// The requests that it sends regularly, with their longest intervals.
+    #[serde(rename = "routines")]
+    pub(crate) intervals: Vec<(RequestGroup, Duration)>,
     /// The stems of the keys whose leases it renews, with the TTLs.
     pub(crate) registered: Vec<(Bytes, Duration)>,
     /// The numbers of its instances that send requests, of its watched ranges, and of its keys with such a lease.
@@ -181,16 +183,22 @@ pub(crate) struct Usual {
     pub(crate) is_operator: bool,
 }
 
-impl Usual {
-    /// The longest pause between its requests, if it sends them regularly.
-    pub(crate) fn pause(&self) -> Option<Duration> {
-        self.routines.iter().find(|(routine, _)| *routine == Routine::Any).map(|(_, pause)| *pause)
+impl Profile {
+    /// The longest interval between its requests, if it sends them regularly.
+    pub(crate) fn request_interval(&self) -> Option<Duration> {
+        let all = self.intervals.iter().find(|(group, _)| *group == RequestGroup::Any);
+        all.map(|(_, interval)| *interval)
+    }
+
+    /// Whether it renews a key with this stem and this TTL.
+    pub(crate) fn registers(&self, stem: &[u8], ttl: Duration) -> bool {
+        self.registered.iter().any(|(known, known_ttl)| known == stem && *known_ttl == ttl)
     }
 }
 
 /// All requests of a service, or its reads or writes of the keys with one stem.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Routine {
+pub(crate) enum RequestGroup {
     Any,
     Reads(Bytes),
     Writes(Bytes),

@@ -32,7 +32,7 @@ use tokio::sync::watch;
 use self::environment::Slots;
 pub(crate) use self::explore::Explore;
 pub(crate) use self::failover::Scenarios;
-use self::trial::{Outcome, Verdict};
+use self::trial::{Outcome, RunResult};
 use super::process::Output;
 use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
 use super::{Options, Report, show};
@@ -144,13 +144,13 @@ impl Runner<'_> {
         while let Some((title, seed, outcome)) = trials.next().await {
             let outcome = outcome?;
             ended += 1;
-            untested += u64::from(outcome.verdict == Verdict::Untested);
+            untested += u64::from(outcome.verdict == RunResult::Untested);
             // The report of a run that has passed says more than that of one that has tested nothing.
-            if outcome.verdict != Verdict::Untested || untested == ended {
+            if outcome.verdict != RunResult::Untested || untested == ended {
                 self.write_reports(&outcome.timeline);
             }
             self.tell(&title, &outcome);
-            if let Verdict::Failed(code) = outcome.verdict {
+            if let RunResult::Failed(code) = outcome.verdict {
                 failed = Some((seed, code, outcome.timeline));
                 // The other runs have got the signal too, and may need time to end.
                 if self.signal.borrow().is_none() {
@@ -193,12 +193,12 @@ impl Runner<'_> {
     fn tell(&self, title: &str, Outcome { timeline, verdict, hidden }: &Outcome) {
         let word = match verdict {
             _ if self.signal.borrow().is_some() => (Tone::Caution, "interrupted"),
-            Verdict::Passed => (Tone::Good, "passed"),
-            Verdict::Untested => (Tone::Caution, "tested nothing"),
-            Verdict::Failed(_) => (Tone::Bad, "failed"),
+            RunResult::Passed => (Tone::Good, "passed"),
+            RunResult::Untested => (Tone::Caution, "tested nothing"),
+            RunResult::Failed(_) => (Tone::Bad, "failed"),
         };
         tell(Line::verdict(format!("{title}: "), word, format!(": {}", timeline.verdict().reason)));
-        if matches!(verdict, Verdict::Failed(_)) && !hidden.is_empty() {
+        if matches!(verdict, RunResult::Failed(_)) && !hidden.is_empty() {
             say("the end of its output:");
             hidden.lines().for_each(|line| say(&format!("| {line}")));
         }

@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 use kvorum::testing::schedule::RecordedStep;
 
 use super::super::process::Output;
-use super::trial::Verdict;
+use super::trial::RunResult;
 use super::{Runner, Trial, progress, say, schedule_of, tell_schedule};
 
 /// The most runs of the search.
@@ -49,7 +49,7 @@ pub(super) async fn shrink(runner: &Runner<'_>, seed: u64, code: u8, steps: Step
             output: Output::new(false, true),
         };
         let outcome =
-            trial.run().await.ok().filter(|outcome| outcome.verdict == Verdict::Failed(code));
+            trial.run().await.ok().filter(|outcome| outcome.verdict == RunResult::Failed(code));
         let has_failed = outcome.is_some();
         if let Some(outcome) = outcome {
             let mut failures = failures.borrow_mut();

@@ -17,7 +17,7 @@ use crate::program::failure::Failure;
 const NEEDS: &str = "some kinds need watchers, leases, tokens or several members";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Verdict {
+pub(super) enum RunResult {
     Passed,
     /// It has passed, but no fault has met it.
     Untested,
@@ -27,7 +27,7 @@ pub(super) enum Verdict {
 
 pub(super) struct Outcome {
     pub(super) timeline: Timeline,
-    pub(super) verdict: Verdict,
+    pub(super) verdict: RunResult,
     /// The end of the output, unless it was shown.
     pub(super) hidden: String,
 }
@@ -69,14 +69,14 @@ impl Trial<'_> {
         cluster: &Cluster,
         timeline: &mut Timeline,
         (code, mut reason): End,
-    ) -> Verdict {
+    ) -> RunResult {
         let Runner { options, runs, .. } = self.runner;
         if let Some(failure) = cluster.failure() {
             timeline.set_verdict(
                 false,
                 format!("the cluster had trouble, so the run does not count: {failure}"),
             );
-            return Verdict::Failed(EXIT_TROUBLE);
+            return RunResult::Failed(EXIT_TROUBLE);
         }
         let faults = timeline
             .actions()
@@ -104,22 +104,22 @@ impl Trial<'_> {
         check_limit(timeline, options.max_unavailable);
         let findings = timeline.findings().len();
         let (verdict, reason) = match timeline.failed_step().filter(|_| self.schedule.is_some()) {
-            _ if code != 0 => return Verdict::Failed(code),
-            Some(failed) => (Verdict::Failed(EXIT_TROUBLE), failed),
-            None if !timeline.verdict().has_passed => return Verdict::Failed(1),
+            _ if code != 0 => return RunResult::Failed(code),
+            Some(failed) => (RunResult::Failed(EXIT_TROUBLE), failed),
+            None if !timeline.verdict().has_passed => return RunResult::Failed(1),
             None if runs.is_strict && findings > 0 => (
-                Verdict::Failed(1),
+                RunResult::Failed(1),
                 format!("{reason}, but kvorum has seen a bug, which --strict does not allow"),
             ),
             None if has_client && timeline.has_met_clients()
                 || self.schedule.as_ref().is_some_and(|it| !it.has_faults()) =>
             {
-                return Verdict::Passed;
+                return RunResult::Passed;
             }
             None if has_client && faults > 0 => {
-                (Verdict::Untested, format!("{reason}, and no fault affected it"))
+                (RunResult::Untested, format!("{reason}, and no fault affected it"))
             }
-            None => (Verdict::Untested, reason),
+            None => (RunResult::Untested, reason),
         };
         timeline.set_verdict(false, reason);
         verdict

@@ -3,6 +3,8 @@
 use super::*;
 use crate::error::Error;
 use crate::testing::actions::method::Method;
+use crate::testing::model::tests::{STEP, events};
+use crate::testing::timeline::Timeline;
 use crate::testing::trace::Situation;
 use crate::testing::trace::seen::{CallError, Interruption, Put, Request};
 
@@ -146,5 +148,45 @@ fn each_rule_blames_its_bug_and_no_correct_client() {
         ("watch 1, kill, watch 1 2, closed, closed 2, put jobs/1 1, wait 20", ""),
     ] {
         assert_eq!(found(steps), kind, "{}", steps.trim_start_matches(&many_locks));
+    }
+}
+
+#[test]
+fn a_timeline_has_the_same_findings_after_a_long_loss() {
+    let times = |seconds: usize, steps: &str| {
+        format!("{steps}, ").repeat(4 * seconds / steps.split(", ").count())
+    };
+    let (long, short, puts) = (times(40, "wait"), times(20, "wait"), times(5, "put 1 *"));
+    let lease = "grant 1 7 60, register 1 7, renew 1 7, pause 1";
+    for (steps, expected) in [
+        (format!("watch 1 1, pause 1, {long}heal"), "watch-on-lost-member"),
+        (format!("watch 1 1, pause 1, {long}wait"), "watch-on-lost-member"),
+        (format!("operator, watch 1 1, pause 1, {long}wait"), ""),
+        (format!("watch 1 1, pause 1, {short}heal, pause 1, {short}heal"), ""),
+        (format!("watch 1 1, pause 1, {short}closed 1 1, watch 2 2, {short}heal"), ""),
+        (format!("watch 1 1, pause 1, {short}closed 1 1, {short}heal"), ""),
+        (format!("pause 1, {}heal", times(40, "lose 1 *, put 2 *")), "requests-to-lost-member"),
+        (format!("pause 1, {}heal", times(40, "lose 1 5, put 2 5")), ""),
+        (format!("{puts}kill 1, {long}heal, put 1 *"), "no-requests"),
+        (format!("{puts}kill 1, {long}heal, put 2 *"), ""),
+        (format!("{puts}kill 1, {long}heal"), ""),
+        (format!("{puts}kill 1, {short}heal, put 1 *"), ""),
+        (format!("{puts}{short}kill 1, {long}heal, put 1 *"), ""),
+        (format!("{puts}kill 1, put 2 *, {long}heal, put 1 *"), ""),
+        (format!("{lease}, {long}expire 1 7, wait"), "lease-lost"),
+        (format!("{lease}, hold, {long}expire 1 7, wait"), ""),
+        (format!("{lease}, heal, hold, {long}expire 1 7, pause 2, {long}heal"), ""),
+        (format!("kill 1, {}heal", times(40, "storm")), "request-storm"),
+        (format!("kill 1, {short}{}heal", times(20, "storm")), ""),
+        (format!("heal, hold, {}kill 1, {}heal", times(5, "storm"), times(40, "storm")), ""),
+    ] {
+        let (mut timeline, mut now) = (Timeline::default(), Duration::ZERO);
+        for (number, step) in (1..).zip(steps.split(", ")) {
+            now += STEP;
+            events(step, number).iter().for_each(|event| timeline.read(now, event));
+        }
+        timeline.finish(now + STEP);
+        let kinds = Vec::from_iter(timeline.findings().iter().map(|finding| finding.kind));
+        assert_eq!(kinds.join(" "), expected, "{}", steps.replace("wait, ", ""));
     }
 }

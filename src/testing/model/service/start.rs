@@ -1,4 +1,4 @@
-//! Finds the end of a service's start, which can be long after its first request. This module has no clock.
+//! Finds the end of a service's start, which can be long after its first request.
 
 use std::collections::HashSet;
 use std::mem::{Discriminant, discriminant};
@@ -11,27 +11,28 @@ use crate::testing::trace::Event;
 use crate::testing::trace::seen::{CallError, Seen};
 
 #[derive(Default)]
-pub(super) struct Start {
-    taken: HashSet<(Arc<str>, Discriminant<Holding>)>,
+pub(crate) struct Start {
+    /// The kinds of things that each instance has held.
+    acquired: HashSet<(Arc<str>, Discriminant<Holding>)>,
     /// When an instance last took its first watch, lease or lock.
-    pub(super) grown: Duration,
+    pub(crate) last_acquisition: Duration,
     /// When a read last timed out. Without a fault, a busy machine has then kept the service from its usual work.
-    pub(super) hindered: Duration,
+    pub(crate) last_timeout: Duration,
 }
 
 impl Start {
     pub(super) fn read(&mut self, now: Duration, event: &Event, model: &Model) {
-        let Some((_, seen)) = model.process.own(event) else { return };
+        let Some((_, seen)) = model.process.own_action(event) else { return };
         if let Seen::Call { request, error: Some(CallError::GaveUp), .. } = seen
             && request.method == Method::Range
         {
-            self.hindered = now;
+            self.last_timeout = now;
         }
         for (client, change) in &model.changes {
             if let Change::Began(holding) = change
-                && self.taken.insert((Arc::clone(client), discriminant(holding)))
+                && self.acquired.insert((Arc::clone(client), discriminant(holding)))
             {
-                self.grown = now;
+                self.last_acquisition = now;
             }
         }
     }

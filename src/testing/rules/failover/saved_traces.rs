@@ -1,9 +1,11 @@
-//! The judge, with the saved traces of the services in `tests/mutants`.
+//! The rules, with the saved traces of the services in `tests/mutants`.
 
 use std::fs;
 use std::time::Duration;
 
-use super::{Judge, Verdict, word};
+use super::tests::word;
+use super::{ScenarioVerdict, verdict};
+use crate::testing::model::ServiceModel;
 use crate::testing::trace::file::replay;
 use crate::testing::trace::{Event, Reader};
 
@@ -12,11 +14,11 @@ const TRACES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mutants/traces"
 
 /// Keeps the first verdict. A trace goes on until its cluster has ended.
 #[derive(Default)]
-struct First(Judge, Option<Verdict>);
+struct First(ServiceModel, Option<ScenarioVerdict>);
 
 impl Reader for First {
     fn read(&mut self, now: Duration, event: &Event) {
-        self.1 = self.1.take().or_else(|| self.0.verdict(now));
+        self.1 = self.1.take().or_else(|| verdict(&self.0, now));
         self.0.read(now, event);
     }
 }

@@ -1,13 +1,12 @@
-//! The verdicts, with their sentences and their hints for the service's client library.
+//! The sentences about each verdict, and the hints for the service's client library.
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
-use super::probes::last_words;
 use super::scenario::Fault;
+use crate::testing::model::MissingEvidence;
 use crate::testing::model::hints::{ALL_ENDPOINTS, LOG_IN, notice};
-use crate::testing::model::{Kind, Problem, Unseen};
+use crate::testing::rules::failover::{Cause, Checked, ScenarioVerdict};
 use crate::testing::state::State;
 use crate::testing::text::Tone;
 use crate::testing::trace::seen::Library;
@@ -18,87 +17,51 @@ const LOST_LEASE: &str = "An operator stops leading if it cannot renew its Lease
     the loss of a member, such as LeaseDuration 137 s, RenewDeadline 107 s and RetryPeriod 26 s.";
 const RESTARTED_POD: &str = "If a restart of its pod is acceptable, add --supervised.";
 
-#[derive(Debug, Clone, PartialEq)]
-pub(super) enum Verdict {
-    /// With the time to recover.
-    Passed(Duration, Checked),
-    Failed(Cause),
-    /// Nothing was wrong, but this was not seen to work, of one client or of the whole service.
-    Unproved(Vec<(Option<Arc<str>>, Unseen)>),
-    /// The scenario says nothing about the service, for this reason.
-    Untested(String),
-    Interrupted,
-}
-
-/// What a pass has seen to work.
-#[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub(super) struct Checked {
-    pub(super) has_answers: bool,
-    pub(super) has_routines: bool,
-    pub(super) watches: usize,
-    pub(super) keys: usize,
-    pub(super) locks: usize,
-    pub(super) has_former_holder: bool,
-    pub(super) has_probe: bool,
-}
-
-/// Why a service has not recovered.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) enum Cause {
-    Client(Problem),
-    Exit(u8),
-    /// With the last output of `--ready` or of the probe.
-    NotReady(String),
-    Silent,
-    Probe {
-        failed: u32,
-        all: u32,
-        output: String,
-    },
-    /// It has recovered, but only after this time.
-    Late(Duration),
-}
-
-impl Verdict {
+impl ScenarioVerdict {
     pub(super) fn word(&self) -> (Tone, &'static str) {
         match self {
-            Verdict::Passed(..) => (Tone::Good, "passed"),
-            Verdict::Failed(_) => (Tone::Bad, "failed"),
-            Verdict::Unproved(_) | Verdict::Untested(_) | Verdict::Interrupted => {
-                (Tone::Caution, "undecided")
-            }
+            ScenarioVerdict::Passed(..) => (Tone::Good, "passed"),
+            ScenarioVerdict::Failed(_) => (Tone::Bad, "failed"),
+            ScenarioVerdict::Unproved(_)
+            | ScenarioVerdict::Untested(_)
+            | ScenarioVerdict::Interrupted => (Tone::Caution, "undecided"),
         }
-    }
-
-    /// The time that the service needed, if it has recovered.
-    pub(super) fn time(&self) -> Option<Duration> {
-        match self {
-            Verdict::Passed(time, _) | Verdict::Failed(Cause::Late(time)) => Some(*time),
-            _ => None,
-        }
-    }
-
-    pub(super) fn cause(&self) -> Option<&Cause> {
-        if let Verdict::Failed(cause) = self { Some(cause) } else { None }
     }
 }
 
 impl fmt::Display for Checked {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let counted = |count, one, more| {
-            (count > 0).then(|| format!("{count} {}", if count == 1 { one } else { more }))
-        };
-        let parts = [
-            self.has_answers.then(|| "answers".to_owned()),
-            self.has_routines.then(|| "regular requests".to_owned()),
-            counted(self.watches, "watch", "watches"),
-            counted(self.keys, "registered key", "registered keys"),
-            counted(self.locks, "lock", "locks"),
-            self.has_former_holder.then(|| "its former holder".to_owned()),
-            self.has_probe.then(|| "the probe".to_owned()),
-        ];
-        f.write_str(&Vec::from_iter(parts.into_iter().flatten()).join(", "))
+        let mut parts = Vec::new();
+        if self.has_answers {
+            parts.push("answers".to_owned());
+        }
+        if self.has_periodic_requests {
+            parts.push("regular requests".to_owned());
+        }
+        parts.extend(counted(self.watches, "watch", "watches"));
+        parts.extend(counted(self.keys, "registered key", "registered keys"));
+        parts.extend(counted(self.locks, "lock", "locks"));
+        if self.has_former_holder {
+            parts.push("its former holder".to_owned());
+        }
+        if self.has_probe {
+            parts.push("the probe".to_owned());
+        }
+        f.write_str(&parts.join(", "))
     }
+}
+
+fn counted(count: usize, singular: &str, plural: &str) -> Option<String> {
+    match count {
+        0 => None,
+        1 => Some(format!("1 {singular}")),
+        _ => Some(format!("{count} {plural}")),
+    }
+}
+
+/// The last line of an output, in parentheses.
+pub(super) fn last_words(output: &str) -> String {
+    output.trim().lines().last().map(|line| format!(" (last output: {line:?})")).unwrap_or_default()
 }
 
 pub(super) fn seconds(time: Duration) -> String {
@@ -114,13 +77,15 @@ pub(super) fn sentence(client: Option<&str>, rest: &dyn fmt::Display) -> String 
 }
 
 /// How the user gets a verdict.
-pub(super) fn hint_for(unseen: &Unseen) -> &'static str {
-    match unseen {
-        Unseen::Answer => {
+pub(super) fn hint_for(missing: &MissingEvidence) -> &'static str {
+    match missing {
+        MissingEvidence::Answer => {
             "Check that the service has all endpoints. If it is idle by design, give a --probe that makes it use the store."
         }
-        Unseen::Renewal(..) => "Give the lease a shorter TTL for this test, or raise --within.",
-        Unseen::Resignation(_) => {
+        MissingEvidence::Renewal(..) => {
+            "Give the lease a shorter TTL for this test, or raise --within."
+        }
+        MissingEvidence::StepDown(_) => {
             "Let a holder that has lost its lock exit, or wait for the lock again."
         }
         _ => {
@@ -130,39 +95,6 @@ pub(super) fn hint_for(unseen: &Unseen) -> &'static str {
 }
 
 impl Cause {
-    /// Whether a busy machine does not explain it, so that no repetition can forgive it.
-    pub(super) fn is_sure(&self) -> bool {
-        match self {
-            Cause::Client(problem) => !matches!(problem.kind(), Kind::Requests | Kind::Storm),
-            Cause::Exit(_) => true,
-            Cause::NotReady(_) | Cause::Silent | Cause::Probe { .. } | Cause::Late(_) => false,
-        }
-    }
-
-    /// Whether the two differ only in their details.
-    pub(super) fn is_like(&self, other: &Cause) -> bool {
-        match (self, other) {
-            (Cause::Client(own), Cause::Client(other)) => own.kind() == other.kind(),
-            _ => std::mem::discriminant(self) == std::mem::discriminant(other),
-        }
-    }
-
-    /// Its name in JSON.
-    pub(super) fn name(&self) -> &'static str {
-        match self {
-            Cause::Client(problem) => match problem.kind() {
-                Kind::WatchEnded => "watch-not-resumed",
-                Kind::KeyMissing => "lease-not-replaced",
-                kind => kind.name(),
-            },
-            Cause::Exit(_) => "exit",
-            Cause::NotReady(_) => "not-ready",
-            Cause::Silent => Kind::NoRequests.name(),
-            Cause::Probe { .. } => "probe",
-            Cause::Late(_) => "late",
-        }
-    }
-
     /// The sentence names the client if the service has several.
     pub(super) fn text(&self, within: Duration, has_several: bool, library: Library) -> String {
         match self {

@@ -1,0 +1,75 @@
+//! What a pass needs to have seen, with its texts.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::testing::trace::RequestGroup;
+use crate::testing::trace::seen::quoted;
+
+/// Something that has not been seen to work since the faults. Its text is the rest of a sentence about a client.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum MissingEvidence {
+    Answer,
+    Retry,
+    PeriodicRequest(RequestGroup),
+    /// With the first key of the watch.
+    Watch(Bytes),
+    SecondRead(Bytes),
+    /// With a key of the lease, and its TTL.
+    Renewal(Bytes, Duration),
+    Key(Bytes),
+    /// With the name of the lock.
+    StepDown(Bytes),
+    Start,
+    Probes,
+}
+
+impl fmt::Display for MissingEvidence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            MissingEvidence::Answer => {
+                write!(f, "got no answer from a working member after the fault")
+            }
+            MissingEvidence::Retry => {
+                write!(f, "had a request that has neither succeeded nor been repeated")
+            }
+            MissingEvidence::PeriodicRequest(RequestGroup::Any) => {
+                write!(f, "did not resume its regular requests")
+            }
+            MissingEvidence::PeriodicRequest(RequestGroup::Reads(key)) => {
+                write!(f, "did not resume its regular reads of {}", quoted(key))
+            }
+            MissingEvidence::PeriodicRequest(RequestGroup::Writes(key)) => {
+                write!(f, "did not resume its regular writes of {}", quoted(key))
+            }
+            MissingEvidence::Watch(key) => write!(
+                f,
+                "ended its watch of {}, and neither watched nor read it again",
+                quoted(key)
+            ),
+            MissingEvidence::SecondRead(key) => write!(
+                f,
+                "read {} once after it had lost its watch, and then neither watched nor read it",
+                quoted(key)
+            ),
+            MissingEvidence::Renewal(key, ttl) => {
+                write!(f, "did not renew the lease of {}, whose TTL is {ttl:?}", quoted(key))
+            }
+            MissingEvidence::Key(key) => {
+                write!(f, "gave up the lease of {}, and did not write that key again", quoted(key))
+            }
+            MissingEvidence::StepDown(lock) => write!(
+                f,
+                "did nothing that shows that it has noticed the loss of its lock {}",
+                quoted(lock)
+            ),
+            MissingEvidence::Start => write!(
+                f,
+                "did not create the watches and registered keys that it has without a fault"
+            ),
+            MissingEvidence::Probes => write!(f, "did not pass enough probes in a row"),
+        }
+    }
+}

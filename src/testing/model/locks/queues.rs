@@ -1,0 +1,61 @@
+//! Who holds each lock.
+//!
+//! A lock is one key, or a queue of keys that end with the IDs of their leases. The oldest key of a queue holds it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+/// The name of the lock that has this key with this lease.
+pub(in crate::testing::model) fn lock_name(key: &[u8], lease: i64) -> &[u8] {
+    key.strip_suffix(format!("/{lease:x}").as_bytes()).unwrap_or(key)
+}
+
+/// For the name of each lock, the entry of each of its keys. No queue is empty.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Queues(BTreeMap<Bytes, BTreeMap<Bytes, Entry>>);
+
+/// The lowest one holds the lock.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Entry {
+    create_revision: i64,
+    client: Arc<str>,
+}
+
+impl Queues {
+    /// The key is the last of its queue until [`Queues::note_write`] gives it a revision.
+    pub(super) fn add(&mut self, key: Bytes, lease: i64, client: &Arc<str>) {
+        let name = key.slice_ref(lock_name(&key, lease));
+        let entry = Entry { create_revision: i64::MAX, client: Arc::clone(client) };
+        self.0.entry(name).or_default().insert(key, entry);
+    }
+
+    pub(super) fn note_write(&mut self, key: &[u8], lease: i64, revision: i64) {
+        if let Some(queue) = self.0.get_mut(lock_name(key, lease))
+            && let Some(entry) = queue.get_mut(key)
+        {
+            entry.create_revision = entry.create_revision.min(revision);
+        }
+    }
+
+    /// Removes a key, unless another client has taken it over.
+    pub(super) fn remove(&mut self, key: &[u8], lease: i64, client: &Arc<str>) {
+        let name = lock_name(key, lease);
+        let Some(queue) = self.0.get_mut(name) else { return };
+        if queue.get(key).is_some_and(|entry| entry.client == *client) {
+            queue.remove(key);
+        }
+        if queue.is_empty() {
+            self.0.remove(name);
+        }
+    }
+
+    pub(super) fn holder(&self, name: &[u8]) -> Option<&Arc<str>> {
+        self.0.get(name)?.values().min().map(|entry| &entry.client)
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
+}

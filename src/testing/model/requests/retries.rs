@@ -1,0 +1,246 @@
+//! Whether a client repeats the requests that a lost member has got. It may lose a few when a member fails. Afterwards
+//! it must avoid that member, or repeat each request at another one.
+//!
+//! | State of a request | Event | Next state |
+//! |---|---|---|
+//! | open | it ends at a lost member without a useful answer | failed |
+//! | open at a lost member, or failed | the same request succeeds at a working member | repeated, and forgotten |
+//! | open | it ends in any other way | forgotten |
+//! | failed | [`RETRY_TIME`] passes | lost |
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::testing::actions::method::Method;
+use crate::testing::model::context::Context;
+use crate::testing::model::symptom::Symptom;
+use crate::testing::trace::seen::{CallError, Request};
+
+/// The most open and the most failed requests that are followed.
+const REQUESTS_MAX: usize = 10_000;
+/// A request that is not repeated within this time is lost.
+const RETRY_TIME: Duration = Duration::from_secs(3);
+/// A client that goes on losing requests is expected to lose the next one within this time, or among its next few.
+const NEXT_LOSS_TIME: Duration = Duration::from_secs(1);
+/// A client that has repeated so many requests is expected to repeat the next ones too.
+const RETRIES_MIN: u32 = 3;
+/// After so many successes in a row, a client that uses the members in turn has left out the lost one.
+pub(crate) const SUCCESSES_MIN: u32 = 4;
+/// A put with another value repeats a failed one if it follows within this time, or within half of the usual interval.
+const IMMEDIATE_RETRY_TIME: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Retries {
+    /// By their numbers.
+    open: BTreeMap<u64, OpenRequest>,
+    failed: BTreeMap<RetryKey, FailedRequests>,
+    /// How many requests it has repeated.
+    retry_count: u32,
+    /// The successes since a request last failed at a lost member.
+    successes_in_a_row: u32,
+    last_repair: Duration,
+}
+
+#[derive(Debug, Clone)]
+struct OpenRequest {
+    sent: Duration,
+    member: usize,
+    request: Arc<Request>,
+}
+
+/// What a retry has in common with the first request: the method and the first key.
+type RetryKey = (Method, Bytes);
+
+/// The requests with one [`RetryKey`] that have failed at a lost member.
+#[derive(Debug, Clone)]
+struct FailedRequests {
+    first: Duration,
+    last: Duration,
+    count: u32,
+    /// The member and the text of the first one.
+    member: usize,
+    example: String,
+    /// The [`put_checksum`] of the last one.
+    checksum: Option<u32>,
+}
+
+fn retry_key(request: &Request) -> RetryKey {
+    (request.method, request.key().map(|key| Bytes::copy_from_slice(key)).unwrap_or_default())
+}
+
+/// Tells apart the puts of one key with different values.
+fn put_checksum(request: &Request) -> Option<u32> {
+    if request.method == Method::Put { Some(request.checksum) } else { None }
+}
+
+fn waits_for_lock(request: &Request) -> bool {
+    matches!(request.method, Method::Lock | Method::Campaign)
+}
+
+impl Retries {
+    pub(super) fn note_sent(&mut self, now: Duration, member: usize, request: &Arc<Request>) {
+        if self.open.len() < REQUESTS_MAX {
+            let open = OpenRequest { sent: now, member, request: Arc::clone(request) };
+            self.open.insert(request.number, open);
+        }
+    }
+
+    /// Notes the end of a request that was `sent` at this time.
+    pub(super) fn note_end(
+        &mut self,
+        context: Context<'_>,
+        member: usize,
+        request: &Request,
+        sent: Duration,
+        error: Option<&CallError>,
+    ) {
+        let was_open = self.open.remove(&request.number).is_some();
+        if context.faults.is_lost(member) {
+            let is_stale_read = request.is_serializable && !request.is_write;
+            if was_open && (error.is_some() || is_stale_read) {
+                self.note_failure(context.now, member, request);
+            }
+        } else if error.is_none() {
+            self.note_success(context, request, sent);
+        } else if !context.faults.is_after_faults(sent) && !waits_for_lock(request) {
+            // The election has made it fail, so the client could not recover before now.
+            self.last_repair = context.now;
+        }
+    }
+
+    fn note_failure(&mut self, now: Duration, member: usize, request: &Request) {
+        self.successes_in_a_row = 0;
+        if self.failed.len() >= REQUESTS_MAX {
+            self.failed.pop_first();
+        }
+        let failed = self.failed.entry(retry_key(request)).or_insert_with(|| FailedRequests {
+            first: now,
+            last: now,
+            count: 0,
+            member,
+            example: request.to_string(),
+            checksum: None,
+        });
+        failed.last = now;
+        failed.count += 1;
+        failed.checksum = put_checksum(request);
+    }
+
+    fn note_success(&mut self, context: Context<'_>, request: &Request, sent: Duration) {
+        self.successes_in_a_row = self.successes_in_a_row.saturating_add(1);
+        if context.faults.lost_members.is_empty() && self.failed.is_empty() {
+            return;
+        }
+        let repeats_open = self.remove_repeated_open(context, request);
+        let repeats_failed = self.remove_repeated_failed(context, request, sent);
+        if repeats_open || repeats_failed {
+            // Later retries are the normal work of a client that uses the members in turn.
+            if self.retry_count == 0 {
+                self.last_repair = context.now;
+            }
+            self.retry_count = self.retry_count.saturating_add(1);
+        }
+    }
+
+    /// Forgets the same request if it still waits at a lost member. Returns whether there was one.
+    fn remove_repeated_open(&mut self, context: Context<'_>, request: &Request) -> bool {
+        let identity = (retry_key(request), put_checksum(request));
+        let before = self.open.len();
+        self.open.retain(|_, open| {
+            !context.faults.is_lost(open.member)
+                || (retry_key(&open.request), put_checksum(&open.request)) != identity
+        });
+        self.open.len() < before
+    }
+
+    /// Forgets the failed requests that this one repeats. Returns whether there were any.
+    fn remove_repeated_failed(
+        &mut self,
+        context: Context<'_>,
+        request: &Request,
+        sent: Duration,
+    ) -> bool {
+        let key = retry_key(request);
+        let Some(failed) = self.failed.get(&key) else { return false };
+        let immediate = match context.profile.request_interval() {
+            Some(interval) => interval / 2,
+            None => IMMEDIATE_RETRY_TIME,
+        };
+        let is_retry = failed.checksum == put_checksum(request) || sent < failed.last + immediate;
+        if is_retry {
+            self.failed.remove(&key);
+        }
+        is_retry
+    }
+
+    /// When the client last lost a request, or first repeated one.
+    pub(super) fn last_repair(&self, now: Duration) -> Duration {
+        self.last_repair.max(self.last_loss(now))
+    }
+
+    /// A request that has waited at a lost member since before this time, with the time at which it was sent.
+    pub(super) fn waiting(
+        &self,
+        context: Context<'_>,
+        before: Duration,
+    ) -> Option<(Duration, Symptom)> {
+        let mut at_lost = self.open.values().filter(|open| context.faults.is_lost(open.member));
+        let open =
+            at_lost.find(|open| open.sent < before && open.sent + RETRY_TIME < context.now)?;
+        let example = open.request.to_string();
+        Some((open.sent, Symptom::Requests { example, member: open.member, waits: true }))
+    }
+
+    /// Requests that keep failing at a lost member after this time, with the time of the last one.
+    pub(super) fn failing(&self, now: Duration, after: Duration) -> Option<(Duration, Symptom)> {
+        let newest = self.lost(now).max_by_key(|lost| lost.last)?;
+        if newest.last <= after {
+            return None;
+        }
+        // Any client can lose the one request that finds out about the member.
+        if self.lost(now).map(|lost| lost.count).sum::<u32>() == 1 {
+            return None;
+        }
+        // The client now avoids the member.
+        if self.successes_in_a_row >= SUCCESSES_MIN
+            && newest.last + RETRY_TIME + NEXT_LOSS_TIME <= now
+        {
+            return None;
+        }
+        let example = newest.example.clone();
+        Some((newest.last, Symptom::Requests { example, member: newest.member, waits: false }))
+    }
+
+    fn lost(&self, now: Duration) -> impl Iterator<Item = &FailedRequests> {
+        self.failed.values().filter(move |failed| failed.first + RETRY_TIME <= now)
+    }
+
+    fn last_loss(&self, now: Duration) -> Duration {
+        self.lost(now).map(|lost| lost.last).max().unwrap_or_default()
+    }
+
+    /// Whether a request is under way whose result can still show a problem.
+    pub(super) fn has_undecided(&self, context: Context<'_>) -> bool {
+        let Context { faults, now, .. } = context;
+        for open in self.open.values().filter(|open| !faults.is_after_faults(open.sent)) {
+            // A request for a lock may wait for any time at a working member.
+            if faults.is_lost(open.member) || !waits_for_lock(&open.request) {
+                return true;
+            }
+        }
+        // A client that uses the members in turn always has such requests, and has shown that it repeats them.
+        if self.retry_count >= RETRIES_MIN && self.last_loss(now) + 2 * RETRY_TIME < now {
+            return false;
+        }
+        let may_be_retried = self.failed.values().any(|failed| now < failed.first + RETRY_TIME);
+        may_be_retried || self.open.values().any(|open| faults.is_lost(open.member))
+    }
+
+    pub(super) fn forget_faults(&mut self) {
+        self.retry_count = 0;
+        self.failed.clear();
+    }
+}

@@ -1,0 +1,60 @@
+//! All that is known about a service in one run of `failover`.
+
+mod probes;
+mod start;
+
+use std::time::Duration;
+
+pub(crate) use self::probes::PROBES_MIN;
+use self::probes::Probes;
+use self::start::Start;
+use super::Model;
+use crate::testing::trace::seen::{Library, Seen};
+use crate::testing::trace::{Event, Expected, Reader};
+
+/// See the module documentation.
+#[derive(Default)]
+pub(crate) struct ServiceModel {
+    pub(crate) expected: Expected,
+    pub(crate) model: Model,
+    pub(crate) probes: Probes,
+    pub(crate) start: Start,
+    /// The number of its requests that have failed since the faults began.
+    pub(crate) failed_requests: u64,
+    /// What this scenario adds to its time to recover.
+    pub(crate) allowance: Duration,
+    /// For how long a busy machine has held kvorum up.
+    pub(crate) stalled: Duration,
+}
+
+impl Reader for ServiceModel {
+    fn read(&mut self, now: Duration, event: &Event) {
+        self.model.read(now, event);
+        self.start.read(now, event, &self.model);
+        let faults = &self.model.faults;
+        let recovery_start = faults.recovery_start.unwrap_or_default();
+        self.probes.read(now, event, recovery_start, self.expected.profile.probe);
+        match event {
+            Event::Expected(expected) => self.expected = expected.clone(),
+            Event::Recovering { allowance } => self.allowance = *allowance,
+            Event::Stalled(time) => self.stalled += *time,
+            _ => {}
+        }
+        if faults.first_action.is_some()
+            && let Some((_, Seen::Call { error: Some(_), .. })) =
+                self.model.process.own_action(event)
+        {
+            self.failed_requests += 1;
+        }
+    }
+}
+
+impl ServiceModel {
+    /// That of the client that comes first in the alphabet.
+    pub(crate) fn library(&self) -> Library {
+        if self.model.process.is_operator() {
+            return Library::Operator;
+        }
+        self.model.named().next().map(|(_, client)| client.library).unwrap_or_default()
+    }
+}

@@ -1,0 +1,105 @@
+//! The results of the probe: before the faults, and then from the beginning of the recovery.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::testing::trace::seen::Seen;
+use crate::testing::trace::{Event, UNNAMED};
+
+/// So many probes must succeed in a row. After earlier series that ended with a failure, it takes more.
+pub(crate) const PROBES_MIN: u32 = 10;
+const PROBES_MAX: u32 = 50;
+/// Fewer failures do not show that the probe keeps failing.
+const FAILURES_MIN: usize = 3;
+/// A request of the probe itself that takes longer has met the fault.
+const SLOW_REQUEST: Duration = Duration::from_secs(2);
+/// A probe has waited for the service if it takes longer than this, and than three times its usual time.
+const SLOW_PROBE: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(crate) struct Probes {
+    pub(crate) count: u32,
+    pub(crate) failure_count: u32,
+    /// The beginnings of the last ones that failed.
+    last_failures: VecDeque<Duration>,
+    /// The output of the last one that failed.
+    pub(crate) failure_output: String,
+    /// The end of the last one that failed, or that had to wait for the service.
+    pub(crate) last_trouble: Duration,
+    /// The time of the slowest one that succeeded.
+    pub(crate) slowest: Duration,
+    successes_in_a_row: u32,
+    /// The longest series of successes that a failure has ended.
+    longest_broken_series: u32,
+    /// When the faults last made one of the probe's own requests to the store fail or wait.
+    last_store_failure: Duration,
+}
+
+impl Probes {
+    /// `usual` is the time of a probe without faults.
+    pub(super) fn read(
+        &mut self,
+        now: Duration,
+        event: &Event,
+        recovery_start: Duration,
+        usual: Duration,
+    ) {
+        match event {
+            Event::Ready | Event::Recovering { .. } => {
+                *self = Probes { last_store_failure: self.last_store_failure, ..Probes::default() };
+            }
+            Event::Client { name, seen: Seen::Call { error, took, .. }, .. }
+                if **name == *UNNAMED && (error.is_some() || *took > SLOW_REQUEST) =>
+            {
+                self.last_store_failure = now;
+            }
+            Event::Probe { took, failure } => {
+                let began = now.saturating_sub(*took);
+                // A probe that has met the fault itself says nothing about the service.
+                if began < recovery_start && began < self.last_store_failure {
+                    return;
+                }
+                self.count += 1;
+                match failure {
+                    Some(output) => self.note_failure(began, now, output),
+                    None => self.note_success(now, *took, usual),
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn note_success(&mut self, now: Duration, took: Duration, usual: Duration) {
+        // A later one that is slow shows a busy machine, or a service that repeats a request.
+        if self.successes_in_a_row < 2 && took > SLOW_PROBE.max(3 * usual) {
+            self.last_trouble = now;
+        }
+        self.successes_in_a_row += 1;
+        self.slowest = self.slowest.max(took);
+    }
+
+    fn note_failure(&mut self, began: Duration, now: Duration, output: &str) {
+        self.longest_broken_series = self.longest_broken_series.max(self.successes_in_a_row);
+        self.successes_in_a_row = 0;
+        self.failure_count += 1;
+        self.last_trouble = now;
+        output.clone_into(&mut self.failure_output);
+        if self.last_failures.len() == FAILURES_MIN {
+            self.last_failures.pop_front();
+        }
+        self.last_failures.push_back(began);
+    }
+
+    /// Whether enough have succeeded in a row. If a third of them fail at random, some long series still succeed.
+    pub(crate) fn have_passed(&self) -> bool {
+        self.successes_in_a_row >= (PROBES_MIN + 2 * self.longest_broken_series).min(PROBES_MAX)
+    }
+
+    pub(crate) fn has_last_failed(&self) -> bool {
+        self.failure_count > 0 && self.successes_in_a_row == 0
+    }
+
+    pub(crate) fn keep_failing_after(&self, time: Duration) -> bool {
+        self.last_failures.len() == FAILURES_MIN && self.last_failures.front() >= Some(&time)
+    }
+}

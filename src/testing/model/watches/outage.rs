@@ -1,0 +1,233 @@
+//! The time in which a watched range gets no events, and whether the client has missed any.
+//!
+//! | State | Event | Next state |
+//! |---|---|---|
+//! | `Resumed`, or no outage | all watchers of the range are on lost members | `OnLostMember` |
+//! | any | a fault ends its last working watcher | `Interrupted` |
+//! | any | the client ends that watcher on a lost member | `ClosedOnLostMember` |
+//! | any | the client ends that watcher on a working member, during faults | `ClosedByClient` |
+//! | any | a working member has a watcher | `Resumed` |
+//! | `ClosedByClient` | the client reads the keys | no outage |
+//!
+//! A new watcher can leave a gap. Only a read of the keys closes that.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::testing::model::context::{Assessment, Context};
+use crate::testing::model::evidence::MissingEvidence;
+use crate::testing::model::faults::{FAULT_EFFECT_DELAY, Faults, Moment, Period};
+use crate::testing::model::refusals::Refusals;
+use crate::testing::model::symptom::{Gap, Problem, Symptom};
+use crate::testing::trace::seen::Interruption;
+
+/// Reads within this time are the pages of one list. A later one shows that the client polls.
+const LIST_TIME: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) enum WatchState {
+    OnLostMember(usize),
+    Interrupted(usize, Interruption),
+    ClosedOnLostMember,
+    ClosedByClient,
+    #[default]
+    Resumed,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Outage {
+    pub(super) state: WatchState,
+    pub(super) since: Moment,
+    /// The client has all events up to this revision. That is known only after the end of a watcher that asked for puts.
+    received: Option<i64>,
+    /// The revision of the first change that it lacks.
+    first_missed: Option<i64>,
+    /// When it has read the keys during the outage.
+    reads: Option<Period>,
+    gap: Option<Problem>,
+    /// The watchers that a compaction has ended at the revision `received`.
+    compactions: Option<Refusals>,
+}
+
+/// Where a new watcher begins.
+#[derive(Clone, Copy)]
+pub(super) struct Resumption {
+    /// It gets the events after this revision.
+    pub(super) after: i64,
+    /// Whether its client has named no revision.
+    pub(super) is_from_present: bool,
+    /// Whether its client has ever read the keys, and so probably caches their values.
+    pub(super) has_cache: bool,
+}
+
+impl Outage {
+    pub(super) fn is_over(&self) -> bool {
+        self.state == WatchState::Resumed
+    }
+
+    /// Moves to a state without events.
+    pub(super) fn enter(&mut self, context: Context<'_>, state: WatchState) {
+        if self.is_over() {
+            self.since = context.moment();
+            self.reads = None;
+            // Only the client knows how far a watcher has come that is still open.
+            if matches!(state, WatchState::OnLostMember(_)) {
+                self.received = None;
+                self.first_missed = None;
+                self.compactions = None;
+            }
+        }
+        self.state = state;
+    }
+
+    /// Notes how far the last watcher had come when it ended. `undelivered` is an event that was on its way.
+    pub(super) fn note_end(
+        &mut self,
+        context: Context<'_>,
+        received: Option<i64>,
+        undelivered: Option<i64>,
+    ) {
+        // A client that has made progress is not repeating the same compacted revision.
+        if self.received != received {
+            self.compactions = None;
+        }
+        self.received = received;
+        let missed = [self.first_missed, undelivered].into_iter().flatten();
+        self.first_missed = missed.filter(|revision| Some(*revision) > received).min();
+        if matches!(self.state, WatchState::Interrupted(_, Interruption::Compacted)) {
+            Refusals::add(&mut self.compactions, context);
+        }
+    }
+
+    /// Notes a write to a key of the range.
+    pub(super) fn note_change(&mut self, revision: i64) {
+        if !self.is_over() && self.received < Some(revision) {
+            self.first_missed.get_or_insert(revision);
+        }
+    }
+
+    /// Notes that the client has read the keys. Returns whether its values were stale until now.
+    pub(super) fn note_read(&mut self, now: Duration) -> bool {
+        let had_gap = self.gap.take().is_some();
+        let is_first_read = !self.is_over() && self.reads.is_none();
+        self.first_missed = None;
+        self.compactions = None;
+        self.reads = Some(Period::extended(self.reads, now));
+        had_gap || is_first_read
+    }
+
+    /// Checks a new watcher of the range, which begins with `key`, for a gap.
+    pub(super) fn note_resumption(
+        &mut self,
+        context: Context<'_>,
+        key: &[u8],
+        resumption: Resumption,
+    ) {
+        if let Some(gap) = self.gap_before(resumption, context.faults) {
+            let is_position_known =
+                matches!(self.state, WatchState::Interrupted(..)) && self.received.is_some();
+            let is_certain = is_position_known && matches!(gap, Gap::Missed | Gap::Compacted);
+            // The first gap is kept, unless a later one is more certain.
+            if self.gap.as_ref().is_none_or(|earlier| is_certain && !earlier.is_certain) {
+                let symptom = Symptom::WatchGap { resumed: context.now, gap };
+                self.gap =
+                    Some(Problem { is_certain, ..context.problem(&self.since, key, symptom) });
+            }
+        }
+        // The client has left the compacted revision.
+        if self.received < Some(resumption.after) {
+            self.compactions = None;
+        }
+    }
+
+    /// The gap between the events that the client has and those of a new watcher.
+    fn gap_before(&self, resumption: Resumption, faults: &Faults) -> Option<Gap> {
+        let Resumption { after, is_from_present, has_cache } = resumption;
+        // No fault has taken events from the client.
+        if matches!(self.state, WatchState::Resumed | WatchState::ClosedByClient) {
+            return None;
+        }
+        let skips_a_change = self.first_missed.is_some_and(|revision| revision <= after);
+        // It has the current values, unless a change came between its read and its watch.
+        if self.reads.is_some() {
+            return if skips_a_change && is_from_present { Some(Gap::FromPresent) } else { None };
+        }
+        // Its values and its revision are those of a history that no longer exists.
+        if self.began_before_restore(faults) {
+            return if has_cache || !is_from_present { Some(Gap::Restored) } else { None };
+        }
+        // Only the client knows how far an open watcher has come, so a revision that it names is believed then.
+        if skips_a_change && (self.received.is_some() || is_from_present) {
+            return Some(Gap::Missed);
+        }
+        // A client that has never read the keys may want only new events.
+        if !has_cache {
+            return None;
+        }
+        // Anybody could have written in the compacted revisions.
+        if self.compactions.is_some() && self.received < Some(after) {
+            return Some(Gap::Compacted);
+        }
+        if is_from_present { Some(Gap::FromPresent) } else { None }
+    }
+
+    fn began_before_restore(&self, faults: &Faults) -> bool {
+        faults.last_restore.is_some_and(|restore| self.since.at < restore + FAULT_EFFECT_DELAY)
+    }
+
+    /// Whether the client is known to lack an event.
+    fn has_missed_event(&self) -> bool {
+        self.received.is_some() && (self.first_missed.is_some() || self.compactions.is_some())
+    }
+
+    /// Whether the outage has done no harm so far.
+    pub(super) fn is_harmless(&self) -> bool {
+        !self.has_missed_event() && self.gap.is_none()
+    }
+
+    /// `key` is the first one of the range.
+    pub(super) fn assess(&self, context: Context<'_>, key: &Bytes, assessment: &mut Assessment) {
+        assessment.problems.extend(self.gap.clone());
+        if let Some(compactions) = &self.compactions
+            && compactions.are_ignored()
+        {
+            let problem = context.problem(&compactions.first, key, Symptom::CompactedWatch);
+            assessment.problems.push(problem);
+        }
+        match (&self.state, self.reads) {
+            // The next refusal may be on its way.
+            (WatchState::Resumed, _) if self.compactions.is_some() => {
+                assessment.lacks(context, MissingEvidence::Watch(key.clone()));
+            }
+            (WatchState::Resumed, _) => {}
+            // A client that polls has a second way to get its data.
+            (_, Some(reads)) if reads.first + LIST_TIME < reads.last => {}
+            (_, Some(_)) => assessment.lacks(context, MissingEvidence::SecondRead(key.clone())),
+            (WatchState::ClosedOnLostMember | WatchState::ClosedByClient, None) => {
+                assessment.lacks(context, MissingEvidence::Watch(key.clone()));
+            }
+            (WatchState::OnLostMember(member), None) => {
+                let symptom = Symptom::WatchOnLostMember(*member);
+                assessment.problems.push(context.problem(&self.since, key, symptom));
+            }
+            (WatchState::Interrupted(member, cause), None) => {
+                // A gap is reported by itself, and a client cannot know of a restore.
+                let is_certain = self.has_missed_event()
+                    && self.gap.is_none()
+                    && !self.began_before_restore(context.faults);
+                let problem =
+                    context.problem(&self.since, key, Symptom::WatchEnded(*member, cause.clone()));
+                assessment.problems.push(Problem { is_certain, ..problem });
+            }
+        }
+    }
+
+    /// Drops what is a problem only during faults. Returns whether something is left to follow.
+    pub(super) fn outlasts_faults(&mut self) -> bool {
+        self.gap.take_if(|gap| !gap.is_certain);
+        let is_unrepaired =
+            matches!(self.state, WatchState::Interrupted(..)) && self.reads.is_none();
+        is_unrepaired || self.gap.is_some() || self.compactions.is_some()
+    }
+}

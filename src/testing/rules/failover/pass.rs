@@ -1,0 +1,146 @@
+//! The evidence that a service needs for a pass, and how long it is awaited.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::recovery::Recovery;
+use super::verdict::{Cause, Checked, ScenarioVerdict};
+use crate::testing::model::{MissingEvidence, Model, SUCCESSES_MIN, ServiceModel};
+use crate::testing::trace::RequestGroup;
+
+/// A service has recovered when nothing has been wrong for this time.
+const STABLE_TIME: Duration = Duration::from_secs(2);
+/// After the deadline, evidence is awaited for as long as `--within`, but at least for this time.
+const PATIENCE_MIN: Duration = Duration::from_secs(10);
+/// Slow probes, and the renewal of a long lease, are awaited for this time.
+pub(crate) const PATIENCE_MAX: Duration = Duration::from_secs(120);
+
+/// The verdict of a service that has broken no rule. `None` while more can be seen.
+pub(super) fn verdict(recovery: &Recovery<'_>) -> Option<ScenarioVerdict> {
+    let Recovery { service, now, start, deadline, .. } = *recovery;
+    let missing = missing_evidence(recovery);
+    if missing.iter().any(|(_, evidence)| now < deadline + patience_for(service, evidence)) {
+        return None;
+    }
+    let recovered = recovery_time(recovery);
+    let is_stable = recovery.assessment.problems.is_empty() && now >= recovered + STABLE_TIME;
+    if !is_stable && now < deadline + usual_patience(service) + service.stalled {
+        return None;
+    }
+    if !missing.is_empty() {
+        return Some(ScenarioVerdict::Unproved(missing));
+    }
+    if recovered > deadline {
+        return Some(ScenarioVerdict::Failed(Cause::Late(recovered - start)));
+    }
+    if !is_stable || may_not_have_met_lost_member(recovery) {
+        return None;
+    }
+    Some(ScenarioVerdict::Passed(recovered - start, checked(service)))
+}
+
+/// What has not been seen to work. An entry has no client if it concerns the whole service.
+fn missing_evidence(recovery: &Recovery<'_>) -> Vec<(Option<Arc<str>>, MissingEvidence)> {
+    let ServiceModel { model, expected, probes, .. } = recovery.service;
+    let mut missing = Vec::new();
+    for (client, evidence) in &recovery.assessment.missing_evidence {
+        missing.push((Some(Arc::clone(client)), evidence.clone()));
+    }
+    for group in model.periodic.stopped(recovery.start, recovery.now).into_keys() {
+        missing.push((None, MissingEvidence::PeriodicRequest(group)));
+    }
+    if model.process.first_answer.is_none() {
+        missing.push((None, MissingEvidence::Answer));
+    }
+    if !has_completed_start(recovery.service) {
+        missing.push((None, MissingEvidence::Start));
+    }
+    if expected.has_probe && !probes.have_passed() {
+        missing.push((None, MissingEvidence::Probes));
+    }
+    missing
+}
+
+/// A service that starts during the fault has held nothing that it could lose. So it must show that it takes what it
+/// holds without faults.
+fn has_completed_start(service: &ServiceModel) -> bool {
+    let ServiceModel { model, expected, .. } = service;
+    if model.process.ready.is_none() {
+        return false;
+    }
+    if model.process.started < model.faults.recovery_start {
+        return true;
+    }
+    let lacks_watch = expected.profile.watches > 0 && model.watch_count() == 0;
+    let lacks_key = expected.profile.keys > 0 && model.registered_key_count() == 0;
+    !lacks_watch && !lacks_key
+}
+
+/// How long this evidence is awaited after the deadline.
+fn patience_for(service: &ServiceModel, evidence: &MissingEvidence) -> Duration {
+    let interval = longest_interval(service);
+    let needed = match evidence {
+        // Other instances send the periodic requests. This one is idle by design, and must not make the service late.
+        MissingEvidence::Answer if !interval.is_zero() => return Duration::ZERO,
+        MissingEvidence::Probes => PATIENCE_MAX,
+        MissingEvidence::StepDown(_) => 2 * interval.max(PATIENCE_MIN),
+        MissingEvidence::Renewal(_, ttl) => PATIENCE_MAX.min(*ttl),
+        _ => return usual_patience(service),
+    };
+    needed.max(service.expected.within).max(PATIENCE_MIN)
+}
+
+/// Enough for two turns of each periodic request.
+fn usual_patience(service: &ServiceModel) -> Duration {
+    (2 * longest_interval(service)).max(service.expected.within).max(PATIENCE_MIN)
+}
+
+fn longest_interval(service: &ServiceModel) -> Duration {
+    service.model.periodic.expected.values().max().copied().unwrap_or_default()
+}
+
+/// When the last thing began to work again.
+fn recovery_time(recovery: &Recovery<'_>) -> Duration {
+    let Model { process, periodic, .. } = &recovery.service.model;
+    let mut times = vec![
+        recovery.assessment.last_repair,
+        periodic.last_resumption,
+        recovery.service.probes.last_trouble,
+    ];
+    times.extend(process.ready);
+    // A service that was restarted works again with its first answer.
+    if let Some(exit) = process.last_exit {
+        times.push(exit.at);
+        times.extend(process.first_answer);
+    }
+    times.into_iter().fold(recovery.start, Duration::max)
+}
+
+/// A client that uses the members in turn has not reached the lost one before it has sent a few requests.
+fn may_not_have_met_lost_member(recovery: &Recovery<'_>) -> bool {
+    let model = &recovery.service.model;
+    if recovery.now >= recovery.deadline
+        || !model.periodic.expected.contains_key(&RequestGroup::Any)
+    {
+        return false;
+    }
+    model.named().all(|(_, client)| client.requests.successes_in_recovery < SUCCESSES_MIN)
+}
+
+fn checked(service: &ServiceModel) -> Checked {
+    let model = &service.model;
+    let mut checked = Checked {
+        has_periodic_requests: !model.periodic.expected.is_empty(),
+        has_probe: service.expected.has_probe,
+        ..Checked::default()
+    };
+    // For an operator, the rest is that of its API server.
+    if !model.process.is_operator() {
+        checked.has_answers = true;
+        checked.watches = model.watch_count();
+        checked.keys = model.registered_key_count();
+        checked.locks = model.locks.count();
+        checked.has_former_holder = model.locks.has_former_holder();
+    }
+    checked
+}

@@ -1,0 +1,160 @@
+//! The rules, with a service that breaks each one and with correct ones that differ in one step.
+
+use std::time::Duration;
+
+use super::ScenarioVerdict;
+use crate::testing::model::ServiceModel;
+use crate::testing::model::tests::{STEP, events, wait};
+use crate::testing::trace::{Event, Expected, Profile, Reader, RequestGroup};
+
+pub(super) fn word(verdict: &ScenarioVerdict) -> &'static str {
+    match verdict {
+        ScenarioVerdict::Passed(..) => "passed",
+        ScenarioVerdict::Failed(cause) => cause.kind().name_in_failover(),
+        ScenarioVerdict::Unproved(_) => "unproved",
+        ScenarioVerdict::Untested(_) | ScenarioVerdict::Interrupted => "untested",
+    }
+}
+
+/// The first verdict after the fault. The steps after `|` are repeated. `*` is another number each time.
+fn verdict(steps: &str) -> ScenarioVerdict {
+    let (once, repeated) = steps.split_once(" | ").unwrap_or((steps, "wait"));
+    let expected = Expected {
+        within: Duration::from_secs(30),
+        is_supervised: steps.contains("start"),
+        has_probe: steps.contains("good") || steps.contains("bad"),
+        profile: Profile {
+            intervals: Vec::from_iter(once.starts_with("put").then_some((RequestGroup::Any, STEP))),
+            is_operator: once.starts_with("operator"),
+            ..Profile::default()
+        },
+        ..Expected::default()
+    };
+    let mut service = ServiceModel::default();
+    for event in [Event::Expected(expected), Event::Started, Event::Ready]
+        .into_iter()
+        .chain(events("list 2", 0))
+    {
+        service.read(Duration::ZERO, &event);
+    }
+    let all = once.split(", ").chain(repeated.split(", ").cycle());
+    for (number, step) in (1..1000).zip(all) {
+        events(step, number.into()).iter().for_each(|event| service.read(number * STEP, event));
+        if let Some(verdict) = super::verdict(&service, number * STEP) {
+            return verdict;
+        }
+    }
+    panic!("no verdict: {steps}")
+}
+
+#[test]
+fn each_rule_blames_its_bug_and_no_correct_service() {
+    let lease = |ttl| format!("grant 1 7 {ttl}, register 1 7, renew 1 7, pause 1, {}", wait(ttl));
+    let deposed = "grant 1 7 5, lock 1 7, work 1, pause 1, expire 1 7, b: grant 2 8 5, b: lock 2 8";
+    let mut wrong = Vec::new();
+    for (steps, expected) in [
+        ("watch 1 1, pause 1", "watch-on-lost-member"),
+        ("watch 2 1, pause 1", "passed"),
+        (&format!("watch 1 1, pause 1, {}closed 1 1, watch 2 2", wait(13)), "passed"),
+        (&format!("watch 1 1, pause 1, {}closed 1 1, watch 2 2", wait(31)), "watch-on-lost-member"),
+        (&format!("watch 1 1, pause 1 | {}list 2", wait(20)), "passed"),
+        ("watch 1 1, kill 1, closed 1 1", "watch-not-resumed"),
+        ("watch 1 1, pause 1, cancel 1 1", "unproved"),
+        ("watch 1 1, kill 1, closed 1 1, list 2", "unproved"),
+        ("watch 1 1, kill 1, closed 1 1, watch-present 2 2", "watch-gap"),
+        ("watch 1 1, kill 1, closed 1 1, list 2, watch-present 2 2", "passed"),
+        ("watch 2 1, kill 1 | compacted 2 1, watch 2 1", "compacted-watch-repeated"),
+        ("watch 2 1, kill 1, compacted 2 1, watch 2 2 9", "watch-gap"),
+        ("watch 2 1, kill 1, compacted 2 1, watch 2 2 9, list 2", "passed"),
+        ("watch 2 1, kill 1, compacted 2 1, list 2, watch 2 2 9", "passed"),
+        ("watch 2 1, kill 1, compacted 2 1, count 2, watch 2 2 9", "watch-gap"),
+        ("watch 1 1, kill 1, closed 1 1, list 2, change 2, watch-present 2 2", "watch-gap"),
+        (&format!("work 1, {}{deposed} | work 2, b: work 2, b: renew 2 8", wait(2)), "unproved"),
+        (
+            &format!("{deposed} | work 2, b: work 2, b: renew 2 8, {}wait", wait(8)),
+            "former-lock-holder",
+        ),
+        (
+            &format!("put 1, b: put 1, kill 1, {}b: put 2 | put 2 *", "put 2 *, ".repeat(200)),
+            "unproved",
+        ),
+        ("put 1, pause 1 | bad", "probe"),
+        ("watch 2 1, kill 1, closed 2 1", "unproved"),
+        ("put 1, pause 1 | lose 1 *, put 2 *, put 3 *", "requests-to-lost-member"),
+        ("put 1, pause 1 | lose 1 5, put 2 5, put 3 *", "passed"),
+        ("put 1, pause 1 | retry", "passed"),
+        ("put 1, pause 1, lose 1 *, lose 1 * | put 2 *", "passed"),
+        ("put 1, pause 1, hang 1 5000 | put 2 *", "requests-to-lost-member"),
+        ("put 1, pause 1, hang 1 5, put 2 5 | put 2 *", "passed"),
+        ("put 1, kill 1", "no-requests"),
+        (
+            "pause 1 | lose 1 *, put 2 *, put 2 *, put 2 *, put 2 *, put 2 *",
+            "requests-to-lost-member",
+        ),
+        (
+            &format!(
+                "pause 1, {}{}lose 1 * | put 2 *, {}wait",
+                "lose 1 *, ".repeat(80),
+                wait(5),
+                wait(5)
+            ),
+            "passed",
+        ),
+        ("kill 1 | exit, start, list 2", "exit"),
+        (&format!("kill 1, list 2, {}good, bad | good", "bad, ".repeat(110)), "passed"),
+        (&format!("kill 1, list 2, {}good, bad | good", "bad, ".repeat(118)), "late"),
+        ("kill 1", "unproved"),
+        ("kill 1 | good", "unproved"),
+        ("kill 1, list 2", "passed"),
+        ("kill 1 | storm", "request-storm"),
+        ("storm, storm, kill 1 | storm", "passed"),
+        (&format!("{}expire 1 7", lease(60)), "lease-lost"),
+        (&format!("{}expire 1 7", lease(5)), "lease-not-replaced"),
+        (&format!("{}expire 1 7, grant 2 8 5 | renew 2 8", lease(5)), "lease-not-replaced"),
+        (&format!("{}expire 1 7, grant 2 8 5, register 2 8 | renew 2 8", lease(5)), "passed"),
+        (
+            &format!("{}grant 2 8 5, {}expire 1 7 | renew 2 8", lease(3), "renew 2 8, ".repeat(20)),
+            "lease-not-replaced",
+        ),
+        (&format!("{deposed} | work 2, b: work 2, b: renew 2 8"), "former-lock-holder"),
+        (&format!("{deposed}, work 2 | list 2, b: work 2, b: renew 2 8"), "passed"),
+        (
+            &format!("grant 1 7 60, register 1 7, renew 1 7, pause 1, {}renew 2 7", wait(40)),
+            "passed",
+        ),
+        ("grant 1 7 5, register 1 7, pause 1, expire 1 7, list 2", "passed"),
+        ("kill 1, exit", "exit"),
+        ("kill 1, exit, start, list 2", "passed"),
+        ("kill 1 | exit, start", "exit"),
+        ("kill 1 | good, good, bad", "probe"),
+        (&format!("kill 1, list 2 | {}bad", "good, ".repeat(12)), "passed"),
+        ("kill 1, stall | bad", "untested"),
+        ("kill 1, stall, exit", "exit"),
+        ("operator, leads 1, watch 1 1, pause 1 | lose 1 *, leads 2", "passed"),
+        ("operator, leads 1, kill 1 | put 2 *, api-server 2", "no-requests"),
+        (&format!("operator, leads 1, kill 1 | {}leads 2", wait(40)), "passed"),
+        ("operator, leads 1, kill 1, exit", "exit"),
+        ("operator, good, watch 1 1, pause 1 | good", "passed"),
+        ("operator, good, kill 1 | bad", "probe"),
+        ("operator, leads 1, good, kill 1 | good", "passed"),
+    ] {
+        let found = word(&verdict(steps));
+        wrong.extend(
+            (found != expected).then(|| format!("{}: {found}", steps.replace("wait, ", ""))),
+        );
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn a_pass_has_the_time_to_recover_and_what_was_checked() {
+    let outage = "wait, ".repeat(79);
+    for (steps, expected) in [
+        (format!("watch 1 1, pause 1, {outage}watch 2 2"), "answers, 1 watch"),
+        (format!("put 1, kill 1, {outage}put 2 | put 2 *"), "answers, regular requests"),
+        (format!("operator, good, kill 1, {outage}bad | good"), "the probe"),
+    ] {
+        let ScenarioVerdict::Passed(time, checked) = verdict(&steps) else { panic!("{steps}") };
+        assert_eq!((time, &*checked.to_string()), (Duration::from_secs(20), expected));
+    }
+}

@@ -1,0 +1,90 @@
+//! The possible verdicts of a scenario.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::testing::model::{MissingEvidence, Problem};
+use crate::testing::rules::kind::Kind;
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum ScenarioVerdict {
+    /// With the time to recover.
+    Passed(Duration, Checked),
+    Failed(Cause),
+    /// Nothing was wrong, but this was not seen to work, of one client or of the whole service.
+    Unproved(Vec<(Option<Arc<str>>, MissingEvidence)>),
+    /// The scenario says nothing about the service, for this reason.
+    Untested(String),
+    Interrupted,
+}
+
+/// What a pass has seen to work.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(crate) struct Checked {
+    pub(crate) has_answers: bool,
+    pub(crate) has_periodic_requests: bool,
+    pub(crate) watches: usize,
+    pub(crate) keys: usize,
+    pub(crate) locks: usize,
+    pub(crate) has_former_holder: bool,
+    pub(crate) has_probe: bool,
+}
+
+/// Why a service has not recovered.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Cause {
+    Client(Problem),
+    Exit(u8),
+    /// With the last output of `--ready` or of the probe.
+    NotReady(String),
+    Silent,
+    Probe {
+        failed: u32,
+        all: u32,
+        output: String,
+    },
+    /// It has recovered, but only after this time.
+    Late(Duration),
+}
+
+impl ScenarioVerdict {
+    /// The time that the service needed, if it has recovered.
+    pub(crate) fn time(&self) -> Option<Duration> {
+        match self {
+            ScenarioVerdict::Passed(time, _) | ScenarioVerdict::Failed(Cause::Late(time)) => {
+                Some(*time)
+            }
+            _ => None,
+        }
+    }
+
+    pub(crate) fn cause(&self) -> Option<&Cause> {
+        if let ScenarioVerdict::Failed(cause) = self { Some(cause) } else { None }
+    }
+}
+
+impl Cause {
+    pub(crate) fn kind(&self) -> Kind {
+        match self {
+            Cause::Client(problem) => Kind::of(&problem.symptom),
+            Cause::Exit(_) => Kind::Exit,
+            Cause::NotReady(_) => Kind::NotReady,
+            Cause::Silent => Kind::NoRequests,
+            Cause::Probe { .. } => Kind::Probe,
+            Cause::Late(_) => Kind::Late,
+        }
+    }
+
+    /// Whether a busy machine can explain it. A repetition that passes then forgives it.
+    pub(crate) fn depends_on_timing(&self) -> bool {
+        matches!(
+            self.kind(),
+            Kind::RequestsToLostMember
+                | Kind::Storm
+                | Kind::NotReady
+                | Kind::NoRequests
+                | Kind::Probe
+                | Kind::Late
+        )
+    }
+}

@@ -1,0 +1,19 @@
+//! When a problem has lasted too long, for all commands.
+
+use std::time::Duration;
+
+use crate::testing::model::{Problem, Symptom};
+
+/// A problem counts only when it is so old. The client may be repairing it at this moment.
+const PROBLEM_AGE_MIN: Duration = Duration::from_secs(2);
+
+/// Whether a problem is a failure, if the client had until `deadline` to recover.
+pub(super) fn is_overdue(problem: &Problem, now: Duration, deadline: Duration) -> bool {
+    match problem.symptom {
+        // Waiting cannot undo these.
+        Symptom::LeaseLost(_) | Symptom::TwoHolders { .. } => true,
+        // The time of this problem is that of the last failed request.
+        Symptom::Requests { waits: false, .. } => problem.since.at >= deadline,
+        _ => now >= deadline && now >= problem.since.at + PROBLEM_AGE_MIN,
+    }
+}
