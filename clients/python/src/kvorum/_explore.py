@@ -232,6 +232,10 @@ def _end_fixtures(item: pytest.Item, teardown: pytest.TestReport) -> None:
 
 def _result(done: subprocess.CompletedProcess[str], report: dict[str, Any]) -> Result:
     text = REPEAT.sub(MARK, done.stdout.strip())
+    if report.get("reports") and report.get("enough_budget_ms") is not None:
+        # pytest's summary has only the first line, which would say that the exploration is incomplete.
+        symptom = report["reports"][0]["symptoms"][0]
+        text = f"found a bug: {symptom['kind']} {symptom['subject']}\n\n{text}"
     if done.returncode == EXIT_USAGE:
         # A worker of pytest-xdist would not show the reason of an exit.
         if "PYTEST_XDIST_WORKER" not in os.environ:
