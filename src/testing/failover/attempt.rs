@@ -14,7 +14,7 @@ use super::{Exit, Failover, Service};
 use crate::testing::actions::{Action, Target};
 use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
-use crate::testing::model::{Model, ServiceModel};
+use crate::testing::model::{Invariant, Model, ServiceModel};
 use crate::testing::rules::failover::{self as rules, PATIENCE_MAX, ScenarioVerdict};
 use crate::testing::state::State;
 use crate::testing::text::Line;
@@ -27,6 +27,8 @@ const STALL_MIN: Duration = Duration::from_millis(200);
 /// The pause between two probes, and the time after which one fails, unless probes are usually slow.
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
 const PROBE_MAX: Duration = Duration::from_secs(10);
+/// The time for one check of `--invariant`.
+const INVARIANT_MAX: Duration = Duration::from_secs(10);
 /// A supervisor starts the service again after this time.
 pub const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// A scenario without a verdict ends so long after twice its limit. The rules need a cluster with a leader.
@@ -60,6 +62,7 @@ impl<'a, S: Service> Attempt<'a, S> {
             start_max,
             is_supervised,
             has_probe,
+            has_invariant: settings.invariant.is_some(),
             profile: profile.clone(),
         }));
         Attempt { settings, cluster, service, profile, observed, avoided: Cell::new(None) }
@@ -68,7 +71,14 @@ impl<'a, S: Service> Attempt<'a, S> {
     /// Runs the service without faults.
     pub(super) async fn survey(&self) -> Result<Profile, Error> {
         self.set_up().await?;
-        self.with_service(self.until_without_fault(survey::profile)).await
+        let result = |observed: &ServiceModel, now| match &observed.invariant {
+            Invariant::Violated(output) => Some(Err(Error::Untested(format!(
+                "--invariant has failed without a fault{}; fix the service or the check first",
+                last_words(output)
+            )))),
+            Invariant::Unchecked | Invariant::Held(_) => survey::profile(observed, now).map(Ok),
+        };
+        self.with_service(self.until_without_fault(result)).await?
     }
 
     /// Runs the service with a fault. `choose` returns the member to lose, or `None` to give up before the fault.
@@ -192,6 +202,7 @@ impl<'a, S: Service> Attempt<'a, S> {
             biased;
             Err(error) = self.supervise() => Err(error),
             Err(error) = self.probe() => Err(error),
+            Err(error) = self.check_invariant() => Err(error),
             done = work => done,
         }
     }
@@ -244,6 +255,38 @@ impl<'a, S: Service> Attempt<'a, S> {
         }
     }
 
+    /// Repeats the check of `--invariant` from the time at which the service is ready.
+    async fn check_invariant(&self) -> Result<Infallible, Error> {
+        let Some(script) = &self.settings.invariant else { return std::future::pending().await };
+        while self.observed.reader().model.process.ready.is_none() {
+            sleep(INTERVAL).await;
+        }
+        loop {
+            let mut endpoints = self.working_endpoints();
+            // The check must also run while no member works.
+            if endpoints.is_empty() {
+                endpoints = self.cluster.endpoints();
+            }
+            match timeout(INVARIANT_MAX, self.service.shell(script, endpoints)).await {
+                Ok(Ok(())) => self.cluster.journal.write(&Event::Invariant { violation: None }),
+                Ok(Err(exit)) => {
+                    if let Some(reason) = exit.cannot_run("--invariant") {
+                        return Err(Error::Untested(reason));
+                    }
+                    // Without an exit code, the machine could not start the shell.
+                    if exit.code.is_some() {
+                        self.cluster
+                            .journal
+                            .write(&Event::Invariant { violation: Some(exit.output) });
+                    }
+                }
+                // A check that hangs has found no violation.
+                Err(_) => {}
+            }
+            sleep(PROBE_PAUSE).await;
+        }
+    }
+
     async fn until_it_passes(&self, flag: &str, script: &str) -> Result<(), Error> {
         let is_survey = self.profile.start.is_zero();
         let mut note_at = is_survey.then(|| Instant::now() + NOTE_AFTER);
@@ -272,16 +315,20 @@ impl<'a, S: Service> Attempt<'a, S> {
         result
     }
 
-    /// Runs a script with the endpoints of the members that work.
-    async fn shell(&self, script: &str, limit: Duration) -> Result<(), Exit> {
+    fn working_endpoints(&self) -> Vec<String> {
         let mut members = self.cluster.members();
         members.retain(|member| member.state == State::Running && member.faults.is_empty());
         members.retain(|member| Some(member.index) != self.avoided.get());
-        if members.is_empty() {
+        members.into_iter().map(|member| member.client_url).collect()
+    }
+
+    /// Runs a script with the endpoints of the members that work.
+    async fn shell(&self, script: &str, limit: Duration) -> Result<(), Exit> {
+        let endpoints = self.working_endpoints();
+        if endpoints.is_empty() {
             // Without endpoints, its etcdctl would use the default one, which is not of this cluster.
             return Err(Exit { code: None, output: "no member works".to_owned() });
         }
-        let endpoints = members.into_iter().map(|member| member.client_url).collect();
         let result = timeout(limit, self.service.shell(script, endpoints)).await;
         result.unwrap_or_else(|_| {
             Err(Exit { code: None, output: format!("it did not end within {limit:.0?}") })

@@ -50,6 +50,8 @@ pub struct Failover {
     pub ready: Option<String>,
     /// A shell command that uses it.
     pub probe: Option<String>,
+    /// A shell command that must succeed at all times, also during the faults.
+    pub invariant: Option<String>,
     /// Gets each line about the progress.
     pub say: fn(Line),
 }

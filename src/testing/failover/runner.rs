@@ -67,6 +67,7 @@ impl Failover {
             outcomes,
             program: runner.program.take(),
             within: self.within,
+            has_probe: self.probe.is_some(),
             length: began.elapsed(),
             command,
             repeat,
@@ -289,9 +290,11 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
         let (observed, timeline) = (attempt.observed, cluster.report());
         let failed_requests = observed.reader().failed_requests;
         let library = observed.reader().library();
+        let probes_during_fault = observed.reader().probes.failed_during_fault.clone();
         let output = self.stop(cluster, service).await;
         Some(Outcome {
             failed_requests,
+            probes_during_fault,
             library,
             output,
             timeline,

@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::scenario::Scenario;
-use super::texts::{hint_for, seconds, sentence};
+use super::texts::{hint_for, last_words, seconds, sentence};
+use crate::testing::model::FailedProbes;
 use crate::testing::report::{document, escaped, junit, table};
 use crate::testing::rules::failover::{Cause, ScenarioVerdict};
 use crate::testing::text::{Layout, Line, Tone, plain};
@@ -30,6 +31,7 @@ pub struct Summary {
     pub(super) outcomes: Vec<Outcome>,
     pub(super) program: String,
     pub(super) within: Duration,
+    pub(super) has_probe: bool,
     pub(super) length: Duration,
     /// The command line of the service.
     pub command: String,
@@ -44,6 +46,7 @@ pub(super) struct Outcome {
     /// Why the attempt before this one has failed.
     pub(super) earlier: Option<Cause>,
     pub(super) failed_requests: u64,
+    pub(super) probes_during_fault: Option<FailedProbes>,
     pub(super) library: Library,
     pub(super) output: String,
     pub(super) timeline: Timeline,
@@ -57,6 +60,7 @@ enum Label {
     Reason,
     Hint,
     Note,
+    Probe,
     Repeat,
 }
 
@@ -68,6 +72,7 @@ impl Label {
             Label::Reason => "reason",
             Label::Hint => "hint",
             Label::Note => "note",
+            Label::Probe => "probe",
             Label::Repeat => "repeat",
         }
     }
@@ -81,8 +86,16 @@ impl Label {
 impl Outcome {
     /// That of a scenario whose service has not run.
     pub(super) fn of(scenario: Scenario, verdict: ScenarioVerdict) -> Outcome {
-        let (earlier, failed_requests, library, output, timeline) = Default::default();
-        Outcome { scenario, verdict, earlier, failed_requests, library, output, timeline }
+        Outcome {
+            scenario,
+            verdict,
+            earlier: None,
+            failed_requests: 0,
+            probes_during_fault: None,
+            library: Library::default(),
+            output: String::new(),
+            timeline: Timeline::default(),
+        }
     }
 
     pub(super) fn progress(&self) -> Line {
@@ -138,7 +151,13 @@ impl Summary {
         } else {
             format!("within {:?}", self.within)
         };
-        format!("The service recovered {limit} in {passed} of {all} scenarios{undecided}.")
+        let mut text =
+            format!("The service recovered {limit} in {passed} of {all} scenarios{undecided}.");
+        if passed > 0 && !self.has_probe {
+            text +=
+                " Without --probe, kvorum has not checked that the service gives right answers.";
+        }
+        text
     }
 
     /// The sentences about a scenario. Unless it has simply passed, the last one is the command that repeats it.
@@ -184,6 +203,14 @@ impl Summary {
                 )
             });
             parts.extend(earlier.or(finding).map(|note| (Label::Note, note)));
+        }
+        if let Some(FailedProbes { count, last_output }) = &outcome.probes_during_fault {
+            let times = if *count == 1 { "once".to_owned() } else { format!("{count} times") };
+            let text = format!(
+                "The probe failed {times} during the fault{}. If that must never happen, check it with --invariant.",
+                last_words(last_output)
+            );
+            parts.push((Label::Probe, text));
         }
         if parts.iter().any(|(label, _)| *label != Label::Checked) {
             parts.push((

@@ -171,6 +171,10 @@ fn does_not_start(service: &ServiceModel, now: Duration) -> Option<String> {
     }
     let output = last_words(&probes.failure_output);
     Some(match process.first_answer {
+        None if !process.is_operator() && !expected.has_probe => format!(
+            "the service sent no request within {limit:?}{output}. If it uses the store only when it is asked, \
+             give a --probe that asks it. Otherwise {GIVE_ENDPOINTS}"
+        ),
         None if !process.is_operator() => {
             format!("the service sent no request within {limit:?}{output}; {GIVE_ENDPOINTS}")
         }

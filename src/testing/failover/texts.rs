@@ -47,6 +47,9 @@ impl fmt::Display for Checked {
         if self.has_probe {
             parts.push("the probe".to_owned());
         }
+        if self.has_invariant {
+            parts.push("the invariant".to_owned());
+        }
         f.write_str(&parts.join(", "))
     }
 }
@@ -85,6 +88,9 @@ pub(super) fn hint_for(missing: &MissingEvidence) -> &'static str {
         MissingEvidence::Renewal(..) => {
             "Give the lease a shorter TTL for this test, or raise --within."
         }
+        MissingEvidence::Invariant => {
+            "Let the check end within 10 seconds, also while a member is lost."
+        }
         MissingEvidence::StepDown(_) => {
             "Let a holder that has lost its lock exit, or wait for the lock again."
         }
@@ -99,6 +105,9 @@ impl Cause {
     pub(super) fn text(&self, within: Duration, has_several: bool, library: Library) -> String {
         match self {
             Cause::Client(problem) => sentence(has_several.then_some(&problem.client), problem),
+            Cause::Invariant(output) => {
+                format!("The check of --invariant failed{}.", last_words(output))
+            }
             Cause::Late(time) => {
                 format!("The service needed {} to recover, and had {within:?}.", seconds(*time))
             }
@@ -133,6 +142,10 @@ impl Cause {
         };
         let notice = notice(lost, library);
         let sentences = match self {
+            Cause::Invariant(_) => [
+                "Look for an instance that keeps its role while it cannot reach the store.",
+                "If the check has failed only because it could not reach the store, let it exit with 0 then.",
+            ],
             Cause::Late(_) => {
                 ["Shorten its timeouts and its pauses after an error, or raise --within.", ""]
             }

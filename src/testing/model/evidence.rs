@@ -24,6 +24,7 @@ pub(crate) enum MissingEvidence {
     StepDown(Bytes),
     Start,
     Probes,
+    Invariant,
 }
 
 impl fmt::Display for MissingEvidence {
@@ -69,6 +70,9 @@ impl fmt::Display for MissingEvidence {
                 f,
                 "did not create the watches and registered keys that it has without a fault"
             ),
+            MissingEvidence::Invariant => {
+                write!(f, "was not checked by --invariant after the fault")
+            }
             MissingEvidence::Probes => write!(f, "did not pass enough probes in a row"),
         }
     }

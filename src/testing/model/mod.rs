@@ -50,7 +50,7 @@ use self::periodic::PeriodicRequests;
 pub(crate) use self::periodic::START_TIME;
 use self::process::Process;
 pub(crate) use self::requests::SUCCESSES_MIN;
-pub(crate) use self::service::{PROBES_MIN, ServiceModel};
+pub(crate) use self::service::{FailedProbes, Invariant, PROBES_MIN, ServiceModel};
 pub(crate) use self::symptom::{Problem, Symptom};
 use crate::testing::trace::{Event, Profile, Reader, UNNAMED};
 

@@ -167,6 +167,8 @@ pub(crate) fn events(step: &str, number: u64) -> Vec<Event> {
                 vec![Put { key: format!("/registry/leases/{name}").into(), ..Put::default() }];
             call(Arc::new(Request { number, put, ..Request::default() }), None)
         }
+        "holds" => vec![Event::Invariant { violation: None }],
+        "violated" => vec![Event::Invariant { violation: Some("two primaries".to_owned()) }],
         "good" => probe(None),
         "bad" => probe(Some("stale".to_owned())),
         "exit" => vec![Event::Ended { code: Some(2), output: String::new() }],

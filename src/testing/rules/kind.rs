@@ -18,6 +18,7 @@ pub(crate) enum Kind {
     FormerHolder,
     AppliedTwice,
     // Only `failover` has the others.
+    Invariant,
     Exit,
     NotReady,
     Probe,
@@ -59,6 +60,7 @@ impl Kind {
             Kind::DeadLeaseUsed => "dead-lease-used",
             Kind::FormerHolder => "former-lock-holder",
             Kind::AppliedTwice => "applied-twice",
+            Kind::Invariant => "invariant",
             Kind::Exit => "exit",
             Kind::NotReady => "not-ready",
             Kind::Probe => "probe",

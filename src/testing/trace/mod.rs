@@ -101,6 +101,10 @@ pub(crate) enum Event {
         took: Duration,
         failure: Option<String>,
     },
+    /// The check of `--invariant` has ended. A violation has the end of its output.
+    Invariant {
+        violation: Option<String>,
+    },
     /// The machine has held this process up for so long.
     Stalled(Duration),
     /// It has printed this to standard error, or to standard output.
@@ -152,6 +156,8 @@ pub(crate) struct Expected {
     pub(crate) start_max: Duration,
     pub(crate) is_supervised: bool,
     pub(crate) has_probe: bool,
+    #[serde(default)]
+    pub(crate) has_invariant: bool,
     #[serde(rename = "usual")]
     pub(crate) profile: Profile,
 }

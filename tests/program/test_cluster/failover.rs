@@ -52,6 +52,19 @@ fn the_probe_gets_only_members_that_work() {
 }
 
 #[test]
+fn an_invariant_must_hold_during_the_fault() {
+    let directory = tempfile::tempdir().unwrap();
+    // It fails only while a member is down, which is over when the recovery begins.
+    let invariant =
+        r#"--invariant=case $ETCDCTL_ENDPOINTS in *,*,*) ;; *) echo only two; exit 1 ;; esac"#;
+    let flags = ["--faults=restart", "--probe=true", invariant, "--report=a.json"];
+    let output = with_script("failover", directory.path(), &flags, "ctl watch a");
+    let scenario = &json_file(&directory.path().join("a.json"))["scenarios"][0];
+    assert!(output.status.code() == Some(1) && scenario["kind"] == "invariant", "{output:?}");
+    assert!(scenario["cause"].as_str().unwrap().contains("only two"), "{scenario}");
+}
+
+#[test]
 fn an_idle_service_is_undecided_whatever_its_setup_has_sent_and_gets_sigterm() {
     let directory = tempfile::tempdir().unwrap();
     let flags = ["--faults=kill-m1", "--within=1s", r#"--setup="$KVORUM" etcdctl put a prepared"#];
@@ -78,6 +91,14 @@ fn what_cannot_be_judged_does_not_fail_or_pass() {
         (&[], "exit 3", 125, "exited with 3 before its first request; let it use"),
         (&["--setup=echo no schema; exit 4"], "ctl watch a", 125, "no schema"),
         (&["--probe=./no-such-probe"], "ctl watch a", 125, "no-such-probe"),
+        (&["--invariant=./no-such-check"], "ctl watch a", 125, "--invariant cannot run"),
+        (
+            &["--invariant=echo two; exit 1"],
+            "ctl watch a",
+            125,
+            "without a fault (last output: \"two\")",
+        ),
+        (&["--timeout=1s"], "sleep 600", 125, "give a --probe"),
         (&["--timeout=2h"], "true", 2, "at most 1h"),
         (&["--timeout=1s", "--ready=true"], "sleep 600", 125, "sent no request within 1s"),
         (&["--faults=puase"], "true", 2, "did you mean pause?"),

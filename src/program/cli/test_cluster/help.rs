@@ -87,6 +87,7 @@ pub(super) const OF_EXPLORE: &[Flag] = &[
 
 pub(super) const OF_FAILOVER: &[Flag] = &[
     string("probe", "", "a shell command that uses the service once; kvorum repeats it"),
+    string("invariant", "", "a shell command that must succeed even during a fault"),
     string("setup", "", "a shell command that fills the store before each start"),
     duration("within", "30s", "the time that the service has to recover"),
     switch("supervised", "accept an exit, and start the service again"),

@@ -136,7 +136,7 @@ pub(super) fn read(
                     arguments,
                     builder,
                     parallel,
-                    [script("setup")?, script("ready")?, script("probe")?],
+                    [script("setup")?, script("ready")?, script("probe")?, script("invariant")?],
                 )
             })
             .transpose()?,
@@ -185,7 +185,7 @@ fn failover(
     arguments: &Arguments,
     builder: &Builder,
     parallel: usize,
-    [setup, ready, probe]: [Option<String>; 3],
+    [setup, ready, probe, invariant]: [Option<String>; 4],
 ) -> Result<Scenarios, Failure> {
     let scenarios = Scenario::select(arguments.given("faults").unwrap_or("all"));
     let within = time(arguments, "within")?.filter(|within| (WITHIN.0..=WITHIN.1).contains(within));
@@ -209,10 +209,13 @@ fn failover(
         setup,
         ready,
         probe,
+        invariant,
         say: tell,
     };
-    let flags =
-        same_flags(arguments, &["setup", "ready", "probe", "within", "supervised", "timeout"]);
+    let flags = same_flags(
+        arguments,
+        &["setup", "ready", "probe", "invariant", "within", "supervised", "timeout"],
+    );
     Ok(Scenarios {
         failover,
         reports: reports(arguments, [Summary::to_json, Summary::to_html, Summary::to_junit])?,

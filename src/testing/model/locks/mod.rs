@@ -294,9 +294,11 @@ impl Locks {
         self.queues.count()
     }
 
-    /// Whether a client has lost a lock that it held.
-    pub(crate) fn has_former_holder(&self) -> bool {
-        self.expired_locks().any(|expired| expired.was_holder)
+    /// Whether a client has lost a lock under which it wrote keys. Only then can the store show that it has stopped.
+    pub(crate) fn has_former_holder_with_work(&self) -> bool {
+        let mut workers = self.contenders.values().filter(|contender| !contender.work.is_empty());
+        workers
+            .any(|contender| contender.expired.as_ref().is_some_and(|expired| expired.was_holder))
     }
 
     fn expired_locks(&self) -> impl Iterator<Item = &ExpiredLock> {

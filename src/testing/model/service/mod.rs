@@ -1,12 +1,14 @@
 //! All that is known about a service in one run of `failover`.
 
+mod invariant;
 mod probes;
 mod start;
 
 use std::time::Duration;
 
-pub(crate) use self::probes::PROBES_MIN;
+pub(crate) use self::invariant::Invariant;
 use self::probes::Probes;
+pub(crate) use self::probes::{FailedProbes, PROBES_MIN};
 use self::start::Start;
 use super::Model;
 use crate::testing::trace::seen::{Library, Seen};
@@ -18,6 +20,7 @@ pub(crate) struct ServiceModel {
     pub(crate) expected: Expected,
     pub(crate) model: Model,
     pub(crate) probes: Probes,
+    pub(crate) invariant: Invariant,
     pub(crate) start: Start,
     /// The number of its requests that have failed since the faults began.
     pub(crate) failed_requests: u64,
@@ -32,8 +35,8 @@ impl Reader for ServiceModel {
         self.model.read(now, event);
         self.start.read(now, event, &self.model);
         let faults = &self.model.faults;
-        let recovery_start = faults.recovery_start.unwrap_or_default();
-        self.probes.read(now, event, recovery_start, self.expected.profile.probe);
+        self.probes.read(now, event, faults, self.expected.profile.probe);
+        self.invariant.read(now, event);
         match event {
             Event::Expected(expected) => self.expected = expected.clone(),
             Event::Recovering { allowance } => self.allowance = *allowance,

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::testing::model::Faults;
 use crate::testing::trace::seen::Seen;
 use crate::testing::trace::{Event, UNNAMED};
 
@@ -33,20 +34,32 @@ pub(crate) struct Probes {
     longest_broken_series: u32,
     /// When the faults last made one of the probe's own requests to the store fail or wait.
     last_store_failure: Duration,
+    /// Since when a member is lost or a client has a fault.
+    fault_start: Option<Duration>,
+    /// Those that began and failed between that time and the recovery. They decide no verdict.
+    pub(crate) failed_during_fault: Option<FailedProbes>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct FailedProbes {
+    pub(crate) count: u32,
+    pub(crate) last_output: String,
 }
 
 impl Probes {
     /// `usual` is the time of a probe without faults.
-    pub(super) fn read(
-        &mut self,
-        now: Duration,
-        event: &Event,
-        recovery_start: Duration,
-        usual: Duration,
-    ) {
+    pub(super) fn read(&mut self, now: Duration, event: &Event, faults: &Faults, usual: Duration) {
+        if !faults.lost_members.is_empty() || faults.has_client_fault {
+            self.fault_start.get_or_insert(now);
+        }
         match event {
             Event::Ready | Event::Recovering { .. } => {
-                *self = Probes { last_store_failure: self.last_store_failure, ..Probes::default() };
+                *self = Probes {
+                    last_store_failure: self.last_store_failure,
+                    fault_start: self.fault_start,
+                    failed_during_fault: self.failed_during_fault.take(),
+                    ..Probes::default()
+                };
             }
             Event::Client { name, seen: Seen::Call { error, took, .. }, .. }
                 if **name == *UNNAMED && (error.is_some() || *took > SLOW_REQUEST) =>
@@ -56,8 +69,13 @@ impl Probes {
             Event::Probe { took, failure } => {
                 let began = now.saturating_sub(*took);
                 // A probe that has met the fault itself says nothing about the service.
-                if began < recovery_start && began < self.last_store_failure {
-                    return;
+                let has_met_fault = began < self.last_store_failure;
+                match (faults.recovery_start, failure) {
+                    (Some(start), _) if has_met_fault && began < start => return,
+                    (None, Some(output)) if !has_met_fault => {
+                        self.note_if_during_fault(began, output)
+                    }
+                    _ => {}
                 }
                 self.count += 1;
                 match failure {
@@ -66,6 +84,14 @@ impl Probes {
                 }
             }
             _ => {}
+        }
+    }
+
+    fn note_if_during_fault(&mut self, began: Duration, output: &str) {
+        if self.fault_start.is_some_and(|start| start <= began) {
+            let earlier = self.failed_during_fault.as_ref().map_or(0, |failed| failed.count);
+            self.failed_during_fault =
+                Some(FailedProbes { count: earlier + 1, last_output: output.to_owned() });
         }
     }
 

@@ -2,13 +2,13 @@
 
 use super::recovery::Recovery;
 use super::verdict::Cause;
-use crate::testing::model::{ServiceModel, Symptom};
+use crate::testing::model::{Invariant, ServiceModel, Symptom};
 use crate::testing::rules::overdue::is_overdue;
 use crate::testing::trace::RequestGroup;
 
 /// The rules that need no time limit, and so also apply during the faults.
 pub(super) fn at_any_time(service: &ServiceModel) -> Option<Cause> {
-    let rules = [exits_without_supervisor, has_two_lock_holders];
+    let rules = [violates_invariant, exits_without_supervisor, has_two_lock_holders];
     rules.iter().find_map(|rule| rule(service))
 }
 
@@ -16,6 +16,12 @@ pub(super) fn at_any_time(service: &ServiceModel) -> Option<Cause> {
 pub(super) fn after_faults(recovery: &Recovery<'_>) -> Option<Cause> {
     let rules = [keeps_exiting, has_overdue_problem, is_not_ready, sends_no_requests, fails_probes];
     rules.iter().find_map(|rule| rule(recovery))
+}
+
+/// The user has said that this must never happen, so it comes before all that kvorum finds itself.
+fn violates_invariant(service: &ServiceModel) -> Option<Cause> {
+    let Invariant::Violated(output) = &service.invariant else { return None };
+    Some(Cause::Invariant(output.clone()))
 }
 
 /// A service that exits stays down if nobody starts it again.

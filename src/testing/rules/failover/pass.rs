@@ -41,7 +41,7 @@ pub(super) fn verdict(recovery: &Recovery<'_>) -> Option<ScenarioVerdict> {
 
 /// What has not been seen to work. An entry has no client if it concerns the whole service.
 fn missing_evidence(recovery: &Recovery<'_>) -> Vec<(Option<Arc<str>>, MissingEvidence)> {
-    let ServiceModel { model, expected, probes, .. } = recovery.service;
+    let ServiceModel { model, expected, probes, invariant, .. } = recovery.service;
     let mut missing = Vec::new();
     for (client, evidence) in &recovery.assessment.missing_evidence {
         missing.push((Some(Arc::clone(client)), evidence.clone()));
@@ -57,6 +57,9 @@ fn missing_evidence(recovery: &Recovery<'_>) -> Vec<(Option<Arc<str>>, MissingEv
     }
     if expected.has_probe && !probes.have_passed() {
         missing.push((None, MissingEvidence::Probes));
+    }
+    if expected.has_invariant && !invariant.has_held_since(recovery.start) {
+        missing.push((None, MissingEvidence::Invariant));
     }
     missing
 }
@@ -132,6 +135,7 @@ fn checked(service: &ServiceModel) -> Checked {
     let mut checked = Checked {
         has_periodic_requests: !model.periodic.expected.is_empty(),
         has_probe: service.expected.has_probe,
+        has_invariant: service.expected.has_invariant,
         ..Checked::default()
     };
     // For an operator, the rest is that of its API server.
@@ -140,7 +144,7 @@ fn checked(service: &ServiceModel) -> Checked {
         checked.watches = model.watch_count();
         checked.keys = model.registered_key_count();
         checked.locks = model.locks.count();
-        checked.has_former_holder = model.locks.has_former_holder();
+        checked.has_former_holder = model.locks.has_former_holder_with_work();
     }
     checked
 }

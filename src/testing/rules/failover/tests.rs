@@ -22,6 +22,7 @@ fn verdict(steps: &str) -> ScenarioVerdict {
     let expected = Expected {
         within: Duration::from_secs(30),
         is_supervised: steps.contains("start"),
+        has_invariant: steps.contains("holds"),
         has_probe: steps.contains("good") || steps.contains("bad"),
         profile: Profile {
             intervals: Vec::from_iter(once.starts_with("put").then_some((RequestGroup::Any, STEP))),
@@ -123,6 +124,11 @@ fn each_rule_blames_its_bug_and_no_correct_service() {
             "passed",
         ),
         ("grant 1 7 5, register 1 7, pause 1, expire 1 7, list 2", "passed"),
+        ("kill 1, list 2 | holds", "passed"),
+        ("holds, kill 1, list 2", "unproved"),
+        ("kill 1, list 2, holds, violated | holds", "invariant"),
+        ("violated, holds, kill 1, list 2 | holds", "invariant"),
+        ("kill 1, stall, violated | holds", "invariant"),
         ("kill 1, exit", "exit"),
         ("kill 1, exit, start, list 2", "passed"),
         ("kill 1 | exit, start", "exit"),

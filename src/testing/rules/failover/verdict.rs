@@ -28,11 +28,14 @@ pub(crate) struct Checked {
     pub(crate) locks: usize,
     pub(crate) has_former_holder: bool,
     pub(crate) has_probe: bool,
+    pub(crate) has_invariant: bool,
 }
 
 /// Why a service has not recovered.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Cause {
+    /// With the output of the check.
+    Invariant(String),
     Client(Problem),
     Exit(u8),
     /// With the last output of `--ready` or of the probe.
@@ -66,6 +69,7 @@ impl ScenarioVerdict {
 impl Cause {
     pub(crate) fn kind(&self) -> Kind {
         match self {
+            Cause::Invariant(_) => Kind::Invariant,
             Cause::Client(problem) => Kind::of(&problem.symptom),
             Cause::Exit(_) => Kind::Exit,
             Cause::NotReady(_) => Kind::NotReady,
