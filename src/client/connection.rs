@@ -4,6 +4,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ const CALL_MAX: Duration = Duration::from_secs(10);
 pub(crate) enum Connection {
     Engine(Engine),
     Servers(Servers),
-    Remote(Remote),
+    Remote(Arc<Remote>),
 }
 
 /// Defines calls that all have.

@@ -116,6 +116,8 @@ mod update;
 mod view;
 mod watch;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use tonic::transport::Channel;
 
@@ -166,7 +168,7 @@ impl Client {
 
     /// Creates a client of a server in another process.
     pub(crate) fn remote(channel: Channel) -> Client {
-        Client { connection: Connection::Remote(Remote::new(channel, Credentials::None)) }
+        Client { connection: Connection::Remote(Arc::new(Remote::new(channel, Credentials::None))) }
     }
 
     /// Creates a client that shares the connections of a command.

@@ -10,6 +10,7 @@ mod common;
 
 mod differential;
 mod examples;
+mod grpc_proxy;
 mod locks;
 mod member_faults;
 mod replace;

@@ -10,7 +10,7 @@
 //! | `survey` | judges the time before the faults: whether the service works, and what it usually does |
 //! | `texts`, `summary` | the causes and hints in words; the result, and its formats |
 //!
-//! The verdict of a scenario comes from the [rules](crate::testing::rules::failover).
+//! The verdict of a scenario comes from `testing::rules`.
 
 mod attempt;
 mod runner;

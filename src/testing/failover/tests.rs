@@ -41,3 +41,17 @@ fn a_group_runs_once_unless_its_members_are_named() {
         assert_eq!(names.join(" "), expected, "{list}");
     }
 }
+
+#[test]
+fn only_the_probes_that_fail_during_the_fault_are_kept_for_the_result() {
+    let mut fault = events("kill 1", 1);
+    let recovering = fault.split_off(fault.len() - 1);
+    let failure = || events("bad", 2);
+    let mut service = ServiceModel::default();
+    for (second, step) in (1..).zip([failure(), fault, failure(), failure(), recovering, failure()])
+    {
+        step.iter().for_each(|event| service.read(Duration::from_secs(second), event));
+    }
+    let failed = service.probes.failed_during_fault.unwrap();
+    assert_eq!((failed.count, &*failed.last_output), (2, "stale"));
+}

@@ -7,7 +7,7 @@ fn only_the_keys_of_a_renewed_lease_must_come_back() {
     let registered = "grant 1 7 60, register 1 7, renew 1 7, kill 1, list 2";
     let long = wait(15);
     for (steps, expected) in [
-        (format!("{registered}"), "(Renewal)"),
+        (registered.to_owned(), "(Renewal)"),
         (format!("{registered}, renew 2 7"), ""),
         (format!("{registered}, expire 1 7"), "KeyMissing"),
         (format!("{registered}, {long}expire 1 7"), "LeaseLost KeyMissing"),

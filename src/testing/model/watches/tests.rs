@@ -13,7 +13,7 @@ fn each_state_has_its_problem_or_lacks_its_evidence() {
         ("watch 1 1, pause 1, watch 2 2".to_owned(), ""),
         ("watch 1 1, pause 1, cancel 1 1".to_owned(), "(Answer) (Watch)"),
         ("watch 2 1, pause 1, cancel 2 1, list 2".to_owned(), ""),
-        (format!("{broken}"), "WatchEnded? (Answer)"),
+        (broken.to_owned(), "WatchEnded? (Answer)"),
         (format!("{broken}, change 2"), "WatchEnded"),
         (format!("{broken}, list 2"), "(SecondRead)"),
         (format!("{broken}, list 2, {pause}list 2"), ""),
