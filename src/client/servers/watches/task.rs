@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use tonic::{Code, Status, Streaming};
@@ -33,8 +34,6 @@ const TICK: Duration = Duration::from_millis(500);
 /// A watch that requires a leader ends when no endpoint has worked for so many ticks. Unlike a deadline, ticks
 /// do not pass while the program blocks its runtime.
 const FAILED_TICKS_MAX: u32 = 6;
-/// The time for a login at the endpoint of a working stream. After it, other endpoints are tried too.
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that a working stream gets to report its progress before it is replaced.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two requests for that progress. etcd ignores one while a watch catches up.
@@ -105,6 +104,8 @@ impl Task {
         let endpoints = Arc::clone(&self.calls.endpoints);
         let mut replaced = endpoints.replaced(stream.index, self.calls.settings.stream_need);
         let mut is_revision_checked = false;
+        // The login for the next stream, after a watch was refused. This stream is read meanwhile.
+        let mut login = FuturesUnordered::new();
         while !self.table.is_empty() {
             let received = tokio::select! {
                 received = next(&mut stream.responses) => received,
@@ -121,6 +122,12 @@ impl Task {
                     continue;
                 }
                 () = &mut replaced => return,
+                Some(refusal) = login.next() => {
+                    let Some(failed) = refusal else { break };
+                    // The running watches need no token, and would not get a new stream.
+                    self.table.end(Watch::is_refused, &WatchEnd::Unopened(failed));
+                    continue;
+                }
             };
             let response = match received {
                 Ok(response) => response,
@@ -132,31 +139,15 @@ impl Task {
                     return;
                 }
             }
-            if self.receive(stream.index, &stream.token, response) == Next::Reopen {
-                if let Some(failed) = self.refused_login(stream.index).await {
-                    // The running watches need no token, and would not get a new stream.
-                    self.table.end(Watch::is_refused, &WatchEnd::Unopened(failed));
-                    continue;
-                }
-                // After a failure, the watches continue from their last events.
-                let _ = timeout(PROGRESS_TIMEOUT, self.save_progress(&mut stream)).await;
-                return;
+            let effect = self.receive(stream.index, &stream.token, response);
+            if effect == Next::Reopen && login.is_empty() {
+                login.push(refusal_of_login(self.calls.clone(), stream.index));
             }
             // Many responses can be buffered already. The readers must get their turn before their queues fill.
             tokio::task::coop::consume_budget().await;
         }
-    }
-
-    /// Gets the token for a new stream. Returns the failure if the server refuses the login for good.
-    async fn refused_login(&self, index: usize) -> Option<Failed> {
-        let _slow = paused_clock::slow_down();
-        let Endpoint { url, remote, .. } = self.calls.endpoints.get(index);
-        match timeout(LOGIN_TIMEOUT, remote.log_in()).await {
-            Ok(Err(status)) if !error_of(&status).is_temporary() => {
-                Some(Failed::Login(url.clone(), status))
-            }
-            _ => None,
-        }
+        // After a failure, the watches continue from their last events.
+        let _ = timeout(PROGRESS_TIMEOUT, self.save_progress(&mut stream)).await;
     }
 
     /// Takes a response of the stream with this endpoint and this token.
@@ -287,6 +278,19 @@ impl Task {
             }
         }
         Ok(())
+    }
+}
+
+/// Gets a token at the endpoint with this index. Returns the failure if another attempt would fail too.
+async fn refusal_of_login(calls: Calls, index: usize) -> Option<Failed> {
+    let _slow = paused_clock::slow_down();
+    let Endpoint { url, remote, .. } = calls.endpoints.get(index);
+    let status = remote.log_in().await.err()?;
+    match error_of(&status) {
+        // A proxy can answer like this while its server restarts.
+        Error::Other(_) => None,
+        error if error.is_temporary() => None,
+        _ => Some(Failed::Login(url.clone(), status)),
     }
 }
 
