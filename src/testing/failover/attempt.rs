@@ -19,7 +19,7 @@ use crate::testing::rules::failover::{self as rules, PATIENCE_MAX, ScenarioVerdi
 use crate::testing::state::State;
 use crate::testing::text::Line;
 use crate::testing::trace::journal::Recording;
-use crate::testing::trace::{Event, Expected, Profile};
+use crate::testing::trace::{CheckResult, Event, Expected, Profile};
 
 /// The time between two looks at the service and at the verdict. A look that is so much later was held up by the machine.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -76,7 +76,7 @@ impl<'a, S: Service> Attempt<'a, S> {
                 "--invariant has failed without a fault{}; fix the service or the check first",
                 last_words(output)
             )))),
-            Invariant::Unchecked | Invariant::Held(_) => survey::profile(observed, now).map(Ok),
+            _ => survey::profile(observed, now).map(Ok),
         };
         self.with_service(self.until_without_fault(result)).await?
     }
@@ -267,22 +267,19 @@ impl<'a, S: Service> Attempt<'a, S> {
             if endpoints.is_empty() {
                 endpoints = self.cluster.endpoints();
             }
-            match timeout(INVARIANT_MAX, self.service.shell(script, endpoints)).await {
-                Ok(Ok(())) => self.cluster.journal.write(&Event::Invariant { violation: None }),
-                Ok(Err(exit)) => {
-                    if let Some(reason) = exit.cannot_run("--invariant") {
-                        return Err(Error::Untested(reason));
-                    }
-                    // Without an exit code, the machine could not start the shell.
-                    if exit.code.is_some() {
-                        self.cluster
-                            .journal
-                            .write(&Event::Invariant { violation: Some(exit.output) });
-                    }
+            let began = Instant::now();
+            let result = match timeout(INVARIANT_MAX, self.service.shell(script, endpoints)).await {
+                Ok(Ok(())) => CheckResult::Succeeded,
+                Ok(Err(Exit { code: None, output })) => {
+                    return Err(Error::Untested(format!("--invariant cannot run: {output}")));
                 }
-                // A check that hangs has found no violation.
-                Err(_) => {}
-            }
+                Ok(Err(exit)) => match exit.cannot_run("--invariant") {
+                    Some(reason) => return Err(Error::Untested(reason)),
+                    None => CheckResult::Failed(exit.output),
+                },
+                Err(_) => CheckResult::TimedOut,
+            };
+            self.cluster.journal.write(&Event::Invariant { took: began.elapsed(), result });
             sleep(PROBE_PAUSE).await;
         }
     }

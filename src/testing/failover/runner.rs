@@ -15,7 +15,7 @@ use super::{Exit, Failover, Service};
 use crate::os::task;
 use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
-use crate::testing::model::Model;
+use crate::testing::model::{Invariant, Model};
 use crate::testing::rules::Kind;
 use crate::testing::rules::failover::{Cause, ScenarioVerdict};
 use crate::testing::text::{Layout, Line};
@@ -188,14 +188,17 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
                 is_complete = model.most_needed(&lost).is_none();
                 Some(member)
             };
-            match self.attempt(scenario, is_careful, choose).await {
-                Some(outcome) if !matches!(outcome.verdict, ScenarioVerdict::Passed(..)) => {
+            if let Some(mut outcome) = self.attempt(scenario, is_careful, choose).await {
+                if !matches!(outcome.verdict, ScenarioVerdict::Passed(..)) {
                     return outcome;
                 }
-                Some(outcome) if outcome.verdict.time() > slowest.verdict.time() => {
-                    slowest = outcome
+                // The result shows the failed probes of any attempt.
+                let failed_probes =
+                    outcome.probes_during_fault.take().or(slowest.probes_during_fault.take());
+                if outcome.verdict.time() > slowest.verdict.time() {
+                    slowest = outcome;
                 }
-                _ => {}
+                slowest.probes_during_fault = failed_probes;
             }
             if is_complete {
                 break;
@@ -288,6 +291,13 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
         let verdict =
             verdict.unwrap_or_else(|error| Some(ScenarioVerdict::Untested(error.to_string())));
         let (observed, timeline) = (attempt.observed, cluster.report());
+        // A violation also counts if this attempt is given up, or cannot be judged otherwise.
+        let verdict = match &observed.reader().invariant {
+            Invariant::Violated(output) => {
+                Some(ScenarioVerdict::Failed(Cause::Invariant(output.clone())))
+            }
+            _ => verdict,
+        };
         let failed_requests = observed.reader().failed_requests;
         let library = observed.reader().library();
         let probes_during_fault = observed.reader().probes.failed_during_fault.clone();

@@ -144,7 +144,7 @@ impl Cause {
         let sentences = match self {
             Cause::Invariant(_) => [
                 "Look for an instance that keeps its role while it cannot reach the store.",
-                "If the check has failed only because it could not reach the store, let it exit with 0 then.",
+                "If the check has failed only because it could not reach the store or the service, let it exit with 0 then.",
             ],
             Cause::Late(_) => {
                 ["Shorten its timeouts and its pauses after an error, or raise --within.", ""]

@@ -9,7 +9,7 @@ use super::Model;
 use crate::testing::actions::method::Method;
 use crate::testing::state::State;
 use crate::testing::trace::seen::{CallError, Interruption, Put, Request, Seen};
-use crate::testing::trace::{Event, Member, Reader, Situation};
+use crate::testing::trace::{CheckResult, Event, Member, Reader, Situation};
 
 /// The time between two steps.
 pub(crate) const STEP: Duration = Duration::from_millis(250);
@@ -85,6 +85,8 @@ pub(crate) fn events(step: &str, number: u64) -> Vec<Event> {
         interruption: why,
     };
     let probe = |failure| vec![Event::Probe { took: Duration::ZERO, failure }];
+    let check =
+        |seconds, result| vec![Event::Invariant { took: Duration::from_secs(seconds), result }];
     match words[0] {
         "pause" | "kill" | "heal" => {
             let member = if words[0] == "heal" { usize::MAX } else { member };
@@ -167,8 +169,10 @@ pub(crate) fn events(step: &str, number: u64) -> Vec<Event> {
                 vec![Put { key: format!("/registry/leases/{name}").into(), ..Put::default() }];
             call(Arc::new(Request { number, put, ..Request::default() }), None)
         }
-        "holds" => vec![Event::Invariant { violation: None }],
-        "violated" => vec![Event::Invariant { violation: Some("two primaries".to_owned()) }],
+        "holds" => check(0, CheckResult::Succeeded),
+        "holds-slowly" => check(60, CheckResult::Succeeded),
+        "hangs" => check(10, CheckResult::TimedOut),
+        "violated" => check(0, CheckResult::Failed("two primaries".to_owned())),
         "good" => probe(None),
         "bad" => probe(Some("stale".to_owned())),
         "exit" => vec![Event::Ended { code: Some(2), output: String::new() }],

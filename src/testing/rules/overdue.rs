@@ -12,8 +12,11 @@ pub(super) fn is_overdue(problem: &Problem, now: Duration, deadline: Duration) -
     match problem.symptom {
         // Waiting cannot undo these.
         Symptom::LeaseLost(_) | Symptom::TwoHolders { .. } => true,
-        // The time of this problem is that of the last failed request.
-        Symptom::Requests { waits: false, .. } => problem.since.at >= deadline,
+        // Requests that fail, unlike one that still waits, count only if one has failed after the deadline.
+        Symptom::Requests { waits: false, .. } => {
+            let last_failure = problem.since.at;
+            last_failure >= deadline
+        }
         _ => now >= deadline && now >= problem.since.at + PROBLEM_AGE_MIN,
     }
 }

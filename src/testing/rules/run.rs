@@ -45,7 +45,8 @@ impl LastingLoss {
     }
 }
 
-/// Every program must repair a certain problem. It is a bug once the client has had its time for that.
+/// A problem that is [a bug in any program](Problem::is_certain) is reported once the client has had its time to
+/// repair it.
 pub(crate) fn is_unrepaired(model: &Model, problem: &Problem, trigger: Trigger) -> bool {
     if !problem.is_certain {
         return false;
@@ -58,7 +59,12 @@ pub(crate) fn is_unrepaired(model: &Model, problem: &Problem, trigger: Trigger) 
         // Some libraries replace a lease only at its next renewal.
         Symptom::DeadLeaseUsed { told, last } => last >= deadline(model, told, 2 * REPAIR_TIME),
         // For the others, a slow client may take until the next fault or the end.
-        _ if trigger == Trigger::Timer => false,
+        _ => trigger != Trigger::Timer && has_had_repair_time(model, problem),
+    }
+}
+
+fn has_had_repair_time(model: &Model, problem: &Problem) -> bool {
+    match problem.symptom {
         Symptom::WatchGap { resumed, .. } => has_run_for(model, problem, resumed, READ_TIME),
         Symptom::WatchEnded(..) => has_run_for(model, problem, problem.since.at, REPAIR_TIME),
         // A client can take a TTL to notice the end of its lease.
@@ -96,10 +102,10 @@ pub(crate) fn outlasts_loss(problem: &Problem, loss: LastingLoss, now: Duration)
 }
 
 /// A client that sent requests regularly until a member was lost, and none since, may be waiting for that member. It may
-/// also have ended, so this is a bug only if it returns with the member.
+/// also have ended, so the caller reports it only if it returns with the member.
 pub(crate) fn is_silenced(client: &ClientModel, loss: LastingLoss) -> bool {
     let [Some(last), _, Some(third_last)] = client.requests.recent_successes else { return false };
-    let was_regular = loss.began < third_last + REGULARITY_WINDOW;
+    let was_regular = loss.began.saturating_sub(third_last) < REGULARITY_WINDOW;
     was_regular && last < loss.works_since
 }
 

@@ -101,9 +101,10 @@ pub(crate) enum Event {
         took: Duration,
         failure: Option<String>,
     },
-    /// The check of `--invariant` has ended. A violation has the end of its output.
+    /// The check of `--invariant` has ended.
     Invariant {
-        violation: Option<String>,
+        took: Duration,
+        result: CheckResult,
     },
     /// The machine has held this process up for so long.
     Stalled(Duration),
@@ -121,6 +122,15 @@ pub(crate) enum Event {
     },
     /// These keys are in the store afterwards.
     Stored(Vec<Entry>),
+}
+
+/// How a check of the user has ended.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum CheckResult {
+    Succeeded,
+    /// With the end of its output.
+    Failed(String),
+    TimedOut,
 }
 
 /// What the members do, and which faults there are.

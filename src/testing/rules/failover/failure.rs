@@ -62,7 +62,7 @@ fn has_overdue_problem(recovery: &Recovery<'_>) -> Option<Cause> {
     overdue.cloned().map(Cause::Client).min_by_key(Cause::depends_on_timing)
 }
 
-/// A service that is not ready by the deadline needs the member that is down for its start.
+/// A service that is started while a member is down must become ready without that member.
 fn is_not_ready(recovery: &Recovery<'_>) -> Option<Cause> {
     let ServiceModel { model, probes, .. } = recovery.service;
     if model.process.ready.is_some() || recovery.now < recovery.deadline {

@@ -15,15 +15,18 @@ const PATIENCE_MIN: Duration = Duration::from_secs(10);
 /// Slow probes, and the renewal of a long lease, are awaited for this time.
 pub(crate) const PATIENCE_MAX: Duration = Duration::from_secs(120);
 
-/// The verdict of a service that has broken no rule. `None` while more can be seen.
+/// The verdict of a service that nothing has failed so far. It can still fail by recovering too late. `None` while
+/// waiting can change the verdict.
 pub(super) fn verdict(recovery: &Recovery<'_>) -> Option<ScenarioVerdict> {
     let Recovery { service, now, start, deadline, .. } = *recovery;
     let missing = missing_evidence(recovery);
+    // Wait for the missing evidence.
     if missing.iter().any(|(_, evidence)| now < deadline + patience_for(service, evidence)) {
         return None;
     }
     let recovered = recovery_time(recovery);
     let is_stable = recovery.assessment.problems.is_empty() && now >= recovered + STABLE_TIME;
+    // Wait until nothing has been wrong for a moment.
     if !is_stable && now < deadline + usual_patience(service) + service.stalled {
         return None;
     }
@@ -33,7 +36,8 @@ pub(super) fn verdict(recovery: &Recovery<'_>) -> Option<ScenarioVerdict> {
     if recovered > deadline {
         return Some(ScenarioVerdict::Failed(Cause::Late(recovered - start)));
     }
-    if !is_stable || may_not_have_met_lost_member(recovery) {
+    // A recent problem must first end or become overdue.
+    if !is_stable || needs_more_requests(recovery) {
         return None;
     }
     Some(ScenarioVerdict::Passed(recovered - start, checked(service)))
@@ -52,26 +56,26 @@ fn missing_evidence(recovery: &Recovery<'_>) -> Vec<(Option<Arc<str>>, MissingEv
     if model.process.first_answer.is_none() {
         missing.push((None, MissingEvidence::Answer));
     }
-    if !has_completed_start(recovery.service) {
+    if !has_completed_start(recovery) {
         missing.push((None, MissingEvidence::Start));
     }
     if expected.has_probe && !probes.have_passed() {
         missing.push((None, MissingEvidence::Probes));
     }
-    if expected.has_invariant && !invariant.has_held_since(recovery.start) {
+    if expected.has_invariant && !invariant.has_held_until(recovery.start) {
         missing.push((None, MissingEvidence::Invariant));
     }
     missing
 }
 
-/// A service that starts during the fault has held nothing that it could lose. So it must show that it takes what it
+/// A service that is started while a member is down has held nothing that it could lose. So it must show that it takes what it
 /// holds without faults.
-fn has_completed_start(service: &ServiceModel) -> bool {
-    let ServiceModel { model, expected, .. } = service;
+fn has_completed_start(recovery: &Recovery<'_>) -> bool {
+    let ServiceModel { model, expected, .. } = recovery.service;
     if model.process.ready.is_none() {
         return false;
     }
-    if model.process.started < model.faults.recovery_start {
+    if !recovery.is_start_scenario {
         return true;
     }
     let lacks_watch = expected.profile.watches > 0 && model.watch_count() == 0;
@@ -83,9 +87,11 @@ fn has_completed_start(service: &ServiceModel) -> bool {
 fn patience_for(service: &ServiceModel, evidence: &MissingEvidence) -> Duration {
     let interval = longest_interval(service);
     let needed = match evidence {
-        // Other instances send the periodic requests. This one is idle by design, and must not make the service late.
+        // Other instances send the periodic requests. This one may be idle by design. An answer after the
+        // deadline would fail the service as late, so the scenario ends as undecided before.
         MissingEvidence::Answer if !interval.is_zero() => return Duration::ZERO,
         MissingEvidence::Probes => PATIENCE_MAX,
+        // A former holder must leave out two of its writes, whose interval may be unknown.
         MissingEvidence::StepDown(_) => 2 * interval.max(PATIENCE_MIN),
         MissingEvidence::Renewal(_, ttl) => PATIENCE_MAX.min(*ttl),
         _ => return usual_patience(service),
@@ -119,15 +125,15 @@ fn recovery_time(recovery: &Recovery<'_>) -> Duration {
     times.into_iter().fold(recovery.start, Duration::max)
 }
 
-/// A client that uses the members in turn has not reached the lost one before it has sent a few requests.
-fn may_not_have_met_lost_member(recovery: &Recovery<'_>) -> bool {
+/// A client that uses the members in turn reaches the lost one only after a few requests. One such client is enough.
+fn needs_more_requests(recovery: &Recovery<'_>) -> bool {
     let model = &recovery.service.model;
     if recovery.now >= recovery.deadline
         || !model.periodic.expected.contains_key(&RequestGroup::Any)
     {
         return false;
     }
-    model.named().all(|(_, client)| client.requests.successes_in_recovery < SUCCESSES_MIN)
+    !model.named().any(|(_, client)| client.requests.successes_in_recovery >= SUCCESSES_MIN)
 }
 
 fn checked(service: &ServiceModel) -> Checked {

@@ -10,6 +10,8 @@ pub(super) struct Recovery<'a> {
     /// The beginning and the end of its time to recover.
     pub(super) start: Duration,
     pub(super) deadline: Duration,
+    /// Whether the service was started after the fault, while a member was down.
+    pub(super) is_start_scenario: bool,
     pub(super) assessment: Assessment,
 }
 
@@ -19,16 +21,18 @@ impl Recovery<'_> {
         let Model { faults, process, .. } = &service.model;
         let end_of_faults = faults.recovery_start?;
         let started = process.started?;
+        // During the allowance, the scenario has yet to kill the member that hangs.
         if faults.works_since.is_none() || now < end_of_faults + service.allowance {
             return None;
         }
-        // A service that starts during the fault gets its usual time for that. Its deadline is later by twice that time
-        // more, because a start varies much on a busy machine.
-        let start_time =
-            if started < end_of_faults { Duration::ZERO } else { service.expected.profile.start };
-        let start = end_of_faults.max(started + start_time);
-        let deadline = start + service.expected.within + service.allowance + 2 * start_time;
-        Some(Recovery { service, now, start, deadline, assessment: assess(&service.model, now) })
+        let is_start_scenario = started >= end_of_faults;
+        let boot_time =
+            if is_start_scenario { service.expected.profile.start } else { Duration::ZERO };
+        let start = end_of_faults.max(started + boot_time);
+        // The time to boot varies much on a busy machine, so the deadline allows three times the usual one.
+        let deadline = start + service.expected.within + service.allowance + 2 * boot_time;
+        let assessment = assess(&service.model, now);
+        Some(Recovery { service, now, start, deadline, is_start_scenario, assessment })
     }
 }
 

@@ -126,6 +126,8 @@ fn each_rule_blames_its_bug_and_no_correct_service() {
         ("grant 1 7 5, register 1 7, pause 1, expire 1 7, list 2", "passed"),
         ("kill 1, list 2 | holds", "passed"),
         ("holds, kill 1, list 2", "unproved"),
+        ("kill 1, list 2, holds-slowly", "unproved"),
+        ("kill 1, list 2, hangs | holds", "unproved"),
         ("kill 1, list 2, holds, violated | holds", "invariant"),
         ("violated, holds, kill 1, list 2 | holds", "invariant"),
         ("kill 1, stall, violated | holds", "invariant"),
