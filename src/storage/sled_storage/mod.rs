@@ -421,10 +421,9 @@ impl Storage for SledStorage {
     fn write(&mut self, batch: Batch) -> Result<(), StorageError> {
         batch.check()?;
         self.syncer.wait_for_file_system();
-        // A batch begins by flushing what is in sled's buffer, and then relies on it without a sync. That can be an
-        // earlier batch or, beside a version file, pages that sled's own thread has moved. This flush also keeps a
-        // hanging disk from taking one more of sled's threads for each batch.
-        if self.has_unsynced_batch || self.db.layout() == Layout::File {
+        // The flushed position must stand still during the reads below, because they can write too. This flush also
+        // keeps a hanging disk from taking one more of sled's threads for each batch.
+        if self.has_unsynced_batch {
             self.db.flush()?;
         }
         self.syncer.sync_flushed(&self.db)?;
@@ -435,7 +434,12 @@ impl Storage for SledStorage {
         if let Some(version_file) = self.version_file.as_ref().filter(|_| self.version_file_grew) {
             changes.register(version_file);
         }
-        self.apply(changes.finish())
+        let batch = changes.finish();
+        // A batch begins by flushing what is in sled's buffer, and then relies on it without a sync. That can be a
+        // split or a merge that a read has completed or, beside a version file, pages that sled's own thread has moved.
+        self.db.flush()?;
+        self.syncer.sync_flushed(&self.db)?;
+        self.apply(batch)
     }
 
     fn usage(&self) -> Usage {
