@@ -10,7 +10,7 @@ use super::txn::Compare;
 use crate::error::Error;
 use crate::pb::mvccpb::KeyValue;
 
-/// An update fails after so many conflicts.
+/// An update fails after this many conflicts.
 const ATTEMPTS_MAX: u32 = 1000;
 /// The backoff after a conflict doubles up to this limit. Without it, most work of many writers is wasted.
 const BACKOFF_MAX: Duration = Duration::from_millis(128);

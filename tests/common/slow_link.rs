@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 
 /// Connections take turns with pieces of this size.
 const PIECE_BYTES: usize = 4096;
-/// The link may save up so much time. Timers are too coarse for each small piece.
+/// The link may save up this much time. Timers are too coarse for each small piece.
 const BURST: Duration = Duration::from_millis(20);
 
 /// Dropping it closes all its connections.

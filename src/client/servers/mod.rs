@@ -30,8 +30,8 @@ use crate::pb::etcdserverpb::{
     LeaseKeepAliveResponse, SnapshotRequest, SnapshotResponse, WatchCreateRequest, WatchResponse,
 };
 
-/// A new watch waits beyond the timeout if so many bytes have arrived for other watches meanwhile. It is more
-/// than the pings of an idle connection.
+/// A new watch waits beyond the timeout if this many bytes have arrived for other watches meanwhile. The value
+/// is larger than the ping traffic of an idle connection.
 const BUSY_BYTES_MIN: u64 = 16 << 10;
 
 /// See the module documentation. Clones share the streams.

@@ -31,7 +31,7 @@ const PROBE_MAX: Duration = Duration::from_secs(10);
 const INVARIANT_MAX: Duration = Duration::from_secs(10);
 /// A supervisor starts the service again after this time.
 pub const RESTART_PAUSE: Duration = Duration::from_secs(1);
-/// A scenario without a verdict ends so long after twice its limit. The rules need a cluster with a leader.
+/// A scenario without a verdict ends this long after twice its limit. The rules need a cluster with a leader.
 const VERDICT_MAX: Duration = Duration::from_secs(180);
 /// A script that has not succeeded after this time is shown with its output.
 const NOTE_AFTER: Duration = Duration::from_secs(10);

@@ -10,7 +10,7 @@ use crate::testing::model::{ClientModel, Model, PROBES_MIN, START_TIME, ServiceM
 use crate::testing::rules::failover::busy_machine;
 use crate::testing::trace::{Profile, RequestGroup};
 
-/// The run without faults lasts at least so long after the start.
+/// The run without faults lasts at least this long after the start.
 const LENGTH_MIN: Duration = Duration::from_secs(4);
 /// Its length while it has seen few requests or probes.
 const LENGTH_IF_QUIET: Duration = Duration::from_secs(12);

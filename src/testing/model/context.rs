@@ -14,7 +14,7 @@ use crate::testing::trace::Profile;
 pub(super) const FOLLOWED_MAX: usize = 100_000;
 /// The most problems that are kept although nothing can repair them.
 const IRREPARABLE_MAX: usize = 1000;
-/// A periodic request may be so much later than its interval explains.
+/// A periodic request may be this much later than its interval explains.
 const INTERVAL_TOLERANCE: Duration = Duration::from_secs(2);
 
 /// The time after which a periodic request with this interval has been left out twice.

@@ -16,7 +16,7 @@ use crate::testing::actions::{Action, Meets, Target};
 use crate::testing::state::State;
 use crate::testing::trace::{Event, Lane, Situation};
 
-/// The effects of a fault can arrive so long after its end.
+/// The effects of a fault can arrive this long after its end.
 pub(crate) const FAULT_EFFECT_DELAY: Duration = Duration::from_secs(1);
 /// The most faults of connections that are remembered.
 const DISCONNECTS_MAX: usize = 64;

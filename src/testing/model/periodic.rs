@@ -11,13 +11,13 @@ use super::process::Process;
 use crate::testing::trace::seen::{Request, Seen, stem};
 use crate::testing::trace::{Event, Expected, RequestGroup};
 
-/// Requests so soon after the service is ready belong to its start.
+/// Requests this soon after the service is ready belong to its start.
 pub(crate) const START_TIME: Duration = Duration::from_secs(1);
 /// A group has stopped if it has no request for this time, and for three of its intervals.
 const SILENCE_MIN: Duration = Duration::from_secs(10);
-/// An operator renews its Lease at least so often, also if the run without faults was too short to show that.
+/// An operator renews its Lease at least this often, also if the run without faults was too short to show that.
 const OPERATOR_INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// At the end of the run without faults, a group still goes on if it is at most so much later than two intervals.
+/// At the end of the run without faults, a group still goes on if it is at most this much later than two intervals.
 const ONGOING_TOLERANCE: Duration = Duration::from_secs(1);
 /// The most groups that are followed.
 const GROUPS_MAX: usize = 100;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::context::Context;
 use super::faults::Moment;
 
-/// A client ignores a refusal if it gets it so often, and for so long. Fewer can be requests that were under way.
+/// A client ignores a refusal if it gets it this often, and for this long. Fewer can be requests that were under way.
 const COUNT_MIN: u32 = 4;
 const DURATION_MIN: Duration = Duration::from_secs(3);
 

@@ -16,7 +16,7 @@ use super::faults::Moment;
 use super::symptom::Symptom;
 use crate::testing::trace::seen::{Put, Request, Seen, stem};
 
-/// The values of a client count as unique after so many writes of similar keys.
+/// The values of a client count as unique after this many writes of similar keys.
 const SERIES_MIN: usize = 3;
 
 #[derive(Debug, Clone, Default)]

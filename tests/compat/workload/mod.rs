@@ -27,7 +27,7 @@ use crate::common::{judge, server};
 const USER: &str = "app";
 const PASSWORD: &str = "secret";
 const LOGINS: &str = r#"grpc_server_started_total{grpc_method="Authenticate",grpc_service="etcdserverpb.Auth",grpc_type="unary"}"#;
-/// The library may have a gap that is so much longer than Go's. An election alone varies by a second.
+/// The library may have a gap that is this much longer than Go's. An election alone varies by a second.
 const GAP_TOLERANCE_MS: i64 = 2000;
 
 #[derive(Debug, Clone, Copy, PartialEq)]

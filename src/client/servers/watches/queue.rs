@@ -13,7 +13,7 @@ use crate::client::servers::calls::error_of_failed;
 use crate::error::Error;
 use crate::pb::etcdserverpb::WatchResponse;
 
-/// A queue with so many bytes is full. It takes a response of any size before that, because a revision
+/// A queue with this many bytes is full. It takes a response of any size before that, because a revision
 /// cannot be split.
 pub(super) const UNREAD_BYTES_MAX: usize = 1 << 20;
 /// The memory of a response beside its events.

@@ -138,7 +138,7 @@ enum Ids {
     /// The server has not confirmed a watch yet.
     #[default]
     Unknown,
-    /// The server uses the client's IDs, so many watches can be created at once.
+    /// The server uses the client's IDs, so the client can create several watches at once.
     OfClient,
     /// etcd's gRPC proxy ignores the client's IDs, and can confirm watches out of order. So they are created
     /// one at a time.

@@ -31,7 +31,7 @@ use crate::pb::etcdserverpb::{
 
 /// Time between two looks at the state of the endpoint.
 const TICK: Duration = Duration::from_millis(500);
-/// A watch that requires a leader ends when no endpoint has worked for so many ticks. Unlike a deadline, ticks
+/// A watch that requires a leader ends when no endpoint has worked for this many ticks. Unlike a deadline, ticks
 /// do not pass while the program blocks its runtime.
 const FAILED_TICKS_MAX: u32 = 6;
 /// The time that a working stream gets to report its progress before it is replaced.

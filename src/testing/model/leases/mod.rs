@@ -33,9 +33,9 @@ use crate::testing::trace::{Event, UNNAMED};
 
 /// The most keys of one lease that are followed.
 const KEYS_MAX: usize = 100;
-/// A replacement of a key is looked for among so many similar keys.
+/// A replacement of a key is looked for among this many similar keys.
 const NEIGHBOURS_MAX: usize = 100;
-/// An assessment looks at so many leases that have not been renewed since the faults.
+/// An assessment looks at this many leases that have not been renewed since the faults.
 const UNRENEWED_MAX: usize = 100;
 
 #[derive(Debug, Clone, Default)]

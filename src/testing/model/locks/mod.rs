@@ -29,7 +29,7 @@ use crate::testing::trace::{Event, UNNAMED};
 
 /// The most keys of locks, and the most stems of written keys, that are followed for one client.
 const KEYS_MAX: usize = 1000;
-/// The next holder can begin its work so long before the cluster records the expiry.
+/// The next holder can begin its work this long before the cluster records the expiry.
 const EXPIRY_RECORDING_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Default)]

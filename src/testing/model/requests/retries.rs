@@ -25,9 +25,9 @@ const REQUESTS_MAX: usize = 10_000;
 const RETRY_TIME: Duration = Duration::from_secs(3);
 /// A client that goes on losing requests is expected to lose the next one within this time, or among its next few.
 const NEXT_LOSS_TIME: Duration = Duration::from_secs(1);
-/// A client that has repeated so many requests is expected to repeat the next ones too.
+/// A client that has repeated this many requests is expected to repeat the next ones too.
 const RETRIES_MIN: u32 = 3;
-/// After so many successes in a row, a client that uses the members in turn has left out the lost one.
+/// After this many successes in a row, a client that uses the members in turn has left out the lost one.
 pub(crate) const SUCCESSES_MIN: u32 = 4;
 /// A put with another value repeats a failed one if it follows within this time, or within half of the usual interval.
 const IMMEDIATE_RETRY_TIME: Duration = Duration::from_millis(100);

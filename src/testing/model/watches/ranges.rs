@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::testing::trace::seen::{Range, contains};
 
-/// A key is looked for in so many ranges near it.
+/// A key is looked for in this many ranges near it.
 pub(super) const NEIGHBOURS_MAX: usize = 32;
 
 /// The range that has only this key.
