@@ -113,7 +113,11 @@ impl FileWatch {
         let saved = if self.is_disposable {
             "The data was not saved, because --unsafe-no-fsync is set".to_owned()
         } else {
-            let losses = self.check();
+            let mut losses = self.check();
+            // A rewrite of the checkpoint can have hidden this loss meanwhile. It still decides what is saved.
+            if !losses.contains(loss) {
+                losses.push(loss.clone());
+            }
             save::save(&self.files, &losses, &self.shared)
         };
         let error = format!(

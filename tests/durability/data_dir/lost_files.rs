@@ -119,8 +119,9 @@ async fn survives(used: PathBuf, name: &str, harm: Harm, stops: bool) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    soon(&what, writes).await;
-    let error = soon(&what, server.shutdown()).await.expect_err(&what).to_string();
+    soon(&format!("the member to refuse writes: {what}"), writes).await;
+    let stopped = soon(&format!("the shutdown: {what}"), server.shutdown()).await;
+    let error = stopped.expect_err(&what).to_string();
     assert!(error.contains(path.to_str().unwrap()), "{what}: {error}");
     assert!(error.contains(&format!("was {harm:?}").to_lowercase()), "{what}: {error}");
 
@@ -132,26 +133,36 @@ async fn survives(used: PathBuf, name: &str, harm: Harm, stops: bool) {
             let refused = Server::start(config.clone()).await.map(drop).unwrap_err().to_string();
             assert!(refused.contains("has saved its data in"), "{refused}");
         }
-        let file = error.split("snapshot file ").nth(1).and_then(|rest| rest.split(". ").next());
-        config.data_dir = dir.path().join("restored");
-        let restored = Restore {
-            file: file.unwrap_or_else(|| panic!("{what}: {error}")).into(),
-            data_dir: config.data_dir.clone(),
-            wal_dir: None,
-            name: "default".into(),
-            initial_cluster: vec![("default".into(), vec!["http://localhost:2380".into()])],
-            cluster_token: "restored".into(),
-            skip_hash_check: false,
-            bump_revision: 0,
-            disable_auth: false,
-        };
-        assert!(restored.file.starts_with(dir.path()), "{what}: {error}");
-        restore(&restored, &mut |_, _| {}).expect(&what);
+        config.data_dir = restore_saved(&error, dir.path());
     }
-    let server = soon(&what, Server::start(config)).await.expect(&what);
+    has_all_writes(config, last, &what).await;
+}
+
+/// Restores the snapshot file that an error names, which must be below `dir`. Returns the new data directory.
+fn restore_saved(error: &str, dir: &Path) -> PathBuf {
+    let file = error.split("snapshot file ").nth(1).and_then(|rest| rest.split(". ").next());
+    let restored = Restore {
+        file: file.expect(error).into(),
+        data_dir: dir.join("restored"),
+        wal_dir: None,
+        name: "default".into(),
+        initial_cluster: vec![("default".into(), vec!["http://localhost:2380".into()])],
+        cluster_token: "restored".into(),
+        skip_hash_check: false,
+        bump_revision: 0,
+        disable_auth: false,
+    };
+    assert!(restored.file.starts_with(dir), "{error}");
+    restore(&restored, &mut |_, _| {}).expect(error);
+    restored.data_dir
+}
+
+/// Checks that a member starts with the keys of [`used`], and with the counter at this revision.
+async fn has_all_writes(config: Config, revision: i64, what: &str) {
+    let server = soon(what, Server::start(config)).await.expect(what);
     let found = server.client().get_prefix("").await.unwrap();
-    assert!(found.revision >= last && found.kvs.len() == 3, "{what}");
-    soon(&what, server.shutdown()).await.unwrap();
+    assert!(found.revision >= revision && found.kvs.len() == 3, "{what}");
+    soon(what, server.shutdown()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -167,8 +178,37 @@ async fn a_member_that_loses_a_file_stops_and_saves_what_it_has_acknowledged() {
     add(&["sealed segment", "last segment", "CURRENT", "db", "frozen", "conf"], Harm::Removed);
     add(&["wal", "checkpoint", "member", "data directory"], Harm::Removed);
     add(&["last segment", "CURRENT", "frozen", "synced"], Harm::Replaced);
-    add(&["sealed segment", "last segment", "db"], Harm::Truncated);
+    add(&["sealed segment", "last segment"], Harm::Truncated);
     cases.join_all().await;
+}
+
+/// Two threads can find the loss. The check of the files stops the member. The next checkpoint, if it comes first,
+/// cannot read sled's pages and is rewritten from memory, so the member goes on.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_write_is_lost_if_sleds_file_is_truncated_between_writes() {
+    let dir = to_copy(config).await;
+    let server = soon("a start", Server::start(config(dir.path()))).await.unwrap();
+    let damaged = checkpoint(dir.path());
+    let mut last = put(&server, "counter", "").await;
+    Harm::Truncated.strike(&damaged.join("db"));
+    let writes = async {
+        while checkpoint(dir.path()) == damaged {
+            let Ok(answer) = server.client().put("counter", "").await else { break };
+            last = answer.revision;
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    soon("the member to find the loss", writes).await;
+    let mut config = config(dir.path());
+    match soon("a shutdown", server.shutdown()).await {
+        Ok(()) => assert_ne!(checkpoint(dir.path()), damaged),
+        Err(error) => {
+            let error = error.to_string();
+            assert!(error.contains("db was truncated"), "{error}");
+            config.data_dir = restore_saved(&error, dir.path());
+        }
+    }
+    has_all_writes(config, last, "the second start").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -193,19 +233,28 @@ async fn a_member_whose_values_are_lost_says_that_it_cannot_save_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_saves_its_values_if_sleds_file_loses_its_end() {
-    let dir = used(config).await;
-    let server = soon("a start", Server::start(config(dir.path()))).await.unwrap();
-    let file = OpenOptions::new().write(true).open(checkpoint(dir.path()).join("db")).unwrap();
-    // As if sled had written to its end afterwards.
-    let bytes = file.metadata().unwrap().len();
-    file.set_len((1 << 20) + 1).and_then(|()| file.set_len(bytes)).unwrap();
-    let error = soon("the error", server.wait_for_failure()).await.to_string();
-    assert!(
-        error.contains("db was truncated") && error.contains("are in the snapshot file"),
-        "{error}"
-    );
-    soon("a shutdown", server.shutdown()).await.unwrap_err();
+async fn a_member_saves_its_values_if_sleds_file_is_truncated() {
+    for kept_bytes in [0, (1 << 20) + 1] {
+        let dir = used(config).await;
+        let server = soon("a start", Server::start(config(dir.path()))).await.unwrap();
+        // A checkpoint after the truncation would repair it.
+        let commits = &server.engine().metrics().disk_backend_commit_duration_seconds;
+        until("the checkpoint of the start", async || {
+            (commits.get_sample_count() > 0).then_some(())
+        })
+        .await;
+        let file = OpenOptions::new().write(true).open(checkpoint(dir.path()).join("db")).unwrap();
+        // As if sled had written to its end afterwards.
+        let bytes = file.metadata().unwrap().len();
+        file.set_len(kept_bytes).and_then(|()| file.set_len(bytes)).unwrap();
+        let error = soon("the error", server.wait_for_failure()).await.to_string();
+        assert!(error.contains("db was truncated"), "{error}");
+        soon("a shutdown", server.shutdown()).await.unwrap_err();
+        let server = soon("a start", Server::start(config(&restore_saved(&error, dir.path()))));
+        let server = server.await.unwrap();
+        assert_eq!(server.client().get_prefix("").await.unwrap().kvs.len(), 2);
+        soon("a shutdown", server.shutdown()).await.unwrap();
+    }
 }
 
 fn disposable(data_dir: &Path) -> Config {
