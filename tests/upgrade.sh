@@ -32,8 +32,9 @@ for commit; do
         mkdir -p "$out/source"
         # With the current time on all files, cargo does not take them for those of the last build.
         git archive "$commit" | tar -xm -C "$out/source"
-        CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
-            cargo build --locked --bin kvorum --manifest-path "$out/source/Cargo.toml" --target-dir "$out/build"
+        # Many small units pay off only in an incremental build.
+        CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --bin kvorum \
+            --config profile.dev.package.kvorum.codegen-units=16 --manifest-path "$out/source/Cargo.toml" --target-dir "$out/build"
         cp "$out/build/debug/kvorum" "$program"
     fi
     [ -z "$runs" ] || KVORUM_UPGRADE_FROM=$program tests/run.sh upgrade
