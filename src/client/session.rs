@@ -226,7 +226,7 @@ async fn renew_once(lease: &Lease) -> Result<Duration, Error> {
             Err(error) if error.is_temporary() || error.is_ambiguous() => sleep(RETRY_PAUSE).await,
             // The lease lasts for its TTL nevertheless, and an operator may restore the user meanwhile.
             Err(error @ (Error::AuthFailed | Error::PermissionDenied)) => {
-                tracing::warn!(%error, lease = lease.id, "cannot renew the lease of a session");
+                tracing::warn!(%error, lease = lease.id, "cannot renew the lease of a session; restore its user or permissions before it expires");
                 sleep(ttl(lease) / RENEWALS).await;
             }
             renewed => return renewed,

@@ -171,17 +171,22 @@ impl Endpoints {
 
     /// Checks an endpoint that is in use. Returns `true` if another one has passed before it, and is now current.
     async fn replace_if_worse(&self, index: usize, need: Need, patience: Duration) -> bool {
-        let search = Search { endpoints: &self.all, first: index, need, patience };
-        let found = search.run(|_| ()).await;
-        self.switch(index, found);
-        found != index
+        self.search_from(index, need, patience, |_| ()).await != index
     }
 
     /// Returns the index of an endpoint that has passed a health check, and makes it the current one.
     async fn search(&self, need: Need, skipped: impl FnMut(&Endpoint)) -> usize {
-        let first = self.index();
-        let search = Search { endpoints: &self.all, first, need, patience: CHECK_PATIENCE };
-        let found = search.run(skipped).await;
+        self.search_from(self.index(), need, CHECK_PATIENCE, skipped).await
+    }
+
+    async fn search_from(
+        &self,
+        first: usize,
+        need: Need,
+        patience: Duration,
+        skipped: impl FnMut(&Endpoint),
+    ) -> usize {
+        let found = Search { endpoints: &self.all, first, need, patience }.run(skipped).await;
         self.switch(first, found);
         found
     }

@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use kvorum::client::remote::RANGE;
+use kvorum::client::remote::{MEMBER_LIST, RANGE, STATUS};
 use kvorum::pb::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, HashKvRequest, HashKvResponse, MemberListRequest,
     MemberListResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
@@ -60,7 +60,7 @@ pub(super) fn each(call: &Call, client: &Client) -> Result<Vec<(String, Client)>
         false => client.settings.endpoints.clone(),
         true => {
             let request = MemberListRequest { linearizable: true };
-            let listed = client.call("/etcdserverpb.Cluster/MemberList", request);
+            let listed = client.call(MEMBER_LIST, request);
             let MemberListResponse { members, .. } = listed.map_err(|failure| Failure {
                 message: format!(
                     "failed to fetch endpoints from etcd cluster member list: {}",
@@ -282,8 +282,7 @@ impl Reply for HealthList {
 struct Statuses(Vec<(String, StatusResponse)>);
 
 fn status(call: &Call) -> Result<(), Failure> {
-    let method = "/etcdserverpb.Maintenance/Status";
-    let (statuses, problem) = ask(call, "status", method, StatusRequest {})?;
+    let (statuses, problem) = ask(call, "status", STATUS, StatusRequest {})?;
     call.print(&Statuses(statuses))?;
     // The reason was already reported.
     if problem.is_some() { Err(Failure::new("")) } else { Ok(()) }

@@ -122,7 +122,7 @@ impl Contender {
                 if result.is_err() {
                     let _ = writeln!(
                         io::stderr(),
-                        "Warning: cannot revoke the lease: {}",
+                        "Warning: cannot revoke the lease: {}. The lock stays until its TTL has passed",
                         failure.message
                     );
                 }

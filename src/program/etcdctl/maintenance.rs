@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use kvorum::client::remote::STATUS;
 use kvorum::pb::etcdserverpb::alarm_request::AlarmAction;
 use kvorum::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use kvorum::pb::etcdserverpb::{
@@ -228,8 +229,7 @@ fn move_leader(call: &Call) -> Result<(), Failure> {
         endpoints.iter().map(|endpoint| client.only(endpoint)).collect::<Result<_, _>>()?;
     // All are asked at once, so that one that is down does not hide the leader.
     let ask = async |client| {
-        let method = "/etcdserverpb.Maintenance/Status";
-        (client, Client::send::<_, StatusResponse>(client, method, StatusRequest {}).await)
+        (client, Client::send::<_, StatusResponse>(client, STATUS, StatusRequest {}).await)
     };
     let mut statuses: FuturesUnordered<_> = clients.iter().map(ask).collect();
     let mut failed = None;

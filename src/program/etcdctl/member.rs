@@ -1,5 +1,6 @@
 //! `member add`, `list`, `promote`, `remove` and `update`.
 
+use kvorum::client::remote::MEMBER_LIST;
 use kvorum::config::{Url, without_users};
 use kvorum::pb::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
@@ -130,8 +131,7 @@ fn list(call: &Call) -> Result<(), Failure> {
         other => return Err(unsupported(&format!("unknown consistency flag {other:?}"))),
     };
     let request = MemberListRequest { linearizable };
-    let response: MemberListResponse =
-        call.connect()?.call("/etcdserverpb.Cluster/MemberList", request)?;
+    let response: MemberListResponse = call.connect()?.call(MEMBER_LIST, request)?;
     call.print(&Members {
         message: "MemberListResponse",
         response: &response,

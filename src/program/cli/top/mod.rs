@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kvorum::client::prefix_range;
+use kvorum::client::remote::{MEMBER_LIST, STATUS};
 use kvorum::pb::etcdserverpb::{
     Member, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
@@ -131,8 +132,7 @@ fn end_at_q() -> Option<Raw> {
 impl Top {
     fn measure(&mut self) -> Result<Report, Failure> {
         let request = MemberListRequest { linearizable: false };
-        let listed: MemberListResponse =
-            self.client.call("/etcdserverpb.Cluster/MemberList", request)?;
+        let listed: MemberListResponse = self.client.call(MEMBER_LIST, request)?;
         let header = listed.header.unwrap_or_default();
         // The URL that a member advertises may not be reachable from here.
         let answered = self.client.url().to_owned();
@@ -182,8 +182,7 @@ impl Top {
     /// Only the member `counting` counts the keys.
     async fn ask(&self, client: &Client, cluster_id: u64, counting: u64, seen: &mut Seen) {
         let (began, counts) = (Instant::now(), seen.member.id == counting);
-        let status =
-            client.send::<_, StatusResponse>("/etcdserverpb.Maintenance/Status", StatusRequest {});
+        let status = client.send::<_, StatusResponse>(STATUS, StatusRequest {});
         let patience = if counts { self.client.settings.command_timeout } else { PATIENCE };
         seen.status = match timeout(patience, status).await {
             Err(_) => Err(format!("{} does not answer", client.url())),
